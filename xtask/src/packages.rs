@@ -1,6 +1,7 @@
 //! Finds the missing system packages that the tasks need, and installs them without disturbing the machine.
 
 mod service_policy;
+mod upstream_kubectl;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -8,6 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 
 use self::service_policy::ServicePolicy;
+pub use self::upstream_kubectl::upstream_kubectl;
 use crate::run::{command, output, run};
 
 /// Searched after `PATH`, which lacks the `sbin` directories for most users.
@@ -50,6 +52,7 @@ pub const TESTS: &[Package] = &[
     package("etcd-server", &["etcd"], "the API server over upstream's etcd"),
     package("etcd-client", &["etcdctl"], "comparison with upstream's etcdctl"),
     package("pebble", &["pebble", "pebble-challtestsrv"], "an ACME server for the Ingress's tests"),
+    package("openssl", &["openssl"], "keys and certificates for kubectl's tests"),
     package("dbus-daemon", &["dbus-daemon"], "a private bus for the test of node shutdown"),
     package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
 ];
@@ -71,7 +74,9 @@ pub const PACKAGING: &[Package] = &[
 pub const SHELLCHECK: &[Package] = &[package("shellcheck", &["shellcheck"], "checks the shell scripts")];
 
 /// For plain HTTP requests, as a user sends them.
-pub const CURL: &[Package] = &[package("curl", &["curl"], "sends the sample's objects")];
+pub const CURL: &[Package] = &[package("curl", &["curl"], "sends the tests' HTTP requests")];
+
+pub const TIME: &[Package] = &[package("time", &["time"], "measures a command's CPU time and memory")];
 
 /// Finds programs.
 struct SearchPath {

@@ -68,7 +68,11 @@ pub fn run(args: &[String]) -> Result<()> {
     }
     let nextest = ["nextest", "run", "--cargo-profile", "ci"];
     let long_form = full.first().map(|_| ("CORTEN_FULL_TESTS", "1"));
-    step("tests", || execute(command("cargo", &nextest).arg("--workspace").args(&filters).envs(long_form)))?;
+    let upstream = packages::upstream_kubectl().ok();
+    let upstream = upstream.as_ref().map(|program| ("CORTEN_UPSTREAM_KUBECTL", program));
+    step("tests", || {
+        execute(command("cargo", &nextest).arg("--workspace").args(&filters).envs(long_form).envs(upstream))
+    })?;
     if full.is_empty() {
         return Ok(());
     }
@@ -85,7 +89,7 @@ pub fn run(args: &[String]) -> Result<()> {
                 .args(&filters);
             // They share the store's revisions, which some of them compare.
             tests.arg("--test-threads=1");
-            execute(tests.env("CORTEN_TEST_ETCD_SERVERS", stores.urls()))
+            execute(tests.envs(upstream).env("CORTEN_TEST_ETCD_SERVERS", stores.urls()))
         })?;
     }
     Ok(())

@@ -14,7 +14,6 @@ use crate::{packages, sample};
 const BINARY: &str = "target/quick/corten";
 /// The host of the sample's Ingress.
 const HOST: &str = "guestbook.localhost";
-const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/guestbook/ingresses";
 
 pub fn run(args: Vec<String>) -> Result<()> {
     let sample = !args.iter().any(|arg| arg == "--no-sample");
@@ -25,11 +24,7 @@ pub fn run(args: Vec<String>) -> Result<()> {
     let data = data_directory(&flags);
 
     step("packages", || {
-        packages::install(if sample {
-            &[packages::CLUSTER, packages::SAMPLE, packages::CURL]
-        } else {
-            &[packages::CLUSTER]
-        })
+        packages::install(if sample { &[packages::CLUSTER, packages::SAMPLE] } else { &[packages::CLUSTER] })
     })?;
     step("build", || {
         let mut build = command("cargo", &["build", "--profile", "quick", "-p", "corten"]);
@@ -39,10 +34,10 @@ pub fn run(args: Vec<String>) -> Result<()> {
         execute(&mut build)
     })?;
     step("cluster", || execute(command(BINARY, &["up"]).args(&flags)))?;
+    let api = Api::of(&data)?;
     let mut address = None;
     if sample {
         step("sample images", || import_images(&data))?;
-        let api = Api { data: data.clone() };
         step("sample application", || api.apply_all())?;
         address = Some(step("sample responds", || api.wait_for_sample())?);
     }
@@ -52,10 +47,10 @@ pub fn run(args: Vec<String>) -> Result<()> {
     } else {
         println!("Try next:");
     }
-    println!("  export KUBECONFIG={}", data.join("admin.conf").display());
-    println!("  kubectl get pods -A -o wide");
+    println!("  export KUBECONFIG={}", api.kubeconfig.display());
+    println!("  {BINARY} kubectl get pods -A -o wide");
     if sample {
-        println!("  kubectl -n guestbook scale deployment web --replicas 4");
+        println!("  {BINARY} kubectl -n guestbook scale deployment web --replicas 4");
         println!("  curl --noproxy '*' -d entry=hello {}", address.unwrap_or_default());
     }
     println!("  {BINARY} status --data-dir {}", data.display());
@@ -87,73 +82,51 @@ fn import_images(data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The cluster's API through curl and the administrator's certificate, since a bare machine has no kubectl.
+/// The cluster's API, through `corten kubectl`.
 struct Api {
     data: PathBuf,
+    kubeconfig: PathBuf,
 }
 
 impl Api {
-    fn server(&self) -> Result<String> {
-        let path = self.data.join("admin.conf");
-        let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
-        let line = text.lines().find_map(|line| line.trim().strip_prefix("server: "));
-        line.map(str::to_owned).with_context(|| format!("no server in {}", path.display()))
+    fn of(data: &Path) -> Result<Api> {
+        let kubeconfig =
+            settings(data)?["kubeconfig"].as_str().map_or_else(|| data.join("admin.conf"), PathBuf::from);
+        Ok(Api { data: data.to_owned(), kubeconfig })
     }
 
-    fn request(&self, method: &str, path: &str, body: Option<&Path>) -> Result<(u16, Value)> {
-        let pki = self.data.join("pki");
-        let url = format!("{}{path}", self.server()?);
-        let mut curl =
-            command("curl", &["-q", "-sS", "--noproxy", "*", "-X", method, "-w", "\n%{http_code}", &url]);
-        curl.arg("--cacert").arg(pki.join("ca.crt"));
-        curl.arg("--cert").arg(pki.join("admin.crt")).arg("--key").arg(pki.join("admin.key"));
-        if let Some(body) = body {
-            curl.args(["-H", "Content-Type: application/yaml", "--data-binary"]);
-            curl.arg(format!("@{}", body.display()));
-        }
-        let text = output(&mut curl)?;
-        let (json, code) = text.rsplit_once('\n').context("no response from the API server")?;
-        let code = code.parse().context("no status code from curl")?;
-        Ok((code, serde_json::from_str(json).unwrap_or(Value::String(json.to_owned()))))
+    fn kubectl(&self, args: &[&str]) -> Result<String> {
+        let mut kubectl = command(BINARY, &["kubectl", "--cache-dir=", "--kubeconfig"]);
+        output(kubectl.arg(&self.kubeconfig).args(args))
     }
 
-    /// Creates every object of the sample, in the order of the files' names.
+    fn get(&self, object: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&self.kubectl(&["get", "-n", "guestbook", object, "-o", "json"])?)?)
+    }
+
     fn apply_all(&self) -> Result<()> {
-        for file in sample::manifests()? {
-            let text = std::fs::read_to_string(&file)?;
-            let kind = text.lines().find_map(|line| line.strip_prefix("kind: ")).unwrap_or_default();
-            let collection = match kind {
-                "Namespace" => "/api/v1/namespaces",
-                "ConfigMap" => "/api/v1/namespaces/guestbook/configmaps",
-                "Service" => "/api/v1/namespaces/guestbook/services",
-                "Deployment" => "/apis/apps/v1/namespaces/guestbook/deployments",
-                "Ingress" => INGRESSES,
-                other => bail!("{} is a {other}, which the sample does not use", file.display()),
-            };
-            match self.request("POST", collection, Some(&file))? {
-                (200..=299 | 409, _) => {}
-                (code, answer) => bail!("creating {}: {code} {answer}", file.display()),
-            }
-        }
-        Ok(())
+        self.kubectl(&["apply", "-f", "examples/guestbook/manifests"]).map(drop)
     }
 
     /// Waits until the guestbook responds, and returns its URL: that of its Ingress, or of its cluster IP if
     /// the Ingress is switched off or its port is taken.
     fn wait_for_sample(&self) -> Result<String> {
-        let (_, service) = self.request("GET", "/api/v1/namespaces/guestbook/services/web", None)?;
+        let service = self.get("service/web")?;
         let address = service["spec"]["clusterIP"].as_str().context("the Service web has no cluster IP")?;
         wait_for_page(&format!("{address}:80"))?;
-        let (_, ingress) = self.request("GET", &format!("{INGRESSES}/web"), None)?;
+        let ingress = self.get("ingress/web")?;
         if ingress["status"]["loadBalancer"]["ingress"].is_null() {
             println!("    its Ingress is not served: see kubectl -n guestbook describe ingress web");
             return Ok(format!("http://{address}/"));
         }
-        let settings: Value = serde_json::from_slice(&std::fs::read(self.data.join("cluster.json"))?)?;
-        let port = settings["ingressHttpPort"].as_u64().unwrap_or(80);
+        let port = settings(&self.data)?["ingressHttpPort"].as_u64().unwrap_or(80);
         wait_for_page(&format!("127.0.0.1:{port}"))?;
         Ok(if port == 80 { format!("http://{HOST}/") } else { format!("http://{HOST}:{port}/") })
     }
+}
+
+fn settings(data: &Path) -> Result<Value> {
+    Ok(serde_json::from_slice(&std::fs::read(data.join("cluster.json"))?)?)
 }
 
 fn wait_for_page(address: &str) -> Result<()> {

@@ -66,7 +66,7 @@ fn send(bed: &Testbed, verb: &str, objects: impl IntoIterator<Item = Value>) -> 
     kubectl(bed, &[verb, unchecked, "-f", &file.to_string_lossy()]).map(drop)
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
+pub(super) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
