@@ -17,6 +17,7 @@ mod images;
 mod ingress;
 mod join_token;
 mod joined_node;
+mod kubectl;
 mod lan;
 mod lifecycle;
 mod load_balancer;
