@@ -14,7 +14,7 @@ use crate::netns::Namespace;
 use crate::{Error, Result};
 use futures::TryStreamExt;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::AddressAttribute;
+use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo};
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute};
 use rtnetlink::packet_route::route::{
@@ -232,6 +232,15 @@ impl Netlink {
             Err(e) if errno(&e) == Some(nix::libc::EEXIST) => Ok(false),
             Err(e) => Err(explain(format!("adding {prefix} to interface {index}"), e)),
         }
+    }
+
+    /// Adds an address or renews it. The kernel removes it after `seconds`, also if this process is gone by then.
+    pub async fn lease_address(&self, index: u32, prefix: IpNet, seconds: u32) -> Result<()> {
+        let mut lifetime = CacheInfo::default();
+        (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, seconds);
+        let mut request = self.handle.address().add(index, prefix.addr(), prefix.prefix_len()).replace();
+        request.message_mut().attributes.push(AddressAttribute::CacheInfo(lifetime));
+        request.execute().await.map_err(|e| explain(format!("adding {prefix} to interface {index}"), e))
     }
 
     /// Removes an address. Succeeds if it does not exist.

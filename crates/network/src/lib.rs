@@ -6,6 +6,7 @@
 //!
 //! [`policy`] enforces NetworkPolicy, and [`load_balancer`] gives Services their external addresses.
 
+mod announcement;
 pub mod cni;
 pub mod dns;
 mod file;
@@ -15,6 +16,7 @@ pub mod policy;
 mod program;
 pub mod routes;
 pub mod status;
+pub mod virtual_ip;
 
 #[cfg(test)]
 mod testing;

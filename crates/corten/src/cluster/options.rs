@@ -2,6 +2,7 @@
 //! configuration file and a key of `D/cluster.json`.
 
 use std::cmp::Ordering;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
@@ -127,6 +128,10 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tls_san: Vec<String>,
+    /// A free address on the servers' network, which the leading server holds; it is added to the certificates
+    #[arg(long, value_name = "ADDRESS")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vip: Option<Ipv4Addr>,
     /// The port on which servers replicate the store, once there are several [default: 2380]
     #[arg(long, value_name = "PORT")]
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -362,6 +362,7 @@ fn wanted(settings: &Settings) -> Result<CertificateSpec> {
         settings.advertise_address,
     ];
     addresses.extend(more_addresses);
+    addresses.extend(settings.control_plane.vip.map(IpAddr::V4));
     addresses.sort();
     addresses.dedup();
     let names = [

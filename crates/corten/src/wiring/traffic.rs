@@ -1,4 +1,4 @@
-//! Starts what lets traffic in: the load balancer, and the controller for Ingress and Gateway API.
+//! Starts what lets traffic in: the load balancer, the virtual IP, and the controller for Ingress and Gateway API.
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
@@ -74,7 +74,9 @@ pub fn start(
             .run(ended)
     });
 
-    let config = ingress_config(directory, settings, node.gateway, world)?;
+    hold_virtual_ip(directory, settings, leads, parts);
+
+    let config = ingress_config(directory, settings, node.gateway, leads.clone(), world)?;
     let ingress =
         controller::Controller::build(config, admin, node.informers, world.entropy.clone(), shutdown);
     let routing = ingress.routing();
@@ -82,6 +84,23 @@ pub fn start(
     parts.tracker.spawn(ingress.run(shutdown.clone()));
     warn_of_idle_settings(directory, settings);
     Ok(())
+}
+
+fn hold_virtual_ip(directory: &Directory, settings: &Settings, leads: &watch::Receiver<bool>, parts: &Parts) {
+    const SUBJECT: &str = "--vip";
+    let Some(address) = settings.control_plane.vip else { return };
+    let (node_address, problems) = (settings.advertise_address, Problems::of(directory));
+    super::leases::while_leading(leads.clone(), parts, move |ended| {
+        let problems = problems.clone();
+        network::virtual_ip::hold(address, node_address, ended, move |error| match error {
+            Some(error) => problems.report(&Problem::error(
+                SUBJECT,
+                error.chain(),
+                "give an address on the network of an Ethernet interface",
+            )),
+            None => problems.clear(SUBJECT),
+        })
+    });
 }
 
 /// Whether a feature is on. `None` if it is off only because the cluster was created without it.
@@ -114,6 +133,18 @@ fn warn_of_idle_settings(directory: &Directory, settings: &Settings) {
 
 /// Finds the errors in the settings that [`start`] reads.
 pub fn validate(settings: &Settings) -> Result<()> {
+    if let Some(vip) = settings.control_plane.vip {
+        let in_cluster = [settings.ranges.pods, settings.ranges.services]
+            .into_iter()
+            .filter_map(prefix)
+            .any(|range| range.contains(&IpAddr::V4(vip)));
+        let is_special =
+            vip.is_loopback() || vip.is_unspecified() || vip.is_multicast() || vip.is_broadcast();
+        ensure!(
+            !in_cluster && !is_special && settings.advertise_address != vip,
+            "--vip {vip}: give a free address on the servers' network, which no node, pod or Service has"
+        );
+    }
     pool(settings)?;
     ports(settings)?;
     acme_config(settings)?;
@@ -130,8 +161,8 @@ pub fn validate(settings: &Settings) -> Result<()> {
 }
 
 fn pool(settings: &Settings) -> Result<Pool> {
-    let reserved =
-        Vec::from_iter([settings.ranges.pods, settings.ranges.services].into_iter().filter_map(prefix));
+    let ranges = [settings.ranges.pods, settings.ranges.services].into_iter().filter_map(prefix);
+    let reserved = Vec::from_iter(ranges.chain(settings.control_plane.vip.map(|vip| IpAddr::V4(vip).into())));
     Pool::parse(&settings.control_plane.load_balancer_pool, &reserved)
         .map_err(|error| anyhow!("--load-balancer-pool {error}"))
 }
@@ -177,6 +208,7 @@ fn ingress_config(
     directory: &Directory,
     settings: &Settings,
     gateway: watch::Receiver<Option<IpAddr>>,
+    leads: watch::Receiver<bool>,
     world: &World,
 ) -> Result<controller::Config> {
     let (options, [http_port, https_port]) = (&settings.control_plane, ports(settings)?);
@@ -188,7 +220,8 @@ fn ingress_config(
             Some(false) => controller::Mode::Disabled,
             None => controller::Mode::AwaitingOptIn,
         },
-        address: settings.advertise_address,
+        address: options.vip.map_or(settings.advertise_address, IpAddr::V4),
+        leads,
         bind_address: Ipv4Addr::UNSPECIFIED.into(),
         http_port,
         shared_hosts: options.ingress_shared_hosts.clone(),

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Key, Kind as _, Recorder, SharedInformers, reference};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
@@ -55,8 +56,10 @@ pub enum Mode {
 
 pub struct Config {
     pub mode: Mode,
-    /// The server's address, which statuses name.
+    /// The server's address, or the virtual IP, which statuses name.
     pub address: IpAddr,
+    /// Every server serves requests. Only the one that leads writes statuses and events, and orders certificates.
+    pub leads: watch::Receiver<bool>,
     /// The address that ports are bound to.
     pub bind_address: IpAddr,
     /// The HTTPS port is in `proxy`.
@@ -136,11 +139,16 @@ impl Controller {
                     () = self.observer.changed() => {}
                     () = sleep(RETRY), if needs_retry => {}
                     () = self.events.repeat() => {}
+                    Ok(()) = self.config.leads.changed() => self.observer.mark_all_changed(),
                 }
             }
         };
         shutdown.run_until_cancelled(Box::pin(work)).await;
         self.ports.stop().await;
+    }
+
+    fn leads(&self) -> bool {
+        *self.config.leads.borrow()
     }
 
     /// Returns whether another pass is needed even if no object changes.
@@ -225,7 +233,7 @@ impl Controller {
             );
             let hosts = old.named_hosts.keys().chain(new.named_hosts.keys());
             affected.extend(hosts.flat_map(|host| self.planner.users_by_age(host)));
-            for change in new.statuses.drain(..) {
+            for change in new.statuses.drain(..).filter(|_| *self.config.leads.borrow()) {
                 self.statuses.write(change.kind.gvr(), change.key, &change.resource_version, change.status);
             }
             changes.gateway_backends = Some(new.backends.clone());
@@ -259,7 +267,7 @@ impl Controller {
 
     /// Writes an Ingress's status and events. `ownership` is `None` if it has not changed.
     fn report(&mut self, key: &Key, ownership: Option<Ownership>) {
-        let Some(ingress) = self.observer.ingresses.store().get_key(key) else {
+        let Some(ingress) = self.observer.ingresses.store().get_key(key).filter(|_| self.leads()) else {
             self.acme.iter().for_each(|acme| acme.set_requests(key, Vec::new()));
             return self.events.forget_ingress(key);
         };
@@ -317,6 +325,9 @@ impl Controller {
 
     /// Writes the events that concern Gateway API.
     fn report_gateways(&mut self) {
+        if !self.leads() {
+            return self.events.set_for_others(Vec::new());
+        }
         if self.config.mode != Mode::Enabled {
             return;
         }

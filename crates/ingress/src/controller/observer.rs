@@ -171,6 +171,11 @@ impl Observer {
         &self.references
     }
 
+    pub fn mark_all_changed(&mut self) {
+        lock(&self.watcher.dirty).classes = true;
+        self.replan_gateways();
+    }
+
     pub fn replan_gateways(&mut self) {
         self.needs_gateway_plan = true;
         self.watcher.wake.notify_one();

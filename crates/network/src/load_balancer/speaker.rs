@@ -12,12 +12,13 @@ use api::core::v1::Service;
 use apimachinery::clock::Entropy;
 use client::{Client, SharedInformers};
 use linux::arp::{self, Mac, Packet};
-use linux::netlink::{Address, Link, Netlink};
+use linux::netlink::Netlink;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{POOL_ADDRESS, announcers, own_condition};
+use crate::announcement;
 use crate::status::{Failure, Part, Status};
 
 /// The pauses between announcements after a takeover. The last one repeats, which also corrects neighbours
@@ -78,21 +79,6 @@ pub fn speak(
     }
 }
 
-/// An address is announced on the interface whose network has it, or else on that of the node's IP. Pure.
-fn interface(
-    address: Ipv4Addr,
-    node_address: IpAddr,
-    addresses: &[Address],
-    links: &[Link],
-) -> Option<(u32, Mac)> {
-    let on_link = addresses.iter().filter(|own| own.prefix.contains(&IpAddr::V4(address)));
-    let of_node = addresses.iter().filter(|own| own.prefix.addr() == node_address);
-    on_link.chain(of_node).find_map(|own| {
-        let link = links.iter().find(|link| link.index == own.index && !link.loopback)?;
-        Some((link.index, Mac::try_from(&link.mac[..]).ok()?))
-    })
-}
-
 /// Returns only with an error.
 async fn serve(held: &BTreeSet<Ipv4Addr>, node_address: IpAddr, status: &Status) -> linux::Result<()> {
     let (socket, netlink) = (arp::Socket::open()?, Netlink::connect()?);
@@ -100,18 +86,9 @@ async fn serve(held: &BTreeSet<Ipv4Addr>, node_address: IpAddr, status: &Status)
         let (addresses, links) = (netlink.addresses().await?, netlink.links().await?);
         let mut interfaces = Interfaces::new();
         for &address in held {
-            let (index, mac) = interface(address, node_address, &addresses, &links).ok_or_else(|| {
-                linux::Error::new(
-                    format!("finding the interface for {address}"),
-                    std::io::ErrorKind::NotFound,
-                )
-            })?;
-            // RFC 5227 announces with a request. Some neighbours heed only replies.
-            for (is_request, target) in [(true, [0; 6]), (false, arp::BROADCAST)] {
-                let packet = Packet { is_request, sender: (mac, address), target: (target, address) };
-                socket.send(index, arp::BROADCAST, &packet)?;
-            }
-            interfaces.insert(address, (index, mac));
+            let interface = announcement::interface(address, node_address, &addresses, &links)?;
+            announcement::send(&socket, address, interface)?;
+            interfaces.insert(address, interface);
         }
         status.report(Part::LoadBalancer, None);
         if let Ok(result) = tokio::time::timeout(pause, reply(&socket, &interfaces)).await {
