@@ -1,5 +1,6 @@
 //! `cargo xtask test` and `cargo xtask check`.
 
+mod previous_release;
 mod stores;
 mod vm;
 
@@ -67,7 +68,11 @@ pub fn run(args: &[String]) -> Result<()> {
         println!("    kubectl is not on PATH: the end-to-end tests will be skipped");
     }
     let nextest = ["nextest", "run", "--cargo-profile", "ci"];
-    let long_form = full.first().map(|_| ("CORTEN_FULL_TESTS", "1"));
+    let mut long_form = Vec::new();
+    if !full.is_empty() {
+        let previous = step("the previous release", previous_release::build)?;
+        long_form = vec![("CORTEN_FULL_TESTS", "1".into()), ("CORTEN_PREVIOUS_RELEASE", previous)];
+    }
     let upstream = packages::upstream_kubectl().ok();
     let upstream = upstream.as_ref().map(|program| ("CORTEN_UPSTREAM_KUBECTL", program));
     step("tests", || {

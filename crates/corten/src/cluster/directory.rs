@@ -18,6 +18,8 @@ use crate::flags::eviction::EvictionFlags;
 
 /// The version of the directory's layout. A directory of another version is refused and left alone.
 pub const FORMAT: u32 = 1;
+/// That of one of several servers. A release that does not know them must not start it as a cluster of its own.
+const REPLICATED_FORMAT: u32 = 2;
 
 /// The default port of the API server.
 pub const SECURE_PORT: u16 = 6443;
@@ -234,9 +236,9 @@ impl Directory {
         let raw: tree::Value = serde_json::from_slice(&text)
             .with_context(|| format!("{} is damaged; nothing was changed", path.display()))?;
         let format = raw.get("format").and_then(tree::Value::as_u64);
-        if format != Some(u64::from(FORMAT)) {
+        if ![FORMAT, REPLICATED_FORMAT].iter().any(|known| format == Some(u64::from(*known))) {
             bail!(
-                "the data directory {} has format {}, and this corten knows format {FORMAT}; nothing was changed",
+                "the data directory {} has format {}, and this corten knows formats {FORMAT} and {REPLICATED_FORMAT}; nothing was changed",
                 self.root.display(),
                 format.map_or_else(|| "unknown".to_owned(), |format| format.to_string())
             );
@@ -253,7 +255,9 @@ impl Directory {
     }
 
     pub fn save(&self, settings: &Settings) -> Result<()> {
-        let mut text = serde_json::to_vec_pretty(settings).context("writing the cluster's settings")?;
+        let format = if settings.replication.is_some() { REPLICATED_FORMAT } else { FORMAT };
+        let settings = Settings { format, ..settings.clone() };
+        let mut text = serde_json::to_vec_pretty(&settings).context("writing the cluster's settings")?;
         text.push(b'\n');
         write_file(&self.settings_path(), &text, 0o644)
     }
@@ -404,7 +408,7 @@ mod tests {
         assert_eq!(directory.settings().unwrap(), None);
         let path = temporary.path().join("cluster.json");
         for (text, expect) in [
-            ("{\"format\": 2}", "has format 2"),
+            ("{\"format\": 3}", "has format 3"),
             ("{}", "has format unknown"),
             ("{\"format\"", "is damaged"),
             ("{\"format\": 1}", "is damaged"),
@@ -413,6 +417,20 @@ mod tests {
             let error = format!("{:#}", directory.settings().unwrap_err());
             assert!(error.contains(expect), "{error}");
             assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn only_one_of_several_servers_has_the_second_format() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::new(temporary.path()).unwrap();
+        std::fs::write(directory.settings_path(), include_str!("../../tests/golden/cluster-all.json"))
+            .unwrap();
+        let settings = directory.settings().unwrap().unwrap();
+        assert_eq!(settings.replication.as_ref().unwrap().peers, ["https://192.0.2.3:2380"]);
+        for (replication, format) in [(None, 1), (Some(Replication::default()), 2)] {
+            directory.save(&Settings { replication, ..settings.clone() }).unwrap();
+            assert_eq!(directory.settings().unwrap().unwrap().format, format);
         }
     }
 

@@ -14,6 +14,8 @@ use crate::cluster::{
 };
 
 const NETWORK: &str = "10.203.60";
+/// An address of that network that no machine has.
+pub const FREE_ADDRESS: &str = "10.203.60.200";
 
 pub struct Lan {
     pub hosts: Vec<Host>,
@@ -104,10 +106,14 @@ impl Drop for Lan {
 }
 
 impl Host {
-    /// Enters only its network namespace: `ip netns exec` would hide the cgroups.
     pub fn corten(&self, command: &[&str], args: &[&str]) -> CommandOutput {
+        self.release(CORTEN, command, args)
+    }
+
+    /// Runs any release of Corten. Enters only the network namespace: `ip netns exec` would hide the cgroups.
+    pub fn release(&self, program: &str, command: &[&str], args: &[&str]) -> CommandOutput {
         let mut corten = Command::new("nsenter");
-        corten.args([&format!("--net=/run/netns/{}", self.namespace), CORTEN]).args(command);
+        corten.args([&format!("--net=/run/netns/{}", self.namespace), program]).args(command);
         run(corten.arg("--data-dir").arg(&self.dir).args(args), "")
     }
 

@@ -252,7 +252,7 @@ fn versions(c: &Cluster) {
     let other = good.replace("\"format\": 1", "\"format\": 7");
     assert_ne!(good, other);
     std::fs::write(&path, &other).unwrap();
-    c.up().fails().has(&["has format 7, and this corten knows format 1; nothing was changed"]);
+    c.up().fails().has(&["has format 7, and this corten knows formats 1 and 2; nothing was changed"]);
     c.corten(&["down"], &["--purge"]).fails().has(&["has format 7"]);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), other);
     std::fs::write(&path, &good).unwrap();

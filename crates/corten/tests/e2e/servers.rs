@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::cluster::{eventually, run, step};
 use crate::history::{self, Clients};
-use crate::lan::{Host, Lan};
+use crate::lan::{FREE_ADDRESS, Host, Lan};
 
 /// A web server on the worker, which stays up whatever happens to the servers.
 const WEB: &str = r#"
@@ -26,6 +26,11 @@ apiVersion: v1
 kind: Service
 metadata: {name: web}
 spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: web}
+spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 "#;
 
 const JOB: &str = r#"
@@ -68,8 +73,8 @@ fn faults() -> Vec<(Fault, usize)> {
     states.skip(1).take(100).map(|state| each[(state >> 33) as usize % each.len()]).collect()
 }
 
-fn web_page(worker: &Host) -> Result<(), String> {
-    let url = format!("http://{}:30080/", worker.address);
+fn web_page(address: &str) -> Result<(), String> {
+    let url = format!("http://{address}/");
     run(Command::new("curl").args(["-sS", "--noproxy", "*", "--max-time", "10", &url]), "")
         .is("up")
         .map(drop)
@@ -85,14 +90,14 @@ fn until_output(server: &Host, args: &[&str], expected: &str) {
 fn a_cluster_grows_to_three_servers_and_survives_each_ones_failure() {
     let Some(lan) = Lan::new(&["a", "b", "c", "w"]) else { return };
     let [a, b, c, worker] = &lan.hosts[..] else { unreachable!() };
-    let servers = [a, b, c];
+    let (servers, node_port) = ([a, b, c], format!("{}:30080", worker.address));
     step("one server and a worker");
-    a.found(&[]);
+    a.found(&["--vip", FREE_ADDRESS]);
     let worker_token = a.token(&[]);
     worker.join(&worker_token).ok();
     a.kubectl(&["apply", "-f", "-"], WEB).ok();
     a.kubectl(&["create", "configmap", history::OBJECT], "").ok();
-    eventually("the pods serve", || web_page(worker));
+    eventually("the pods serve", || web_page(&node_port));
     let clients = Clients::start(&a.dir.join("admin.conf"), &servers.map(|server| server.address.as_str()));
 
     step("a worker's token admits no server");
@@ -111,6 +116,14 @@ fn a_cluster_grows_to_three_servers_and_survives_each_ones_failure() {
     step("a third makes all three voters");
     c.join(&a.token(&["--control-plane"])).ok();
     c.until_servers("a:voter b:voter c:voter");
+    for server in servers {
+        eventually("each server serves the Ingress", || web_page(&server.address));
+    }
+    until_output(
+        c,
+        &["get", "ingress", "web", "-o", "jsonpath={.status.loadBalancer.ingress[*].ip}"],
+        FREE_ADDRESS,
+    );
 
     let faults = faults();
     for (number, (fault, failing)) in faults.iter().copied().enumerate() {
@@ -120,13 +133,16 @@ fn a_cluster_grows_to_three_servers_and_survives_each_ones_failure() {
             Fault::Kill => victim.kill(),
             Fault::Partition => lan.partition(victim, true),
         }
-        web_page(worker).unwrap();
+        web_page(&node_port).unwrap();
         let job = format!("job-{number}");
         eventually("a Job is created", || {
             survivor.kubectl(&["apply", "--validate=false", "-f", "-"], &JOB.replace("NAME", &job)).done()
         });
         until_output(survivor, &["get", "job", &job, "-o", "jsonpath={.status.succeeded}"], "1");
-        web_page(worker).unwrap();
+        web_page(&node_port).unwrap();
+        let through_vip = ["get", "--raw=/readyz", &format!("--server=https://{FREE_ADDRESS}:6443")];
+        until_output(survivor, &through_vip, "ok");
+        eventually("the Ingress serves at the virtual IP", || web_page(FREE_ADDRESS));
         match fault {
             Fault::Kill => victim.start(),
             Fault::Partition => lan.partition(victim, false),
@@ -205,4 +221,53 @@ fn a_witness_votes_and_one_survivor_recovers_the_cluster() {
     a.join(&b.token(&["--control-plane"])).ok().has(&["former store is kept"]);
     b.until_servers("a:learner b:voter");
     has_secret(a);
+}
+
+/// `cargo xtask test --full` builds the previous release.
+#[test]
+fn a_cluster_of_the_previous_release_is_upgraded_and_grows() {
+    let Ok(previous) = std::env::var("CORTEN_PREVIOUS_RELEASE") else { return };
+    let Some(lan) = Lan::new(&["a", "b", "c", "w"]) else { return };
+    let [a, b, c, worker] = &lan.hosts[..] else { unreachable!() };
+    let old = lan.directory.path().join("corten").display().to_string();
+    std::fs::copy(previous, &old).unwrap();
+    let run_job = |server: &Host, name: &str| {
+        let job = JOB.replace("NAME", name);
+        eventually("a Job is created", || {
+            server.kubectl(&["apply", "--validate=false", "-f", "-"], &job).done()
+        });
+        until_output(server, &["get", "job", name, "-o", "jsonpath={.status.succeeded}"], "1");
+    };
+    let containers = |server: &Host| {
+        let path = "jsonpath={.items[*].status.containerStatuses[*]['containerID', 'restartCount']}";
+        server.kubectl(&["get", "pods", "-l", "app=web", "-o", path], "").ok().out
+    };
+
+    step("the previous release, with an invited node");
+    a.release(&old, &["up"], &["--detach", "--node-name", "a", "--node-ip", &a.address]).ok();
+    let invitation = lan.directory.path().join("node.conf").display().to_string();
+    std::fs::write(&invitation, a.release(&old, &["invite"], &["w", &worker.address]).ok().out).unwrap();
+    worker.release(&old, &["join"], &["--detach", &invitation]).ok();
+    a.kubectl(&["apply", "-f", "-"], WEB).ok();
+    until_output(a, &["get", "deployment", "web", "-o", "jsonpath={.status.readyReplicas}"], "2");
+    let before = containers(a);
+
+    step("the server is upgraded, and works with the old node");
+    a.corten(&["restart"], &[]).ok();
+    run_job(a, "mixed");
+
+    step("the node is upgraded");
+    worker.corten(&["restart"], &[]).ok();
+    run_job(a, "upgraded");
+
+    step("the cluster grows, and the node outlives the server that invited it");
+    for server in [b, c] {
+        server.join(&a.token(&["--control-plane"])).ok();
+    }
+    c.until_servers("a:voter b:voter c:voter");
+    a.kill();
+    run_job(b, "grown");
+    web_page(&format!("{}:30080", worker.address)).unwrap();
+    assert_eq!(containers(b), before);
+    a.release(&old, &["up"], &["--detach"]).fails().has(&["has format 2", "nothing was changed"]);
 }
