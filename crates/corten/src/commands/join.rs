@@ -134,9 +134,12 @@ pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
     }
     let target = flags.target.clone();
     match flags.token()? {
+        Some(_) if target.is_file() => {
+            bail!("an invitation file needs no token; give a URL, or omit the token")
+        }
         Some(token) => with_token(flags, &directory, kept, &token),
-        None if target.to_string_lossy().contains("://") => {
-            bail!("a URL needs --token; corten token create on the server prints the whole command")
+        None if ["://", "@sha256:"].iter().any(|part| target.to_string_lossy().contains(part)) => {
+            bail!("expected URL --token TOKEN; corten token create on the server prints the whole command")
         }
         None => with_invitation(flags, &directory, kept, &target),
     }

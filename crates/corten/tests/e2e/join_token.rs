@@ -5,6 +5,19 @@ use std::process::Command;
 use super::cluster::{CORTEN, Cluster, IMAGE, busybox_archive, eventually, ip, run, step};
 use super::joined_node::{Machine, here};
 
+const VOLUME: &str = "
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: pvc-1}
+spec:
+  SOURCE
+  accessModes: [ReadWriteOnce]
+  capacity: {storage: 1Mi}
+  nodeAffinity:
+    required:
+      nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [NODE]}]}]
+";
+
 #[test]
 fn a_machine_joins_with_a_token() {
     let (here, vip) = (here(79), "10.203.79.100");
@@ -33,6 +46,22 @@ fn a_machine_joins_with_a_token() {
     let pod = ["run", "p", "--image", IMAGE, "--overrides", r#"{"spec": {"nodeName": "second"}}"#];
     c.kubectl(&[&pod[..], &["--", "sh", "-c", "echo here; exec sleep 100000"]].concat()).ok();
     eventually("the pod's log", || c.kubectl(&["logs", "p"]).is("here"));
+
+    step("as a node it creates only volumes of its own");
+    let as_node = ["--as=system:node:second", "--as-group=system:nodes", "create", "--validate=false", "-f-"];
+    for (source, node, is_allowed) in [
+        ("local: {path: /volumes/pvc-1}", "first", false),
+        ("local: {path: /var/lib/corten/pki}", "second", false),
+        (
+            "csi: {driver: d, volumeHandle: h, nodePublishSecretRef: {namespace: kube-system, name: s}}",
+            "second",
+            false,
+        ),
+        ("local: {path: /volumes/pvc-1}", "second", true),
+    ] {
+        let created = c.kubectl_with(&as_node, &VOLUME.replace("SOURCE", source).replace("NODE", node));
+        let _ = if is_allowed { created.ok() } else { created.fails().has(&["a node may only change"]) };
+    }
 
     step("another machine gets neither a name nor an address that is taken");
     let refused = |token: &str, name: &str, address: &str, why: &str| {

@@ -8,6 +8,7 @@
 mod plan;
 #[cfg(test)]
 mod tests;
+mod volume_policy;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,6 +19,7 @@ use api::core::v1::{ConfigMap, Node, Service};
 use api::discovery::v1::EndpointSlice;
 use api::meta::v1::ObjectMeta;
 use client::{Client, Event, Gvr, Informer, Kind as _, ListParams, PartialObject, WorkQueue};
+use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use self::plan::{Claim, Claims, Decision, Observed, Origin, Request};
@@ -37,6 +39,8 @@ struct Approver {
     world: World,
     requests: Informer<CertificateSigningRequest>,
     nodes: Informer<PartialObject>,
+    /// Set once the policy for joined nodes is in place. A cluster without any does not pay for it.
+    volume_policy: OnceCell<()>,
 }
 
 /// Runs until shutdown. The client is an administrator's.
@@ -63,7 +67,8 @@ pub async fn run(
         }
     });
     queue.add(());
-    let approver = Approver { directory, settings, client, world, requests, nodes };
+    let approver =
+        Approver { directory, settings, client, world, requests, nodes, volume_policy: OnceCell::new() };
     let work = async {
         while queue.get().await.is_some() {
             match approver.sync().await {
@@ -113,6 +118,7 @@ impl Approver {
         }
         if claims.0.values().any(|claim| claim.origin != Origin::Server) {
             self.directory.pin_address()?;
+            self.volume_policy.get_or_try_init(|| volume_policy::apply(&self.client)).await?;
         }
         for (csr, decision) in decisions {
             self.apply(csr, decision).await?;

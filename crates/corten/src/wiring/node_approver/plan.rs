@@ -212,9 +212,11 @@ impl Claims {
     }
 
     fn serve(&mut self, node: &str, names: &[String], addresses: &[IpAddr], observed: &Observed) -> Decision {
-        let Some(claim) = self.0.get(node).filter(|claim| claim.origin != Origin::Server) else {
-            return Decision::Leave(format!("node {node} has joined neither with a token nor by invitation"));
-        };
+        // A node has no claim after a restore from an older snapshot. Its first addresses then stay its own.
+        let claim = self.0.get(node).cloned().unwrap_or_else(|| Claim::new(Origin::Token, 0));
+        if claim.origin == Origin::Server {
+            return Decision::Leave(format!("{node} is a server, and issues its own certificates"));
+        }
         let may_choose =
             claim.origin == Origin::Token && (claim.is_joining(observed.now) || claim.addresses.is_empty());
         let check = || {
@@ -240,17 +242,12 @@ impl Claims {
             Ok(())
         };
         match check() {
-            Err(why) if may_choose => Decision::Deny(why),
+            Err(why) if may_choose && claim.is_joining(observed.now) => Decision::Deny(why),
             Err(why) => Decision::Leave(why),
             Ok(()) if may_choose && !addresses.is_empty() => {
-                for (name, claim) in &mut self.0 {
-                    if name == node {
-                        claim.addresses = addresses.to_vec();
-                    } else {
-                        // Only a lapsed claim can still have them.
-                        claim.addresses.retain(|address| !addresses.contains(address));
-                    }
-                }
+                // Only a lapsed claim can still have them.
+                self.0.values_mut().for_each(|other| other.addresses.retain(|own| !addresses.contains(own)));
+                self.0.insert(node.to_owned(), Claim { addresses: addresses.to_vec(), ..claim });
                 Decision::Approve
             }
             Ok(()) => Decision::Approve,

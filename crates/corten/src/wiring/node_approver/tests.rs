@@ -94,8 +94,9 @@ fn decisions() {
         (serving("invited", "invited", "192.0.2.11"), "Approve", ""),
         (serving("invited", "kubernetes", "192.0.2.11"), "Leave", "not the name of"),
         (serving("invited", "invited", "192.0.2.50"), "Leave", "join it again"),
-        (serving("manual", "manual", "192.0.2.20"), "Leave", "neither"),
-        (serving("down", "down", "192.0.2.100"), "Leave", "neither"),
+        (serving("manual", "manual", "192.0.2.20"), "Approve", ""),
+        (serving("manual", "manual", "192.0.2.10"), "Leave", "node worker"),
+        (serving("down", "down", "192.0.2.100"), "Leave", "is a server"),
     ] {
         let (mut claims, observed) = cluster();
         let decision = claims.decide(&request, &observed);
