@@ -2,7 +2,7 @@
 //! log, store, leases, watches and Raft on simulated disks and a simulated network, and checks the clients'
 //! history.
 //!
-//! `cluster` has the members and their faults, `clients` the workload, `checker` the invariants, and `run`
+//! `cluster` has the members and their faults, `clients` and `administrator` the workload, `checker` the invariants, and `run`
 //! runs one seed to its verdict. `real_cluster` applies the same clients and checker to members that are real
 //! processes, and injects faults there.
 
@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 
+mod administrator;
 mod checker;
 mod clients;
 mod cluster;

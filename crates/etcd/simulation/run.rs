@@ -10,6 +10,7 @@ use std::time::Duration;
 use etcd::disk::Faults;
 use etcd::*;
 
+use crate::administrator::Administrator;
 use crate::checker::{self, EventLog};
 use crate::clients::Clients;
 use crate::cluster::{Cluster, ELECTION, NetworkFaults};
@@ -35,6 +36,7 @@ type PendingChange = Pin<Box<dyn Future<Output = Result<String, Error>>>>;
 struct World {
     cluster: Cluster,
     clients: Clients,
+    administrator: Administrator,
     truth: EventLog,
     random: Random,
     /// The membership change in progress.
@@ -49,6 +51,7 @@ pub fn run(seed: u64) -> Report {
     let mut world = World {
         cluster: Cluster::new(random.next(), size),
         clients: Clients::new(random.next(), 5),
+        administrator: Administrator::default(),
         truth: EventLog::default(),
         random,
         changing: None,
@@ -92,7 +95,7 @@ impl World {
         }
         self.cluster.heal();
         self.recover()?;
-        self.clients.resting = true;
+        (self.clients.resting, self.administrator.resting) = (true, true);
         let until = self.cluster.now + RECOVERY_TIMEOUT;
         while let Err(what) = self.is_settled() {
             if self.cluster.now > until {
@@ -138,7 +141,9 @@ impl World {
         self.cluster.take(scene);
         seen?;
         self.change_members();
-        for id in self.cluster.nodes.keys().copied().collect::<Vec<_>>() {
+        let ids: Vec<u64> = self.cluster.nodes.keys().copied().collect();
+        self.administrator.step(&mut self.cluster, *self.random.pick(&ids))?;
+        for id in ids {
             if !self.clients.watchers.iter().any(|watcher| watcher.follows == Some(id)) {
                 self.clients.add_watcher(&self.cluster.scene(), Some(id));
             }
@@ -259,7 +264,7 @@ impl World {
 
     /// Checks that all members hold the same data, and that nothing is pending.
     fn is_settled(&self) -> Result<(), String> {
-        if !self.clients.are_done() || self.changing.is_some() {
+        if !self.clients.are_done() || !self.administrator.is_idle() || self.changing.is_some() {
             return Err("a request has no response".into());
         }
         let leader = self.cluster.leader().ok_or("there is no leader")?;

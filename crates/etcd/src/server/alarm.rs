@@ -81,11 +81,11 @@ impl Server {
         caller: &Caller,
         request: AlarmRequest,
     ) -> Result<AlarmResponse, Status> {
-        self.admin(caller)?;
+        let rules = self.cluster_admin(caller).await?;
         let (member_id, kind) = (request.member_id, request.alarm());
         let alarms = match request.action() {
             AlarmAction::Get => {
-                let mut alarms = self.linearizable_rules().await?.alarms.clone();
+                let mut alarms = rules.alarms.clone();
                 alarms.retain(|alarm| kind == AlarmType::None || alarm.alarm() == kind);
                 alarms
             }

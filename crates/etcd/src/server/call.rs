@@ -90,7 +90,7 @@ macro_rules! calls {
     (@server_stream $self:ident $name:ident $caller:ident $messages:ident) => {
         Box::pin(async move {
             let request = $messages.only($self.metrics()).await?;
-            Ok(Body::Stream($self.$name(&$caller, request)?))
+            Ok(Body::Stream($self.$name(&$caller, request).await?))
         })
         .await
     };
@@ -297,6 +297,33 @@ impl Server {
                 Err(status)
             }
         }
+    }
+
+    /// Serves a unary call without a connection, for simulations. `path` is the gRPC method's, and `token` is
+    /// from `Authenticate`.
+    ///
+    /// # Errors
+    /// The status that a gRPC client would get.
+    pub async fn call_in_process<R: prost::Message + Default>(
+        &self,
+        path: &str,
+        token: Option<&str>,
+        request: &impl prost::Message,
+    ) -> Result<R, tonic::Status> {
+        let convert = |status: Status| tonic::Status::new(status.code, status.text);
+        let place = place(path).ok_or_else(|| convert(unknown(path)))?;
+        let mut headers = HeaderMap::new();
+        if let Some(token) = token {
+            headers.insert("token", token.parse().map_err(|_| convert(errors::INVALID_AUTH_TOKEN))?);
+        }
+        let messages = Messages::from_bytes(&encode(request), self.message_limit(), place as usize);
+        let caller = Caller { headers, common_name: None };
+        let Body::Unary(Some(response)) =
+            self.clone().call(place, caller, messages).await.map_err(convert)?
+        else {
+            return Err(tonic::Status::unimplemented(format!("{path} is not a unary method")));
+        };
+        R::decode(response.slice(grpc::PREFIX..)).map_err(|error| tonic::Status::internal(error.to_string()))
     }
 
     /// The checks that apply to every call before its message is read.

@@ -45,9 +45,10 @@ impl Server {
         request: MemberListRequest,
     ) -> Result<MemberListResponse, Status> {
         if request.linearizable {
-            self.store().linearizable().await?;
+            self.cluster_admin(caller).await?;
+        } else {
+            self.member_admin(caller).await?;
         }
-        self.admin(caller)?;
         Ok(MemberListResponse { header: self.header_at(0), members: self.members() })
     }
 
@@ -57,7 +58,7 @@ impl Server {
         request: MemberAddRequest,
     ) -> Result<MemberAddResponse, Status> {
         check(&request.peer_ur_ls)?;
-        self.admin(caller)?;
+        self.cluster_admin(caller).await?;
         let member = self.store().member_add(request.peer_ur_ls, request.is_learner).await?;
         let member = Some(member.into());
         Ok(MemberAddResponse { header: self.header_at(0), member, members: self.members() })
@@ -68,7 +69,7 @@ impl Server {
         caller: &Caller,
         request: MemberRemoveRequest,
     ) -> Result<MemberRemoveResponse, Status> {
-        self.admin(caller)?;
+        self.cluster_admin(caller).await?;
         let removed = self.store().member_remove(request.id).await;
         removed.map_err(|error| self.alone(error, request.id, Error::NotEnoughStarted))?;
         Ok(MemberRemoveResponse { header: self.header_at(0), members: self.members() })
@@ -80,7 +81,7 @@ impl Server {
         request: MemberUpdateRequest,
     ) -> Result<MemberUpdateResponse, Status> {
         check(&request.peer_ur_ls)?;
-        self.admin(caller)?;
+        self.cluster_admin(caller).await?;
         let updated = self.store().member_update(request.id, request.peer_ur_ls).await;
         updated.map_err(|error| self.alone(error, request.id, Error::Alone))?;
         Ok(MemberUpdateResponse { header: self.header_at(0), members: self.members() })
@@ -91,7 +92,7 @@ impl Server {
         caller: &Caller,
         request: MemberPromoteRequest,
     ) -> Result<MemberPromoteResponse, Status> {
-        self.admin(caller)?;
+        self.cluster_admin(caller).await?;
         let promoted = self.store().member_promote(request.id).await;
         promoted.map_err(|error| self.alone(error, request.id, Error::NotLearner))?;
         Ok(MemberPromoteResponse { header: self.header_at(0), members: self.members() })
@@ -102,7 +103,7 @@ impl Server {
         caller: &Caller,
         request: MoveLeaderRequest,
     ) -> Result<MoveLeaderResponse, Status> {
-        self.admin(caller)?;
+        self.member_admin(caller).await?;
         let status = self.store().status();
         if status.leader != status.member_id {
             return Err(errors::NOT_LEADER);

@@ -20,6 +20,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use super::Server;
 use super::grpc::Body;
 use super::pings::PingCoalescer;
+use super::url_authority::UrlAuthorityRewriter;
 use http_plumbing::server::{CoalescingStream, ConnectionTask, Pool, StreamExecutor};
 
 /// The timeout for a TLS handshake, and for the headers of an HTTP/1.1 request.
@@ -192,6 +193,7 @@ async fn drive<F: ResponseFuture>(
     peer: Peer,
     shutdown: CancellationToken,
 ) {
+    let stream = UrlAuthorityRewriter::new(stream);
     let (wire, begun) = (CoalescingStream::new(PingCoalescer::new(stream)), StreamExecutor::default());
     let mut builder = auto::Builder::new(begun.clone());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE_TIMEOUT);

@@ -71,7 +71,8 @@ fn percent_encoded(text: &str) -> Cow<'_, str> {
 
 /// The messages that a client sends in one call.
 pub struct Messages {
-    body: Incoming,
+    /// `None` if everything is in `buffer`.
+    body: Option<Incoming>,
     /// The bytes received so far of the next message.
     buffer: BytesMut,
     /// Longer messages are refused before they are read.
@@ -87,12 +88,21 @@ impl Messages {
     pub fn new(headers: &HeaderMap, body: Incoming, limit: usize, call: usize) -> Self {
         let encoding = headers.get(ENCODING).and_then(|value| value.to_str().ok());
         let encoding = encoding.filter(|name| !name.is_empty() && *name != "identity").map(str::to_owned);
-        Messages { body, buffer: BytesMut::new(), limit, encoding, json: None, call }
+        Messages { body: Some(body), buffer: BytesMut::new(), limit, encoding, json: None, call }
     }
 
     /// Reads JSON objects from a body without gRPC framing.
     pub fn json(json: Json, body: Incoming, limit: usize, call: usize) -> Self {
-        Messages { body, buffer: BytesMut::new(), limit, encoding: None, json: Some(json), call }
+        Messages { body: Some(body), buffer: BytesMut::new(), limit, encoding: None, json: Some(json), call }
+    }
+
+    /// Reads messages that are already in memory, each with its prefix.
+    pub fn from_bytes(bytes: &[u8], limit: usize, call: usize) -> Self {
+        Messages { body: None, buffer: bytes.into(), limit, encoding: None, json: None, call }
+    }
+
+    async fn frame(&mut self) -> Option<Result<Frame<Bytes>, hyper::Error>> {
+        self.body.as_mut()?.frame().await
     }
 
     /// Reads the only message of a unary call.
@@ -138,7 +148,7 @@ impl Messages {
                 self.buffer.advance(PREFIX);
                 return Ok(Some(self.buffer.split_to(length).freeze()));
             }
-            let data = match self.body.frame().await {
+            let data = match self.frame().await {
                 Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
                 Some(Err(error)) => return Err(Status::with(Code::Unavailable, error.to_string())),
                 None if self.buffer.is_empty() => return Ok(None),
@@ -171,7 +181,7 @@ impl Messages {
             if self.buffer.len() > self.limit.saturating_mul(3) / 2 {
                 return Err(Status::new(Code::ResourceExhausted, "the request is too large"));
             }
-            match self.body.frame().await {
+            match self.frame().await {
                 Some(Ok(frame)) => self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
                 Some(Err(error)) => return Err(Status::with(Code::Unavailable, error.to_string())),
                 None => ended = true,

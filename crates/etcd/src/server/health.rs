@@ -188,7 +188,7 @@ impl Server {
         HealthCheckResponse { status: status.into() }
     }
 
-    pub(super) fn health_watch(
+    pub(super) async fn health_watch(
         &self,
         _: &Caller,
         request: HealthCheckRequest,

@@ -1,5 +1,7 @@
 //! etcd's `KV` service.
 
+use std::sync::Arc;
+
 use prost::Message as _;
 
 use super::auth::{Identity, Rules};
@@ -31,7 +33,7 @@ impl Server {
             self.store().linearizable().await?;
         }
         let permitted = |rules: &Rules, who: Option<&Identity>| rules.may_read(who, &read.keys);
-        let found = self.read(caller, permitted, |view, load| range::page(view, &read, load))?;
+        let found = self.read(caller, permitted, |view, load| range::page(view, &read, load)).await?;
         let revision = found.revision;
         let mut response = txn::read_response(&request, found);
         response.header = self.header_at(revision);
@@ -39,7 +41,7 @@ impl Server {
     }
 
     /// Authorizes and performs a read against one view.
-    fn read<T>(
+    async fn read<T>(
         &self,
         caller: &Caller,
         permitted: impl Fn(&Rules, Option<&Identity>) -> Result<(), Status>,
@@ -47,8 +49,9 @@ impl Server {
     ) -> Result<T, Status> {
         let shared = self.store().shared();
         for _ in 0..MAX_ATTEMPTS {
-            let rules = self.rules();
-            permitted(&rules, self.who(caller, &rules)?.as_ref())?;
+            let check =
+                |rules: Arc<Rules>| permitted(&rules, self.who(caller, &rules)?.as_ref()).map(|()| rules);
+            let rules = self.authorize_locally(check).await?;
             let found =
                 shared.read(|view, load| rules.are_of(&view.settings).then(|| read(view, load)).transpose());
             if let Some(found) = found? {
@@ -63,13 +66,14 @@ impl Server {
         let put = txn::put(&request)?;
         self.require_size(request.encoded_len())?;
         let lease = put.lease;
-        let change = Txn { success: vec![Op::Put(put)], ..Txn::default() };
+        let single = |put| Txn { success: vec![Op::Put(put)], ..Txn::default() };
+        let rebuild = || txn::put(&request).map(single);
         let permitted = |rules: &Rules, who: Option<&Identity>| {
             txn::may_put(&request, rules, who)?;
             // A lease's keys are deleted with it, so attaching a key requires permission to revoke the lease.
             self.may_end(lease, rules, who)
         };
-        let mut done = self.change(caller, change, true, permitted).await?;
+        let mut done = self.change(caller, single(put), rebuild, true, permitted).await?;
         let Some(OpResponse::Put(put)) = done.responses.pop() else {
             unreachable!("unexpected reply to a put: {done:?}")
         };
@@ -86,9 +90,10 @@ impl Server {
     ) -> Result<DeleteRangeResponse, Status> {
         let keys = txn::delete(&request)?;
         self.require_size(request.encoded_len())?;
-        let change = Txn { success: vec![Op::Delete(keys)], ..Txn::default() };
+        let single = |keys| Txn { success: vec![Op::Delete(keys)], ..Txn::default() };
+        let rebuild = || txn::delete(&request).map(single);
         let permitted = |rules: &Rules, who: Option<&Identity>| txn::may_delete(&request, rules, who);
-        let mut done = self.change(caller, change, false, permitted).await?;
+        let mut done = self.change(caller, single(keys), rebuild, false, permitted).await?;
         let deleted = match done.responses.pop() {
             Some(OpResponse::Delete(deleted)) => deleted,
             other => unreachable!("unexpected reply to a delete: {other:?}"),
@@ -103,7 +108,8 @@ impl Server {
     pub(super) async fn txn(&self, caller: &Caller, request: TxnRequest) -> Result<TxnResponse, Status> {
         let cost = txn::cost(&request);
         self.require_space(cost).await?;
-        let change = txn::transaction(&request, self.config().max_txn_ops)?;
+        let build = || txn::transaction(&request, self.config().max_txn_ops);
+        let change = build()?;
         let permitted = |rules: &Rules, who: Option<&Identity>| {
             if !rules.enabled {
                 return Ok(());
@@ -116,10 +122,10 @@ impl Server {
             if !txn::is_serializable(&request) {
                 self.store().linearizable().await?;
             }
-            self.read(caller, permitted, |view, load| Core::read_only(view, &change, load))?
+            self.read(caller, permitted, |view, load| Core::read_only(view, &change, load)).await?
         } else {
             self.require_size(request.encoded_len())?;
-            self.change(caller, change, cost > 0, permitted).await?
+            self.change(caller, change, build, cost > 0, permitted).await?
         };
         self.metrics().txn.add(1);
         let revision = done.revision;
@@ -133,7 +139,7 @@ impl Server {
         caller: &Caller,
         request: CompactionRequest,
     ) -> Result<CompactionResponse, Status> {
-        self.admin(caller)?;
+        self.cluster_admin(caller).await?;
         let done = match request.physical {
             true => self.store().compact_and_wait(request.revision).await,
             false => self.store().compact(request.revision).await,
@@ -147,28 +153,30 @@ impl Server {
     }
 
     /// Applies a change if it is permitted, both now and when it is sequenced. `adds` means that it needs
-    /// space.
+    /// space. `rebuild` returns the change again for a retry, which saves a copy when none is needed.
     async fn change(
         &self,
         caller: &Caller,
         change: Txn,
+        rebuild: impl Fn() -> Result<Txn, Status>,
         adds: bool,
         permitted: impl Fn(&Rules, Option<&Identity>) -> Result<(), Status>,
     ) -> Result<Done, Status> {
         let mut change = Some(change);
-        for last in (0..MAX_ATTEMPTS).rev() {
-            let rules = self.rules();
+        let check = |rules: Arc<Rules>| {
             let who = self.who(caller, &rules)?;
             rules.refuse_by_alarm(adds)?;
             permitted(&rules, who.as_ref())?;
-            // A copy for a retry is needed only if authentication is enabled.
-            let txn = if rules.enabled && last > 0 { change.clone() } else { change.take() };
-            let Some(txn) = txn else { break };
-            let request = Box::new(Request::Txn(txn));
-            match self.store().ask(Request::Permitted { auth: rules.state.clone(), request }).await {
+            Ok(rules.state.clone())
+        };
+        for _ in 0..MAX_ATTEMPTS {
+            let auth = self.authorize(&check).await?;
+            let request = Box::new(Request::Txn(change.take().map_or_else(&rebuild, Ok)?));
+            match self.store().ask(Request::Permitted { auth, request }).await {
                 Ok(Reply::Txn(done)) => return Ok(done),
                 Ok(other) => unreachable!("unexpected reply to a transaction: {other:?}"),
-                Err(Error::AuthOldRevision) if last > 0 && change.is_some() => {}
+                // This reply arrives only after this member has applied the newer rules.
+                Err(Error::AuthOldRevision) => {}
                 Err(error) => return Err(error.into()),
             }
         }

@@ -30,10 +30,9 @@ impl Server {
     }
 
     /// Requires an authenticated caller, if authentication is enabled.
-    fn known(&self, caller: &Caller) -> Result<(), Status> {
-        let rules = self.rules();
-        let who = self.who(caller, &rules)?;
-        if rules.enabled && who.is_none() { Err(errors::USER_EMPTY) } else { Ok(()) }
+    fn known(&self, caller: &Caller, rules: &Rules) -> Result<Option<Identity>, Status> {
+        let who = self.who(caller, rules)?;
+        if rules.enabled && who.is_none() { Err(errors::USER_EMPTY) } else { Ok(who) }
     }
 
     pub(super) async fn lease_grant(
@@ -42,8 +41,7 @@ impl Server {
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Status> {
         self.require_space(COST).await?;
-        self.known(caller)?;
-        self.rules().refuse_by_alarm(true)?;
+        self.authorize(|rules| self.known(caller, &rules).and_then(|_| rules.refuse_by_alarm(true))).await?;
         let ttl = request.ttl.max(self.config().min_lease_ttl);
         let granted = match request.id {
             0 => match self.store().lease_grant(self.random_id(), ttl).await {
@@ -74,10 +72,12 @@ impl Server {
         caller: &Caller,
         request: LeaseRevokeRequest,
     ) -> Result<LeaseRevokeResponse, Status> {
-        self.known(caller)?;
-        let rules = self.rules();
-        rules.refuse_by_alarm(false)?;
-        self.may_end(request.id, &rules, self.who(caller, &rules)?.as_ref())?;
+        self.authorize(|rules| {
+            let who = self.known(caller, &rules)?;
+            rules.refuse_by_alarm(false)?;
+            self.may_end(request.id, &rules, who.as_ref())
+        })
+        .await?;
         let revision = self.store().lease_revoke(request.id).await?;
         self.metrics().lease_revoked.add(1);
         Ok(LeaseRevokeResponse { header: self.header_at(revision) })
@@ -88,12 +88,11 @@ impl Server {
         caller: &Caller,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        self.known(caller)?;
-        if request.keys {
-            let rules = self.rules();
-            let who = self.who(caller, &rules)?;
-            self.may_see(&[request.id], &rules, who.as_ref())?;
-        }
+        self.authorize(|rules| {
+            let who = self.known(caller, &rules)?;
+            if request.keys { self.may_see(&[request.id], &rules, who.as_ref()) } else { Ok(()) }
+        })
+        .await?;
         let nothing =
             LeaseTimeToLiveResponse { header: self.header(), id: request.id, ttl: -1, ..Default::default() };
         Ok(match self.store().lease_time_to_live(request.id).await {
@@ -123,9 +122,12 @@ impl Server {
         caller: &Caller,
         _: LeaseLeasesRequest,
     ) -> Result<LeaseLeasesResponse, Status> {
-        let rules = self.rules();
-        let ids = self.store().leases();
-        self.may_see(&ids, &rules, self.who(caller, &rules)?.as_ref())?;
+        let ids = self
+            .authorize_locally(|rules| {
+                let ids = self.store().leases();
+                self.may_see(&ids, &rules, self.who(caller, &rules)?.as_ref()).map(|()| ids)
+            })
+            .await?;
         let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
         Ok(LeaseLeasesResponse { header: self.header(), leases })
     }
@@ -154,11 +156,8 @@ impl Server {
         // Take the header first, so that no client sees a lease renewed at a revision at which it had
         // expired.
         let header = self.header();
-        let rules = self.rules();
-        if rules.enabled {
-            let who = self.who(caller, &rules)?.ok_or(errors::USER_EMPTY)?;
-            self.may_end(request.id, &rules, Some(&who))?;
-        }
+        self.authorize(|rules| self.may_end(request.id, &rules, self.known(caller, &rules)?.as_ref()))
+            .await?;
         let ttl = match self.store().lease_keep_alive(request.id).await {
             Ok(ttl) => ttl,
             Err(Error::LeaseNotFound) => 0,

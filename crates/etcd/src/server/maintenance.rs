@@ -18,7 +18,7 @@ const PIECES: usize = 4;
 
 impl Server {
     pub(super) async fn status(&self, caller: &Caller, _: StatusRequest) -> Result<StatusResponse, Status> {
-        self.admin(caller)?;
+        self.member_admin(caller).await?;
         let status = self.store().status();
         let size = self.store().size() as i64;
         let mut errors = Vec::new();
@@ -53,14 +53,18 @@ impl Server {
         caller: &Caller,
         _: DefragmentRequest,
     ) -> Result<DefragmentResponse, Status> {
-        self.admin(caller)?;
+        self.member_admin(caller).await?;
         self.store().defragment().await?;
         Ok(DefragmentResponse { header: None })
     }
 
     /// Streams a snapshot in the format that upstream's tools restore.
-    pub(super) fn snapshot(&self, caller: &Caller, _: SnapshotRequest) -> Result<ResponseStream, Status> {
-        self.admin(caller)?;
+    pub(super) async fn snapshot(
+        &self,
+        caller: &Caller,
+        _: SnapshotRequest,
+    ) -> Result<ResponseStream, Status> {
+        self.member_admin(caller).await?;
         let (pieces, receiver) = mpsc::channel(PIECES);
         let store = self.store().clone();
         (self.world().spawn_blocking)(Box::new(move || {
@@ -79,7 +83,7 @@ impl Server {
     }
 
     pub(super) async fn hash(&self, caller: &Caller, _: HashRequest) -> Result<HashResponse, Status> {
-        self.admin(caller)?;
+        self.member_admin(caller).await?;
         let store = self.store().clone();
         let hash = self.world().wait(move || store.hash()).await.ok_or(errors::STOPPED)?;
         Ok(HashResponse { header: self.header_at(hash.revision), hash: hash.hash })
@@ -90,7 +94,11 @@ impl Server {
         caller: &Caller,
         request: HashKvRequest,
     ) -> Result<HashKvResponse, Status> {
-        self.admin(caller)?;
+        self.member_admin(caller).await?;
+        if request.revision > self.store().revision() && self.store().status().leader != 0 {
+            // Another member may have acknowledged that revision.
+            self.store().linearizable().await?;
+        }
         let store = self.store().clone();
         let hash =
             self.world().wait(move || store.hash_kv(request.revision)).await.ok_or(errors::STOPPED)??;
@@ -108,7 +116,7 @@ impl Server {
         caller: &Caller,
         request: DowngradeRequest,
     ) -> Result<DowngradeResponse, Status> {
-        self.admin(caller)?;
+        self.cluster_admin(caller).await?;
         match request.action() {
             // An older etcd can restore a saved snapshot, but can never read this data directory.
             DowngradeAction::Validate | DowngradeAction::Enable => Err(match is_version(&request.version) {

@@ -20,6 +20,7 @@ mod gateway;
 mod grpc;
 mod health;
 mod kv;
+mod lag;
 mod lease;
 mod maintenance;
 mod metrics;
@@ -27,6 +28,7 @@ mod operations;
 mod pings;
 mod queues;
 pub(crate) mod txn;
+mod url_authority;
 mod watch;
 
 use std::sync::Arc;
@@ -196,12 +198,6 @@ impl Server {
         let rules = Arc::new(Rules::new(settings));
         self.0.rules.store(Arc::clone(&rules));
         rules
-    }
-
-    /// Like [`Server::rules`], but includes every change that any member has acknowledged.
-    async fn linearizable_rules(&self) -> Result<Arc<Rules>, Status> {
-        self.store().linearizable().await?;
-        Ok(self.rules())
     }
 
     /// Becomes true when there has been no leader for some time.

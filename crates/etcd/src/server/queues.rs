@@ -166,7 +166,11 @@ impl Server {
         Ok(LeaderResponse { header: answer.header, kv: Some(kv) })
     }
 
-    pub(super) fn observe(&self, caller: &Caller, request: LeaderRequest) -> Result<ResponseStream, Status> {
+    pub(super) async fn observe(
+        &self,
+        caller: &Caller,
+        request: LeaderRequest,
+    ) -> Result<ResponseStream, Status> {
         let observer =
             Observer { server: self.clone(), caller: caller.clone(), name: request.name, leader: None };
         Ok(Box::pin(stream::unfold(Some(observer), |observer| async {

@@ -38,16 +38,10 @@ impl Server {
         Ok(name.map(|name| Identity { user: name.to_string(), revision: rules.revision }))
     }
 
-    /// Requires the caller to be an administrator.
-    pub(in crate::server) fn admin(&self, caller: &Caller) -> Result<(), Status> {
-        let rules = self.rules();
-        rules.admin(self.who(caller, &rules)?.as_ref())
-    }
-
     async fn manage(&self, caller: &Caller, command: Command) -> Result<Option<ResponseHeader>, Status> {
         for _ in 0..MAX_ATTEMPTS {
-            let rules = self.rules();
-            rules.admin(self.who(caller, &rules)?.as_ref())?;
+            // A plan that fails or changes nothing never reaches the leader, so its input must not lag.
+            let rules = self.cluster_admin(caller).await?;
             let done = match plan(&rules, &command)? {
                 Some(change) => self.store().change_settings(change).await?,
                 None => true,
@@ -107,8 +101,7 @@ impl Server {
         caller: &Caller,
         _: AuthStatusRequest,
     ) -> Result<AuthStatusResponse, Status> {
-        self.admin(caller)?;
-        let rules = self.linearizable_rules().await?;
+        let rules = self.cluster_admin(caller).await?;
         let header = self.header();
         Ok(AuthStatusResponse { header, enabled: rules.enabled, auth_revision: rules.revision })
     }
@@ -142,7 +135,7 @@ impl Server {
         request: AuthUserAddRequest,
     ) -> Result<AuthUserAddResponse, Status> {
         // Authorize before the expensive password hash.
-        self.admin(caller)?;
+        self.cluster_admin(caller).await?;
         let without = request.options.is_some_and(|options| options.no_password);
         let password = if without { None } else { Some(self.hash_password(request.password).await?) };
         let command = Command::AddUser { name: request.name, password };
@@ -169,8 +162,7 @@ impl Server {
         caller: &Caller,
         _: AuthUserListRequest,
     ) -> Result<AuthUserListResponse, Status> {
-        let rules = self.linearizable_rules().await?;
-        rules.admin(self.who(caller, &rules)?.as_ref())?;
+        let rules = self.cluster_admin(caller).await?;
         Ok(AuthUserListResponse { header: self.header(), users: rules.users.keys().cloned().collect() })
     }
 
@@ -188,7 +180,7 @@ impl Server {
         caller: &Caller,
         request: AuthUserChangePasswordRequest,
     ) -> Result<AuthUserChangePasswordResponse, Status> {
-        self.admin(caller)?;
+        self.cluster_admin(caller).await?;
         // An empty password means none: the user cannot log in with it.
         let password = if request.password.is_empty() {
             String::new()
@@ -253,8 +245,7 @@ impl Server {
         caller: &Caller,
         _: AuthRoleListRequest,
     ) -> Result<AuthRoleListResponse, Status> {
-        let rules = self.linearizable_rules().await?;
-        rules.admin(self.who(caller, &rules)?.as_ref())?;
+        let rules = self.cluster_admin(caller).await?;
         Ok(AuthRoleListResponse { header: self.header(), roles: rules.roles.keys().cloned().collect() })
     }
 

@@ -99,7 +99,7 @@ impl Watches {
         if !self.asked_all && self.ended.is_none() && self.wakers.has_woken() {
             let asked = self.messages.next::<WatchRequest>(self.server.metrics()).now_or_never();
             match asked.transpose()? {
-                Some(Some(request)) => self.request(request),
+                Some(Some(request)) => self.request(request).await,
                 Some(None) => self.asked_all = true,
                 None => {}
             }
@@ -130,7 +130,7 @@ impl Watches {
                 tokio::task::yield_now().await;
             }
             match self.news().await? {
-                StreamEvent::Asked(Some(request)) => self.request(request),
+                StreamEvent::Asked(Some(request)) => self.request(request).await,
                 StreamEvent::Asked(None) => self.asked_all = true,
                 StreamEvent::Woken(id) => self.take(id),
                 StreamEvent::Tick => self.tick(),
@@ -172,11 +172,15 @@ impl Watches {
         append(&mut self.answers, &WatchResponse { header, ..response }, events);
     }
 
-    fn request(&mut self, request: WatchRequest) {
-        let revision = self.server.store().revision();
+    async fn request(&mut self, request: WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
-                let answer = match self.create(request, revision) {
+                let (server, caller, keys) = (&self.server, &self.caller, watcher::watch(&request, 0).keys);
+                let permitted = server
+                    .authorize_locally(|rules| rules.may_read(server.who(caller, &rules)?.as_ref(), &keys))
+                    .await;
+                let revision = self.server.store().revision();
+                let answer = match self.create(request, revision, permitted) {
                     Ok(watch_id) => WatchResponse { watch_id, created: true, ..Default::default() },
                     Err(cancel_reason) => WatchResponse {
                         watch_id: NO_WATCH,
@@ -190,6 +194,7 @@ impl Watches {
             }
             Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })) => {
                 if self.remove(watch_id) {
+                    let revision = self.server.store().revision();
                     self.say(revision, WatchResponse { watch_id, canceled: true, ..Default::default() });
                 }
             }
@@ -200,14 +205,16 @@ impl Watches {
 
     /// Creates a watch, and returns its ID or the reason for refusing it. `revision` is the one reported to
     /// the client.
-    fn create(&mut self, request: WatchCreateRequest, revision: i64) -> Result<i64, String> {
+    fn create(
+        &mut self,
+        request: WatchCreateRequest,
+        revision: i64,
+        permitted: Result<(), Status>,
+    ) -> Result<i64, String> {
         if request.start_revision < 0 {
             return Err(errors::COMPACTED.text.into());
         }
-        let rules = self.server.rules();
         let watch = watcher::watch(&request, revision);
-        let permitted =
-            self.server.who(&self.caller, &rules).and_then(|who| rules.may_read(who.as_ref(), &watch.keys));
         // Include the code, as Go prints gRPC errors.
         permitted.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code, status.text))?;
         if watch.keys.end().is_some_and(|end| end <= watch.keys.start.as_ref()) {

@@ -110,3 +110,27 @@ async fn grpc_health_is_of_the_whole_server() {
         refused(Code::NotFound, "unknown service")
     );
 }
+
+#[tokio::test]
+async fn a_url_is_accepted_as_the_authority() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    // Recorded from etcdctl 3.4.16: `--endpoints http://127.0.0.1:37381 endpoint status`.
+    const FRAMES: &[u8] = b"\
+        \x00\x00\x00\x04\x00\x00\x00\x00\x00\x00\x00\x76\x01\x04\x00\x00\x00\x01\x83\x86\x45\x97\x60\xa9\
+        \x24\x88\x2d\x9d\xcb\x65\x71\xaf\xa0\x66\xa9\x25\xa8\x75\x10\xac\x6e\x48\xd3\x6a\x3f\x41\x90\x9d\
+        \x29\xae\xe3\x0c\x04\x4e\xae\x05\xc0\xb8\x6e\x32\xeb\x2f\x07\x5f\x8b\x1d\x75\xd0\x62\x0d\x26\x3d\
+        \x4c\x4d\x65\x64\x7a\x8a\x9a\xca\xc8\xb4\xc7\x60\x2b\x89\xc5\xc1\x40\x02\x74\x65\x86\x4d\x83\x35\
+        \x05\xb1\x1f\x40\x89\x9a\xca\xc8\xb2\x4d\x49\x4f\x6a\x7f\x86\x0b\xef\x81\xa7\x01\x6f\x40\x8d\x25\
+        \x06\x2d\x49\x58\x75\x99\x6e\xe5\xb1\x06\x3d\x5f\x03\x33\x2e\x34\x00\x00\x05\x00\x01\x00\x00\x00\
+        \x01\x00\x00\x00\x00\x00";
+    const RST_STREAM: &[u8] = &[0, 0, 4, 3, 0, 0, 0, 0, 1];
+    let served = TestServer::new(etcd::server::Config::default()).await;
+    let mut stream = tokio::net::TcpStream::connect(served.address).await.expect("connects");
+    stream.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", FRAMES].concat()).await.expect("sends");
+    let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
+    let mut response = Vec::new();
+    while !has(&response, etcd::server::VERSION.as_bytes()) {
+        assert!(!has(&response, RST_STREAM), "the stream was reset");
+        assert_ne!(stream.read_buf(&mut response).await.expect("reads"), 0, "the connection was closed");
+    }
+}
