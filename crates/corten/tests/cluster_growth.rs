@@ -1,5 +1,6 @@
 //! Tests growing a cluster beyond one machine, as docs/datastore.md describes: the store of `corten up`
-//! becomes the first of three etcd members, and the other two continue without it.
+//! becomes the first of three etcd members, and the other two continue without it. Also tests the backup of a
+//! member's directory.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -116,4 +117,40 @@ async fn one_store_becomes_three_members() {
     let found: Vec<_> = all.kvs.iter().map(|kv| (&*kv.key, &*kv.value, kv.create_revision)).collect();
     assert_eq!(found[0], (&b"/registry/a"[..], &b"2"[..], 2));
     assert_eq!((found.len(), found[1].0, found[1].1), (2, &b"/registry/b"[..], &b"3"[..]));
+}
+
+#[tokio::test]
+async fn the_v2_client_backs_up_a_member_and_explains_what_is_missing() {
+    let temporary = tempfile::tempdir().unwrap();
+    let path = |name: &str| temporary.path().join(name);
+    let ports = || {
+        [(); 6].map(|()| TcpListener::bind("127.0.0.1:0").unwrap()).map(|it| it.local_addr().unwrap().port())
+    };
+    let etcdctl = |api: &str, words: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_corten"));
+        command.current_dir(temporary.path()).env("ETCDCTL_API", api).arg("etcdctl").args(words);
+        let said = command.output().unwrap();
+        (said.status.success(), String::from_utf8([said.stdout, said.stderr].concat()).unwrap())
+    };
+    let backup = |to: &str| {
+        assert_eq!(etcdctl("2", &["backup", "--data-dir=a", "--backup-dir", to]), (true, String::new()));
+    };
+    let member = start(&path("a"), &ports(), 1).await;
+    for words in [&["set", "a", "1"][..], &["mk", "a", "1"], &["mkdir", "a"]] {
+        for (api, advice) in [("3", "set ETCDCTL_API=2"), ("2", "start it with --enable-v2")] {
+            let (is_ok, text) = etcdctl(api, &[&["--endpoints", &member.url], words].concat());
+            assert!(!is_ok && text.contains(advice), "{words:?}: {text}");
+        }
+    }
+    assert_eq!(etcdctl("3", &["--version"]), etcdctl("3", &["version"]));
+
+    member.etcdctl(&["put", "key", "running"]).await;
+    backup("running");
+    member.etcdctl(&["put", "key", "killed"]).await;
+    drop(member);
+    backup("killed");
+    for name in ["running", "killed"] {
+        let restored = start(&path(name), &ports(), 1).await;
+        assert_eq!(restored.etcdctl(&["get", "key", "--print-value-only"]).await.trim(), name);
+    }
 }

@@ -117,6 +117,9 @@ fn parse(words: &[Bytes], world: World) -> Result<Call, ParseStop> {
         let command = path.last().copied().unwrap_or(&ROOT);
         let shared = path.iter().flat_map(|command| command.shared);
         let flags: Vec<_> = command.flags.iter().chain(shared).collect();
+        // The v2 client's spelling.
+        let word =
+            if path.len() == 1 && word == "--version" { &Bytes::from_static(b"version") } else { word };
         match flags::take(word, words.get(at), &flags, &mut values) {
             Err(error) => {
                 // Print the help of the command, whose name may come after the bad flag.
@@ -145,17 +148,25 @@ fn parse(words: &[Bytes], world: World) -> Result<Call, ParseStop> {
                     path.push(below);
                 }
                 None if path.len() > 1 => return Err(ParseStop::Help(path)),
-                None => {
-                    let word = go::quote(word);
-                    let error =
-                        format!("unknown command {word} for \"etcdctl\"\nRun 'etcdctl --help' for usage.");
-                    return Err(ParseStop::Wrong(None, error));
-                }
+                None => return Err(ParseStop::Wrong(None, unknown_command(word))),
             },
         }
     }
     variables(&path, &mut values, &world.variables).map_err(|error| ParseStop::Wrong(None, error))?;
     Ok(Call { path, flags: values, arguments, separator, world })
+}
+
+fn unknown_command(word: &[u8]) -> String {
+    let advice = if crate::ctl_v2::has_command(word) {
+        let instead = if word == b"set" || word == b"mk" { "use put, or " } else { "" };
+        format!(
+            "It is a command of the v2 API: {instead}set ETCDCTL_API=2. The server then needs --enable-v2, and \
+             keeps v2 keys apart from v3 keys."
+        )
+    } else {
+        "Run 'etcdctl --help' for usage.".to_owned()
+    };
+    format!("unknown command {} for \"etcdctl\"\n{advice}", go::quote(word))
 }
 
 /// Finds a command by its name or by a unique prefix.

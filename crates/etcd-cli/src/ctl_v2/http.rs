@@ -185,6 +185,10 @@ impl HttpResponse {
             }
             Err(_) => match serde_json::from_slice::<serde_json::Value>(&self.body) {
                 Ok(message) => message["message"].as_str().unwrap_or_default().to_owned(),
+                // The v2 API's own 404 is JSON.
+                Err(_) if self.status == StatusCode::NOT_FOUND => {
+                    "the server does not serve the v2 API: start it with --enable-v2, or unset ETCDCTL_API to use v3".into()
+                }
                 Err(_) => "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint.".into(),
             },
         };

@@ -63,6 +63,11 @@ const COMMANDS: &str = "\
    exec-watch      watch a key for changes and exec an executable
    member          member add, remove and list subcommands";
 
+/// Whether the v2 client has a command of this name.
+pub(crate) fn has_command(name: &[u8]) -> bool {
+    COMMANDS.lines().any(|line| line.split_whitespace().next().is_some_and(|known| known.as_bytes() == name))
+}
+
 /// The state that all commands share.
 struct Context {
     client: Client,
@@ -117,8 +122,13 @@ async fn command(args: &[String]) -> Result<u8, Failure> {
     };
     if name == "backup" {
         let known = ["data-dir", "backup-dir", "wal-dir", "backup-wal-dir"];
-        let flags =
-            [value(&["data-dir"]), value(&["backup-dir"]), value(&["wal-dir"]), value(&["backup-wal-dir"])];
+        let flags = [
+            value(&["data-dir"]),
+            value(&["backup-dir"]),
+            value(&["wal-dir"]),
+            value(&["backup-wal-dir"]),
+            switch(&["with-v3"]),
+        ];
         let (args, _) = Args::read(args, &flags, false).map_err(bad)?;
         let [from, to] = [args.text(known[0]), args.text(known[1])];
         if from.is_empty() || to.is_empty() {

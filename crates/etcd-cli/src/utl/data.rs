@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use etcd::bbolt::{Snapshot, defragment};
 use etcd::disk::{Disk, RealDisk, create_anew, rename_durably};
-use etcd::{Config, Store, Writer};
+use etcd::{Backup, Config, Store, Writer};
 
 use super::{ERROR, Failure, open, reason, upstream};
 
@@ -25,14 +25,19 @@ pub(super) fn make_empty(directory: &Path) -> Result<(), Failure> {
     }
 }
 
-pub(super) fn open_store(directory: &Path, config: Config) -> Result<(Store, Writer), Failure> {
-    // An empty directory would become a new store.
+fn require_store(directory: &Path) -> Result<(), Failure> {
     if !directory.join("meta").exists() {
         return Err(Failure::new(
             ERROR,
             format!("{} is not a data directory of this etcd", directory.display()),
         ));
     }
+    Ok(())
+}
+
+pub(super) fn open_store(directory: &Path, config: Config) -> Result<(Store, Writer), Failure> {
+    // An empty directory would become a new store.
+    require_store(directory)?;
     Ok(Store::open(config, Arc::new(RealDisk::new(directory)))?)
 }
 
@@ -99,17 +104,18 @@ pub(super) fn write_file(
     written
 }
 
-/// Copies the newest state, without older revisions.
+/// Copies the newest state, without older revisions. The store may be running.
 pub(super) fn backup(directory: &Path, to: &Path) -> Result<(), Failure> {
     if upstream::database(directory).exists() {
         let text = "this is a data directory of upstream's etcd: convert it with `snapshot restore DIRECTORY \
          --data-dir …`";
         return Err(Failure::new(ERROR, text));
     }
-    let (store, _writer) = open_store(directory, Config::default())?;
+    require_store(directory)?;
+    let backup = Backup::of_directory(&RealDisk::new(directory))?;
     make_empty(to)?;
     let disk = RealDisk::new(to);
-    etcd::restore(&disk, store.backup())?;
+    etcd::restore(&disk, backup)?;
     disk.sync_dir().map_err(|error| Failure::new(ERROR, reason(&error)))?;
     Ok(())
 }

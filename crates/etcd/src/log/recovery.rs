@@ -78,6 +78,22 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<RecoveredStat
         begin(disk, new_cluster_id)?;
         names = list(disk)?;
     }
+    let (recovered, Leftovers { torn, oldest }) = read(disk, &names)?;
+    // Nothing has been changed so far. From here on, the directory is known to be valid.
+    finish(disk, &names, recovered.last_segment, torn, oldest, recovered.snapshot)?;
+    Ok(recovered)
+}
+
+/// What a crash has left to be removed.
+pub(crate) struct Leftovers {
+    /// Where to truncate the last segment.
+    torn: Option<u64>,
+    /// The oldest segment that is still needed.
+    oldest: u64,
+}
+
+/// Reads and validates the files of a store, and changes nothing.
+pub(crate) fn read(disk: &dyn Disk, names: &[String]) -> Result<(RecoveredState, Leftovers), OpenError> {
     let FileHeader { cluster_id, number: member_id, .. } = read_meta(disk)?;
 
     let snapshots: Vec<u64> = names.iter().filter_map(|name| snapshot_seq(name)).collect();
@@ -125,16 +141,14 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<RecoveredStat
         segments.add(Segment { number, salt: header.salt(), file });
     }
 
-    // Nothing has been changed so far. From here on, the directory is known to be valid.
     let snapshot = snapshots.iter().max().copied();
-    finish(disk, &names, last, torn, oldest, snapshot)?;
     let Replay { view, positions, end, replayed, raft, .. } = replay;
     *segments.positions() = positions;
     let chain = Chain { salt: 0, next_seq: end.next_seq, prev: end.prev };
     let from_segment = start.position.segment();
     let raft = raft.map(RecoveredRaftLog::finish);
     let last_segment = last;
-    Ok(RecoveredState {
+    let recovered = RecoveredState {
         cluster_id,
         member_id,
         view: view.loaded(),
@@ -145,10 +159,11 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<RecoveredStat
         snapshot,
         from_segment,
         raft,
-    })
+    };
+    Ok((recovered, Leftovers { torn, oldest }))
 }
 
-pub(super) fn list(disk: &dyn Disk) -> Result<Vec<String>, OpenError> {
+pub(crate) fn list(disk: &dyn Disk) -> Result<Vec<String>, OpenError> {
     disk.list().map_err(io_error("listing the data directory"))
 }
 
