@@ -145,6 +145,36 @@ pub fn install(lists: &[&[Package]]) -> Result<()> {
     Ok(())
 }
 
+/// Installs SeaweedFS, an S3 server that Debian lacks, from conda-forge. Returns a `PATH` on which its `weed`
+/// is found, if it has to be changed.
+pub fn install_s3_server() -> Result<Option<std::ffi::OsString>> {
+    if find("weed").is_ok() {
+        return Ok(None);
+    }
+    let prefix = crate::run::target().join("seaweedfs");
+    if !prefix.join("bin/weed").is_file() {
+        if find("micromamba").is_err() {
+            println!(
+                "    neither weed nor micromamba is on PATH: the test of snapshots in S3 will be skipped"
+            );
+            return Ok(None);
+        }
+        let create = [
+            "create",
+            "--yes",
+            "--quiet",
+            "--override-channels",
+            "-c",
+            "conda-forge",
+            "seaweedfs=4.18",
+            "-p",
+        ];
+        run(command("micromamba", &create).arg(&prefix))?;
+    }
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    Ok(Some(std::env::join_paths(std::env::split_paths(&path).chain([prefix.join("bin")]))?))
+}
+
 pub fn is_root() -> Result<bool> {
     Ok(output(&mut command("id", &["-u"]))?.trim() == "0")
 }

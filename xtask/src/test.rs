@@ -54,6 +54,7 @@ pub fn run(args: &[String]) -> Result<()> {
             packages::CURL,
         ])
     })?;
+    let path = step("an S3 server", packages::install_s3_server)?.map(|path| ("PATH", path));
     step("nextest", || {
         if output(&mut command("cargo", &["nextest", "--version"])).is_err() {
             execute(&mut command("cargo", &["install", "--locked", "cargo-nextest"]))?;
@@ -68,7 +69,9 @@ pub fn run(args: &[String]) -> Result<()> {
     }
     let nextest = ["nextest", "run", "--cargo-profile", "ci"];
     let long_form = full.first().map(|_| ("CORTEN_FULL_TESTS", "1"));
-    step("tests", || execute(command("cargo", &nextest).arg("--workspace").args(&filters).envs(long_form)))?;
+    step("tests", || {
+        execute(command("cargo", &nextest).arg("--workspace").args(&filters).envs(long_form).envs(path))
+    })?;
     if full.is_empty() {
         return Ok(());
     }

@@ -10,7 +10,7 @@ const MAY_PREEXIST: [&str; 8] =
     [LOCK, "images", "node.conf", "pki", "snapshots", "store", "store.before-restore", "store.new"];
 
 /// All other entries. A `.new` file is left by a crash during a write.
-const CREATED_BY_CLUSTER: [&str; 22] = [
+const CREATED_BY_CLUSTER: &[&str] = &[
     "admin.conf",
     "admin.conf.new",
     "cluster.json",
@@ -30,6 +30,8 @@ const CREATED_BY_CLUSTER: [&str; 22] = [
     "logs",
     "node.conf.new",
     "nodes",
+    "s3-secrets.json",
+    "s3-secrets.json.new",
     "storage-class.json",
     "storage-class.json.new",
     "volumes",
@@ -50,7 +52,7 @@ fn among(names: &[&str], name: &OsStr) -> bool {
 
 /// Whether this name, at the top of a data directory, is the cluster's.
 pub fn is_own(name: &OsStr) -> bool {
-    among(&MAY_PREEXIST, name) || among(&CREATED_BY_CLUSTER, name)
+    among(&MAY_PREEXIST, name) || among(CREATED_BY_CLUSTER, name)
 }
 
 /// In a directory without a cluster, the first entry that has one of the cluster's names but may belong to

@@ -12,6 +12,8 @@ use sha2::{Digest, Sha256};
 use super::invitation::InvitedNode;
 use super::options::{ControlPlaneOptions, Feature, NodeOptions};
 use super::ranges::Ranges;
+use super::s3_options::S3Options;
+use super::s3_secrets::S3Secrets;
 use super::{config_file, contents};
 use crate::flags::etcd::EtcdFlags;
 use crate::flags::eviction::EvictionFlags;
@@ -72,6 +74,8 @@ pub struct Settings {
     pub snapshot_retention: Option<usize>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_dir: Option<PathBuf>,
+    #[serde(default, skip_serializing_if = "S3Options::is_empty")]
+    pub s3: S3Options,
     /// The external etcd, if one replaces the built-in store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdFlags>,
@@ -226,6 +230,7 @@ impl Directory {
         }
         let mut settings: Settings = tree::from_value(raw)
             .with_context(|| format!("{} is damaged; nothing was changed", path.display()))?;
+        settings.s3.secrets = S3Secrets::load(&self.s3_secrets())?;
         // This is a copy, or was moved away for a new cluster. With the other cluster's ID it would kill that
         // cluster's pods.
         let origin = settings.data_dir.as_ref().map(|root| Directory { root: root.into() });
@@ -238,7 +243,8 @@ impl Directory {
     pub fn save(&self, settings: &Settings) -> Result<()> {
         let mut text = serde_json::to_vec_pretty(settings).context("writing the cluster's settings")?;
         text.push(b'\n');
-        write_file(&self.settings_path(), &text, 0o644)
+        write_file(&self.settings_path(), &text, 0o644)?;
+        settings.s3.secrets.save(&self.s3_secrets())
     }
 
     /// Records an invitation, so that the node may renew its serving certificate for this name and address.
@@ -289,6 +295,9 @@ impl Directory {
     /// The socket on which the store serves the etcd API.
     pub fn etcd_socket(&self) -> PathBuf {
         self.root.join("etcd.sock")
+    }
+    fn s3_secrets(&self) -> PathBuf {
+        self.root.join("s3-secrets.json")
     }
     /// The snapshot directory.
     pub fn snapshots(&self, settings: Option<&Settings>) -> PathBuf {

@@ -16,6 +16,8 @@ pub mod ranges;
 pub mod reserve;
 pub mod routing;
 pub mod run_record;
+pub mod s3_options;
+pub mod s3_secrets;
 pub mod saved_settings;
 pub mod token;
 

@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::directory::{SECURE_PORT, Settings};
+use super::s3_secrets;
 
 /// Chosen at the first start, and fixed for the life of the cluster.
 pub const FIXED: [&str; 4] = ["cluster-cidr", "service-cluster-ip-range", "node-name", "cluster-domain"];
@@ -15,7 +16,12 @@ const STICKY: [&str; 3] = ["etcd-", "encryption-provider-config", "container-run
 
 /// Whether a key returns to its default when it is removed from the configuration file.
 pub fn follows_the_file(key: &str) -> bool {
-    !FIXED.contains(&key) && !STICKY.iter().any(|start| key.starts_with(start))
+    is_s3(key) || (!FIXED.contains(&key) && !STICKY.iter().any(|start| key.starts_with(start)))
+}
+
+/// These keys have k3s's names, but nothing to do with the external etcd.
+fn is_s3(key: &str) -> bool {
+    key.starts_with("etcd-s3")
 }
 
 /// The JSON pointer to a flag's value in [`Settings`].
@@ -34,13 +40,17 @@ fn pointer(key: &str) -> String {
         "registry-mirror" => "/registryMirrors".to_owned(),
         "certificate-validity-period" => "/certificateValidity".to_owned(),
         _ if key.starts_with("eviction-") => format!("/eviction/{name}"),
+        _ if is_s3(key) => format!("/s3/{name}"),
         _ if key.starts_with("etcd-") => format!("/etcd/{name}"),
         _ => format!("/{name}"),
     }
 }
 
-/// The saved values of a flag, in command-line syntax.
+/// The saved values of a flag, in command-line syntax. Secrets are hidden.
 pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
+    if let Some(secret) = settings.s3.secrets.clone().by_key(key) {
+        return secret.as_ref().map(|_| vec![s3_secrets::HIDDEN.to_owned()]);
+    }
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
         Value::Object(duration) => format!("{}s", duration.get("secs").unwrap_or(&Value::Null)),
@@ -56,13 +66,19 @@ pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
 
 /// The settings with this flag back at its default.
 pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
+    if let Some(secret) = settings.s3.secrets.by_key(key) {
+        *secret = None;
+        return Ok(settings);
+    }
     match key {
         _ if FIXED.contains(&key) => bail!("--reset {key}: it cannot change in an existing cluster"),
         "secure-port" if settings.server.is_none() => settings.secure_port = SECURE_PORT,
         "node-ip" if settings.server.is_none() => settings.address_given = false,
         "secure-port" | "node-ip" | "data-dir" => {}
         "etcd-servers" => settings.etcd = None,
-        _ if key.starts_with("etcd-") => bail!("--reset {key}: give --etcd-servers again, without it"),
+        _ if key.starts_with("etcd-") && !is_s3(key) => {
+            bail!("--reset {key}: give --etcd-servers again, without it")
+        }
         _ => {
             let (mut json, pointer) = (serde_json::to_value(&settings)?, pointer(key));
             if let Some((parent, name)) = pointer.rsplit_once('/')
@@ -70,7 +86,9 @@ pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
             {
                 fields.remove(name);
             }
+            let secrets = settings.s3.secrets;
             settings = serde_json::from_value(json)?;
+            settings.s3.secrets = secrets;
         }
     }
     Ok(settings)

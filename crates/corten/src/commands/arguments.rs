@@ -12,6 +12,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 use super::{DataDirFlag, up};
 use crate::cluster::config_file::{self, DEFAULT_FILE, Entry, Value};
+use crate::cluster::s3_secrets;
 
 /// Flags that cannot be keys of the configuration file.
 pub const NOT_KEYS: [&str; 3] = ["config", "reset", "help"];
@@ -51,6 +52,8 @@ impl Sources {
     pub fn command_line(&self) -> Vec<String> {
         let typed = self.settings.iter().filter(|(key, _)| !self.is_from_file(key));
         let typed = typed.filter(|(key, _)| !["detach", "reset"].contains(&key.as_str()));
+        // All users can read a service's arguments. Secrets are saved in the data directory.
+        let typed = typed.filter(|(key, _)| !s3_secrets::is_secret(key));
         let typed = typed.filter(|(key, _)| !JOIN_ONLY.contains(&key.as_str()));
         typed
             .flat_map(|(key, setting)| setting.values.iter().map(move |value| format!("--{key}={value}")))

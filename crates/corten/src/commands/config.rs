@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::arguments::{self, NOT_KEYS, Source, Sources};
 use super::{DataDirFlag, Output, settings, up};
 use crate::cluster::directory::Settings;
-use crate::cluster::saved_settings;
+use crate::cluster::{s3_secrets, saved_settings};
 use crate::service::Service;
 
 #[derive(Subcommand)]
@@ -104,7 +104,8 @@ fn rows(sources: &Sources, exists: bool, wanted: &Settings, flag: &str) -> Vec<R
                 };
                 // `--enable` can take an item out of the file's `disable`, and the other way round.
                 let is_switch = ["enable", "disable"].contains(&key);
-                (if is_switch { effective.unwrap_or_default() } else { setting.values.clone() }, source)
+                let is_effective = is_switch || s3_secrets::is_secret(key);
+                (if is_effective { effective.unwrap_or_default() } else { setting.values.clone() }, source)
             }
             (None, Some(values)) if exists && values != default => (values, "data directory"),
             (None, effective) => (effective.unwrap_or(default), "default"),

@@ -115,6 +115,11 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
             "this machine is a node of {server}: give --tls-san and the other control plane settings there"
         );
     }
+    settings.s3 = settings.s3.overlay(&flags.s3, |name| std::env::var(name).ok())?;
+    if let Some(server) = settings.server.as_ref().filter(|_| settings.s3.is_on()) {
+        bail!("this machine is a node of {server}, which takes the snapshots: give --etcd-s3 there");
+    }
+    settings.s3.validate()?;
     settings.config.clone_from(&flags.sources.config);
     let keys = flags.sources.settings.keys().filter(|key| flags.sources.is_from_file(key));
     let is_stored = |key: &&String| !["data-dir", "detach", "v"].contains(&key.as_str());
@@ -166,6 +171,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         snapshot_schedule: flags.snapshot_schedule.clone(),
         snapshot_retention: flags.snapshot_retention,
         snapshot_dir: snapshot_dir(flags)?,
+        s3: Default::default(),
         etcd: etcd(flags, None)?,
         encryption_provider_config: encryption(flags, None)?,
         node: Default::default(),
@@ -375,7 +381,7 @@ mod tests {
         let settings: Settings =
             serde_json::from_str(include_str!("../../tests/golden/cluster-all.json")).unwrap();
         for key in flags.get_arguments().filter_map(|flag| flag.get_long()) {
-            if ["detach", "reset", "v"].contains(&key) {
+            if ["detach", "reset", "v"].contains(&key) || crate::cluster::s3_secrets::is_secret(key) {
                 continue;
             }
             assert!(saved_settings::values(&settings, key).is_some(), "{key} is not in the golden sample");
@@ -383,6 +389,24 @@ mod tests {
                 assert_ne!(saved_settings::forget(settings.clone(), key).unwrap(), settings, "{key}");
             }
         }
+    }
+
+    #[test]
+    fn the_s3_secret_is_remembered_apart_and_follows_its_file() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, file) = (temporary.path().join("d"), temporary.path().join("c.yaml"));
+        let flags =
+            ["--etcd-s3", "--etcd-s3-bucket=b", "--etcd-s3-access-key=a", "--etcd-s3-secret-key=top-secret"];
+        let secrets = up(&root, &flags).s3.secrets;
+        assert!(!std::fs::read_to_string(root.join("cluster.json")).unwrap().contains("top-secret"));
+        assert_eq!(up(&root, &["--reset=max-pods,etcd-s3-folder"]).s3.secrets, secrets);
+        let service = Flags::parse(&flags.map(Into::into)).unwrap().sources.command_line().join(" ");
+        assert!(service.contains("access-key") && !service.contains("top-secret"), "{service}");
+
+        std::fs::write(&file, "etcd-s3: true\netcd-s3-bucket: c\netcd-s3-secret-key: other").unwrap();
+        assert_ne!(up(&root, &["--config", file.to_str().unwrap()]).s3.secrets, secrets);
+        std::fs::write(&file, "").unwrap();
+        assert!(!up(&root, &[]).s3.is_on() && !root.join("s3-secrets.json").exists());
     }
 
     #[test]

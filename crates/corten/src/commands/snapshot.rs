@@ -11,6 +11,7 @@ use etcd::client::Client;
 use etcd::disk::{Disk as _, RealDisk, read_only, rename_durably};
 
 use super::DataDirFlag;
+use super::snapshot_s3::S3Flags;
 use crate::cluster::directory::Settings;
 use crate::cluster::{Directory, pid_file};
 use crate::world::World;
@@ -29,31 +30,47 @@ pub enum Command {
         which: DataDirFlag,
         /// The file to write [default: a timestamped name in the snapshot directory]
         file: Option<PathBuf>,
+        #[command(flatten)]
+        s3: S3Flags,
     },
     /// List the cluster's snapshots
     Ls {
         #[command(flatten)]
         which: DataDirFlag,
+        #[command(flatten)]
+        s3: S3Flags,
     },
     /// Restore a stopped cluster from a snapshot of Corten or of etcd
     Restore {
         #[command(flatten)]
         which: DataDirFlag,
-        /// The snapshot file
+        /// The snapshot: a file, or s3://BUCKET/FOLDER/NAME
         file: PathBuf,
+        #[command(flatten)]
+        s3: S3Flags,
     },
 }
 
 pub fn run(command: Command) -> Result<ExitCode> {
     match command {
-        Command::Save { which, file } => save(&which.directory()?, file)?,
-        Command::Ls { which } => ls(&which.directory()?)?,
-        Command::Restore { which, file } => restore(&which.directory()?, &file)?,
+        Command::Save { which, file, s3 } => {
+            let directory = which.directory()?;
+            s3.upload(&directory, &save(&directory, file)?)?;
+        }
+        Command::Ls { which, s3 } => {
+            let directory = which.directory()?;
+            ls(&directory)?;
+            s3.ls(&directory)?;
+        }
+        Command::Restore { which, file, s3 } => {
+            let directory = which.directory()?;
+            s3.restore(&directory, &file, |file| restore(&directory, file))?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
+fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
     let settings = directory
         .settings()?
         .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
@@ -82,7 +99,7 @@ fn save(directory: &Directory, file: Option<PathBuf>) -> Result<()> {
         _ => ask(directory, &settings, &file)?,
     }
     println!("saved {}", file.display());
-    Ok(())
+    Ok(file)
 }
 
 /// Requests the snapshot from the running cluster or its external etcd, as `etcdctl snapshot save` would.

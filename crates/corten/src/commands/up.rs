@@ -30,6 +30,7 @@ const START_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
+    super::secret_flags::move_to_environment()?;
     let directory = flags.which.directory()?;
     let remembered = directory.settings().ok().flatten().and_then(|kept| kept.container_runtime_endpoint);
     let endpoint = flags.runtime.container_runtime_endpoint.as_ref();
@@ -84,6 +85,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
     for key in dropped.into_iter().flatten() {
         progress.say(&format!("{key} is no longer in the configuration file, and returns to its default"));
     }
+    super::secret_flags::report_readable_files(directory, &flags.sources);
     check_machine(&settings)?;
     let address = settings.advertise_address;
     if address::is_missing(&settings) {

@@ -12,6 +12,7 @@ use super::DataDirFlag;
 use super::arguments::{self, Sources};
 use crate::cluster::options::{ControlPlaneOptions, NodeOptions};
 use crate::cluster::ranges::Range;
+use crate::cluster::s3_options::S3Options;
 use crate::flags::etcd::EtcdFlags;
 use crate::flags::eviction::EvictionFlags;
 
@@ -111,6 +112,8 @@ pub struct Flags {
     /// changes; empty for none
     #[arg(long, value_name = "FILE")]
     pub encryption_provider_config: Option<String>,
+    #[command(flatten, next_help_heading = "Snapshots in S3")]
+    pub s3: S3Options,
     #[command(flatten, next_help_heading = "Eviction")]
     pub eviction: EvictionFlags,
     /// The process has restarted itself, because the node IP has changed.

@@ -1,7 +1,10 @@
 //! Scheduled snapshots of the store, in a format that upstream's `etcdutl` also reads. [`plan`] decides when
-//! to take and delete them, and [`Snapshots::run`] does so while the cluster runs.
+//! to take and delete them, and [`Snapshots::run`] does so while the cluster runs. [`upload`] copies them to
+//! S3.
 
 pub mod plan;
+pub mod s3_client;
+pub mod upload;
 
 use std::fs;
 use std::io::{BufWriter, ErrorKind};
@@ -22,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::flags::etcd::EtcdFlags;
+use upload::Uploader;
 
 /// The defaults: twice a day, with more than two days of history.
 const SCHEDULE: &str = "0 */12 * * *";
@@ -57,6 +61,7 @@ pub struct Snapshots {
     pub retention: usize,
     pub directory: PathBuf,
     pub mark: String,
+    uploader: Option<Uploader>,
 }
 
 impl Snapshots {
@@ -68,12 +73,13 @@ impl Snapshots {
             return Ok(None);
         }
         let schedule = kinds::cron::parse(schedule).context("parsing the snapshot schedule")?;
+        let uploader = Uploader::new(directory, settings)?;
         let directory = directory.snapshots(Some(settings));
-        Ok(Some(Snapshots { schedule, retention, directory, mark: mark(settings) }))
+        Ok(Some(Snapshots { schedule, retention, directory, mark: mark(settings), uploader }))
     }
 
     /// Takes snapshots on schedule until `shutdown`. A failure is logged and retried.
-    pub async fn run(self, state: State, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
+    pub async fn run(mut self, state: State, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
         let state = Arc::new(state);
         let zone = linux::time::time_zone();
         let (mut pause, mut begin) = (Duration::ZERO, clock.now());
@@ -82,6 +88,10 @@ impl Snapshots {
                 biased;
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(pause) => {}
+            }
+            if let Some(uploader) = &mut self.uploader {
+                let upload = Box::pin(uploader.catch_up(&self.directory, &self.mark, clock.now()));
+                let Some(()) = shutdown.run_until_cancelled(upload).await else { return };
             }
             let now = clock.now();
             begin = begin.min(now);

@@ -40,9 +40,18 @@ pub fn due(
     now: Timestamp,
     zone: &TimeZone,
 ) -> Option<Timestamp> {
+    schedule.next(newest(names, mark, now).unwrap_or(begin), zone)
+}
+
+/// When this cluster's newest snapshot was taken.
+pub fn newest(names: &[String], mark: &str, now: Timestamp) -> Option<Timestamp> {
     // One from the future was taken before the clock was set back.
-    let newest = names.iter().filter_map(|name| taken(name, mark)).filter(|taken| *taken <= now).max();
-    schedule.next(newest.unwrap_or(begin), zone)
+    names.iter().filter_map(|name| taken(name, mark)).filter(|taken| *taken <= now).max()
+}
+
+/// Whether this is the name of a snapshot of any cluster.
+pub fn is_snapshot(name: &str) -> bool {
+    name.starts_with(BEFORE) && name.ends_with(AFTER)
 }
 
 /// The names to delete so that the newest `retention` snapshots stay. Other files stay too. So do snapshots

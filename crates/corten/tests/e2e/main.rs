@@ -26,6 +26,7 @@ mod ports;
 mod recovery;
 mod registry;
 mod runtime;
+mod s3;
 mod scaling;
 mod service;
 mod shutdown;
