@@ -55,6 +55,7 @@ pub fn run(args: &[String]) -> Result<()> {
             packages::CURL,
         ])
     })?;
+    let path = step("an S3 server", packages::install_s3_server)?.map(|path| ("PATH", path));
     step("nextest", || {
         if output(&mut command("cargo", &["nextest", "--version"])).is_err() {
             execute(&mut command("cargo", &["install", "--locked", "cargo-nextest"]))?;
@@ -76,7 +77,14 @@ pub fn run(args: &[String]) -> Result<()> {
     let upstream = packages::upstream_kubectl().ok();
     let upstream = upstream.as_ref().map(|program| ("CORTEN_UPSTREAM_KUBECTL", program));
     step("tests", || {
-        execute(command("cargo", &nextest).arg("--workspace").args(&filters).envs(long_form).envs(upstream))
+        execute(
+            command("cargo", &nextest)
+                .arg("--workspace")
+                .args(&filters)
+                .envs(long_form)
+                .envs(upstream)
+                .envs(path),
+        )
     })?;
     if full.is_empty() {
         return Ok(());

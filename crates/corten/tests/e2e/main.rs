@@ -29,6 +29,7 @@ mod ports;
 mod recovery;
 mod registry;
 mod runtime;
+mod s3;
 mod scaling;
 mod servers;
 mod service;
