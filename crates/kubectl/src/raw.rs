@@ -39,11 +39,31 @@ pub fn send(context: &Context, args: &Args, method: Method) -> Result<()> {
     Ok(())
 }
 
-/// Of a whole URL only the path and the query count: the request always goes to the cluster.
-fn path_of(raw: &str) -> Result<&str> {
-    match raw.split_once("://") {
-        _ if raw.starts_with('/') => Ok(raw),
-        Some((_, rest)) => Ok(rest.find('/').map_or("/", |start| &rest[start..])),
-        None => fail!("--raw must be a valid URL path: parse {}: invalid URI for request", quote(raw)),
+/// The path and query of `--raw`. As upstream, the host of a URL is dropped: the request goes to the cluster.
+pub fn path_of(location: &str) -> Result<String> {
+    let path = match location.split_once("://") {
+        _ if location.starts_with('/') => location,
+        Some((_, rest)) => rest.find('/').map_or("/", |start| &rest[start..]),
+        None => fail!("--raw must be a valid URL path: parse {}: invalid URI for request", quote(location)),
+    };
+    let escape = |byte: u8| match byte.is_ascii_graphic() && !b"\"<>`".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    Ok(path.bytes().map(escape).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn raw_requests_go_to_the_cluster() {
+        for (location, expected) in [
+            ("/api?a=b c", Some("/api?a=b%20c")),
+            ("https://example.invalid/healthz?verbose", Some("/healthz?verbose")),
+            ("/proxy?to=http://a/b", Some("/proxy?to=http://a/b")),
+            ("healthz", None),
+        ] {
+            assert_eq!(super::path_of(location).ok().as_deref(), expected, "{location}");
+        }
     }
 }

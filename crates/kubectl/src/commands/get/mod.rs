@@ -130,28 +130,11 @@ fn print_raw(context: &Context, args: &Args, is_watch: bool) -> Result<()> {
     } else if !args.string("output").is_empty() {
         fail!("--raw and --output are mutually exclusive");
     }
-    let mut response = context.api()?.stream(Request::get(raw_path(location)?))?;
+    let mut response = context.api()?.stream(Request::get(crate::raw::path_of(location)?))?;
     while let Some(chunk) = context.block_on(response.chunk())? {
         output::write(&chunk);
     }
     Ok(())
-}
-
-/// The path and query of `--raw`. As upstream, the host of a URL is dropped: the request goes to the cluster.
-fn raw_path(location: &str) -> Result<String> {
-    let path = match location.split_once("://") {
-        _ if location.starts_with('/') => location,
-        Some((_, rest)) => rest.find('/').map_or("/", |start| &rest[start..]),
-        None => fail!(
-            "--raw must be a valid URL path: parse {}: invalid URI for request",
-            go_compat::quote(location)
-        ),
-    };
-    let escape = |byte: u8| match byte.is_ascii_graphic() && !b"\"<>`".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    Ok(path.bytes().map(escape).collect())
 }
 
 /// Drops the NotFound errors if `--ignore-not-found` is given.
@@ -163,20 +146,5 @@ fn without_ignored_errors(result: Result<()>, args: &Args) -> Result<()> {
         }
         Err(error) if error.is_not_found() => Ok(()),
         _ => result,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn raw_requests_go_to_the_cluster() {
-        for (location, expected) in [
-            ("/api?a=b c", Some("/api?a=b%20c")),
-            ("https://example.invalid/healthz?verbose", Some("/healthz?verbose")),
-            ("/proxy?to=http://a/b", Some("/proxy?to=http://a/b")),
-            ("healthz", None),
-        ] {
-            assert_eq!(super::raw_path(location).ok().as_deref(), expected, "{location}");
-        }
     }
 }
