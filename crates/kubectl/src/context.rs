@@ -91,10 +91,12 @@ impl Context {
         Ok(fresh)
     }
 
-    /// Drops what is known and cached about the server's resources, for example after deleting a CRD.
-    pub fn invalidate_discovery(&self) {
-        self.discovery.replace(None);
-        if let Ok(Some(cache)) = DiscoveryCache::of(self) {
+    /// Removes the discovery cache if this command has changed a CRD or an APIService. Called at its end, when
+    /// a deletion that it waited for is complete.
+    pub fn remove_outdated_discovery(&self) {
+        if self.api.get().is_some_and(Api::has_changed_discovery)
+            && let Ok(Some(cache)) = DiscoveryCache::of(self)
+        {
             cache.remove();
         }
     }

@@ -74,7 +74,9 @@ fn dispatch(words: &[String], local_kubeconfig: Option<PathBuf>) -> Result<()> {
         }
     };
     let context = new_context(&args);
-    run(&context, &args)?;
+    let result = run(&context, &args);
+    context.remove_outdated_discovery();
+    result?;
     match context.warning_count() {
         _ if !context.globals.bool("warnings-as-errors") => Ok(()),
         0 => Ok(()),
@@ -92,7 +94,15 @@ fn reads_stdin(args: &Args) -> bool {
 
 fn unknown_command(parent: &Command, name: &str) -> Error {
     let typed = name.to_lowercase();
-    let is_similar = |name: &&str| strsim::levenshtein(&typed, name) <= 2 || name.starts_with(&typed);
+    let synonym = match typed.as_str() {
+        "list" | "ls" => "get",
+        "rm" | "remove" => "delete",
+        "inspect" => "describe",
+        "stats" => "top",
+        _ => "",
+    };
+    let is_similar =
+        |name: &&str| strsim::levenshtein(&typed, name) <= 2 || name.starts_with(&typed) || *name == synonym;
     let visible = parent.subcommands.iter().filter(|command| !command.hidden);
     let similar: String =
         visible.map(|command| command.name).filter(is_similar).map(|name| format!("\t{name}\n")).collect();

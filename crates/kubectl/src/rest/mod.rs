@@ -12,6 +12,7 @@ mod upgrade;
 
 use std::collections::HashSet;
 use std::io::Read as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -61,6 +62,7 @@ pub struct Api {
     pub compression: bool,
     common_headers: HeaderMap,
     warnings: Arc<Mutex<HashSet<String>>>,
+    changed_discovery: Arc<AtomicBool>,
 }
 
 impl Api {
@@ -86,11 +88,16 @@ impl Api {
             compression: !is_loopback && !globals.bool("disable-compression"),
             common_headers,
             warnings: Arc::default(),
+            changed_discovery: Arc::default(),
         })
     }
 
     pub fn warning_count(&self) -> usize {
         self.warnings.lock().unwrap_or_else(PoisonError::into_inner).len()
+    }
+
+    pub fn has_changed_discovery(&self) -> bool {
+        self.changed_discovery.load(Ordering::Relaxed)
     }
 
     pub fn require_same_version(&self) -> Result<()> {
@@ -144,6 +151,7 @@ impl Api {
         loop {
             let response = self.exchange(request).await?;
             if response.status().is_success() {
+                self.changed_discovery.fetch_or(request.changes_discovery(), Ordering::Relaxed);
                 return Ok(response);
             }
             if let Some(delay) =

@@ -126,6 +126,12 @@ impl Request {
         uri
     }
 
+    /// Whether this writes to a CRD or an APIService.
+    pub(super) fn changes_discovery(&self) -> bool {
+        let groups = ["/apis/apiextensions.k8s.io/", "/apis/apiregistration.k8s.io/"];
+        self.method != Method::GET && groups.iter().any(|group| self.path.starts_with(group))
+    }
+
     pub(super) fn prepare(&self, timeout: Option<Duration>) -> Result<http::Request<Bytes>> {
         let uri = self
             .clone()
@@ -159,6 +165,18 @@ fn segment(what: &str, text: &str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_writes_to_definitions_change_discovery() {
+        for (method, path, expected) in [
+            (Method::DELETE, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/a.example.com", true),
+            (Method::POST, "/apis/apiregistration.k8s.io/v1/apiservices", true),
+            (Method::GET, "/apis/apiregistration.k8s.io/v1/apiservices", false),
+            (Method::POST, "/api/v1/namespaces", false),
+        ] {
+            assert_eq!(Request::new(method, path).changes_discovery(), expected, "{path}");
+        }
+    }
 
     #[test]
     fn names_and_parameters_stay_text() {
