@@ -5,7 +5,7 @@
 
 use std::io::{self, IsTerminal as _, Read as _};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use streaming::remote_command::client::Output;
@@ -22,6 +22,9 @@ use crate::{Context, Result, errln, output};
 pub const BLOCK_BYTES: usize = 32 << 10;
 /// How often a standard input in non-blocking mode is tried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// containerd detaches the outputs when an attached standard input ends. If that happens before it has attached
+/// them, the session never ends. So the input stays open for at least this long.
+const SHORTEST_ATTACHMENT: Duration = Duration::from_millis(200);
 
 /// The streams for `-i` and `-t`. A terminal needs standard input, and carries standard error in its output.
 pub fn choose_streams(stdin: bool, wants_tty: bool, quiet: bool) -> Streams {
@@ -50,8 +53,10 @@ pub fn run(
             terminal::report_sizes(inputs.clone(), matches!(process, Process::Attach)).await;
         }
         if streams.stdin {
+            let shortest =
+                if matches!(process, Process::Attach) { SHORTEST_ATTACHMENT } else { Duration::ZERO };
             // Nothing can interrupt the read, so this thread is not joined.
-            thread::Builder::new().spawn(move || forward_stdin(&inputs, detach_keys))?;
+            thread::Builder::new().spawn(move || forward_stdin(&inputs, detach_keys, shortest))?;
         }
         io::Result::Ok(outcome.wait().await)
     })?;
@@ -73,7 +78,8 @@ pub fn print_outputs(mut outputs: mpsc::Receiver<Output>) -> io::Result<JoinHand
 }
 
 /// Detaching only closes standard input, as upstream: the container runtime then ends the session.
-fn forward_stdin(inputs: &mpsc::Sender<Input>, mut detach_keys: Option<DetachKeys>) {
+fn forward_stdin(inputs: &mpsc::Sender<Input>, mut detach_keys: Option<DetachKeys>, shortest: Duration) {
+    let start = Instant::now();
     let mut block = vec![0; BLOCK_BYTES];
     loop {
         let typed = match io::stdin().read(&mut block) {
@@ -94,6 +100,7 @@ fn forward_stdin(inputs: &mpsc::Sender<Input>, mut detach_keys: Option<DetachKey
             break;
         }
     }
+    thread::sleep(shortest.saturating_sub(start.elapsed()));
     // The session may have ended already.
     let _ = inputs.blocking_send(Input::End);
 }
