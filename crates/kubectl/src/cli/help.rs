@@ -29,7 +29,11 @@ pub fn help(path: &CommandPath) -> String {
     let usage = format!("{} {usage}", path.full_name());
     let _ = writeln!(text, "\nUsage:\n  {} [options]\n", usage.trim_end());
     if !path.subcommands.is_empty() {
-        let _ = writeln!(text, "Use \"{} COMMAND --help\" for a command's help.", path.full_name());
+        let _ = writeln!(
+            text,
+            "Use \"{} <command> --help\" for more information about a given command.",
+            path.full_name()
+        );
     }
     text + "Use \"kubectl options\" for the options that all commands have.\n"
 }

@@ -150,7 +150,11 @@ pub fn namespace(context: &Context) -> Result<(String, bool)> {
         return Ok((flag.to_owned(), true));
     }
     selection.validate()?;
-    let of_pod = || in_cluster().map(|access| variable("POD_NAMESPACE").unwrap_or(access.namespace));
+    let of_pod = || {
+        let access = in_cluster()?;
+        log::info(4, || "Using in-cluster namespace".into());
+        Some(variable("POD_NAMESPACE").unwrap_or(access.namespace))
+    };
     let namespace = Some(selection.namespace).filter(|namespace| !namespace.is_empty()).or_else(of_pod);
     Ok((namespace.unwrap_or_else(|| "default".into()), false))
 }

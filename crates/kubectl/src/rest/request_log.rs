@@ -32,7 +32,10 @@ impl RequestLog {
             let shown =
                 shown.map(|response| format!(" headers={}", headers(response.headers()))).unwrap_or_default();
             let milliseconds = self.start.elapsed().as_millis();
-            format!("\"Response\" {} status=\"{status}\"{shown} milliseconds={milliseconds}", self.target)
+            // At levels 7 and 8, upstream names the target only in the request's line.
+            let target =
+                if log::enabled(7) && !log::enabled(9) { String::new() } else { format!(" {}", self.target) };
+            format!("\"Response\"{target} status=\"{status}\"{shown} milliseconds={milliseconds}")
         });
     }
 }

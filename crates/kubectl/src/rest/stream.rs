@@ -9,7 +9,7 @@ use tree::Value;
 
 use super::{block_on, causes, decode};
 use crate::object::ValueExt as _;
-use crate::{Result, error};
+use crate::{Result, error, log};
 
 pub struct ResponseStream {
     body: Body,
@@ -38,7 +38,12 @@ impl ResponseStream {
     async fn receive(&mut self) -> Result<Option<Bytes>> {
         loop {
             let frame = match self.end {
-                Some(end) => tokio::time::timeout_at(end, self.body.frame()).await.unwrap_or_default(),
+                Some(end) => tokio::time::timeout_at(end, self.body.frame()).await.unwrap_or_else(|_| {
+                    log::info(5, || {
+                        "the response ends here: context deadline exceeded (Client.Timeout)".to_owned()
+                    });
+                    None
+                }),
                 None => self.body.frame().await,
             };
             let Some(frame) = frame else { return Ok(None) };

@@ -90,8 +90,12 @@ impl Watcher<'_> {
             return query.list_options.watch_request(resource, &query.namespace, &version);
         }
         let is_one_source = matches!(&targets, Targets::Files(sources) if sources.len() == 1);
-        let mut items = Vec::new();
+        let mut items: Vec<Item> = Vec::new();
         query.visit_targets(targets, &mut |mut item| {
+            // Each resource has its own columns.
+            if items.last().is_some_and(|last| last.resource != item.resource) {
+                self.flush("ADDED")?;
+            }
             self.read_item(&mut item)?;
             items.push(item);
             Ok(())
