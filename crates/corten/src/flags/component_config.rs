@@ -10,8 +10,8 @@ use super::unsupported::NO_RATE_LIMIT;
 use super::warnings::warn;
 
 /// Decodes a file with this `apiVersion` and `kind`. `unsupported` lists upstream's unsupported fields. Tools
-/// write them with zero values (`null`, `""`, `0s`, or objects of only those), which are accepted. Any other
-/// value is an error, and so is a field that neither `T` nor upstream knows.
+/// write them with zero values (`null`, `""`, `0s`, or objects of only those), which are accepted, as are
+/// their defaults. Any other value is an error, and so is a field that neither `T` nor upstream knows.
 pub fn decode<T: DeserializeOwned>(
     text: &str,
     api_version: &str,
@@ -32,6 +32,7 @@ pub fn decode_with<T: DeserializeOwned>(
     ignored: &[(&str, &str)],
 ) -> Result<T> {
     let mut value = apimachinery::codec::yaml::settings(text).context("decoding it")?;
+    super::upstream_defaults::remove(kind, &mut value);
     let object = value.as_object_mut().context("the file is not a YAML or JSON object")?;
     let (version, is) = (object.remove("apiVersion"), object.remove("kind"));
     if version != Some(api_version.into()) || is != Some(kind.into()) {

@@ -10,6 +10,7 @@ pub mod parsed;
 pub mod request_header;
 pub mod tls_names;
 pub mod unsupported;
+mod upstream_defaults;
 pub mod warnings;
 
 use std::time::Duration;

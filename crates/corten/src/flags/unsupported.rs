@@ -100,6 +100,7 @@ const OF_KUBELET: FlagRules = &[
     ("kube-api-burst", Ignored(Integer, NO_RATE_LIMIT)),
     ("kube-api-qps", Ignored(Integer, NO_RATE_LIMIT)),
     ("make-iptables-util-chains", IgnoredUnless(Bool, &["false"], "the kubelet creates no iptables chains")),
+    ("pod-infra-container-image", Ignored(Text, "the container runtime chooses the sandbox image")),
     ("registry-burst", Ignored(Integer, PULL_RATE)),
     ("registry-qps", IgnoredUnless(Integer, &["0"], PULL_RATE)),
     ("runtime-cgroups", Ignored(Text, "the runtime's own resource usage is not measured")),

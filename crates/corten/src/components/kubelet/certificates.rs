@@ -61,20 +61,19 @@ pub async fn renew_serving(
     }
 }
 
-/// Unless `kubeconfig` is already usable, requests a first client certificate with the credentials of the
-/// kubeconfig `from`, and writes `kubeconfig`. Waits for the CSR to be approved and signed.
+/// Whether the kubeconfig exists and needs no bootstrapping.
+pub fn has_credentials(kubeconfig: &Path, now: Timestamp) -> bool {
+    Access::from_kubeconfig(kubeconfig, None).is_ok_and(|access| usable(&access, now))
+}
+
+/// Requests a first client certificate with the credentials of the kubeconfig `from`, and writes
+/// `kubeconfig`. Waits for the CSR to be approved and signed.
 pub async fn bootstrap(
     own: &NodeCertificate,
     from: &Path,
     kubeconfig: &Path,
-    now: Timestamp,
     shutdown: &CancellationToken,
 ) -> Result<()> {
-    if let Ok(access) = Access::from_kubeconfig(kubeconfig, None)
-        && usable(&access, now)
-    {
-        return Ok(());
-    }
     let access = crate::components::access(from)?;
     let client = client_of(access.clone())?;
     tracing::info!("requesting the first client certificate");

@@ -552,6 +552,19 @@ volumeStatsAggPeriod: 0s
     }
 
     #[test]
+    fn every_field_at_its_default() {
+        let mut config = Config::new("n");
+        let asked = apply(
+            include_str!("../../../tests/golden/upstream-defaults/kubelet.yaml"),
+            Path::new(""),
+            &mut config,
+        )
+        .unwrap();
+        assert!(asked.fail_swap_on && config.max_pods == 110);
+        check("registryPullQPS: 6", Err("registryPullQPS is not supported"));
+    }
+
+    #[test]
     fn what_kubeadm_writes() {
         let mut config = Config::new("n");
         let asked = apply(&format!("{HEAD}{KUBEADM}"), Path::new("/var/lib/kubelet"), &mut config).unwrap();

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod configuration;
+mod credentials;
 pub mod in_process;
 mod kernel;
 mod reservations;
@@ -23,13 +24,13 @@ use kubelet::{Config, Kubelet};
 use serde::de::DeserializeOwned;
 
 use super::{CommonFlags, Kubeconfig, execute, node_name, oom_score};
-use crate::certificates::csr::{NodeCertificate, Purpose};
 use crate::flags::eviction::EvictionFlags;
 use crate::flags::feature_gates::FeatureGateFlags;
 use crate::flags::tls_names;
 use crate::flags::unsupported::{KubeletTable, UnsupportedFlags};
 use crate::text::read;
 use configuration::ProcessSettings;
+use credentials::Credentials;
 
 #[derive(Args)]
 pub struct Flags {
@@ -376,23 +377,21 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
         flags.absent.warn_of_ignored();
         let (kubeconfig, cert_dir) = (flags.kubeconfig.kubeconfig.clone(), flags.cert_dir.clone());
-        let bootstrap = flags.bootstrap_kubeconfig.clone();
+        let bootstrap_kubeconfig = flags.bootstrap_kubeconfig.clone();
         let (mut config, asked) = configure(flags)?;
         check_host(&asked)?;
         oom_score::adjust(asked.oom_score_adj)?;
 
-        let own = NodeCertificate::new(cert_dir.clone(), &config.node_name, Purpose::Client, world.clone());
-        if let Some(bootstrap) = bootstrap.filter(|file| file.exists() || !kubeconfig.exists()) {
-            certificates::bootstrap(&own, &bootstrap, &kubeconfig, world.clock.now(), &shutdown).await?;
-        }
-        let access = super::access(&kubeconfig)?;
-        let client = if asked.rotate_certificates {
-            let client = certificates::client_of(own.adopt(access)?)?;
-            tokio::spawn(own.rotate(client.clone(), shutdown.clone()));
-            client
-        } else {
-            certificates::client_of(access)?
+        let credentials = Credentials {
+            kubeconfig,
+            bootstrap_kubeconfig,
+            cert_dir: cert_dir.clone(),
+            node: config.node_name.clone(),
+            rotate: asked.rotate_certificates,
+            world: world.clone(),
+            shutdown: shutdown.clone(),
         };
+        let client = credentials.client(config.static_pod_path.is_some()).await?;
         if config.tls_cert_file.as_os_str().is_empty() {
             let (node, addresses) = (config.node_name.clone(), config.node_ips.clone());
             (config.tls_cert_file, config.tls_private_key_file) =
@@ -435,6 +434,7 @@ mod tests {
         assert_eq!(kind.provider_id, "kind://docker/a/b");
         let kops = parse("--resolv-conf=/r --runtime-request-timeout=15m --volume-plugin-dir=/d").unwrap();
         assert_eq!((kops.resolver_config.as_str(), kops.runtime_request_timeout.as_secs()), ("/r", 900));
+        assert!(parse("--pod-infra-container-image=registry.k8s.io/pause:3.10.1").is_ok());
         assert!(parse("--node-labels==a").is_err());
         let labels = parse("--node-labels=a=1,,b --node-labels=a=2").unwrap().node_labels;
         assert_eq!(format!("{labels:?}"), r#"{"a": "2", "b": ""}"#);

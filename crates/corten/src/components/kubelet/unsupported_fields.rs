@@ -73,6 +73,9 @@ pub const ACCEPTED_VALUES: &[(&str, &str)] = &[
     ("podPidsLimit", "-1"),
     ("podsPerCore", "0"),
     ("runOnce", "false"),
+    ("failCgroupV1", "false"),
+    ("makeIPTablesUtilChains", "false"),
+    ("registryPullQPS", "0"),
     ("containerLogMaxWorkers", "1"),
 ];
 

@@ -179,6 +179,14 @@ mod tests {
     }
 
     #[test]
+    fn every_field_at_its_default() {
+        let said =
+            parse(include_str!("../../../tests/golden/upstream-defaults/proxy.yaml"), Path::new("")).unwrap();
+        assert_eq!((said.mode, said.conntrack.max_per_core), (None, Some(32768)));
+        check("bindAddressHardFail: true", Err("bindAddressHardFail is not supported"));
+    }
+
+    #[test]
     fn fields() {
         // As kubeadm writes it, with the mode changed.
         check(

@@ -134,6 +134,14 @@ mod tests {
     }
 
     #[test]
+    fn every_field_at_its_default() {
+        let (text, mut config) =
+            (include_str!("../../../tests/golden/upstream-defaults/scheduler.yaml"), Config::default());
+        apply(text, Path::new(""), &mut config, &mut leadership(), &ParsedFlags::default()).unwrap();
+        assert_eq!(config.profiles[0].name(), "default-scheduler");
+    }
+
+    #[test]
     fn fields() {
         let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
         let read = |body: &str| {
