@@ -41,6 +41,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
         "api apiextensions apimachinery cel client etcd exposition http-plumbing kinds linux streaming tls tree",
     ),
     ("controllers", "api apimachinery client exposition kinds tree"),
+    ("kubeadm", "api apimachinery client cri etcd go-compat kinds linux oci pki tree"),
     ("scheduler", "api apimachinery client kinds tree"),
     (
         "kubelet",

@@ -1,8 +1,9 @@
-//! `cargo xtask package`: the `.deb`, the `.rpm`, the archives and their checksums.
+//! `cargo xtask package`: the `.deb`, the `.rpm`, the archives, the component images and their checksums.
 //!
 //! [`layout`] puts the files into a directory, and `dpkg-deb`, `rpmbuild` and `tar` pack it. The packages' metadata and
 //! scripts are in `packaging/`.
 
+mod images;
 mod layout;
 mod program;
 #[cfg(test)]
@@ -40,6 +41,7 @@ pub fn run(args: &[String]) -> Result<()> {
     let for_users = matches!(given, None | Some(("--profile", "release" | "dist")));
     let compression = if for_users { Compression::Small } else { Compression::Quick };
     step("packages", || write_all(&program, compression, &directory))?;
+    step("component images", || images::write(&program, &directory).and_then(|()| finish(&directory)))?;
     println!("{} has, for glibc {} or newer:", directory.display(), program.glibc);
     print!("{}", std::fs::read_to_string(directory.join("SHA256SUMS"))?);
     Ok(())
@@ -130,7 +132,8 @@ fn write_archive(
 /// Adds `install.sh`, and `SHA256SUMS` for all that is in the directory.
 pub fn finish(directory: &Path) -> Result<()> {
     layout::copy(&root().join("install.sh"), &directory.join("install.sh"))?;
-    let sums = output(command("sha256sum", &["--"]).args(layout::names(directory)?).current_dir(directory))?;
+    let files = layout::names(directory)?.into_iter().filter(|name| name != "SHA256SUMS");
+    let sums = output(command("sha256sum", &["--"]).args(files).current_dir(directory))?;
     layout::write(&directory.join("SHA256SUMS"), sums)
 }
 

@@ -89,6 +89,12 @@ enum Command {
     /// Import, pull, list and remove images
     #[command(subcommand)]
     Image(commands::image::Command),
+    /// Set up a classic cluster with static pods, as upstream's kubeadm does
+    #[command(subcommand)]
+    Kubeadm(commands::kubeadm::Command),
+    /// Run the cluster DNS in a pod
+    #[command(hide = true)]
+    ClusterDns(components::cluster_dns::Flags),
     /// The etcd client, as upstream's; `corten etcdctl --help` lists its commands
     #[command(disable_help_flag = true)]
     Etcdctl(commands::etcdctl::Flags),
@@ -164,6 +170,8 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Down(flags) => commands::down::run(flags),
         Command::Snapshot(command) => commands::snapshot::run(command),
         Command::Image(command) => commands::image::run(command),
+        Command::Kubeadm(command) => commands::kubeadm::run(command),
+        Command::ClusterDns(flags) => components::cluster_dns::run(flags),
         Command::Etcdctl(_) => commands::etcdctl::run(),
         Command::Etcdutl(flags) => commands::etcdutl::run(flags),
         Command::KubeApiserver(flags) => components::apiserver::run(*flags),
@@ -218,6 +226,7 @@ fn by_program_name(
         "kube-apiserver",
         "kube-controller-manager",
         "kube-scheduler",
+        "kubeadm",
         "kubelet",
         "kube-proxy",
     ];

@@ -1,6 +1,6 @@
 //! Writes the docker-archive format: a tar file with one layer, an image configuration and a manifest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde_json::json;
@@ -29,7 +29,7 @@ enum Node {
 /// ID.
 #[derive(Clone, Debug)]
 pub struct Image {
-    name: String,
+    names: Vec<String>,
     nodes: BTreeMap<String, Node>,
     entrypoint: Vec<String>,
     command: Vec<String>,
@@ -41,8 +41,13 @@ pub struct Image {
 impl Image {
     /// `name` is a full reference, such as `registry.local/redis:7`.
     pub fn new(name: &str) -> Image {
+        Image::with_names(&[name.to_owned()])
+    }
+
+    /// An image that is imported under each of these references.
+    pub fn with_names(names: &[String]) -> Image {
         Image {
-            name: name.to_owned(),
+            names: names.to_vec(),
             nodes: BTreeMap::new(),
             entrypoint: Vec::new(),
             command: Vec::new(),
@@ -135,18 +140,7 @@ impl Image {
 
     /// The whole archive, as `docker save` would write it.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let (config, layer) = self.blobs();
-        let layer_id = hex(&Sha256::digest(&layer));
-        let config_name = format!("{}.json", hex(&Sha256::digest(&config)));
-        let layer_name = format!("{layer_id}/layer.tar");
-        let manifest =
-            json!([{ "Config": config_name, "RepoTags": [self.name], "Layers": [layer_name] }]).to_string();
-
-        let mut tar = tar::Builder::new(Vec::new());
-        append(&mut tar, &config_name, &config, 0o644);
-        append(&mut tar, &layer_name, &layer, 0o644);
-        append(&mut tar, "manifest.json", manifest.as_bytes(), 0o644);
-        finish(tar)
+        bundle(std::slice::from_ref(self))
     }
 
     pub fn write_to(&self, path: &Path) -> Result<(), Error> {
@@ -172,6 +166,24 @@ impl Image {
         }
         finish(tar)
     }
+}
+
+/// One archive with several images.
+pub fn bundle(images: &[Image]) -> Vec<u8> {
+    let (mut tar, mut manifest, mut written) = (tar::Builder::new(Vec::new()), Vec::new(), BTreeSet::new());
+    for image in images {
+        let (config, layer) = image.blobs();
+        let config_name = format!("{}.json", hex(&Sha256::digest(&config)));
+        let layer_name = format!("{}/layer.tar", hex(&Sha256::digest(&layer)));
+        manifest.push(json!({ "Config": config_name, "RepoTags": image.names, "Layers": [layer_name] }));
+        for (name, bytes) in [(config_name, config), (layer_name, layer)] {
+            if written.insert(name.clone()) {
+                append(&mut tar, &name, &bytes, 0o644);
+            }
+        }
+    }
+    append(&mut tar, "manifest.json", json!(manifest).to_string().as_bytes(), 0o644);
+    finish(tar)
 }
 
 fn header(mode: u32, size: u64, kind: tar::EntryType) -> tar::Header {

@@ -3,10 +3,12 @@
 //! Start at [`Image`]: it collects files and writes a docker-archive, which containerd imports. [`pause`]
 //! builds the pause image, which holds a pod's namespaces open. [`program`] adds a host program with its
 //! shared libraries, which is how the sample application and the tests get images of real programs.
+//! [`components`] builds the image of Corten's own components for kubeadm.
 //!
 //! This crate does not pull, push or unpack images: containerd does.
 
 pub mod archive;
+pub mod components;
 pub mod pause;
 pub mod program;
 

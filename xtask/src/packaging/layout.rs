@@ -17,6 +17,7 @@ pub const COMPONENTS: &[&str] = &[
     "kube-controller-manager",
     "kube-proxy",
     "kube-scheduler",
+    "kubeadm",
     "kubelet",
 ];
 

@@ -7,7 +7,6 @@ pub mod contents;
 pub mod directory;
 pub mod invitation;
 pub mod known_servers;
-pub mod kubeconfig;
 pub mod options;
 pub mod pid_file;
 pub mod preflight;
@@ -19,6 +18,6 @@ pub mod run_record;
 pub mod s3_options;
 pub mod s3_secrets;
 pub mod saved_settings;
-pub mod token;
 
 pub use directory::Directory;
+pub use kubeadm::{kubeconfig, token};

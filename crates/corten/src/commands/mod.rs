@@ -14,6 +14,7 @@ pub mod image;
 pub mod install;
 pub mod invite;
 pub mod join;
+pub mod kubeadm;
 pub mod logs;
 pub mod reference;
 mod secret_flags;

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Service", &["install", "uninstall"]),
     ("Machines", &["token", "join", "invite"]),
     ("Data", &["snapshot", "image"]),
-    ("Tools", &["etcdctl", "etcdutl"]),
+    ("Tools", &["kubeadm", "etcdctl", "etcdutl"]),
     (
         "Standalone components, with upstream's flags",
         &["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"],

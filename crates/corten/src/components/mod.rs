@@ -2,6 +2,7 @@
 //! silently, and an unknown one is rejected.
 
 pub mod apiserver;
+pub mod cluster_dns;
 pub mod component_args;
 pub mod controller_manager;
 mod delegation;

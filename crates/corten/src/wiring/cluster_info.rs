@@ -7,8 +7,6 @@ use std::net::SocketAddr;
 use anyhow::{Context, Result};
 use api::core::v1::ConfigMap;
 use apimachinery::version::GIT_VERSION;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use client::{Client, Patch};
 use serde::{Deserialize, Serialize};
 use tree::{Value, json};
@@ -90,11 +88,7 @@ fn config_maps(
     let (ranges, domain) = (settings.ranges, &settings.cluster_domain);
     let own = serde_json::to_string(&NodeSettings { ranges, cluster_domain: domain.clone() })?;
     let server = SocketAddr::new(settings.advertise_address, settings.secure_port);
-    let kubeconfig = format!(
-        "apiVersion: v1\nkind: Config\n\
-         clusters:\n- name: \"\"\n  cluster:\n    server: https://{server}\n    certificate-authority-data: {}\n",
-        STANDARD.encode(ca)
-    );
+    let kubeconfig = crate::cluster::kubeconfig::cluster_info(&format!("https://{server}"), ca);
     let cluster = format!(
         "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: {}\n\
          networking:\n  dnsDomain: {domain}\n  podSubnet: {}\n  serviceSubnet: {}\n",

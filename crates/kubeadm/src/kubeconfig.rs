@@ -1,9 +1,10 @@
-//! The kubeconfig that `up` writes.
+//! The kubeconfigs that `up` and kubeadm write.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kinds::certificates::pem;
 use pki::issue::CertKeyPair;
+use serde_json::{Value, json};
 
 /// A kubeconfig for one user of one cluster, everything inline.
 pub fn render(cluster: &str, server: &str, authority: &str, user: &str, pair: &CertKeyPair) -> String {
@@ -20,9 +21,30 @@ pub fn render(cluster: &str, server: &str, authority: &str, user: &str, pair: &C
     )
 }
 
+/// The kubeconfig in the ConfigMap `cluster-info`: a server and its CA, without a user.
+pub fn cluster_info(server: &str, authority: &str) -> String {
+    format!(
+        "apiVersion: v1\nkind: Config\n\
+         clusters:\n- name: \"\"\n  cluster:\n    server: {server}\n    certificate-authority-data: {}\n",
+        STANDARD.encode(authority)
+    )
+}
+
+/// A kubeconfig with these fields in its one cluster and its one user.
+pub(crate) fn with_credentials(cluster: Value, user: Value) -> anyhow::Result<String> {
+    Ok(serde_saphyr::to_string(&json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "default", "cluster": cluster}],
+        "users": [{"name": "default", "user": user}],
+        "contexts": [{"name": "default", "context": {"cluster": "default", "user": "default"}}],
+        "current-context": "default",
+    }))?)
+}
+
 /// Converts a P-256 key to SEC 1, as Go programs write it. The fabric8 client assumes that any PKCS #8 key is
 /// RSA.
-fn sec1(key: &str) -> Option<String> {
+pub(crate) fn sec1(key: &str) -> Option<String> {
     let key = p256::SecretKey::from_der(&pem::blocks(key.as_bytes()).first()?.content).ok()?;
     Some(pem::encode("EC PRIVATE KEY", &key.to_sec1_der().ok()?))
 }

@@ -36,10 +36,29 @@ pub struct JoinToken {
 impl JoinToken {
     /// A new token for the cluster with this CA certificate, in PEM.
     pub fn generate(ca: &str, entropy: &dyn Entropy) -> Result<JoinToken> {
+        JoinToken::random(entropy).for_ca(ca)
+    }
+
+    /// A new token without a hash: kubeadm keeps the two apart.
+    pub(crate) fn random(entropy: &dyn Entropy) -> JoinToken {
+        let (id, secret) = (random_word(ID_LENGTH, entropy), random_word(SECRET_LENGTH, entropy));
+        JoinToken { id, secret, ca_hash: String::new() }
+    }
+
+    /// Parses `ID.SECRET`, without a hash.
+    pub(crate) fn from_bearer(text: &str) -> Result<JoinToken> {
+        let parts = text
+            .split_once('.')
+            .filter(|(id, secret)| is_word(id, ID_LENGTH) && is_word(secret, SECRET_LENGTH));
+        let (id, secret) = parts.context("the token is not of the form [a-z0-9]{6}.[a-z0-9]{16}")?;
+        Ok(JoinToken { id: id.to_owned(), secret: secret.to_owned(), ca_hash: String::new() })
+    }
+
+    /// Sets the hash to that of this CA certificate, in PEM.
+    pub(crate) fn for_ca(self, ca: &str) -> Result<JoinToken> {
         let der = pki::identity::authorities(ca)?;
         let ca_hash = der.first().and_then(|der| ca_hash(der)).context("reading the CA certificate")?;
-        let (id, secret) = (random_word(ID_LENGTH, entropy), random_word(SECRET_LENGTH, entropy));
-        Ok(JoinToken { id, secret, ca_hash })
+        Ok(JoinToken { ca_hash, ..self })
     }
 
     /// `ID.SECRET`, which the API server accepts as a bearer token.
@@ -83,17 +102,14 @@ impl FromStr for JoinToken {
     fn from_str(text: &str) -> Result<JoinToken> {
         const ADVICE: &str = "copy the whole line that corten token create prints";
         let (bearer, hash) = text.trim().split_once('@').unwrap_or((text.trim(), ""));
-        let parts = bearer.split_once('.');
-        let Some((id, secret)) =
-            parts.filter(|(id, secret)| is_word(id, ID_LENGTH) && is_word(secret, SECRET_LENGTH))
-        else {
+        let Ok(token) = JoinToken::from_bearer(bearer) else {
             bail!("the token is not of the form ID.SECRET@sha256:HASH; {ADVICE}");
         };
         let hex = hash.strip_prefix("sha256:").unwrap_or_default();
         if hex.len() != 64 || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             bail!("the token does not end in @sha256: and the 64 digits of the CA's hash; {ADVICE}");
         }
-        Ok(JoinToken { id: id.to_owned(), secret: secret.to_owned(), ca_hash: hash.to_ascii_lowercase() })
+        Ok(JoinToken { ca_hash: hash.to_ascii_lowercase(), ..token })
     }
 }
 
@@ -138,11 +154,10 @@ mod tests {
     use pki::issue::CertificateAuthority;
 
     use super::*;
-    use crate::world::World;
 
     #[test]
     fn a_token_is_read_back_and_outlives_a_renewal_of_the_ca() {
-        let World { clock, entropy } = World::real();
+        let crate::Host { clock, entropy, .. } = crate::host::temporary().1;
         let ca = CertificateAuthority::new("kubernetes", None, clock.now()).unwrap().pair;
         let renewed = CertificateAuthority::new("kubernetes", Some(&ca.key), clock.now()).unwrap().pair;
         let [one, other] = [ca, renewed].map(|ca| JoinToken::generate(&ca.certificate, &*entropy).unwrap());

@@ -1,0 +1,16 @@
+//! `corten kubeadm`, or a link named `kubeadm` to this binary.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+pub use kubeadm::Command;
+
+use crate::world::World;
+
+pub fn run(command: Command) -> Result<ExitCode> {
+    let World { clock, entropy } = World::real();
+    let program = std::env::current_exe().context("finding this program")?;
+    let host = kubeadm::Host { clock, entropy, program, root: "/".into() };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(kubeadm::run(command, &host)).map(|()| ExitCode::SUCCESS)
+}

@@ -1,0 +1,199 @@
+//! Machines for programs that use fixed paths, such as kubeadm. Each has its own containerd, `/etc`, `/run`,
+//! `/var/lib`, `/var/log`, cgroups and processes. They share a switch that has no uplink.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use tempfile::TempDir;
+
+use super::cluster::{CORTEN, CommandOutput, can_run_cluster, eventually, run};
+
+/// Runs as PID 1, with the machine's directory as its working directory and the cgroup v1 hierarchies as its
+/// arguments.
+const BOOT: &str = r#"
+mount -t proc proc /proc
+mount -t tmpfs tmpfs /run
+for path in /etc /usr/libexec; do
+  mkdir -p "upper$path" "work$path"
+  mount -t overlay overlay -o "lowerdir=$path,upperdir=$PWD/upper$path,workdir=$PWD/work$path" "$path"
+done
+for path in /etc/kubernetes /etc/cni /var/lib /var/log; do
+  mkdir -p "own$path" "$path"
+  mount --bind "own$path" "$path"
+done
+umount -l /sys
+mount -t sysfs sysfs /sys
+mount -t tmpfs tmpfs /sys/fs/cgroup
+for name; do
+  mkdir "/sys/fs/cgroup/$name"
+  [ "$name" = systemd ] && options=none,name=systemd || options=$name
+  mount -t cgroup -o "$options" cgroup "/sys/fs/cgroup/$name"
+done
+mount --make-rshared /
+rm -f /etc/resolv.conf
+touch /etc/resolv.conf
+ip link set lo up
+echo 1 > /proc/sys/net/ipv4/ip_forward
+containerd --config containerd.toml &
+until ctr version > /dev/null; do sleep 0.1; done
+touch booted
+wait
+"#;
+
+const CONTAINERD: &str = r#"
+version = 2
+[plugins."io.containerd.internal.v1.opt"]
+path = "/var/lib/opt"
+[plugins."io.containerd.grpc.v1.cri"]
+restrict_oom_score_adj = true
+sandbox_image = "registry.k8s.io/pause:3.10.2"
+[plugins."io.containerd.grpc.v1.cri".cni]
+bin_dir = "/usr/lib/cni"
+"#;
+
+const CNI: &str = r#"{"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "bridge", "isDefaultGateway": true,
+  "ipam": {"type": "host-local", "subnet": "10.244.NUMBER.0/24"}}]}"#;
+
+fn hierarchies() -> Vec<String> {
+    let entries = std::fs::read_dir("/sys/fs/cgroup").unwrap().flatten();
+    let mounted = entries.filter(|it| !it.path().is_symlink() && it.path().join("tasks").exists());
+    mounted.map(|it| it.file_name().into_string().unwrap()).collect()
+}
+
+pub struct Switch(Child);
+
+impl Switch {
+    /// `None` where this machine cannot run such machines.
+    pub fn new() -> Option<Switch> {
+        if !can_run_cluster() {
+            return None;
+        }
+        if hierarchies().is_empty() {
+            eprintln!("skipped: isolated machines need cgroup v1");
+            return None;
+        }
+        let script = "ip link add lan type bridge && ip link set lan up && echo && exec cat";
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "sh", "-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut switch = Switch(unshare.spawn().unwrap());
+        std::io::Read::read_exact(switch.0.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+        Some(switch)
+    }
+
+    /// Starts the machine `node-NUMBER` at 192.168.77.NUMBER, with a pod network that reaches machines 1 to 4.
+    pub fn boot(&self, number: u8) -> IsolatedMachine {
+        let directory = tempfile::Builder::new().prefix("e2e").tempdir_in("/tmp").unwrap();
+        let (dir, group) = (directory.path(), directory.path().file_name().unwrap());
+        std::fs::write(dir.join("containerd.toml"), CONTAINERD).unwrap();
+        std::fs::create_dir_all(dir.join("own/etc/cni/net.d")).unwrap();
+        std::fs::write(
+            dir.join("own/etc/cni/net.d/pods.conflist"),
+            CNI.replace("NUMBER", &number.to_string()),
+        )
+        .unwrap();
+        std::fs::create_dir(dir.join("bin")).unwrap();
+        for name in ["corten", "kubeadm", "kubelet"] {
+            std::os::unix::fs::symlink(CORTEN, dir.join("bin").join(name)).unwrap();
+        }
+        let cgroups: Vec<PathBuf> =
+            hierarchies().iter().map(|it| Path::new("/sys/fs/cgroup").join(it).join(group)).collect();
+        let mut enter = String::new();
+        for cgroup in &cgroups {
+            std::fs::create_dir(cgroup).unwrap();
+            for file in ["cpuset.cpus", "cpuset.mems"].into_iter().filter(|file| cgroup.join(file).exists()) {
+                std::fs::write(cgroup.join(file), std::fs::read(cgroup.with_file_name(file)).unwrap())
+                    .unwrap();
+            }
+            enter.push_str(&format!("echo $$ > {}/cgroup.procs\n", cgroup.display()));
+        }
+        enter.push_str(
+            "exec unshare -mnupC --fork --kill-child --propagation private bash -ec \"$0\" boot \"$@\"",
+        );
+        let log = std::fs::File::create(dir.join("boot.log")).unwrap();
+        let mut sh = Command::new("sh");
+        sh.args(["-ec", &enter, BOOT]).args(hierarchies()).current_dir(dir).stdin(Stdio::null());
+        let unshare = sh.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+        let machine = IsolatedMachine { unshare, cgroups, directory };
+        // Nothing may run in it before its mounts are private.
+        eventually("the machine has booted", || match machine.path("booted").exists() {
+            true => Ok(()),
+            false => Err(std::fs::read_to_string(machine.path("boot.log")).unwrap()),
+        });
+        let pid = machine.unshare.id();
+        let plug = format!(
+            "ip link add v{number} type veth peer name eth0 netns {pid}; ip link set v{number} master lan up"
+        );
+        run(Command::new("nsenter").args(["-n", "-t", &self.0.id().to_string(), "sh", "-ec", &plug]), "")
+            .ok();
+        let network = format!(
+            "hostname node-{number}; echo 192.168.77.{number} node-{number} >> /etc/hosts
+             ip address add 192.168.77.{number}/24 dev eth0; ip link set eth0 up; ip route add default via 192.168.77.254
+             for n in 1 2 3 4; do [ $n = {number} ] || ip route add 10.244.$n.0/24 via 192.168.77.$n; done"
+        );
+        machine.sh(&network).ok();
+        machine
+    }
+}
+
+impl Drop for Switch {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Dropping it is a power cut.
+pub struct IsolatedMachine {
+    unshare: Child,
+    cgroups: Vec<PathBuf>,
+    directory: TempDir,
+}
+
+impl IsolatedMachine {
+    /// A file in the directory in which [`IsolatedMachine::sh`] starts.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Runs a script in the machine. `corten`, `kubeadm` and `kubelet` are Corten, and kubectl is the administrator's.
+    pub fn sh(&self, script: &str) -> CommandOutput {
+        let (pid, dir) = (self.unshare.id(), self.directory.path());
+        let path =
+            format!("{}:{}:/usr/sbin:/sbin", self.path("bin").display(), std::env::var("PATH").unwrap());
+        let mut nsenter = Command::new("nsenter");
+        nsenter
+            .env_clear()
+            .env("PATH", path)
+            .env("HOME", dir)
+            .env("KUBECONFIG", "/etc/kubernetes/admin.conf");
+        nsenter.args([
+            "-m",
+            "-n",
+            "-u",
+            "-C",
+            "-t",
+            &pid.to_string(),
+            &format!("--pid=/proc/{pid}/ns/pid_for_children"),
+        ]);
+        run(nsenter.args(["sh", "-ec", &format!("cd; {script}")]), "")
+    }
+}
+
+impl Drop for IsolatedMachine {
+    fn drop(&mut self) {
+        if std::thread::panicking() && self.path("booted").exists() {
+            eprintln!(
+                "{}",
+                self.sh("hostname; tail -n 15 /var/log/kubelet.log /var/log/pods/*/*/*.log | cut -c1-300")
+            );
+        }
+        let _ = self.unshare.kill();
+        let _ = self.unshare.wait();
+        eventually("the machine's processes have ended", || {
+            let left = self.cgroups.iter().filter(|cgroup| cgroup.exists());
+            let remove = ["-depth", "-type", "d", "-delete"];
+            left.into_iter()
+                .try_for_each(|it| run(Command::new("find").arg(it).args(remove), "").done().map(drop))
+        });
+    }
+}

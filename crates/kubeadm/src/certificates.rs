@@ -1,0 +1,193 @@
+//! The certificates and kubeconfigs of a control plane, under upstream's file names.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use anyhow::{Context, Result, ensure};
+use kinds::certificates::pem;
+use p256::pkcs8::EncodePrivateKey as _;
+use pki::issue::{CertKeyPair, CertificateAuthority, Subject};
+use pki::store::Store;
+
+use crate::config::{Cluster, Node, split_endpoint};
+use crate::host::{Host, KUBELET_FLAGS, PKI_DIR, kubeconfig_path};
+use crate::kubeconfig;
+
+/// The CAs' file names and common names.
+pub const AUTHORITIES: [(&str, &str); 3] =
+    [("ca", "kubernetes"), ("etcd/ca", "etcd-ca"), ("front-proxy-ca", "front-proxy-ca")];
+
+/// The other certificates' file names, each with its CA.
+pub const LEAVES: [(&str, &str); 7] = [
+    ("apiserver", "ca"),
+    ("apiserver-etcd-client", "etcd/ca"),
+    ("apiserver-kubelet-client", "ca"),
+    ("etcd/healthcheck-client", "etcd/ca"),
+    ("etcd/peer", "etcd/ca"),
+    ("etcd/server", "etcd/ca"),
+    ("front-proxy-client", "front-proxy-ca"),
+];
+
+/// The kubeconfigs that hold a certificate which nothing renews by itself.
+pub const KUBECONFIGS: [&str; 4] =
+    ["admin.conf", "controller-manager.conf", "scheduler.conf", "super-admin.conf"];
+
+/// The suffix of an empty file beside each key or certificate that the user has provided. `reset` keeps those.
+pub const PROVIDED: &str = ".provided";
+
+/// The path of every file that kubeadm may write in the PKI directory.
+pub fn files() -> Vec<String> {
+    let pairs = AUTHORITIES
+        .iter()
+        .chain(&LEAVES)
+        .flat_map(|(name, _)| ["crt", "key"].map(|it| format!("{name}.{it}")));
+    pairs.chain(["sa.key".to_owned(), "sa.pub".to_owned()]).map(|name| format!("{PKI_DIR}/{name}")).collect()
+}
+
+/// Marks the files that exist before kubeadm has written any.
+pub fn mark_provided(host: &Host) -> Result<()> {
+    if host.path(KUBELET_FLAGS).exists() {
+        return Ok(());
+    }
+    let mut provided = files().into_iter().filter(|file| host.path(file).exists());
+    provided.try_for_each(|file| host.write(&format!("{file}{PROVIDED}"), "", 0o644))
+}
+
+/// Creates the CAs and the service account key, except those that exist.
+pub fn create_authorities(host: &Host) -> Result<()> {
+    Store::open(&host.path(PKI_DIR).join("etcd"))?;
+    let store = Store::open(&host.path(PKI_DIR))?;
+    for (name, common_name) in AUTHORITIES {
+        // The store would renew an old CA, and that is for its owner to decide.
+        if !store.certificate_path(name).exists() {
+            store.authority(name, common_name, host.clock.now())?;
+        }
+    }
+    store.service_account_key().map(drop)
+}
+
+pub fn authority(host: &Host, name: &str) -> Result<CertificateAuthority> {
+    let certificate = host.read(&format!("{PKI_DIR}/{name}.crt"))?;
+    let key = host.read(&format!("{PKI_DIR}/{name}.key")).context("a CA without its key is not supported")?;
+    let key =
+        pkcs8(&key).with_context(|| format!("{PKI_DIR}/{name}.key is neither an RSA nor a P-256 key"))?;
+    Ok(CertificateAuthority { pair: CertKeyPair { certificate, key } })
+}
+
+/// Converts the PKCS #1 and SEC 1 keys that upstream's kubeadm writes.
+fn pkcs8(key: &str) -> Option<String> {
+    /// Version 0, and the algorithm rsaEncryption.
+    const RSA_HEADER: &[u8] = b"\x02\x01\x00\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00";
+    // Any RSA key is between 256 and 65,535 bytes long, so its DER length takes two.
+    let wrap = |tag: u8, content: &[u8]| {
+        Some([&[tag, 0x82][..], &u16::try_from(content.len()).ok()?.to_be_bytes(), content].concat())
+    };
+    let content = pem::blocks(key.as_bytes()).pop()?.content;
+    let der = if key.contains("BEGIN RSA PRIVATE KEY") {
+        wrap(0x30, &[RSA_HEADER, &wrap(0x04, &content)?].concat())?
+    } else if key.contains("BEGIN EC PRIVATE KEY") {
+        p256::SecretKey::from_der(&content).ok()?.to_pkcs8_der().ok()?.as_bytes().to_vec()
+    } else {
+        content
+    };
+    Some(pem::encode("PRIVATE KEY", &der))
+}
+
+/// The subjects of [`LEAVES`], in that order.
+fn subjects(cluster: &Cluster, node: &Node) -> Result<[Subject; 7]> {
+    let mut names = vec![node.name.clone()];
+    names.extend(["kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(str::to_owned));
+    names.push(format!("kubernetes.default.svc.{}", cluster.networking.dns_domain));
+    let mut addresses = vec![cluster.service_address(1)?, node.address];
+    let endpoint = split_endpoint(&cluster.control_plane_endpoint).ok().map(|(host, _)| host);
+    for more in cluster.api_server.cert_sans.iter().map(String::as_str).chain(endpoint) {
+        match more.parse::<IpAddr>() {
+            Ok(address) if !addresses.contains(&address) => addresses.push(address),
+            Err(_) if !names.iter().any(|name| name == more) => names.push(more.to_owned()),
+            _ => {}
+        }
+    }
+    let local = vec![node.address, Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    let member = Subject::server(&node.name, vec![node.name.clone(), "localhost".to_owned()], local);
+    let member = Subject { client: true, ..member };
+    Ok([
+        Subject::server("kube-apiserver", names, addresses),
+        Subject::client("kube-apiserver-etcd-client", &[]),
+        // Upstream's clusters before v1.36 have no binding for this user, only for the group.
+        Subject::client("kube-apiserver-kubelet-client", &["kubeadm:cluster-admins"]),
+        Subject::client("kube-etcd-healthcheck-client", &[]),
+        member.clone(),
+        member,
+        Subject::client("front-proxy-client", &[]),
+    ])
+}
+
+/// Issues this control plane's certificates, and the kubeconfigs of its administrator and components.
+pub fn issue(host: &Host, cluster: &Cluster, node: &Node) -> Result<()> {
+    let store = Store::open(&host.path(PKI_DIR))?;
+    for ((name, issuer), subject) in LEAVES.into_iter().zip(subjects(cluster, node)?) {
+        let authority = authority(host, issuer)?;
+        if let Ok(provided) = host.read(&format!("{PKI_DIR}/{name}.crt")) {
+            ensure!(
+                pki::store::signed_by(&provided, &authority.pair.certificate)
+                    && store.key_path(name).exists(),
+                "{PKI_DIR}/{name}.crt lacks its key, or {issuer}.crt has not signed it: remove it"
+            );
+        } else {
+            store.leaf(name, &authority, &subject, host.clock.now())?;
+        }
+    }
+    let (shared, local) = (cluster.server(node)?, node.server());
+    for (name, server, subject) in [
+        ("admin.conf", &shared, Subject::client("kubernetes-admin", &["kubeadm:cluster-admins"])),
+        ("controller-manager.conf", &local, Subject::client("system:kube-controller-manager", &[])),
+        ("scheduler.conf", &local, Subject::client("system:kube-scheduler", &[])),
+    ] {
+        write_kubeconfig(host, cluster, name, server, &subject)?;
+    }
+    Ok(())
+}
+
+pub fn write_kubeconfig(
+    host: &Host,
+    cluster: &Cluster,
+    name: &str,
+    server: &str,
+    user: &Subject,
+) -> Result<()> {
+    let authority = authority(host, "ca")?;
+    let pair = authority.sign(user, host.clock.now())?;
+    let text = kubeconfig::render(
+        &cluster.cluster_name,
+        server,
+        &authority.pair.certificate,
+        &user.common_name,
+        &pair,
+    );
+    host.write(&kubeconfig_path(name), &text, 0o600)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::tests::sample;
+
+    #[test]
+    fn the_api_server_has_each_name_once() {
+        let (mut cluster, node) = sample();
+        cluster.api_server.cert_sans = ["one", "192.0.2.1", "192.0.2.9"].map(str::to_owned).into();
+        let [api_server, ..] = subjects(&cluster, &node).unwrap();
+        assert_eq!(api_server.names[4..], ["kubernetes.default.svc.cluster.local", "api.example"]);
+        assert_eq!(format!("{:?}", api_server.addresses), "[10.96.0.1, 192.0.2.1, 192.0.2.9]");
+    }
+
+    #[test]
+    fn a_key_in_upstreams_form_signs() {
+        let (_directory, host) = crate::host::temporary();
+        create_authorities(&host).unwrap();
+        let file = format!("{PKI_DIR}/ca.key");
+        host.write(&file, &kubeconfig::sec1(&host.read(&file).unwrap()).unwrap(), 0o600).unwrap();
+        let authority = authority(&host, "ca").unwrap();
+        let pair = authority.sign(&Subject::client("a", &[]), host.clock.now()).unwrap();
+        assert!(pki::store::signed_by(&pair.certificate, &authority.pair.certificate));
+    }
+}

@@ -1,0 +1,68 @@
+//! The container runtime: its cgroup driver, and the images that a node needs.
+
+use anyhow::{Context, Result, ensure};
+use cri::containerd::Images;
+use oci::components::{self, LOCAL_REPOSITORY, PAUSE_IMAGES};
+use serde_json::Value;
+
+use crate::config::Cluster;
+use crate::host::{Host, KUBELET_DIR};
+
+/// Where the archive is stored until it is imported.
+pub const ARCHIVE: &str = "kubeadm-images.tar";
+
+pub struct Runtime {
+    client: cri::Client,
+    /// containerd's CRI configuration.
+    config: Value,
+    nft: std::path::PathBuf,
+}
+
+impl Runtime {
+    pub async fn connect(socket: &str) -> Result<Runtime> {
+        let client = cri::Client::lazy(socket)?;
+        let remedy = || {
+            format!(
+                "no container runtime serves the CRI at {socket}: install and start containerd, without \"cri\" in \
+                 the disabled_plugins of its configuration, or set --cri-socket"
+            )
+        };
+        let name = client.version().await.with_context(remedy)?.runtime_name;
+        ensure!(name == "containerd", "{name} is not supported: images can be imported into containerd only");
+        let config = client.info().await?.get("config").and_then(|text| serde_json::from_str(text).ok());
+        let nft =
+            components::find_nft().context("kube-proxy's image needs the program nft: install nftables")?;
+        Ok(Runtime { client, config: config.unwrap_or_default(), nft })
+    }
+
+    /// The kubelet must use the same driver, and containerd before 2.0 does not tell it.
+    pub fn cgroup_driver(&self) -> &'static str {
+        let containerd = &self.config["containerd"];
+        let default = containerd["defaultRuntimeName"].as_str().unwrap_or("runc");
+        if containerd["runtimes"][default]["options"]["SystemdCgroup"] == true {
+            "systemd"
+        } else {
+            "cgroupfs"
+        }
+    }
+
+    /// Imports this program as the image of all components, and a pause image if the runtime has none.
+    pub async fn import_images(&self, host: &Host, cluster: &Cluster) -> Result<()> {
+        let names =
+            components::names(LOCAL_REPOSITORY, &cluster.kubernetes_version, &cluster.etcd.local.image_tag);
+        let mut images = vec![components::image(&host.program, &self.nft, &names)?];
+        // containerd 2 does not report its pause image: those of its releases are the candidates.
+        let configured = self.config["sandboxImage"].as_str().filter(|name| !name.is_empty());
+        for name in configured.map_or(PAUSE_IMAGES.to_vec(), |name| vec![name]) {
+            if !name.contains('@') && self.client.image_status(name).await?.is_none() {
+                images.push(oci::pause(name)?);
+            }
+        }
+        let archive = host.path(KUBELET_DIR).join(ARCHIVE);
+        std::fs::write(&archive, oci::archive::bundle(&images))
+            .with_context(|| format!("writing {}", archive.display()))?;
+        let imported = Images::at(self.client.path()).import(&archive).await;
+        host.remove(&format!("{KUBELET_DIR}/{ARCHIVE}"))?;
+        Ok(imported.map(drop)?)
+    }
+}

@@ -1,0 +1,49 @@
+//! The image that kubeadm's static pods and add-ons run. All components are one program, so they share one
+//! image under several names.
+
+use std::path::{Path, PathBuf};
+
+use crate::{Error, Image};
+
+/// The repository of images that are only ever imported. No registry has this name.
+pub const LOCAL_REPOSITORY: &str = "corten.local";
+/// Where upstream's kubeadm looks by default, and the tag that it asks of etcd.
+pub const UPSTREAM_REPOSITORY: &str = "registry.k8s.io";
+pub const ETCD_TAG: &str = "3.6.8-0";
+/// The pause images of containerd 2 and of kubeadm.
+pub const PAUSE_IMAGES: [&str; 3] =
+    ["registry.k8s.io/pause:3.10", "registry.k8s.io/pause:3.10.1", "registry.k8s.io/pause:3.10.2"];
+/// The name of Corten's DNS server, which upstream does not have.
+pub const DNS: &str = "cluster-dns";
+
+const KUBERNETES: [&str; 4] = ["kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler"];
+
+/// The image's names in a repository.
+pub fn names(repository: &str, version: &str, etcd_tag: &str) -> Vec<String> {
+    let dns = (repository == LOCAL_REPOSITORY).then_some(DNS);
+    let versioned = KUBERNETES.into_iter().chain(dns).map(|name| format!("{repository}/{name}:{version}"));
+    versioned.chain([format!("{repository}/etcd:{etcd_tag}")]).collect()
+}
+
+/// This machine's `nft`, which kube-proxy runs.
+pub fn find_nft() -> Option<PathBuf> {
+    ["/usr/sbin", "/sbin", "/usr/local/sbin", "/usr/bin"]
+        .iter()
+        .map(|directory| Path::new(directory).join("nft"))
+        .find(|file| file.is_file())
+}
+
+/// An image with `corten`, a link for each component and etcd tool, and `nft`.
+///
+/// # Errors
+/// If a program or one of its libraries cannot be read.
+pub fn image(corten: &Path, nft: &Path, names: &[String]) -> Result<Image, Error> {
+    let image = Image::with_names(names)
+        .program(corten, "/usr/local/bin/corten")?
+        .program(nft, "/usr/sbin/nft")?
+        // nft looks protocol names up.
+        .file("/etc/protocols", *b"ip 0\nicmp 1\ntcp 6\nudp 17\nipv6-icmp 58\nsctp 132\n", 0o644)
+        .directory("/tmp", 0o1777);
+    let links = KUBERNETES.into_iter().chain(["etcd", "etcdctl", "etcdutl"]);
+    Ok(links.fold(image, |image, name| image.symlink(&format!("/usr/local/bin/{name}"), "corten")))
+}
