@@ -99,6 +99,12 @@ enum Command {
     /// The Kubernetes command line, as upstream's; `corten kubectl --help` lists its commands
     #[command(disable_help_flag = true)]
     Kubectl(commands::kubectl::Flags),
+    /// Set up a classic cluster with static pods, as upstream's kubeadm does
+    #[command(subcommand)]
+    Kubeadm(commands::kubeadm::Command),
+    /// Run the cluster DNS in a pod
+    #[command(hide = true)]
+    ClusterDns(components::cluster_dns::Flags),
     /// The etcd client, as upstream's; `corten etcdctl --help` lists its commands
     #[command(disable_help_flag = true)]
     Etcdctl(commands::etcdctl::Flags),
@@ -181,6 +187,8 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Snapshot(command) => commands::snapshot::run(command),
         Command::Image(command) => commands::image::run(command),
         Command::Kubectl(flags) => Ok(commands::kubectl::run(flags.arguments)),
+        Command::Kubeadm(command) => commands::kubeadm::run(command),
+        Command::ClusterDns(flags) => components::cluster_dns::run(flags),
         Command::Etcdctl(_) => commands::etcdctl::run(),
         Command::Etcdutl(flags) => commands::etcdutl::run(flags),
         Command::KubeApiserver(flags) => components::apiserver::run(*flags),
@@ -235,6 +243,7 @@ fn by_program_name(
         "kube-apiserver",
         "kube-controller-manager",
         "kube-scheduler",
+        "kubeadm",
         "kubelet",
         "kube-proxy",
     ];

@@ -15,6 +15,7 @@ pub mod install;
 pub mod invite;
 pub mod join;
 mod join_server;
+pub mod kubeadm;
 pub mod kubectl;
 pub mod logs;
 pub mod node;
