@@ -1,6 +1,6 @@
 //! The data directory: the paths of everything that a cluster stores, and its saved [`Settings`].
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -113,6 +113,11 @@ pub struct Replication {
 }
 
 impl Settings {
+    /// Where other machines reach the API, also after this server has failed if there is a virtual IP.
+    pub fn public_endpoint(&self) -> SocketAddr {
+        SocketAddr::new(self.control_plane.vip.map_or(self.advertise_address, IpAddr::V4), self.secure_port)
+    }
+
     pub fn is_witness(&self) -> bool {
         self.replication.as_ref().is_some_and(|replication| replication.witness)
     }

@@ -123,7 +123,6 @@ async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
     }
     let World { clock, entropy } = World::real();
     let token = JoinToken::generate(&crate::text::read(&directory.authority())?, &*entropy)?;
-    let address = SocketAddr::new(settings.advertise_address, settings.secure_port);
     if flags.control_plane || flags.witness {
         let description = flags.description.as_deref().unwrap_or_default();
         let until = server_tokens::create(directory, settings, &token, flags.ttl, description)
@@ -131,6 +130,8 @@ async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
             .expires
             .strftime("%F %T UTC");
         eprintln!("token {} admits one machine until {until}; run this as root there:", token.id);
+        // Not the virtual IP, which is gone while the first server restarts.
+        let address = SocketAddr::new(settings.advertise_address, settings.secure_port);
         let role = if flags.witness { "--witness" } else { "--control-plane" };
         println!("corten join https://{address} --token {} {role}", token.reveal());
         return Ok(());
@@ -144,6 +145,7 @@ async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
 
     let until = expires.map_or("it is deleted".to_owned(), |at| at.strftime("%F %T UTC").to_string());
     eprintln!("token {} is valid until {until}; run this as root on each new machine:", token.id);
+    let address = settings.public_endpoint();
     if flags.kubeadm {
         let (bearer, hash) = (token.bearer(), &token.ca_hash);
         println!("kubeadm join {address} --token {bearer} --discovery-token-ca-cert-hash {hash}");

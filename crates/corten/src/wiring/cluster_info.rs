@@ -2,8 +2,6 @@
 //! that upstream's `kubeadm join` needs. Tokens may create CSRs, but are not bound to upstream's `nodeclient`
 //! role, which would let them take any node's name; [`super::node_approver`] decides instead.
 
-use std::net::SocketAddr;
-
 use anyhow::{Context, Result};
 use api::core::v1::ConfigMap;
 use apimachinery::version::GIT_VERSION;
@@ -87,7 +85,7 @@ fn config_maps(
 ) -> Result<[(&'static str, &'static str, &'static str, String); 4]> {
     let (ranges, domain) = (settings.ranges, &settings.cluster_domain);
     let own = serde_json::to_string(&NodeSettings { ranges, cluster_domain: domain.clone() })?;
-    let server = SocketAddr::new(settings.advertise_address, settings.secure_port);
+    let server = settings.public_endpoint();
     let kubeconfig = crate::cluster::kubeconfig::cluster_info(&format!("https://{server}"), ca);
     let cluster = format!(
         "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: {}\n\

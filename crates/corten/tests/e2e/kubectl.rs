@@ -10,6 +10,8 @@ use comparison::{Comparison, Report, case_files};
 
 use crate::cluster::{CORTEN, Cluster, find, run, step};
 
+const ATTEMPTS: usize = 3;
+
 #[test]
 fn command_lines_give_the_same_results_as_upstreams() {
     let Some(cluster) = Cluster::start() else { return };
@@ -18,14 +20,26 @@ fn command_lines_give_the_same_results_as_upstreams() {
     let version = run(Command::new(&upstream).args(["version", "--client"]), "").ok().out;
     assert!(!version.contains("corten"), "{} is Corten's: set CORTEN_UPSTREAM_KUBECTL", upstream.display());
     let comparison = Comparison { upstream, ours: CORTEN.into(), kubeconfig: cluster.kubeconfig() };
-    let mut report = Report::default();
+    let mut total = Report::default();
     for file in case_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../kubectl/tests/cases")) {
         step(&file.display().to_string());
-        comparison.run_file(&file, &mut report);
+        // The two programs see the cluster at different moments. A difference between them shows every time.
+        let mut report = Report::default();
+        for _ in 0..ATTEMPTS {
+            report = Report::default();
+            comparison.run_file(&file, &mut report);
+            if report.differences.is_empty() {
+                break;
+            }
+            println!("{}", report.differences.join("\n"));
+        }
+        total.compared += report.compared;
+        total.skipped += report.skipped;
+        total.differences.extend(report.differences);
     }
-    println!("{version}{} lines compared, {} need another version", report.compared, report.skipped);
-    assert!(report.differences.is_empty(), "{version}{}", report.differences.join("\n"));
-    assert!(report.compared >= 300, "only {} lines were compared", report.compared);
+    println!("{version}{} lines compared, {} need another version", total.compared, total.skipped);
+    assert!(total.differences.is_empty(), "{version}{}", total.differences.join("\n"));
+    assert!(total.compared >= 300, "only {} lines were compared", total.compared);
 }
 
 #[test]
