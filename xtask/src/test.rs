@@ -74,7 +74,9 @@ pub fn run(args: &[String]) -> Result<()> {
         let previous = step("the previous release", previous_release::build)?;
         long_form = vec![("CORTEN_FULL_TESTS", "1".into()), ("CORTEN_PREVIOUS_RELEASE", previous)];
     }
-    let upstream = packages::upstream_kubectl().ok();
+    let upstream = packages::upstream_kubectl()
+        .inspect_err(|error| println!("    {error:#}. The comparison of kubectl will be skipped"))
+        .ok();
     let upstream = upstream.as_ref().map(|program| ("CORTEN_UPSTREAM_KUBECTL", program));
     step("tests", || {
         execute(

@@ -25,6 +25,6 @@ fn main() -> ExitCode {
         files.iter().for_each(|file| comparison.run_file(file, &mut report));
     }
     report.differences.iter().for_each(|difference| println!("{difference}"));
-    println!("{} compared, {} skipped, {} differ", report.compared, report.skipped, report.differences.len());
+    println!("{} compared, {} differ", report.compared, report.differences.len());
     if report.differences.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -1,5 +1,5 @@
 //! Upstream's kubectl of the release that Corten follows, for comparisons. Debian's stable release has an older
-//! one, so it is unpacked from `unstable` into `target/`, with package lists of its own. Nothing is installed.
+//! one, so it is unpacked from a newer one into `target/`, with package lists of its own. Nothing is installed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,22 +10,20 @@ use crate::run::{command, output, root};
 
 const VERSION: &str = "v1.36.";
 
-/// That kubectl, or else the one on `PATH`.
 pub fn upstream_kubectl() -> Result<PathBuf> {
     if let Some(given) = std::env::var_os("CORTEN_UPSTREAM_KUBECTL") {
         return Ok(given.into());
     }
     let program = root().join("target/upstream/kubectl");
-    if !program.exists()
-        && let Err(error) = download(&program)
-    {
-        println!("    kubectl {VERSION}x is not available ({error:#}); using the one on PATH");
-        return super::find("kubectl");
+    if !program.exists() {
+        download(&program, "unstable").or_else(|_| download(&program, "testing")).with_context(|| {
+            format!("kubectl {VERSION}x is not available; name one in CORTEN_UPSTREAM_KUBECTL")
+        })?;
     }
     Ok(program)
 }
 
-fn download(program: &Path) -> Result<()> {
+fn download(program: &Path, suite: &str) -> Result<()> {
     let targets = ["indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian"];
     let mirrors = output(&mut command("apt-get", &targets))?;
     let mirror = mirrors.lines().next().context("apt has no Debian mirror")?;
@@ -34,7 +32,7 @@ fn download(program: &Path) -> Result<()> {
     for directory in ["lists/partial", "cache/archives/partial"] {
         std::fs::create_dir_all(work.path().join(directory))?;
     }
-    std::fs::write(work.path().join("sources.list"), format!("deb {mirror} unstable main\n"))?;
+    std::fs::write(work.path().join("sources.list"), format!("deb {mirror} {suite} main\n"))?;
     let apt = |args: &[&str]| {
         let options = [
             format!("Dir::Etc::sourcelist={top}/sources.list"),

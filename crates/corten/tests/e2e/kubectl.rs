@@ -8,18 +8,17 @@ use std::process::Command;
 
 use comparison::{Comparison, Report, case_files};
 
-use crate::cluster::{CORTEN, Cluster, find, run, step};
+use crate::cluster::{CORTEN, Cluster, run, step};
 
 const ATTEMPTS: usize = 3;
 
+/// `cargo xtask test` finds upstream's kubectl of our version. Older ones differ in many lines.
 #[test]
 fn command_lines_give_the_same_results_as_upstreams() {
+    let Some(upstream) = std::env::var_os("CORTEN_UPSTREAM_KUBECTL") else { return };
     let Some(cluster) = Cluster::start() else { return };
-    let upstream =
-        std::env::var_os("CORTEN_UPSTREAM_KUBECTL").map(Into::into).or_else(|| find("kubectl")).unwrap();
-    let version = run(Command::new(&upstream).args(["version", "--client"]), "").ok().out;
-    assert!(!version.contains("corten"), "{} is Corten's: set CORTEN_UPSTREAM_KUBECTL", upstream.display());
-    let comparison = Comparison { upstream, ours: CORTEN.into(), kubeconfig: cluster.kubeconfig() };
+    let comparison =
+        Comparison { upstream: upstream.into(), ours: CORTEN.into(), kubeconfig: cluster.kubeconfig() };
     let mut total = Report::default();
     for file in case_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../kubectl/tests/cases")) {
         step(&file.display().to_string());
@@ -34,11 +33,10 @@ fn command_lines_give_the_same_results_as_upstreams() {
             println!("{}", report.differences.join("\n"));
         }
         total.compared += report.compared;
-        total.skipped += report.skipped;
         total.differences.extend(report.differences);
     }
-    println!("{version}{} lines compared, {} need another version", total.compared, total.skipped);
-    assert!(total.differences.is_empty(), "{version}{}", total.differences.join("\n"));
+    println!("{} lines compared", total.compared);
+    assert!(total.differences.is_empty(), "{}", total.differences.join("\n"));
     assert!(total.compared >= 300, "only {} lines were compared", total.compared);
 }
 

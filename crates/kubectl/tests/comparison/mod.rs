@@ -13,7 +13,6 @@
 //! | `~ ` | Standard error may differ. `=~ ` combines this with `=`. |
 //! | `! ` | Setup: both sides run it with upstream's kubectl, and it must succeed. |
 //! | `? ` | Compares the objects of these types in the namespace. Every file ends with this for the common types. |
-//! | `@1.36 ` | Before any of the above: older versions of upstream differ, so the line is only compared with this one. |
 //!
 //! Times, ages, UIDs, resource versions and cluster IPs are masked.
 
@@ -55,8 +54,6 @@ pub struct Comparison {
 pub struct Report {
     /// The number of command lines that were compared.
     pub compared: usize,
-    /// Those that need another version of upstream's kubectl.
-    pub skipped: usize,
     pub differences: Vec<String>,
 }
 
@@ -119,22 +116,13 @@ impl Comparison {
             "kubectl create namespace $NS && kubectl config set-context --current --namespace $NS &&
              { kubectl create serviceaccount default || kubectl get serviceaccount default; }",
         );
-        let version = self.run(&upstream, &sides[0], "kubectl version --client").out;
         let mut commands = commands(&std::fs::read_to_string(file).unwrap());
         commands.push((0, format!("? {COMMON_TYPES}")));
         let mut sides_are_alike = true;
         for (number, line) in &commands {
-            let (wanted, line) =
-                line.strip_prefix('@').and_then(|rest| rest.split_once(' ')).unwrap_or(("1", line));
             let (mode, command) = (line.split_once(' '))
                 .filter(|(mode, _)| ["=", "~", "=~", "!", "?"].contains(mode))
                 .unwrap_or(("", line));
-            if !version.contains(&format!("Client Version: v{wanted}.")) {
-                // Later lines may need its effects.
-                sides.iter().for_each(|side| drop(self.run(&ours, side, command)));
-                report.skipped += 1;
-                continue;
-            }
             let [mut expected, mut actual] = match mode {
                 "!" => {
                     set_up(command);
