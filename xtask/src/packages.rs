@@ -146,32 +146,41 @@ pub fn install(lists: &[&[Package]]) -> Result<()> {
     Ok(())
 }
 
+/// Installs a package from conda-forge below `target`, and returns its prefix. Without micromamba, `test` is skipped.
+fn install_from_conda(package: &str, program: &str, test: &str) -> Result<Option<std::path::PathBuf>> {
+    let prefix = crate::run::target().join(package.split('=').next().unwrap_or(package));
+    if !prefix.join("bin").join(program).is_file() {
+        if find("micromamba").is_err() {
+            println!(
+                "    micromamba is not on PATH to install {program}: the test of {test} will be skipped"
+            );
+            return Ok(None);
+        }
+        let create =
+            ["create", "--yes", "--quiet", "--override-channels", "-c", "conda-forge", package, "-p"];
+        run(command("micromamba", &create).arg(&prefix))?;
+    }
+    Ok(Some(prefix))
+}
+
+/// Upstream's kubeadm: the one in `CORTEN_TEST_KUBEADM`, or conda-forge's.
+pub fn install_kubeadm() -> Result<Option<std::path::PathBuf>> {
+    if let Some(given) = std::env::var_os("CORTEN_TEST_KUBEADM") {
+        return Ok(Some(given.into()));
+    }
+    let prefix = install_from_conda("kubernetes-node=1.34.3", "kubeadm", "upstream's kubeadm")?;
+    Ok(prefix.map(|prefix| prefix.join("bin/kubeadm")))
+}
+
 /// Installs SeaweedFS, an S3 server that Debian lacks, from conda-forge. Returns a `PATH` on which its `weed`
 /// is found, if it has to be changed.
 pub fn install_s3_server() -> Result<Option<std::ffi::OsString>> {
     if find("weed").is_ok() {
         return Ok(None);
     }
-    let prefix = crate::run::target().join("seaweedfs");
-    if !prefix.join("bin/weed").is_file() {
-        if find("micromamba").is_err() {
-            println!(
-                "    neither weed nor micromamba is on PATH: the test of snapshots in S3 will be skipped"
-            );
-            return Ok(None);
-        }
-        let create = [
-            "create",
-            "--yes",
-            "--quiet",
-            "--override-channels",
-            "-c",
-            "conda-forge",
-            "seaweedfs=4.18",
-            "-p",
-        ];
-        run(command("micromamba", &create).arg(&prefix))?;
-    }
+    let Some(prefix) = install_from_conda("seaweedfs=4.18", "weed", "snapshots in S3")? else {
+        return Ok(None);
+    };
     let path = std::env::var_os("PATH").unwrap_or_default();
     Ok(Some(std::env::join_paths(std::env::split_paths(&path).chain([prefix.join("bin")]))?))
 }

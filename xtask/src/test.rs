@@ -69,8 +69,17 @@ pub fn run(args: &[String]) -> Result<()> {
     }
     let nextest = ["nextest", "run", "--cargo-profile", "ci"];
     let long_form = full.first().map(|_| ("CORTEN_FULL_TESTS", "1"));
+    let kubeadm = if full.is_empty() { None } else { step("upstream's kubeadm", packages::install_kubeadm)? };
+    let kubeadm = kubeadm.map(|file| ("CORTEN_TEST_KUBEADM", file));
     step("tests", || {
-        execute(command("cargo", &nextest).arg("--workspace").args(&filters).envs(long_form).envs(path))
+        execute(
+            command("cargo", &nextest)
+                .arg("--workspace")
+                .args(&filters)
+                .envs(long_form)
+                .envs(path)
+                .envs(kubeadm),
+        )
     })?;
     if full.is_empty() {
         return Ok(());

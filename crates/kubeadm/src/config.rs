@@ -1,6 +1,8 @@
 //! What `init` and `join` are asked for: the supported part of kubeadm's v1beta4 API, merged with the flags.
 
-use std::net::{IpAddr, SocketAddr};
+mod node;
+
+use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail, ensure};
 use apimachinery::names::{is_dns1123_subdomain, is_wildcard_dns1123_subdomain};
@@ -10,14 +12,14 @@ use oci::components::{ETCD_TAG, LOCAL_REPOSITORY};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::flags::{Init, NodeFlags};
+pub use self::node::{InitConfiguration, Node, socket_url};
+use crate::flags::Init;
 use crate::host::PKI_DIR;
 
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
 pub const KUBELET_VERSION: &str = "kubelet.config.k8s.io/v1beta1";
 pub const PROXY_VERSION: &str = "kubeproxy.config.k8s.io/v1alpha1";
 pub const DEFAULT_CRI_SOCKET: &str = "unix:///run/containerd/containerd.sock";
-const DEFAULT_PORT: u16 = 6443;
 
 /// Fields that upstream always writes, with the values that are supported.
 const FIXED_FIELDS: [(&str, &str); 3] = [
@@ -103,29 +105,6 @@ pub struct Networking {
     pub service_subnet: String,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct InitConfiguration {
-    #[serde(rename = "localAPIEndpoint")]
-    local_api_endpoint: LocalEndpoint,
-    node_registration: Registration,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct LocalEndpoint {
-    advertise_address: Option<IpAddr>,
-    bind_port: Option<u16>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct Registration {
-    name: Option<String>,
-    cri_socket: Option<String>,
-    kubelet_extra_args: Vec<Argument>,
-}
-
 /// The documents of `--config`, each without `apiVersion` and `kind`.
 #[derive(Debug, Default)]
 pub struct File {
@@ -138,7 +117,9 @@ pub struct File {
 impl File {
     pub fn parse(text: &str) -> Result<File> {
         let (mut file, mut kinds) = (File::default(), Vec::new());
-        let documents: Vec<Value> = serde_saphyr::from_multiple(text.trim_start_matches('\u{feff}'))?;
+        // The error's further lines quote the file, which may hold a token.
+        let documents: Vec<Value> = serde_saphyr::from_multiple(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| anyhow::anyhow!("{}", error.to_string().lines().next().unwrap_or_default()))?;
         for document in documents.into_iter().filter(|document| !document.is_null()) {
             let Value::Object(mut fields) = document else { bail!("a document is not a YAML object") };
             fields.retain(|_, value| !value.is_null());
@@ -166,6 +147,7 @@ impl File {
             }
             kinds.push(kind);
         }
+        ensure!(!kinds.is_empty(), "it is empty");
         Ok(file)
     }
 }
@@ -187,8 +169,11 @@ impl Cluster {
         let skips = |name: &str| flags.skip_phases.iter().any(|phase| phase == "addon" || phase == name);
         self.dns.disabled |= skips("addon/coredns");
         self.proxy.disabled |= skips("addon/kube-proxy");
+        if self.encryption_algorithm == "RSA-2048" {
+            eprintln!("warning: encryptionAlgorithm RSA-2048 has no effect: keys are ECDSA P-256");
+        }
         ensure!(
-            ["", "ECDSA-P256"].contains(&self.encryption_algorithm.as_str()),
+            ["", "RSA-2048", "ECDSA-P256"].contains(&self.encryption_algorithm.as_str()),
             "encryptionAlgorithm can only be ECDSA-P256"
         );
         let cluster = self.complete()?;
@@ -312,63 +297,6 @@ pub fn split_endpoint(text: &str) -> Result<(&str, Option<u16>)> {
 
 pub fn url(host: &str, port: u16) -> String {
     if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") }
-}
-
-/// This machine's own settings.
-#[derive(Clone, Debug)]
-pub struct Node {
-    pub name: String,
-    pub address: IpAddr,
-    pub port: u16,
-    pub cri_socket: String,
-    pub kubelet_args: Vec<Argument>,
-}
-
-impl Node {
-    /// Flags override the file, which overrides what the machine tells.
-    pub async fn new(flags: &NodeFlags, file: InitConfiguration) -> Result<Node> {
-        let InitConfiguration { local_api_endpoint: endpoint, node_registration: registration } = file;
-        let name = match flags.node_name.clone().or(registration.name) {
-            Some(name) => name,
-            None => linux::sysinfo::hostname()?.to_lowercase(),
-        };
-        ensure!(
-            is_dns1123_subdomain(&name).is_empty(),
-            "the node name {name:?} is not a DNS name: set --node-name"
-        );
-        let given = flags.apiserver_advertise_address.or(endpoint.advertise_address);
-        let address = match given.filter(|address| !address.is_unspecified()) {
-            Some(address) => address,
-            None => (linux::netlink::Netlink::connect()?.primary_address(true).await?)
-                .context("this machine has no default route: set --apiserver-advertise-address")?,
-        };
-        ensure!(!address.is_loopback(), "pods and other nodes cannot reach {address}: give another address");
-        let socket = flags.cri_socket.clone().or(registration.cri_socket);
-        Ok(Node {
-            name,
-            address,
-            port: flags
-                .apiserver_bind_port
-                .or(endpoint.bind_port)
-                .filter(|port| *port != 0)
-                .unwrap_or(DEFAULT_PORT),
-            cri_socket: socket.map_or_else(|| DEFAULT_CRI_SOCKET.to_owned(), |socket| socket_url(&socket)),
-            kubelet_args: registration.kubelet_extra_args,
-        })
-    }
-
-    /// The URL of this machine's API server.
-    pub fn server(&self) -> String {
-        self.url(self.port)
-    }
-
-    pub fn url(&self, port: u16) -> String {
-        format!("https://{}", SocketAddr::new(self.address, port))
-    }
-}
-
-pub fn socket_url(socket: &str) -> String {
-    if socket.starts_with('/') { format!("unix://{socket}") } else { socket.to_owned() }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::runtime::Runtime;
 use crate::shared_keys::{self, CertificateKey};
 use crate::{certificates, kubelet, manifests, objects, preflight, tokens};
 
-pub async fn run(flags: Init, host: &Host) -> Result<()> {
+pub async fn run(mut flags: Init, host: &Host) -> Result<()> {
     require_root("init")?;
     if let Some(InitCommand::Phase(Phase::UploadCerts { certificate_key, .. })) = &flags.phase {
         let key = CertificateKey::given_or_random(certificate_key.as_deref(), host)?;
@@ -20,11 +20,12 @@ pub async fn run(flags: Init, host: &Host) -> Result<()> {
         println!("[upload-certs] Using certificate key:\n{}", key.expose());
         return Ok(());
     }
-    let file = match &flags.config {
+    let mut file = match &flags.config {
         Some(path) => (std::fs::read_to_string(path).map_err(Into::into).and_then(|text| File::parse(&text)))
             .with_context(|| format!("reading {}", path.display()))?,
         None => File::default(),
     };
+    file.init.complete_flags(&mut flags)?;
     let cluster = file.cluster.with_flags(&flags)?;
     let node = Node::new(&flags.node, file.init).await?;
     let token = tokens::given_or_random(flags.token.as_deref(), host)?;

@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use api::core::v1::Taint;
 use nix::sys::signal::Signal;
 use serde_json::{Map, Value, json};
 
@@ -48,9 +49,15 @@ pub fn shared_config(cluster: &Cluster, given: Map<String, Value>, cgroup_driver
 /// The flags of this node's kubelet.
 pub fn flags(node: &Node, is_control_plane: bool) -> Result<Vec<String>> {
     let mut flags = vec![format!("--hostname-override={}", node.name), format!("--node-ip={}", node.address)];
-    if is_control_plane {
-        flags.push("--register-with-taints=node-role.kubernetes.io/control-plane:NoSchedule".to_owned());
-    }
+    let text = |it: &Taint| format!("{}={}:{}", it.key, it.value.as_deref().unwrap_or_default(), it.effect);
+    let taints: Vec<String> = match &node.taints {
+        Some(given) => given.iter().map(text).collect(),
+        None => is_control_plane
+            .then(|| "node-role.kubernetes.io/control-plane:NoSchedule".to_owned())
+            .into_iter()
+            .collect(),
+    };
+    flags.extend((!taints.is_empty()).then(|| format!("--register-with-taints={}", taints.join(","))));
     flags.extend(node.kubelet_args.iter().map(|it| format!("--{}={}", it.name, it.value)));
     let is_plain = |flag: &String| !flag.contains(|it: char| it.is_whitespace() || "\"'\\$`".contains(it));
     ensure!(flags.iter().all(is_plain), "kubeletExtraArgs cannot have spaces, quotes, `\\` or `$`");
@@ -169,6 +176,21 @@ pub async fn stop(host: &Host) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn given_taints_replace_the_default() {
+        let (_, node) = crate::config::tests::sample();
+        let own = Taint { key: "a".to_owned(), effect: "NoExecute".to_owned(), ..Taint::default() };
+        for (taints, is_control_plane, expect) in [
+            (None, true, Some("node-role.kubernetes.io/control-plane:NoSchedule")),
+            (None, false, None),
+            (Some(vec![]), true, None),
+            (Some(vec![own]), true, Some("a=:NoExecute")),
+        ] {
+            let flags = flags(&Node { taints, ..node.clone() }, is_control_plane).unwrap();
+            assert_eq!(flags.iter().find_map(|it| it.strip_prefix("--register-with-taints=")), expect);
+        }
+    }
 
     #[test]
     fn the_users_fields_replace_defaults_but_keep_the_ca() {

@@ -10,6 +10,7 @@ pub fn sample() -> (Cluster, Node) {
         port: 6443,
         cri_socket: DEFAULT_CRI_SOCKET.to_owned(),
         kubelet_args: Vec::new(),
+        taints: None,
     };
     (cluster.complete().unwrap(), node)
 }
@@ -18,6 +19,27 @@ pub fn sample() -> (Cluster, Node) {
 fn what_is_stored_is_read_back() {
     let (cluster, _) = sample();
     assert_eq!(File::parse(&cluster.to_yaml().unwrap()).unwrap().cluster, cluster);
+}
+
+#[test]
+fn upstreams_printed_defaults_are_read() {
+    let mut file = File::parse(include_str!("../../tests/golden/init-defaults.yaml")).unwrap();
+    let mut flags = Init { token_ttl: Some("1h".to_owned()), ..Init::default() };
+    file.init.complete_flags(&mut flags).unwrap();
+    assert_eq!(
+        (flags.token.as_deref(), flags.token_ttl.as_deref()),
+        (Some("abcdef.0123456789abcdef"), Some("1h"))
+    );
+    assert_eq!(
+        file.cluster.with_flags(&flags).unwrap().image("kube-proxy"),
+        "registry.k8s.io/kube-proxy:v1.34.0"
+    );
+}
+
+#[test]
+fn a_syntax_error_does_not_quote_the_token() {
+    let error = File::parse("bootstrapTokens:\n- token: abcdef.0123456789secret\n ttl: [\n").unwrap_err();
+    assert!(error.to_string().contains("line") && !format!("{error:#}").contains("secret"), "{error:#}");
 }
 
 #[test]
