@@ -78,6 +78,8 @@ pub fn run(args: &[String]) -> Result<()> {
         .inspect_err(|error| println!("    {error:#}. The comparison of kubectl will be skipped"))
         .ok();
     let upstream = upstream.as_ref().map(|program| ("CORTEN_UPSTREAM_KUBECTL", program));
+    let kubeadm = if full.is_empty() { None } else { step("upstream's kubeadm", packages::install_kubeadm)? };
+    let kubeadm = kubeadm.map(|file| ("CORTEN_TEST_KUBEADM", file));
     step("tests", || {
         execute(
             command("cargo", &nextest)
@@ -85,7 +87,8 @@ pub fn run(args: &[String]) -> Result<()> {
                 .args(&filters)
                 .envs(long_form)
                 .envs(upstream)
-                .envs(path),
+                .envs(path)
+                .envs(kubeadm),
         )
     })?;
     if full.is_empty() {
