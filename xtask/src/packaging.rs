@@ -3,7 +3,7 @@
 //! [`layout`] puts the files into a directory, and `dpkg-deb`, `rpmbuild` and `tar` pack it. The packages' metadata and
 //! scripts are in `packaging/`.
 
-mod images;
+pub mod images;
 mod layout;
 mod program;
 #[cfg(test)]

@@ -8,6 +8,9 @@ use oci::components::{self, ETCD_TAG, LOCAL_REPOSITORY, PAUSE_IMAGES, UPSTREAM_R
 use super::{Program, layout};
 use crate::run::{command, output, root, run};
 
+/// What containerd 1.6 and 1.7 ask for by default.
+const OLDER_PAUSE_IMAGES: [&str; 2] = ["registry.k8s.io/pause:3.6", "registry.k8s.io/pause:3.8"];
+
 pub fn write(program: &Program, directory: &Path) -> Result<()> {
     let said = output(&mut program.command(&["kubelet", "--version"]))?;
     let version = said.split([' ', '+']).nth(1).context("`corten kubelet --version` names no version")?;
@@ -19,7 +22,7 @@ pub fn write(program: &Program, directory: &Path) -> Result<()> {
         image = image.copy(&root().join(name), &format!("/usr/share/doc/corten/{name}"), 0o644)?;
     }
     let mut images = vec![image];
-    for name in PAUSE_IMAGES {
+    for name in PAUSE_IMAGES.into_iter().chain(OLDER_PAUSE_IMAGES) {
         images.push(oci::pause(name)?);
     }
     let file =

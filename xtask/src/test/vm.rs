@@ -5,6 +5,7 @@
 
 mod cluster;
 mod guest;
+mod kubeadm;
 mod policy;
 mod removal;
 mod service;
@@ -36,6 +37,7 @@ const STEPS: &[Step] = &[
     ("upgrade", "pods, objects and a volume of the previous release stay", upgrade::from_previous_release),
     ("down", "no new cluster follows `down --purge`", removal::down),
     ("remove", "removing the package removes the service and keeps volumes", removal::remove_package),
+    ("kubeadm", "upstream's kubeadm and Corten's work with their defaults", kubeadm::with_defaults),
 ];
 
 const USAGE: &str = "\
@@ -50,6 +52,7 @@ TESTVMS is the directory for images and guests (default: target/vms).
 
 struct Scenario {
     guest: Guest,
+    program: Program,
     /// The guestbook's and the witness's, outside the guest.
     manifests: PathBuf,
     previous: Option<PathBuf>,
@@ -98,7 +101,7 @@ pub fn run(args: &[String]) -> Result<()> {
     let work = target().join("vm-test");
     let files = work.join("files");
     let manifests = files.join("manifests");
-    let scenario = Scenario { guest: Guest::new(&work), manifests, previous: options.previous };
+    let scenario = Scenario { guest: Guest::new(&work), program, manifests, previous: options.previous };
     let (guest, all) = (&scenario.guest, options.steps.is_empty());
     step("the guest", || {
         if all {
@@ -106,7 +109,7 @@ pub fn run(args: &[String]) -> Result<()> {
         }
         guest.start()
     })?;
-    let done = install(&program, &files, &scenario).and_then(|()| {
+    let done = install(&scenario.program, &files, &scenario).and_then(|()| {
         let mut chosen = STEPS.iter().filter(|step| all || options.steps.iter().any(|name| name == step.0));
         chosen.try_for_each(|(name, what, act)| {
             step(&format!("{name}: {what}"), || act(&scenario)).with_context(|| format!("step {name}"))
