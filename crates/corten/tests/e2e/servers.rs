@@ -1,9 +1,12 @@
 //! Several servers: growing, failing, shrinking and recovering.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
 
-use crate::cluster::{eventually, run, step};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::cluster::{CORTEN, eventually, run, step};
 use crate::history::{self, Clients};
 use crate::lan::{FREE_ADDRESS, Host, Lan};
 
@@ -270,4 +273,47 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_grows() {
     web_page(&format!("{}:30080", worker.address)).unwrap();
     assert_eq!(containers(b), before);
     a.release(&old, &["up"], &["--detach"]).fails().has(&["has format 2", "nothing was changed"]);
+}
+
+#[test]
+fn servers_renew_their_certificates_and_share_the_leases() {
+    let Some(lan) = Lan::new(&["a", "b"]) else { return };
+    let [a, b] = &lan.hosts[..] else { unreachable!() };
+    a.found(&["--certificate-validity-period=30s"]);
+    b.join(&a.token(&["--control-plane"])).ok();
+
+    step("a standalone controller manager waits for the lease");
+    let (admin, kubeconfig) = (
+        std::fs::read_to_string(a.dir.join("admin.conf")).unwrap(),
+        lan.directory.path().join("manager.conf"),
+    );
+    std::fs::write(&kubeconfig, admin.replace("127.0.0.1", &a.address)).unwrap();
+    let mut manager = Command::new("timeout")
+        .args(["600", CORTEN, "kube-controller-manager", "--secure-port=0", "--kubeconfig"])
+        .arg(kubeconfig)
+        .env("NO_PROXY", "*")
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    // No node has the name that these pods ask for.
+    eventually("it is created", || {
+        a.kubectl(&["apply", "-f", "-"], &WEB.replace("replicas: 2", "replicas: 4")).done()
+    });
+    until_output(b, &["get", "deployment", "web", "-o", "jsonpath={.status.replicas}"], "4");
+
+    step("the peer certificates are renewed until the first ones have expired");
+    let certificate = || std::fs::read(a.dir.join("pki/peer.crt")).unwrap();
+    for _ in 0..2 {
+        let before = certificate();
+        eventually("a renews it", || if certificate() == before { Err("unchanged") } else { Ok(()) });
+    }
+    assert_eq!(manager.try_wait().unwrap(), None, "the controller manager has exited");
+    kill(Pid::from_raw(manager.id().try_into().unwrap()), Signal::SIGTERM).unwrap();
+    manager.wait().unwrap();
+    b.kill();
+    b.start();
+    b.until_servers("a:voter b:learner");
+    let created =
+        ["get", "events", "--field-selector=reason=SuccessfulCreate", "-o", "jsonpath={.items[*].count}"];
+    until_output(b, &created, "1 1 1 1");
 }
