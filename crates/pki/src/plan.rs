@@ -4,8 +4,8 @@
 use std::net::IpAddr;
 
 use jiff::Timestamp;
-use x509_parser::extensions::{ParsedExtension, SubjectAlternativeName};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509CertificationRequest};
+use x509_parser::extensions::SubjectAlternativeName;
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::issue::{BACKDATE_SECONDS, Subject};
 
@@ -51,20 +51,6 @@ pub fn parse_certificate(pem: &str) -> Option<CertificateInfo> {
         (facts.names, facts.addresses) = named(names.value);
     }
     Some(facts)
-}
-
-/// The DNS names and IP addresses that a DER-encoded CSR requests.
-pub fn requested_names(der: &[u8]) -> Option<(Vec<String>, Vec<IpAddr>)> {
-    let (_, request) = X509CertificationRequest::from_der(der).ok()?;
-    let mut all = (Vec::new(), Vec::new());
-    for extension in request.requested_extensions()? {
-        if let ParsedExtension::SubjectAlternativeName(names) = extension {
-            let (names, addresses) = named(names);
-            all.0.extend(names);
-            all.1.extend(addresses);
-        }
-    }
-    Some(all)
 }
 
 fn named(all: &SubjectAlternativeName<'_>) -> (Vec<String>, Vec<IpAddr>) {
