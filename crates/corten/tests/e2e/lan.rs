@@ -154,7 +154,12 @@ impl Host {
         };
         if let Some(pid) = pid.filter(is_corten) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-            eventually("the process has ended", || if is_corten(&pid) { Err("it runs") } else { Ok(()) });
+            // Its locks and ports stay taken until the last thread has exited, which can be after the main one.
+            eventually("the process has exited", || {
+                let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+                let is_zombie = status.contains("State:\tZ") && status.contains("Threads:\t1\n");
+                if status.is_empty() || is_zombie { Ok(()) } else { Err(status) }
+            });
         }
     }
 
