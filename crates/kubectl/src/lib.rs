@@ -9,6 +9,7 @@ mod change_cause;
 mod cli;
 mod commands;
 mod completion;
+mod connection;
 mod context;
 mod deletion;
 mod discovery;
@@ -40,6 +41,7 @@ mod table_writer;
 mod tabwriter;
 mod typed;
 
+pub use connection::Connection;
 pub use run::run;
 
 use context::Context;

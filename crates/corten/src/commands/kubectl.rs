@@ -28,7 +28,7 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
 
 /// The administrator's kubeconfig of this machine's cluster. kubectl must work with other clusters even if this
 /// one's settings are damaged or unreadable, so errors only mean that there is none.
-fn local_kubeconfig() -> Option<PathBuf> {
+pub(super) fn local_kubeconfig() -> Option<PathBuf> {
     let which = DataDirFlag { data_dir: std::env::var_os("CORTEN_DATA_DIR").map(PathBuf::from) };
     let directory = which.or_service().ok()?.directory().ok()?;
     let configured = directory.settings().ok().flatten().and_then(|settings| settings.kubeconfig);

@@ -2,6 +2,7 @@
 
 pub mod arguments;
 pub mod check;
+mod cluster_flags;
 pub mod config;
 pub mod control;
 pub mod detach;

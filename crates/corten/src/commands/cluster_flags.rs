@@ -1,0 +1,67 @@
+//! The flags with which `why`, `history`, `undo` and `dashboard` select a cluster, which may be any Kubernetes.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Error, Result, bail};
+use clap::Args;
+use client::{Access, ApiResource, Client, HttpTransport};
+use kubectl::Connection;
+
+use super::DataDirFlag;
+
+#[derive(Args, Clone, Debug)]
+pub struct ClusterFlags {
+    /// The kubeconfig [default: $KUBECONFIG, ~/.kube/config, or that of this machine's cluster]
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// The kubeconfig's context [default: the current one]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+    /// The namespace [default: the context's]
+    #[arg(short, long, value_name = "NAME")]
+    pub namespace: Option<String>,
+    /// Use the cluster that has this data directory
+    #[arg(long, value_name = "D", conflicts_with = "kubeconfig")]
+    data_dir: Option<PathBuf>,
+}
+
+impl ClusterFlags {
+    /// Blocks, so call it before starting a runtime.
+    pub fn connect(&self) -> Result<Cluster> {
+        let of_directory = |_| DataDirFlag { data_dir: self.data_dir.clone() }.directory();
+        let directory = self.data_dir.as_ref().map(of_directory).transpose()?;
+        let kubeconfig = self.kubeconfig.clone().or(directory.map(|directory| directory.admin_conf()));
+        let flags = [
+            kubeconfig.map(|file| format!("--kubeconfig={}", file.display())),
+            self.context.as_ref().map(|name| format!("--context={name}")),
+            self.namespace.as_ref().map(|name| format!("--namespace={name}")),
+        ];
+        let flags: Vec<String> = flags.into_iter().flatten().collect();
+        let connection = Connection::new(&flags, super::kubectl::local_kubeconfig()).map_err(Error::msg)?;
+        Ok(Cluster { access: connection.access().map_err(Error::msg)?, connection })
+    }
+}
+
+pub struct Cluster {
+    /// Has the namespace of the flag or of the context.
+    pub access: Access,
+    connection: Connection,
+}
+
+impl Cluster {
+    /// Resolves `KIND/NAME`, where the kind is written as for kubectl. Blocks, so call it outside a runtime.
+    pub fn object(&self, argument: &str) -> Result<(ApiResource, String)> {
+        let (kind, name) = argument.split_once('/').unwrap_or_default();
+        if kind.is_empty() || name.is_empty() || name.contains('/') {
+            bail!("invalid object {argument:?}: expected KIND/NAME, such as deployment/web");
+        }
+        Ok((self.connection.resource(kind).map_err(Error::msg)?, name.to_owned()))
+    }
+
+    /// Must be called within a runtime. The API server records `user_agent` as the manager of writes.
+    pub fn client(&self, user_agent: &str) -> Result<Client> {
+        let transport = HttpTransport::new(self.access.clone()).context("reading the kubeconfig")?;
+        Ok(Client::new(Arc::new(transport), user_agent))
+    }
+}

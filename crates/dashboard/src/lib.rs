@@ -1,0 +1,1 @@
+//! `corten dashboard`: a web UI for any cluster.

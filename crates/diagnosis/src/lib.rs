@@ -1,0 +1,1 @@
+//! The engine of `corten why`: follows an unhealthy object to the cause, and names the smallest fix.
