@@ -168,7 +168,7 @@ async fn begin(
         &world,
         &node_parts,
     )?;
-    control_plane::start_scheduler(directory, settings, &server, &world, &node_parts)?;
+    let scheduler = control_plane::start_scheduler(directory, settings, &server, &world, &node_parts)?;
     let node_user = format!("system:node:{}", settings.node_name);
     let admin = transport::client(&server, "system:admin", &["system:masters"], "corten");
     let _ = admission.admin.set(admin.clone());
@@ -192,7 +192,7 @@ async fn begin(
             &["system:serviceaccounts", "system:serviceaccounts:kube-system"],
             "local-path-provisioner",
         ),
-        admin: Some(node::Admin { client: admin.clone(), leads }),
+        admin: Some(node::Admin { client: admin.clone(), leads, scheduler }),
     };
     let cluster = Cluster { server: Some(serving), store: Some(opened), parts: parts.clone(), failed };
     start_node(directory, settings, clients, runtime, &world, &node_parts, progress).await?;

@@ -11,6 +11,7 @@ use kinds::jwt::SigningKey;
 use scheduler::Scheduler;
 use tokio_util::sync::CancellationToken;
 
+use super::metrics::ActiveScheduler;
 use super::node::Parts;
 use super::{args, leases, transport};
 use crate::certificates::rotate::Bundle;
@@ -61,7 +62,7 @@ pub fn start_scheduler(
     server: &Arc<ApiServer>,
     world: &World,
     parts: &Parts,
-) -> Result<()> {
+) -> Result<ActiveScheduler> {
     const NAME: &str = "kube-scheduler";
     let config = args::configure(directory, &scheduler_args::COMPONENT, || scheduler_args::config(settings))?;
     let client = transport::client(server, "system:kube-scheduler", &[], NAME);
@@ -70,15 +71,18 @@ pub fn start_scheduler(
         let informers = SharedInformers::new(own_client.clone(), entropy.clone());
         Ok(Scheduler::build(config.clone(), own_client.clone(), clock.clone(), entropy.clone(), informers)?)
     };
-    leases::hold(NAME, settings, client, world, parts, per_term(build, Scheduler::run)?);
-    Ok(())
+    let active = ActiveScheduler::default();
+    let shared = active.clone();
+    let start = per_term(build, move |scheduler, ended| shared.run(scheduler, ended))?;
+    leases::hold(NAME, settings, client, world, parts, start);
+    Ok(active)
 }
 
 /// Each term as leader gets a new instance, without the caches of the last one. The first is built at once, so
 /// that an invalid configuration fails the start.
 fn per_term<T: Send + 'static>(
     build: impl Fn() -> Result<T> + Send + 'static,
-    run: fn(T, CancellationToken) -> BoxFuture<'static, ()>,
+    run: impl Fn(T, CancellationToken) -> BoxFuture<'static, ()> + Send + 'static,
 ) -> Result<impl FnMut(CancellationToken) -> BoxFuture<'static, ()> + Send + 'static> {
     let mut first = Some(build()?);
     Ok(move |ended| match first.take().map_or_else(&build, Ok) {

@@ -12,6 +12,7 @@ mod kubeconfigs;
 pub mod kubelet;
 mod leases;
 mod manifests;
+mod metrics;
 pub mod network;
 mod network_policy;
 pub mod node;

@@ -56,6 +56,7 @@ pub struct Admin {
     pub client: Client,
     /// Whether this server is the one that does the work of which there must be one instance.
     pub leads: tokio::sync::watch::Receiver<bool>,
+    pub scheduler: super::metrics::ActiveScheduler,
 }
 
 impl Clients {
@@ -137,6 +138,10 @@ pub async fn start(
         .await
         .context("starting the kubelet")?;
     let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
+    super::metrics::add_node(&handles.1, directory);
+    if let Some(admin) = &clients.admin {
+        super::metrics::add_server(&handles.1, directory, settings, admin.scheduler.clone(), world)?;
+    }
     let admin = clients.admin.as_ref().map(|admin| &admin.client);
     super::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, parts);
     parts.tracker.spawn(kubelet.run(parts.shutdown.clone()));

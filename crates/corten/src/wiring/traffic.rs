@@ -59,7 +59,7 @@ pub fn start(
         shutdown.clone(),
     );
     parts.tracker.spawn(speaker);
-    let Some(Admin { client: admin, leads }) = node.admin else { return Ok(()) };
+    let Some(Admin { client: admin, leads, .. }) = node.admin else { return Ok(()) };
 
     let mode = match switch(settings, Feature::LoadBalancer) {
         Some(true) => load_balancer::Mode::Enabled,
