@@ -21,9 +21,9 @@
 //!
 //! # Invariants
 //!
-//! - No code matches on a kind outside [`registry`], [`conversion`], [`store_format`], admission plugins and
-//!   authorizers. The engine knows only the protocol's kinds: Status, Scale, the options, and the Namespace in
-//!   a path.
+//! - No code matches on a kind outside [`registry`], [`conversion`], [`store_format`], [`history`], admission
+//!   plugins and authorizers. The engine knows only the protocol's kinds: Status, Scale, the options, and the
+//!   Namespace in a path.
 //! - No response comes from a revision that is not durable, because the store exposes no other.
 //! - GET, LIST and watches in plain JSON are assembled from cached bytes. A `Value` is built only to write, to
 //!   convert, or to print a table.
@@ -58,6 +58,7 @@ pub mod feature_gates;
 pub mod flowcontrol;
 mod handlers;
 pub mod health;
+pub mod history;
 pub mod meta;
 pub mod metrics;
 pub mod metrics_api;

@@ -229,6 +229,11 @@ impl ServerHandle {
         if let Err(error) = self.listening.await {
             tracing::error!("the API server's listener: {error}");
         }
+        if let Some(history) = &self.server.history
+            && let Err(error) = history.finish().await
+        {
+            tracing::debug!(%error, "recording the last changes, which the next start retries");
+        }
         if let Some(auditor) = &self.auditor {
             auditor.finish().await;
         }

@@ -90,6 +90,10 @@ enum Command {
     Recover(commands::recover::Flags),
     /// Explain why a pod is not scheduled, and what would let it be
     ExplainPod(commands::explain_pod::Flags),
+    /// Show what changed: an object's revisions with diffs, or the cluster's timeline
+    History(commands::history::Flags),
+    /// Return an object to an earlier state, or bring back a deleted one
+    Undo(commands::undo::Flags),
     /// Save, list and restore snapshots of the cluster's state
     #[command(subcommand)]
     Snapshot(commands::snapshot::Command),
@@ -183,6 +187,8 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Recover(flags) => commands::recover::run(flags),
         Command::Status(flags) => commands::status::run(flags),
         Command::ExplainPod(flags) => commands::explain_pod::run(flags),
+        Command::History(flags) => commands::history::run(flags),
+        Command::Undo(flags) => commands::undo::run(flags),
         Command::Down(flags) => commands::down::run(flags),
         Command::Snapshot(command) => commands::snapshot::run(command),
         Command::Image(command) => commands::image::run(command),

@@ -194,6 +194,19 @@ impl Encryption {
             .is_some_and(|kv| providers.open(key, &kv.value).is_ok_and(|opened| opened.is_stale))
     }
 
+    /// Encrypts bytes that are kept outside the store, as a value at `key` would be.
+    pub(crate) fn seal(&self, key: &[u8], plain: Bytes) -> Result<Bytes, String> {
+        self.lens.write(key, plain)
+    }
+
+    /// The reverse of [`Encryption::seal`]. A failure has no effect on health or admission.
+    pub(crate) async fn open(&self, key: &[u8], sealed: &Bytes) -> Result<Bytes, String> {
+        if let Some(seed) = self.lens.prepare(key, sealed) {
+            seed.await;
+        }
+        self.lens.current.load().open(key, sealed).map(|opened| opened.plain)
+    }
+
     /// Call this before reading rules, and pass the result to [`Encryption::check_rules_readable`].
     pub fn era(&self) -> Era {
         Era(self.lens.lifted.load(Ordering::Acquire))

@@ -31,6 +31,7 @@ use crate::apiservices::peers::{GATE, Peers};
 use crate::body::Body;
 use crate::connection::{Address, egress::Egress};
 use crate::encryption::Encryption;
+use crate::history::History;
 use crate::proxy::Backend;
 use crate::request::{Peer, UserInfo};
 use crate::runtime_config::ServedResources;
@@ -120,6 +121,8 @@ pub struct Config {
     pub auditor: Option<Arc<audit::Auditor>>,
     /// `--encryption-provider-config`. It must have been started on the same store as the server.
     pub encryption: Option<Arc<Encryption>>,
+    /// `--history-retention`. The caller must also run [`crate::history::History::run`].
+    pub history: Option<crate::history::Config>,
     /// The flag values by name, for `/flagz`.
     pub flags: BTreeMap<String, String>,
 }
@@ -167,6 +170,7 @@ impl Config {
             join_handler: None,
             auditor: None,
             encryption: None,
+            history: None,
             flags: BTreeMap::new(),
         }
     }
@@ -198,6 +202,7 @@ impl ApiServer {
             conversions: crate::state::conversion_webhook::Conversions::default(),
             webhooks: crate::webhook::Client::new(storage.clone(), entropy.clone(), config.egress.clone()),
             catalog: crate::crd::Catalog::new(storage.store(), shutdown.clone()),
+            history: config.history.map(|config| History::new(config, storage.clone(), clock.clone())),
             storage,
             started: clock.now(),
             clock,

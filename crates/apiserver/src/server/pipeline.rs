@@ -17,7 +17,7 @@ use crate::request::{Peer, Query, RequestInfo, UserInfo};
 use crate::state::{ApiServer, JoinHandler};
 use crate::{
     aggregator, audit, authorization, boxed_future, browser_headers, discovery, flowcontrol, handlers,
-    health, metrics, metrics_api, negotiation, openapi, response, storage, zpages,
+    health, history, metrics, metrics_api, negotiation, openapi, response, storage, zpages,
 };
 
 /// How long token authentication waits for the store to catch up with other servers' writes.
@@ -203,6 +203,13 @@ impl ApiServer {
         let names_version = query.get("resourceVersion").is_some_and(|version| !version.is_empty());
         if info.is_resource_request && !(names_version && info.reads()) {
             self.storage.store().linearizable().await.map_err(|e| storage::store_error(&e))?;
+        }
+        // It authorizes each record, so the path needs no role.
+        if let Some(history) =
+            self.history.as_ref().filter(|_| info.path == history::PATH && info.verb == "get")
+        {
+            let caller = history::Caller::new(user, &self.authorizer);
+            return boxed_future(|| history.serve(caller, &self.catalog, query)).await;
         }
         let attributes = authorization::Attributes::from(info);
         let decision = self.authorizer.ask(user, &attributes).await;

@@ -84,6 +84,8 @@ pub struct ApiServer {
     pub scrapes: kubelet_stats::Scrapes,
     /// The custom resources.
     pub catalog: crate::crd::Catalog,
+    /// The history of objects, if it is kept.
+    pub history: Option<crate::history::History>,
     /// Calls webhooks.
     pub webhooks: crate::webhook::Client,
     pub(crate) conversions: conversion_webhook::Conversions,

@@ -5,9 +5,19 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::Path;
 
-/// May exist before the first start: supplied by the user, or created by an earlier command.
-const MAY_PREEXIST: [&str; 8] =
-    [LOCK, "images", "node.conf", "pki", "snapshots", "store", "store.before-restore", "store.new"];
+/// May exist before the first start: supplied by the user, or created by an earlier command. The purge of an
+/// earlier release leaves `corten.history`.
+const MAY_PREEXIST: [&str; 9] = [
+    LOCK,
+    "corten.history",
+    "images",
+    "node.conf",
+    "pki",
+    "snapshots",
+    "store",
+    "store.before-restore",
+    "store.new",
+];
 
 /// All other entries. A `.new` file is left by a crash during a write.
 const CREATED_BY_CLUSTER: &[&str] = &[

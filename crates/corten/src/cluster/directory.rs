@@ -318,6 +318,10 @@ impl Directory {
     pub fn restored_store(&self) -> PathBuf {
         self.root.join("store.new")
     }
+    /// The files of `corten history`.
+    pub fn history(&self) -> PathBuf {
+        self.root.join("corten.history")
+    }
     /// The socket on which the store serves the etcd API.
     pub fn etcd_socket(&self) -> PathBuf {
         self.root.join("etcd.sock")

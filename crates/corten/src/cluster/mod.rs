@@ -5,6 +5,7 @@ pub mod address;
 pub mod config_file;
 pub mod contents;
 pub mod directory;
+pub mod history_options;
 pub mod invitation;
 pub mod known_servers;
 pub mod options;

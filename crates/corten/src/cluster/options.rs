@@ -172,6 +172,15 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acme_ca_file: Option<PathBuf>,
+    /// How long changes are kept for `corten history` and `corten undo`; 0 turns that off and deletes them
+    /// [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = super::history_options::valid_retention)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_retention: Option<String>,
+    /// The disk space of that history; the oldest changes go first [default: 256Mi]
+    #[arg(long, value_name = "SIZE", value_parser = super::history_options::valid_max_size)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_max_size: Option<String>,
     /// The file mode of the administrator's kubeconfig, in octal [default: 600; 640 with a group]
     #[arg(long, value_name = "MODE")]
     #[serde(skip_serializing_if = "Option::is_none")]

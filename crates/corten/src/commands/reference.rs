@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Everyday", &["up", "down", "stop", "restart", "status", "logs", "check", "explain-pod", "config"]),
     ("Service", &["install", "uninstall"]),
     ("Machines", &["token", "join", "invite", "node", "recover"]),
-    ("Data", &["snapshot", "image"]),
+    ("Data", &["history", "undo", "snapshot", "image"]),
     ("Tools", &["kubectl", "kubeadm", "etcdctl", "etcdutl"]),
     (
         "Standalone components, with upstream's flags",

@@ -115,11 +115,13 @@ async fn begin(
     let file = encryption_config::file(directory, settings);
     let encryption =
         api_server::encryption(file.as_deref(), true, settings.etcd.as_ref(), &opened.store, &world).await?;
+    let history = super::history::config(directory, settings)?;
     let built = args::configure(directory, &apiserver_args::COMPONENT, || {
         let (arguments, identity) =
             (apiserver_args::Arguments::parse(settings)?, identities.api_server.clone());
         arguments.build(credentials, identity, opened.store.clone(), &world, shutdown, |config| {
             config.encryption = encryption;
+            config.history = history;
             config.whole = true;
             config.join_handler = Some(admission.handler());
             config.metrics_api = settings.is_enabled(Feature::Metrics);
@@ -149,6 +151,7 @@ async fn begin(
     let serving = api_server::start(server.clone(), address, certificates, &agreement, auditor);
     let serving = opened.during(serving).await?;
     progress.say(&format!("API server on port {}", settings.secure_port));
+    super::history::start(directory, &server, &node_parts);
 
     let state = match snapshots::external_etcd(settings)? {
         Some(etcd) => State::Elsewhere(etcd),

@@ -7,6 +7,7 @@ pub mod cluster_info;
 mod control_plane;
 mod dns_objects;
 mod failover;
+mod history;
 pub mod joined_nodes;
 mod kubeconfigs;
 pub mod kubelet;

@@ -1,0 +1,83 @@
+//! `corten undo`: returns an object to an earlier state, after showing the diff.
+
+use std::io::IsTerminal as _;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, anyhow, bail};
+use clap::Args;
+use history::Undo;
+
+use super::Output;
+use super::cluster_flags::ClusterFlags;
+use super::history::{printable, printable_lines};
+
+#[derive(Args)]
+pub struct Flags {
+    /// The object, which may be deleted
+    #[arg(value_name = "KIND/NAME")]
+    object: String,
+    /// Return to the state that this revision left [default: the state before the latest change]
+    #[arg(long, value_name = "REVISION")]
+    to: Option<String>,
+    /// Write without asking
+    #[arg(short, long)]
+    yes: bool,
+    /// Show the diff, and write nothing
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+pub fn run(flags: Flags) -> Result<ExitCode> {
+    if flags.output.is_json() && !flags.yes && !flags.dry_run {
+        bail!("--output json needs --yes or --dry-run");
+    }
+    let cluster = flags.cluster.connect()?;
+    let (resource, name) = cluster.object(&flags.object)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let client = runtime.block_on(async { cluster.client("corten-undo") })?;
+    let failed = |error: history::Error| anyhow!("{}: {}", flags.object, printable(&error.to_string()));
+    let plan = history::plan_undo(&client, &resource, &cluster.access.namespace, &name, flags.to.as_deref());
+    let undo = runtime.block_on(plan).map_err(failed)?;
+    let Undo { diff, warnings, resource_version, .. } = &undo;
+    if !flags.output.is_json() {
+        print!("{}", printable_lines(diff));
+        warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
+    }
+    let writes = !flags.dry_run && !diff.is_empty();
+    if writes {
+        if !flags.yes {
+            confirm()?;
+        }
+        runtime.block_on(undo.apply(&client)).map_err(failed)?;
+    }
+    if flags.output.is_json() {
+        let result = tree::json!({"diff": diff, "warnings": warnings, "resourceVersion": resource_version, "written": writes});
+        println!("{}", serde_json::to_string_pretty(&result)?);
+    } else if diff.is_empty() {
+        println!("{} already has that state", flags.object);
+    } else if writes {
+        println!(
+            "{} {}",
+            flags.object,
+            if resource_version.is_empty() { "created again" } else { "restored" }
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn confirm() -> Result<()> {
+    if !std::io::stdin().is_terminal() {
+        bail!("nothing was written: there is no terminal to ask on; add --yes to write this change");
+    }
+    eprint!("Write this change? [y/N] ");
+    let mut reply = String::new();
+    std::io::stdin().read_line(&mut reply).context("reading the reply")?;
+    if !["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) {
+        bail!("nothing was written");
+    }
+    Ok(())
+}

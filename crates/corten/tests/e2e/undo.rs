@@ -1,0 +1,98 @@
+//! `corten history` and `corten undo`: change, look, go back, and restart.
+
+use std::process::Command;
+
+use crate::cluster::{CORTEN, Cluster, eventually, run, step};
+
+const APP: &str = "
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 0
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec: {containers: [{name: web, image: good}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: web}
+stringData: {password: swordfish}
+";
+const IMAGE: &str = "{.spec.template.spec.containers[0].image}";
+
+#[test]
+fn changes_are_listed_and_undone() {
+    let Some(c) = Cluster::with(&["--disable=ingress,load-balancer"]) else { return };
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let kubectl = |line| c.kubectl(&words(line)).ok();
+    let history = |line| c.corten(&["history"], &words(line));
+    let undo = |line| c.corten(&["undo"], &words(line));
+    let has_image = |image: &str| assert_eq!(c.field("default", "deploy/web", IMAGE).ok().out, image);
+    // An undo fails, rightly, if the controller writes a status between its diff and its write.
+    let write = |line: &'static str| eventually(line, || undo(line).done());
+
+    step("an object's history has managers and diffs, and none of the controller's writes");
+    c.apply(APP);
+    kubectl("set image deploy/web web=bad");
+    c.until_field("default", "deploy/web", "{.status.observedGeneration}", "2");
+    history("deploy/web").ok().has(&[
+        "updated by kubectl-set",
+        "-      - image: good",
+        "+      - image: bad",
+    ]);
+    let page = history("deploy/web -o json").ok().json();
+    assert_eq!(page["items"][0]["changed"][0], "spec.template.spec.containers[0].image");
+    assert!(page["items"][1]["action"] == "created" && page["items"][2].is_null(), "{page}");
+    let timeline = history("--since 30m --limit 0 --diff").ok().has(&["secret/web", "password: (hidden)"]);
+    for word in ["lease/", "event/", "endpointslice/web", "swordfish", "c3dvcmRmaXNo"] {
+        assert!(!timeline.out.contains(word), "{word}: {timeline}");
+    }
+
+    step("an undo needs a terminal or --yes");
+    undo("deploy/web").fails().has(&["+      - image: good", "nothing was written"]);
+    has_image("bad");
+    write("deploy/web --yes");
+    has_image("good");
+    undo("secret/web --yes").fails().has(&["no values of Secrets"]);
+    undo("deploy/web --to 1 --yes").fails().has(&["no revision 1"]);
+
+    step("a deleted Service comes back, with a new node port if its own is taken");
+    kubectl("delete service web");
+    write("service/web --yes").has(&["created again"]);
+    c.until_field("default", "service/web", "{.spec.ports[0].nodePort}", "30080");
+    kubectl("delete service web");
+    kubectl("create service nodeport other --tcp=80 --node-port=30080");
+    write("service/web --yes").has(&["created again", "new IPs and node ports"]);
+
+    step("a user without roles reaches the history, and sees nothing");
+    kubectl("create serviceaccount nobody");
+    let (token, config) = (kubectl("create token nobody").out, c.home.join("nobody.conf"));
+    std::fs::copy(c.kubeconfig(), &config).unwrap();
+    let config = format!("--kubeconfig={}", config.display());
+    c.kubectl(&[&config, "config", "set-credentials", "nobody", "--token", token.trim()]).ok();
+    c.kubectl(&[&config, "config", "set-context", "--current", "--user=nobody"]).ok();
+    let as_nobody = |line| run(Command::new(CORTEN).args(["history", &config]).args(words(line)), "");
+    as_nobody("-n default").ok().has(&["no changes"]);
+    as_nobody("deploy/web").fails().has(&["cannot watch resource"]);
+
+    step("the history survives a restart");
+    c.corten(&["down"], &[]).ok();
+    c.up().ok();
+    let revision = page["items"][0]["revision"].as_str().unwrap();
+    eventually("undo --to", || c.corten(&["undo"], &["deploy/web", "--yes", "--to", revision]).done());
+    has_image("bad");
+
+    step("--history-retention 0 turns it off, and deletes it");
+    c.corten(&["down"], &[]).ok();
+    c.up_with(&["--history-retention=0"]).ok();
+    history("deploy/web").fails().has(&["keeps no history"]);
+    as_nobody("-n default").fails().has(&["keeps no history"]);
+    assert!(!c.dir.join("corten.history").exists());
+}
