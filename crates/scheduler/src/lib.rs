@@ -18,6 +18,7 @@
 //! **Invariant:** the caches change no decision. A fresh scheduler finds an equally good node.
 
 pub mod advice;
+pub mod advisor;
 pub mod census;
 pub mod cluster;
 pub mod config;

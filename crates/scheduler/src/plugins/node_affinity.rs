@@ -31,9 +31,12 @@ fn accepts(pod: &PodInfo, node: &Node) -> bool {
 
 /// Whether a node matches the template's node selector and required node affinity.
 pub(crate) fn accepts_node(template: &Template, node: &Node) -> bool {
-    let affinity = template.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     template.node_selector.iter().all(|(key, value)| node.label(key) == Some(value.as_str()))
-        && requires(affinity, node)
+        && has_required_affinity(template, node)
+}
+
+pub(crate) fn has_required_affinity(template: &Template, node: &Node) -> bool {
+    requires(template.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref()), node)
 }
 
 fn requires(affinity: Option<&Affinity>, node: &Node) -> bool {
