@@ -1,0 +1,51 @@
+//! The rules, one file for each subject. A rule returns problems whose chain starts at its object, and the rule
+//! that called it puts its own object in front.
+
+mod admission;
+mod budgets;
+mod claims;
+mod conditions;
+mod configuration;
+pub mod connection;
+mod containers;
+mod deletion;
+mod images;
+mod ingresses;
+mod nodes;
+pub mod overview;
+mod owners;
+mod pods;
+mod policies;
+pub mod scheduling;
+mod services;
+mod workloads;
+
+use tree::Value;
+
+use crate::fields::Fields;
+use crate::report::Problem;
+use crate::resource::group;
+use crate::view::View;
+
+/// The problems of an object of any kind.
+pub fn examine(view: &View, object: &Value) -> Vec<Problem> {
+    view.cover(object);
+    match (group(object.text("apiVersion")), object.kind()) {
+        ("", "Pod") => pods::examine(view, object),
+        _ if object.is_deleted() => deletion::examine(view, object),
+        ("apps", "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet") => {
+            workloads::examine(view, object)
+        }
+        ("batch", "Job") => workloads::job(view, object),
+        ("batch", "CronJob") => workloads::cron_job(view, object),
+        ("", "Service") => services::examine(view, object),
+        ("networking.k8s.io", "Ingress") => ingresses::examine(view, object),
+        ("gateway.networking.k8s.io", kind) if kind.ends_with("Route") => ingresses::route(view, object),
+        ("", "PersistentVolumeClaim") => claims::examine(view, object).into_iter().collect(),
+        ("", "Node") => nodes::examine(view, object),
+        ("policy", "PodDisruptionBudget") => budgets::examine(view, object),
+        ("", "Namespace") if view.is_overview => Vec::new(),
+        ("", "Namespace") => overview::namespace(view, object.name()),
+        _ => conditions::examine(view, object),
+    }
+}

@@ -1,0 +1,188 @@
+//! The rules' access to a snapshot. It notes the reads that the snapshot lacks, and those that failed.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use apimachinery::labels::Selector;
+use jiff::Timestamp;
+use tree::Value;
+
+use crate::Scope;
+use crate::fields::Fields;
+use crate::resource::{EVENTS, Resource};
+use crate::snapshot::{Listing, Read, Response, Snapshot};
+
+#[derive(Clone, Copy)]
+pub enum Lookup<'a> {
+    Found(&'a Value),
+    Missing,
+    /// Not read yet, or not readable.
+    Unknown,
+}
+
+impl<'a> Lookup<'a> {
+    pub fn found(self) -> Option<&'a Value> {
+        if let Lookup::Found(object) = self { Some(object) } else { None }
+    }
+
+    pub fn is_missing(self) -> bool {
+        matches!(self, Lookup::Missing)
+    }
+}
+
+pub struct View<'a> {
+    snapshot: &'a Snapshot,
+    now: Timestamp,
+    /// Whether everything in the scope is examined, so that no rule needs to follow a Service to its pods.
+    pub is_overview: bool,
+    is_whole_cluster: bool,
+    pub missing: RefCell<BTreeSet<Read>>,
+    pub unknown: RefCell<BTreeSet<String>>,
+    /// The UIDs of the objects that a rule has accounted for.
+    covered: RefCell<BTreeSet<String>>,
+}
+
+impl<'a> View<'a> {
+    pub fn new(snapshot: &'a Snapshot, scope: &Scope, now: Timestamp) -> View<'a> {
+        View {
+            snapshot,
+            now,
+            is_overview: matches!(scope, Scope::Namespaces(_)),
+            is_whole_cluster: matches!(scope, Scope::Namespaces(names) if names.is_empty()),
+            missing: RefCell::default(),
+            unknown: RefCell::default(),
+            covered: RefCell::default(),
+        }
+    }
+
+    /// A fresh view for the overview of one namespace.
+    pub fn for_overview(&self) -> View<'a> {
+        View { is_whole_cluster: false, ..View::new(self.snapshot, &Scope::Namespaces(Vec::new()), self.now) }
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.missing.borrow().is_empty()
+    }
+
+    pub fn note_unknown(&self, text: impl Into<String>) {
+        self.unknown.borrow_mut().insert(text.into());
+    }
+
+    /// Makes reads that only add a hint, so that their failure is not reported.
+    pub fn optional<T>(&self, read: impl FnOnce() -> T) -> T {
+        let before = self.unknown.take();
+        let result = read();
+        self.unknown.replace(before);
+        result
+    }
+
+    pub fn cover(&self, object: &Value) {
+        self.covered.borrow_mut().insert(object.uid().to_owned());
+    }
+
+    pub fn is_covered(&self, object: &Value) -> bool {
+        self.covered.borrow().contains(object.uid())
+    }
+
+    /// The seconds since a time in the object; `i64::MAX` if it has none.
+    pub fn age(&self, object: &Value, path: &str) -> i64 {
+        object.time(path).map_or(i64::MAX, |time| self.now.as_second() - time.as_second())
+    }
+
+    pub fn read(&self, read: Read) -> Option<&'a Response> {
+        let response = self.snapshot.get(&read);
+        match response {
+            Some(Response::Failed(reason)) => self.note_unknown(read.failure(reason)),
+            Some(_) => {}
+            None => drop(self.missing.borrow_mut().insert(read)),
+        }
+        response
+    }
+
+    /// A list that has been read already, and has all objects of the namespace.
+    fn covering(&self, resource: &Resource, namespace: &str) -> Option<&'a Listing> {
+        ["", namespace].into_iter().find_map(|namespace| {
+            match self.snapshot.get(&Read::list(resource, namespace)) {
+                Some(Response::List(listing)) => Some(listing),
+                _ => None,
+            }
+        })
+    }
+
+    fn read_list(&self, read: Read) -> Option<&'a Listing> {
+        if let Response::List(listing) = self.read(read)? { Some(listing) } else { None }
+    }
+
+    /// For the whole cluster, one list is cheaper than one for each namespace.
+    fn widened<'n>(&self, namespace: &'n str) -> &'n str {
+        if self.is_whole_cluster { "" } else { namespace }
+    }
+
+    fn listing(&self, resource: &Resource, namespace: &str) -> Option<&'a Listing> {
+        self.covering(resource, namespace)
+            .or_else(|| self.read_list(Read::list(resource, self.widened(namespace))))
+    }
+
+    pub fn list(&self, resource: &Resource, namespace: &str) -> Option<&'a [Value]> {
+        Some(self.listing(resource, namespace)?.in_namespace(namespace))
+    }
+
+    /// The objects with their metadata only.
+    pub fn metadata(&self, resource: &Resource, namespace: &str) -> Option<&'a [Value]> {
+        let read =
+            Read::Metadata { resource: resource.clone(), namespace: self.widened(namespace).to_owned() };
+        Some(self.read_list(read)?.in_namespace(namespace))
+    }
+
+    pub fn selected(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        selector: &Selector,
+    ) -> Option<Vec<&'a Value>> {
+        if selector.is_nothing() {
+            return Some(Vec::new());
+        }
+        let listing = if self.is_overview || self.covering(resource, namespace).is_some() {
+            self.listing(resource, namespace)
+        } else {
+            let (resource, namespace) = (resource.clone(), namespace.to_owned());
+            self.read_list(Read::List { resource, namespace, selector: selector.to_string() })
+        };
+        Some(listing?.selected(namespace, selector))
+    }
+
+    pub fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Lookup<'a> {
+        if let Some(listing) = self.covering(resource, namespace) {
+            return listing.get(namespace, name).map_or(Lookup::Missing, Lookup::Found);
+        }
+        let read =
+            Read::Get { resource: resource.clone(), namespace: namespace.to_owned(), name: name.to_owned() };
+        match self.read(read) {
+            Some(Response::Object(object)) => Lookup::Found(object),
+            Some(Response::NotFound) => Lookup::Missing,
+            _ => Lookup::Unknown,
+        }
+    }
+
+    /// The Warning events of a namespaced object, newest first.
+    pub fn events(&self, object: &Value) -> Vec<&'a Value> {
+        let listing = self.listing(&EVENTS, object.namespace());
+        let mut events = listing.map(|listing| listing.events_of(object.uid())).unwrap_or_default();
+        events.reverse();
+        events.sort_by_cached_key(|event| self.event_age(event));
+        events
+    }
+
+    /// The seconds since an event last occurred.
+    pub fn event_age(&self, event: &Value) -> i64 {
+        let times = ["lastTimestamp", "series.lastObservedTime", "eventTime", "metadata.creationTimestamp"];
+        times.into_iter().map(|path| self.age(event, path)).min().unwrap_or(i64::MAX)
+    }
+
+    /// The message of the newest Warning event that has one of these reasons.
+    pub fn last_event(&self, object: &Value, reasons: &[&str]) -> Option<&'a str> {
+        let event = self.events(object).into_iter().find(|event| reasons.contains(&event.text("reason")))?;
+        Some(event.text("message").trim_start_matches("(combined from similar events): "))
+    }
+}
