@@ -3,6 +3,7 @@
 
 mod cluster;
 pub mod etcd;
+mod history;
 mod kubectl;
 mod server;
 mod servers;

@@ -16,6 +16,7 @@ const ALL: &[(&str, Measure)] = &[
     ("binding", binding),
     ("lost", lost),
     ("namespace", namespace),
+    ("history", super::history::measure),
 ];
 /// The runs per benchmark. The median is reported.
 const RUNS: usize = 3;

@@ -84,10 +84,14 @@ impl Testbed {
 
     /// Restarts the cluster with an empty store.
     pub fn renew(&self) -> Result<()> {
+        self.renew_with(&[])
+    }
+
+    pub fn renew_with(&self, flags: &[&str]) -> Result<()> {
         self.down()?;
         let store = self.path("store");
         std::fs::remove_dir_all(&store).with_context(|| format!("removing {}", store.display()))?;
-        self.up().map(|_| ())
+        self.up_with(flags).map(|_| ())
     }
 
     /// Stops the cluster if it runs, and deletes all its data.
