@@ -8,9 +8,9 @@
 //! store again, and what the store has compacted by then is recorded as a gap.
 
 mod endpoint;
+mod field_manager;
 mod location;
 mod log;
-mod manager;
 mod recorder;
 mod segment;
 mod states;

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::location::Location;
 use super::log::{Log, Position};
 use super::segment::{Change, Kind, Record};
-use super::{Config, Error, manager, states};
+use super::{Config, Error, field_manager, states};
 use crate::storage::{ROOT, Storage};
 
 /// The bytes of events after which one call of [`Recorder::record`] returns.
@@ -111,7 +111,7 @@ impl Recorder {
         }
         change.manager.clear();
         if let Some(after) = after {
-            change.manager.push_str(manager::of(before, after, now.as_second()).unwrap_or_default());
+            change.manager.push_str(field_manager::of(before, after, now.as_second()).unwrap_or_default());
         }
         payload.clear();
         change.write(payload);
