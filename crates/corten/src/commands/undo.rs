@@ -11,6 +11,8 @@ use super::Output;
 use super::cluster_flags::ClusterFlags;
 use super::history::{printable, printable_lines};
 
+const RETRIES: usize = 5;
+
 #[derive(Args)]
 pub struct Flags {
     /// The object, which may be deleted
@@ -40,8 +42,9 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let client = runtime.block_on(async { cluster.client("corten-undo") })?;
     let failed = |error: history::Error| anyhow!("{}: {}", flags.object, printable(&error.to_string()));
-    let plan = history::plan_undo(&client, &resource, &cluster.access.namespace, &name, flags.to.as_deref());
-    let undo = runtime.block_on(plan).map_err(failed)?;
+    let (namespace, to) = (&cluster.access.namespace, flags.to.as_deref());
+    let plan = || runtime.block_on(history::plan_undo(&client, &resource, namespace, &name, to));
+    let undo = plan().map_err(failed)?;
     let Undo { diff, warnings, resource_version, .. } = &undo;
     if !flags.output.is_json() {
         print!("{}", printable_lines(diff));
@@ -52,7 +55,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         if !flags.yes {
             confirm()?;
         }
-        runtime.block_on(undo.apply(&client)).map_err(failed)?;
+        write(&undo, plan, |undo| runtime.block_on(undo.apply(&client))).map_err(failed)?;
     }
     if flags.output.is_json() {
         let result = tree::json!({"diff": diff, "warnings": warnings, "resourceVersion": resource_version, "written": writes});
@@ -67,6 +70,28 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         );
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// A controller may write a status while the user reads the diff. So a conflict is retried, as long as a new plan
+/// has the diff and the warnings that were shown.
+fn write(
+    shown: &Undo,
+    plan: impl Fn() -> Result<Undo, history::Error>,
+    apply: impl Fn(&Undo) -> Result<(), history::Error>,
+) -> Result<(), history::Error> {
+    let mut result = apply(shown);
+    for _ in 0..RETRIES {
+        if !matches!(result, Err(history::Error::Conflict)) {
+            break;
+        }
+        match plan() {
+            Ok(undo) if (&undo.diff, &undo.warnings) == (&shown.diff, &shown.warnings) => {
+                result = apply(&undo)
+            }
+            _ => break,
+        }
+    }
+    result
 }
 
 fn confirm() -> Result<()> {

@@ -169,6 +169,19 @@ fn a_cluster_grows_to_three_servers_and_survives_each_ones_failure() {
         .ok()
         .out;
     assert_eq!(pods.split(' ').collect::<Vec<_>>(), vec!["0"; faults.len() + 2]);
+
+    step("each server has recorded what it missed, and the first one what it saw alone");
+    let changes = |server: &Host, query: &str| {
+        let path = format!("/corten/v1/history?{query}");
+        let page = eventually(query, || server.kubectl(&["get", "--raw", &path], "").done()).json();
+        // A member that catches up from a snapshot gets no events, and must warn of the gap.
+        let has_gap = page["warnings"].to_string().contains("nothing was recording");
+        assert!(page["items"][0].is_object() || has_gap, "{} {query}: {page}", server.name);
+    };
+    changes(a, "group=apps&resource=deployments&name=web");
+    for server in servers {
+        changes(server, "group=batch&resource=jobs&name=job-0");
+    }
 }
 
 #[test]

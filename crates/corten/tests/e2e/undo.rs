@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::cluster::{CORTEN, Cluster, eventually, run, step};
+use crate::cluster::{CORTEN, Cluster, CommandOutput, eventually, run, step};
 
 const APP: &str = "
 apiVersion: apps/v1
@@ -27,6 +27,30 @@ stringData: {password: swordfish}
 ";
 const IMAGE: &str = "{.spec.template.spec.containers[0].image}";
 
+/// Runs `corten undo` on a terminal, and runs kubectl between its question and the reply.
+fn undo_after(c: &Cluster, kubectl: &[&str]) -> CommandOutput {
+    let (screen, go) = (c.home.join("screen"), c.home.join("go"));
+    let _ = [&screen, &go].map(std::fs::remove_file);
+    let script = r#"(until [ -e "$GO" ]; do sleep 0.05; done; echo y) |
+        script -qefc '"$CORTEN" undo --data-dir "$D" deploy/web' "$SCREEN""#;
+    let mut command = Command::new("sh");
+    command.args(["-c", script]).env("CORTEN", CORTEN).envs([
+        ("D", &c.dir),
+        ("SCREEN", &screen),
+        ("GO", &go),
+    ]);
+    std::thread::scope(|threads| {
+        let undo = threads.spawn(|| run(&mut command, ""));
+        eventually("the question", || match std::fs::read_to_string(&screen).unwrap_or_default() {
+            text if text.contains("[y/N]") => Ok(()),
+            text => Err(text),
+        });
+        c.kubectl(kubectl).ok();
+        std::fs::write(&go, "").unwrap();
+        undo.join().unwrap()
+    })
+}
+
 #[test]
 fn changes_are_listed_and_undone() {
     let Some(c) = Cluster::with(&["--disable=ingress,load-balancer"]) else { return };
@@ -35,8 +59,6 @@ fn changes_are_listed_and_undone() {
     let history = |line| c.corten(&["history"], &words(line));
     let undo = |line| c.corten(&["undo"], &words(line));
     let has_image = |image: &str| assert_eq!(c.field("default", "deploy/web", IMAGE).ok().out, image);
-    // An undo fails, rightly, if the controller writes a status between its diff and its write.
-    let write = |line: &'static str| eventually(line, || undo(line).done());
 
     step("an object's history has managers and diffs, and none of the controller's writes");
     c.apply(APP);
@@ -58,18 +80,26 @@ fn changes_are_listed_and_undone() {
     step("an undo needs a terminal or --yes");
     undo("deploy/web").fails().has(&["+      - image: good", "nothing was written"]);
     has_image("bad");
-    write("deploy/web --yes");
+    undo("deploy/web --yes").ok();
     has_image("good");
     undo("secret/web --yes").fails().has(&["no values of Secrets"]);
     undo("deploy/web --to 1 --yes").fails().has(&["no revision 1"]);
 
+    step("a change after the diff stops the undo, and a new status does not");
+    let (spec, status) = (r#"-p={"spec":{"minReadySeconds":7}}"#, r#"-p={"status":{"collisionCount":1}}"#);
+    undo_after(&c, &["patch", "deploy/web", "--subresource=status", status]).ok();
+    has_image("bad");
+    undo_after(&c, &["patch", "deploy/web", spec]).fails().has(&["has changed since the diff"]);
+    has_image("bad");
+    kubectl("set image deploy/web web=good");
+
     step("a deleted Service comes back, with a new node port if its own is taken");
     kubectl("delete service web");
-    write("service/web --yes").has(&["created again"]);
+    undo("service/web --yes").ok().has(&["created again"]);
     c.until_field("default", "service/web", "{.spec.ports[0].nodePort}", "30080");
     kubectl("delete service web");
     kubectl("create service nodeport other --tcp=80 --node-port=30080");
-    write("service/web --yes").has(&["created again", "new IPs and node ports"]);
+    undo("service/web --yes").ok().has(&["created again", "new IPs and node ports"]);
 
     step("a user without roles reaches the history, and sees nothing");
     kubectl("create serviceaccount nobody");
@@ -86,7 +116,7 @@ fn changes_are_listed_and_undone() {
     c.corten(&["down"], &[]).ok();
     c.up().ok();
     let revision = page["items"][0]["revision"].as_str().unwrap();
-    eventually("undo --to", || c.corten(&["undo"], &["deploy/web", "--yes", "--to", revision]).done());
+    c.corten(&["undo"], &["deploy/web", "--yes", "--to", revision]).ok();
     has_image("bad");
 
     step("--history-retention 0 turns it off, and deletes it");
