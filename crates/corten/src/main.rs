@@ -88,6 +88,9 @@ enum Command {
     /// Make this server a cluster of its own, after most of the servers are lost
     #[command(after_help = commands::recover::HELP)]
     Recover(commands::recover::Flags),
+    /// Find out why an object is unhealthy, and the smallest fix
+    #[command(after_help = commands::why::HELP)]
+    Why(commands::why::Flags),
     /// Explain why a pod is not scheduled, and what would let it be
     ExplainPod(commands::explain_pod::Flags),
     /// Show what changed: an object's revisions with diffs, or the cluster's timeline
@@ -186,6 +189,7 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Node(command) => commands::node::run(command),
         Command::Recover(flags) => commands::recover::run(flags),
         Command::Status(flags) => commands::status::run(flags),
+        Command::Why(flags) => commands::why::run(flags),
         Command::ExplainPod(flags) => commands::explain_pod::run(flags),
         Command::History(flags) => commands::history::run(flags),
         Command::Undo(flags) => commands::undo::run(flags),

@@ -47,7 +47,9 @@ pub fn analyze(snapshot: &Snapshot, scope: &Scope, now: Timestamp) -> Result<Ste
     if !view.is_complete() {
         return Ok(Step::Read(view.missing.take()));
     }
-    let mut report = Report { problems, unknown: view.unknown.take().into_iter().collect() };
+    let has_checked_nothing = view.is_overview && !view.has_contents.get();
+    let mut report =
+        Report { problems, unknown: view.unknown.take().into_iter().collect(), has_checked_nothing };
     report.make_printable();
     Ok(Step::Done(report))
 }

@@ -16,7 +16,7 @@ const MAX_LOG_LINE: usize = 300;
 
 /// For how long a state that may pass by itself is left out of an overview, and for how long it is only a warning.
 pub(crate) const TRANSIENT_SECONDS: i64 = 10;
-const SETTLE_SECONDS: i64 = 60;
+pub(crate) const SETTLE_SECONDS: i64 = 60;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
@@ -24,6 +24,9 @@ pub struct Report {
     pub problems: Vec<Problem>,
     /// What could not be read or decided. There may be problems there.
     pub unknown: Vec<String>,
+    /// Whether the scope's namespaces are all missing or unreadable, so that the report says nothing about health.
+    #[serde(skip)]
+    pub has_checked_nothing: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]

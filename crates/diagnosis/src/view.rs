@@ -1,6 +1,6 @@
 //! The rules' access to a snapshot. It notes the reads that the snapshot lacks, and those that failed.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use apimachinery::labels::Selector;
@@ -38,6 +38,8 @@ pub struct View<'a> {
     is_whole_cluster: bool,
     pub missing: RefCell<BTreeSet<Read>>,
     pub unknown: RefCell<BTreeSet<String>>,
+    /// Whether an overview could list anything in a namespace that exists.
+    pub has_contents: Cell<bool>,
     /// The UIDs of the objects that a rule has accounted for.
     covered: RefCell<BTreeSet<String>>,
 }
@@ -51,6 +53,7 @@ impl<'a> View<'a> {
             is_whole_cluster: matches!(scope, Scope::Namespaces(names) if names.is_empty()),
             missing: RefCell::default(),
             unknown: RefCell::default(),
+            has_contents: Cell::default(),
             covered: RefCell::default(),
         }
     }

@@ -29,17 +29,22 @@ pub struct ClusterFlags {
 impl ClusterFlags {
     /// Blocks, so call it before starting a runtime.
     pub fn connect(&self) -> Result<Cluster> {
+        let mut flags = self.kubectl_flags()?;
+        flags.extend(self.namespace.as_ref().map(|name| format!("--namespace={name}")));
+        let connection = Connection::new(&flags, super::kubectl::local_kubeconfig()).map_err(Error::msg)?;
+        Ok(Cluster { access: connection.access().map_err(Error::msg)?, connection })
+    }
+
+    /// The flags with which kubectl selects the same cluster.
+    pub fn kubectl_flags(&self) -> Result<Vec<String>> {
         let of_directory = |_| DataDirFlag { data_dir: self.data_dir.clone() }.directory();
         let directory = self.data_dir.as_ref().map(of_directory).transpose()?;
         let kubeconfig = self.kubeconfig.clone().or(directory.map(|directory| directory.admin_conf()));
         let flags = [
             kubeconfig.map(|file| format!("--kubeconfig={}", file.display())),
             self.context.as_ref().map(|name| format!("--context={name}")),
-            self.namespace.as_ref().map(|name| format!("--namespace={name}")),
         ];
-        let flags: Vec<String> = flags.into_iter().flatten().collect();
-        let connection = Connection::new(&flags, super::kubectl::local_kubeconfig()).map_err(Error::msg)?;
-        Ok(Cluster { access: connection.access().map_err(Error::msg)?, connection })
+        Ok(flags.into_iter().flatten().collect())
     }
 }
 

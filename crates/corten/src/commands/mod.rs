@@ -34,6 +34,7 @@ pub mod undo;
 pub mod up;
 pub mod up_flags;
 pub mod version;
+pub mod why;
 
 use std::path::PathBuf;
 

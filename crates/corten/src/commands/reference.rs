@@ -9,7 +9,10 @@ use anyhow::{Context, Result};
 use clap::{Args, Command};
 
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Everyday", &["up", "down", "stop", "restart", "status", "logs", "check", "explain-pod", "config"]),
+    (
+        "Everyday",
+        &["up", "down", "stop", "restart", "status", "logs", "check", "why", "explain-pod", "config"],
+    ),
     ("Service", &["install", "uninstall"]),
     ("Machines", &["token", "join", "invite", "node", "recover"]),
     ("Data", &["history", "undo", "snapshot", "image"]),

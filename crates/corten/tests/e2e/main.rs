@@ -40,3 +40,4 @@ mod shutdown;
 mod streaming;
 mod undo;
 mod volumes;
+mod why;

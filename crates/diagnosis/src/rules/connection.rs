@@ -20,7 +20,7 @@ const APP_LABELS: [&str; 4] = ["app.kubernetes.io/name", "app", "k8s-app", "run"
 
 pub fn examine(view: &View, pod: &Value, service: &Value, port: &str) -> Vec<Problem> {
     let from = End::of_pod(pod);
-    let mut problems = Vec::new();
+    let (mut blocks, mut problems) = (Vec::new(), Vec::new());
     let mut ports = services::find_ports(service, port);
     ports.sort_by_key(|port| port.text("protocol") != "TCP");
     match ports.first() {
@@ -30,15 +30,19 @@ pub fn examine(view: &View, pod: &Value, service: &Value, port: &str) -> Vec<Pro
             );
         }
         Some(service_port) => {
-            problems = blocked(view, pod, service, &flows(view, pod, &from, service, service_port));
+            blocks = blocked(view, pod, service, &flows(view, pod, &from, service, service_port));
             problems.extend(services::backends(view, service, Some(port)));
         }
         None => problems.push(services::no_such_port(service, port)),
     }
     let finding = format!("connects to {}:{port}", service.name());
-    let mut problems: Vec<Problem> = problems.into_iter().map(|problem| problem.via(pod, &finding)).collect();
-    problems.extend(dns(view, pod, &from).into_iter().map(|problem| problem.via(pod, "looks up names")));
-    problems
+    blocks.extend(dns(view, pod, &from));
+    let problems = blocks.iter().map(|block| block.with_command(&blocks)).chain(problems);
+    let start = |problem: Problem| match problem.cause {
+        Cause::DnsBlocked => problem.via(pod, "looks up names"),
+        _ => problem.via(pod, &finding),
+    };
+    problems.map(start).collect()
 }
 
 /// One flow for each endpoint. Policies see its address and port, not the Service's.
@@ -80,7 +84,7 @@ fn flows<'a>(view: &View, client: &Value, from: &'a End, service: &Value, port: 
     pods.into_iter().filter_map(flow).collect()
 }
 
-fn blocked(view: &View, client: &Value, service: &Value, flows: &[Flow]) -> Vec<Problem> {
+fn blocked<'a>(view: &View<'a>, client: &Value, service: &Value, flows: &[Flow]) -> Vec<Block<'a>> {
     let mut groups = BTreeMap::<(Direction, Vec<&str>), (Vec<&Value>, Vec<&Flow>)>::new();
     for flow in flows {
         for direction in [Direction::Egress, Direction::Ingress] {
@@ -91,7 +95,7 @@ fn blocked(view: &View, client: &Value, service: &Value, flows: &[Flow]) -> Vec<
             }
         }
     }
-    let mut problems = Vec::new();
+    let mut blocks = Vec::new();
     for ((direction, names), (policies, own)) in groups {
         let (flow, rules) = (own[0], direction.fields().0);
         let side = if direction == Direction::Egress { client.name() } else { "the Service's pods" };
@@ -104,12 +108,12 @@ fn blocked(view: &View, client: &Value, service: &Value, flows: &[Flow]) -> Vec<
         let ports = json!([{"protocol": flow.protocol, "port": flow.port}]);
         let endpoints = format!("{} of {} blocked", own.len(), count(flows.len(), "endpoint"));
         let finding = format!("{endpoints}, at port {}/{}", flow.port, flow.protocol);
-        problems.push(allow(problem, policies[0], flow, direction, ports).via(service, finding));
+        blocks.push(Block::new(problem.via(service, finding), policies[0], flow, direction, ports));
     }
-    problems
+    blocks
 }
 
-fn dns(view: &View, client: &Value, from: &End) -> Vec<Problem> {
+fn dns<'a>(view: &View<'a>, client: &Value, from: &End) -> Vec<Block<'a>> {
     if from.pod.is_none() || matches!(client.text("spec.dnsPolicy"), "Default" | "None") {
         return Vec::new();
     }
@@ -128,14 +132,14 @@ fn dns(view: &View, client: &Value, from: &End) -> Vec<Problem> {
     let flow = Flow { from, to, protocol: "UDP", port: 53 };
     let egress = policies::blocking(view, &flow, Direction::Egress);
     let ingress = view.optional(|| policies::blocking(view, &flow, Direction::Ingress));
-    let problem = |(direction, policies): (Direction, Vec<&Value>)| {
+    let problem = |(direction, policies): (Direction, Vec<&'a Value>)| {
         let policy = *policies.first()?;
         let names = some_of(policies.iter().map(|policy| policy.name()));
         let summary =
             format!("the NetworkPolicy {names} blocks DNS, so the pod cannot look up the Service's name");
         let finding = format!("no {} rule allows port 53/UDP of the cluster DNS", direction.fields().0);
         let ports = json!([{"protocol": "UDP", "port": 53}, {"protocol": "TCP", "port": 53}]);
-        Some(allow(
+        Some(Block::new(
             Problem::new(Cause::DnsBlocked, policy, finding, summary),
             policy,
             &flow,
@@ -152,28 +156,57 @@ fn first_address_of_node(view: &View, pod: &Value) -> Option<IpAddr> {
     node.text("spec.podCIDR").parse::<IpNet>().ok()?.hosts().next()
 }
 
-/// Sets the fix: one more rule in the policy, for this peer and these ports.
-fn allow(problem: Problem, policy: &Value, flow: &Flow, direction: Direction, ports: Value) -> Problem {
-    let (rules, peers) = direction.fields();
-    let end = if direction == Direction::Egress { &flow.to } else { flow.from };
-    let Some((peer, name)) = peer(end, policy.namespace()) else {
-        return problem
-            .fix(format!("label the other pod, and add an {rules} rule that selects it"))
-            .command_on("edit", policy);
-    };
-    let rule = Value::from_iter([(peers, json!([peer])), ("ports", ports)]);
-    let patch = if policy.at("spec").items(rules).is_empty() {
-        json!([{"op": "add", "path": format!("/spec/{rules}"), "value": [rule]}])
-    } else {
-        json!([{"op": "add", "path": format!("/spec/{rules}/-"), "value": rule}])
-    };
-    problem
-        .fix(format!("allow {rules} {peers} {name}; the rule applies to every pod that the policy selects"))
-        .command(
+/// A problem, with the policy that causes it and the rule that would solve it.
+struct Block<'a> {
+    problem: Problem,
+    policy: &'a Value,
+    direction: Direction,
+    rule: Option<Value>,
+}
+
+impl<'a> Block<'a> {
+    fn new(
+        problem: Problem,
+        policy: &'a Value,
+        flow: &Flow,
+        direction: Direction,
+        ports: Value,
+    ) -> Block<'a> {
+        let (rules, peers) = direction.fields();
+        let end = if direction == Direction::Egress { &flow.to } else { flow.from };
+        let (rule, fix) = match peer(end, policy.namespace()) {
+            Some((peer, name)) => (
+                Some(Value::from_iter([(peers, json!([peer])), ("ports", ports)])),
+                format!(
+                    "allow {rules} {peers} {name}; the rule applies to every pod that the policy selects"
+                ),
+            ),
+            None => {
+                (None, format!("the pod to allow has no label: give it one, and add an {rules} rule for it"))
+            }
+        };
+        Block { problem: problem.fix(fix), policy, direction, rule }
+    }
+
+    /// The problem with its command. `all` are the blocks of the same report.
+    fn with_command(&self, all: &[Block]) -> Problem {
+        let (problem, policy, rules) = (self.problem.clone(), self.policy, self.direction.fields().0);
+        let Some(rule) = &self.rule else { return problem.command_on("edit", policy) };
+        let patch = if policy.at("spec").items(rules).is_empty() {
+            // A patch cannot append to a list that is absent, and one that sets it would undo the others.
+            let same =
+                all.iter().filter(|other| other.direction == self.direction && other.policy.is(policy));
+            let value: Value = same.filter_map(|other| other.rule.clone()).collect();
+            json!([{"op": "add", "path": format!("/spec/{rules}"), "value": value}])
+        } else {
+            json!([{"op": "add", "path": format!("/spec/{rules}/-"), "value": rule}])
+        };
+        problem.command(
             policy.namespace(),
             "patch networkpolicy/{} --type=json -p {}",
             &[policy.name(), &patch.to_string()],
         )
+    }
 }
 
 /// The entry of a rule that selects this end, and its description.

@@ -46,6 +46,7 @@ pub fn examine(view: &View, namespaces: &[String]) -> Vec<Problem> {
         let lookup = view.optional(|| view.get(&NAMESPACES, "", name));
         if lookup.is_missing() {
             view.note_unknown(format!("there is no namespace {name}"));
+            continue;
         }
         problems.extend(lookup.found().into_iter().flat_map(|object| super::examine(view, object)));
         problems.extend(contents(view, name));
@@ -65,7 +66,8 @@ pub fn namespace(view: &View, name: &str) -> Vec<Problem> {
 }
 
 fn lists<'a>(view: &View<'a>, resources: &[&Resource], namespace: &str) -> Vec<&'a Value> {
-    resources.iter().filter_map(|resource| view.list(resource, namespace)).flatten().collect()
+    let lists = resources.iter().filter_map(|resource| view.list(resource, namespace));
+    lists.inspect(|_| view.has_contents.set(true)).flatten().collect()
 }
 
 fn contents(view: &View, namespace: &str) -> Vec<Problem> {

@@ -6,7 +6,7 @@ use tree::Value;
 
 use super::{configuration, containers, deletion, nodes, owners, scheduling};
 use crate::fields::Fields;
-use crate::report::{Cause, ObjectRef, Problem};
+use crate::report::{Cause, ObjectRef, Problem, SETTLE_SECONDS};
 use crate::text::{count, duration};
 use crate::view::View;
 
@@ -123,7 +123,13 @@ fn not_ready(view: &View, pod: &Value) -> Vec<Problem> {
         containers::with_log(problem.fix("its log may say what it waits for"), pod, name, false)
     } else {
         let event = view.events(pod).into_iter().find(|event| event.text("reason") != "FailedScheduling");
-        Problem::new(Cause::NotReady, pod, finding, "the pod is not ready, and the cause is not known")
+        let is_starting = pod.text("status.phase") == "Pending" && age < SETTLE_SECONDS;
+        let summary = if is_starting {
+            "the pod is starting"
+        } else {
+            "the pod is not ready, and the cause is not known"
+        };
+        Problem::new(Cause::NotReady, pod, finding, summary)
             .detail(event.map(|event| event.text("message")).unwrap_or_default())
             .fix("it may still be starting or pulling its image; its events say how far it is")
             .command_on("describe", pod)

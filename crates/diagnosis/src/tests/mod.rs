@@ -245,6 +245,8 @@ fn an_overview_has_each_problem_once_and_no_secret() {
     check(&overview(&state, &["default", "kube-system"]), &[], &[]);
     check(&overview(&state, &["strict", "limits", "strict"]), &[QuotaExceeded, AdmissionRefused], &[]);
     check(&overview(&state, &["absent"]), &[], &["there is no namespace absent"]);
+    assert!(overview(&state, &["absent"]).has_checked_nothing);
+    assert!(!overview(&state, &["absent", "default"]).has_checked_nothing);
 }
 
 #[test]
@@ -296,7 +298,7 @@ fn one_object_reads_only_its_chain() {
 fn many_broken_pods_take_few_requests() {
     let mut state = Recorded::broken();
     let (pod, node) = (state.object("shop pod/crash-").clone(), state.object("node/node1").clone());
-    state.objects.clear();
+    state.objects.retain(|object| object.kind() == "Namespace");
     for number in 0..1200 {
         let (mut pod, mut node) = (pod.clone(), node.clone());
         pod["metadata"]["name"] = format!("p{number}").into();
