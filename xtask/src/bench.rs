@@ -2,6 +2,7 @@
 //! asserts none. `docs/performance.md` has the current figures.
 
 mod cluster;
+mod dashboard;
 pub mod etcd;
 mod history;
 mod kubectl;
@@ -54,11 +55,12 @@ pub fn build() -> Result<()> {
     execute(&mut command("cargo", &["build", "--release", "-p", "corten", "-p", "testkit"]))
 }
 
-/// Runs the named benchmarks, or all; after `etcd`, `kubectl`, `servers` or `traffic`, that module's.
+/// Runs the named benchmarks, or all; after `dashboard`, `etcd`, `kubectl`, `servers` or `traffic`, that module's.
 /// `--no-build` uses the programs in
 /// `target/release` as they are, and `--dist` uses the one that [`crate::dist`] has built.
 pub fn run(words: &[String]) -> Result<()> {
     match words {
+        [first, rest @ ..] if first == "dashboard" => return dashboard::run(rest),
         [first, rest @ ..] if first == "etcd" => return etcd::run(rest),
         [first, rest @ ..] if first == "kubectl" => return kubectl::run(rest),
         [first, rest @ ..] if first == "servers" => return servers::run(rest),

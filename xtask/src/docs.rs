@@ -25,7 +25,11 @@ fn markdown_files() -> Vec<PathBuf> {
         for entry in fs::read_dir(root().join(&directory)).unwrap().map(Result::unwrap) {
             let name = entry.file_name().to_string_lossy().into_owned();
             let path = directory.join(&name);
-            if name.starts_with('.') || name == "target" || path == Path::new("data") {
+            if name.starts_with('.')
+                || name == "target"
+                || name == "node_modules"
+                || path == Path::new("data")
+            {
                 continue;
             }
             if entry.file_type().unwrap().is_dir() {

@@ -35,7 +35,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("kubectl", "api apimachinery client go-compat linux streaming tls tree"),
     ("history", "apimachinery client tree"),
     ("diagnosis", "api apimachinery client kinds network scheduler tree"),
-    ("dashboard", "apimachinery client diagnosis history streaming tree"),
+    ("dashboard", "apimachinery client diagnosis history kubectl streaming tree"),
     ("cri", "linux"),
     ("network", "api apimachinery client exposition linux tree"),
     ("ingress", "api apimachinery client exposition go-compat tls tree"),

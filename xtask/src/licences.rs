@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use crate::run::{command, output, root};
+use crate::web;
 
 /// Licences that are compatible with Apache-2.0 in one binary.
 const ALLOWED: &[&str] = &[
@@ -51,6 +52,9 @@ fn third_party() -> Result<BTreeMap<String, (String, String)>> {
         }
         let text = |field: &str| package[field].as_str().unwrap_or_default().to_owned();
         all.insert(format!("{} {}", text("name"), text("version")), (text("license"), text("repository")));
+    }
+    for library in web::libraries()? {
+        all.insert(library.name_and_version, (library.licence, library.source));
     }
     Ok(all)
 }

@@ -19,6 +19,7 @@ mod simulate;
 mod swap;
 mod test;
 mod up;
+mod web;
 
 use anyhow::{Result, bail};
 
@@ -29,6 +30,7 @@ cargo xtask test --vm [--help] [STEP...]           install the .deb in a virtual
 cargo xtask package [--profile P | --program FILE] .deb, .rpm, archives and checksums in target/packages
 cargo xtask dist [--counted]                       the profile-guided release build: target/dist/corten
 cargo xtask bench [--no-build] [--dist] [MEASURE...] benchmark startup, requests, watches and pods
+cargo xtask bench dashboard [--program FILE]             benchmark the dashboard in a browser
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    benchmark Corten's etcd against upstream's
 cargo xtask bench kubectl [--program FILE]               benchmark kubectl beside upstream's
 cargo xtask bench servers [--upstream DIR --etcd FILE]   benchmark three servers and their failover

@@ -72,6 +72,13 @@ pub const PACKAGING: &[Package] = &[
     package("binutils", &["readelf"], "finds the glibc version that the program needs"),
 ];
 
+/// The tools need Node 20 or later.
+pub const NODE: &[Package] =
+    &[package("npm", &["node", "npm"], "checks and tests the dashboard's JavaScript")];
+
+pub const BROWSER: &[Package] =
+    &[package("chromium-headless-shell", &["chromium-headless-shell"], "runs the dashboard's tests")];
+
 pub const SHELLCHECK: &[Package] = &[package("shellcheck", &["shellcheck"], "checks the shell scripts")];
 
 /// For plain HTTP requests, as a user sends them.

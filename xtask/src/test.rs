@@ -7,10 +7,10 @@ mod vm;
 use anyhow::{Result, bail};
 
 use crate::run::{command, output, run as execute, step};
-use crate::{house, licences, packages};
+use crate::{house, licences, packages, web};
 use stores::Stores;
 
-/// The static checks: format, clippy, licences and house rules. `--no-clippy` is for CI, which builds with
+/// The static checks: format, clippy, the dashboard's JavaScript, licences and house rules. `--no-clippy` is for CI, which builds with
 /// clippy.
 pub fn check(args: &[String]) -> Result<()> {
     if let Some(other) = args.iter().find(|arg| *arg != "--no-clippy") {
@@ -19,6 +19,7 @@ pub fn check(args: &[String]) -> Result<()> {
     step("format", || execute(&mut command("cargo", &["fmt", "--all", "--check"])))?;
     step("house rules", house::check)?;
     step("shell scripts", shellcheck)?;
+    step("JavaScript", web::check)?;
     step("licences", licences::check)?;
     if !args.is_empty() {
         return Ok(());
@@ -53,8 +54,10 @@ pub fn run(args: &[String]) -> Result<()> {
             packages::TESTS,
             packages::PACKAGING,
             packages::CURL,
+            packages::BROWSER,
         ])
     })?;
+    step("npm packages", web::install_tools)?;
     let path = step("an S3 server", packages::install_s3_server)?.map(|path| ("PATH", path));
     step("nextest", || {
         if output(&mut command("cargo", &["nextest", "--version"])).is_err() {

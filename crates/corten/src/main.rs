@@ -97,6 +97,8 @@ enum Command {
     History(commands::history::Flags),
     /// Return an object to an earlier state, or bring back a deleted one
     Undo(commands::undo::Flags),
+    /// Serve a web UI for a cluster, and print its link
+    Dashboard(commands::dashboard::Flags),
     /// Save, list and restore snapshots of the cluster's state
     #[command(subcommand)]
     Snapshot(commands::snapshot::Command),
@@ -193,6 +195,7 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::ExplainPod(flags) => commands::explain_pod::run(flags),
         Command::History(flags) => commands::history::run(flags),
         Command::Undo(flags) => commands::undo::run(flags),
+        Command::Dashboard(flags) => commands::dashboard::run(flags),
         Command::Down(flags) => commands::down::run(flags),
         Command::Snapshot(command) => commands::snapshot::run(command),
         Command::Image(command) => commands::image::run(command),

@@ -42,6 +42,7 @@ mod tabwriter;
 mod typed;
 
 pub use connection::Connection;
+pub use query::documents::parse as parse_documents;
 pub use run::run;
 
 use context::Context;

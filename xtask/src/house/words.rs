@@ -18,8 +18,14 @@ const REFUSED: &[(&[&str], &str)] = &[
 ];
 
 /// Data that is not our prose: recorded from upstream, generated, or this list.
-const EXEMPT: &[&str] =
-    &[":!xtask/src/house/words.rs", ":!THIRD-PARTY.md", ":!fuzz/corpus", ":!crates/api/tables", ":!*.jsonl"];
+const EXEMPT: &[&str] = &[
+    ":!xtask/src/house/words.rs",
+    ":!THIRD-PARTY.md",
+    ":!fuzz/corpus",
+    ":!crates/api/tables",
+    ":!*.jsonl",
+    ":!crates/dashboard/web/vendor",
+];
 
 /// Names that other projects chose. They are removed before words are counted.
 const FOREIGN_NAMES: [&str; 3] = ["running_processor_seconds", "tracing.processor.v1", "stream_processors"];

@@ -5,6 +5,7 @@ pub mod check;
 mod cluster_flags;
 pub mod config;
 pub mod control;
+pub mod dashboard;
 pub mod detach;
 pub mod down;
 mod enrollment;

@@ -10,6 +10,7 @@ mod check;
 mod cluster;
 mod component_args;
 mod crash;
+mod dashboard;
 mod eviction;
 mod history;
 mod host;

@@ -1,0 +1,121 @@
+//! The WebSockets on which the dashboard streams to the page.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use client::empty_body;
+use futures::{SinkExt as _, StreamExt as _};
+use http::{StatusCode, header};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use serde::Serialize;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+
+use crate::request::{self, Request};
+use crate::response::{Error, Response, Result, to_json};
+use crate::sessions::Session;
+
+/// A browser cannot set headers on a WebSocket, so the session's key comes as a protocol with this prefix.
+const SESSION_PROTOCOL: &str = "session.";
+const STREAM_PROTOCOL: &str = "stream";
+/// RFC 6455, section 1.3.
+const HANDSHAKE_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+fn protocols(request: &Request) -> impl Iterator<Item = &str> {
+    request::header(request.headers(), header::SEC_WEBSOCKET_PROTOCOL).split(',').map(str::trim)
+}
+
+pub fn session_key(request: &Request) -> Option<&str> {
+    protocols(request).find_map(|protocol| protocol.strip_prefix(SESSION_PROTOCOL))
+}
+
+/// The offered protocols without the session's key, which the cluster must not see.
+pub fn other_protocols(request: &Request) -> String {
+    protocols(request)
+        .filter(|protocol| !protocol.starts_with(SESSION_PROTOCOL))
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+/// Sending waits while the browser is behind. When the browser is gone, the producer is dropped.
+#[derive(Clone)]
+pub struct Sender(mpsc::Sender<Message>);
+
+impl Sender {
+    pub async fn json(&self, value: impl Serialize) {
+        let _ = self.0.send(Message::text(to_json(&value))).await;
+    }
+
+    pub async fn binary(&self, data: Bytes) {
+        let _ = self.0.send(Message::Binary(data)).await;
+    }
+}
+
+/// Completes the handshake and runs `produce`. If that fails, the last message is `{"error": …}`.
+pub fn accept<F>(
+    session: Arc<Session>,
+    mut request: Request,
+    produce: impl FnOnce(Sender) -> F,
+) -> Result<Response>
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
+    let key = request::header(request.headers(), header::SEC_WEBSOCKET_KEY);
+    if key.is_empty() || !request.headers().contains_key(header::UPGRADE) {
+        return Err(Error::bad_request("this is a WebSocket endpoint"));
+    }
+    let proof =
+        STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{key}{HANDSHAKE_GUID}").as_bytes()));
+    let (sender, messages) = mpsc::channel(2);
+    let sender = Sender(sender);
+    let work = produce(sender.clone());
+    let producer = async move {
+        if let Err(error) = work.await {
+            sender.json(json!({ "error": error })).await;
+        }
+        drop(sender);
+        std::future::pending::<()>().await;
+    };
+    let upgrade = hyper::upgrade::on(&mut request);
+    tokio::spawn(async move {
+        let Ok(connection) = upgrade.await else { return };
+        let both = futures::future::select(Box::pin(producer), Box::pin(deliver(connection, messages)));
+        session.while_valid(async { drop(both.await) }).await;
+    });
+    let response = http::Response::builder()
+        .status(StatusCode::SWITCHING_PROTOCOLS)
+        .header(header::CONNECTION, "Upgrade")
+        .header(header::UPGRADE, "websocket")
+        .header(header::SEC_WEBSOCKET_ACCEPT, proof)
+        .header(header::SEC_WEBSOCKET_PROTOCOL, STREAM_PROTOCOL);
+    response.body(empty_body()).map_err(Error::bad_request)
+}
+
+/// Returns when the messages end or the browser closes the socket.
+async fn deliver(connection: Upgraded, mut messages: mpsc::Receiver<Message>) {
+    // The page sends nothing.
+    let limits = WebSocketConfig::default().max_message_size(Some(1024)).max_frame_size(Some(1024));
+    let mut socket =
+        WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, Some(limits)).await;
+    loop {
+        tokio::select! {
+            message = messages.recv() => {
+                let Some(message) = message else { break };
+                if socket.send(message).await.is_err() {
+                    return;
+                }
+            }
+            received = socket.next() => if !matches!(received, Some(Ok(Message::Ping(_) | Message::Pong(_)))) {
+                break;
+            },
+        }
+    }
+    let _ = socket.close(None).await;
+}

@@ -1,0 +1,67 @@
+// Modal dialogs, and the short message that follows an action.
+
+import { useLayoutEffect, useRef } from "preact/hooks";
+import { useAction, useStore } from "../lib/hooks.js";
+import { html } from "../lib/html.js";
+import { Store } from "../lib/store.js";
+import { Icon } from "./icon.js";
+import { Messages } from "./states.js";
+
+/** @typedef {import("../lib/html.js").Children} Children */
+
+const TOAST_MS = 4000;
+const toastText = new Store("");
+let toastTimer = 0;
+
+/** @param {string} text */
+export function toast(text) {
+  toastText.set(text);
+  clearTimeout(toastTimer);
+  toastTimer = setTimeout(() => toastText.set(""), TOAST_MS);
+}
+
+export function Toast() {
+  const text = useStore(toastText);
+  return html`<div role="status">${text && html`<div class="toast"><${Icon} name="check" />${text}</div>`}</div>`;
+}
+
+/** @param {{label: string, variant?: string, close: () => void, children?: Children}} props */
+export function Dialog({ label, variant = "", close, children }) {
+  const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
+  useLayoutEffect(() => {
+    const [element, opener] = [dialog.current, document.activeElement];
+    element?.showModal();
+    return () => {
+      element?.close();
+      if (opener instanceof HTMLElement) opener.focus();
+    };
+  }, []);
+  const closeOnBackdrop = (/** @type {Event} */ event) => event.target === dialog.current && close();
+  return html`<dialog ref=${dialog} class=${variant} aria-label=${label} onCancel=${close} onMouseDown=${closeOnBackdrop}>
+    ${children}
+  </dialog>`;
+}
+
+/**
+ * Asks before an action. `act` returns the message for afterwards; if it fails, the dialog stays and shows why.
+ * @param {{title: string, verb: string, danger?: boolean, wide?: boolean, disabled?: boolean,
+ *   act: () => Promise<string>, close: () => void, children?: Children}} props
+ */
+export function Confirm({ title, verb, danger, wide, disabled, act, close, children }) {
+  const { busy, error, run } = useAction();
+  /** @param {Event} event */
+  const submit = (event) => {
+    event.preventDefault();
+    void run(() => act().then(toast).then(close));
+  };
+  return html`<${Dialog} label=${title} variant=${wide ? "wide" : ""} close=${close}>
+    <form onSubmit=${submit}>
+      <h2>${title}</h2>
+      <div class="dialog-body">${children}<${Messages} error=${error} /></div>
+      <footer>
+        <button type="button" onClick=${close}>Cancel</button>
+        <button class=${danger ? "danger solid" : "primary"} disabled=${busy || disabled}>${verb}${busy && "…"}</button>
+      </footer>
+    </form>
+  <//>`;
+}

@@ -1,0 +1,116 @@
+// What surrounds every page: navigation, the top bar, and the banner during an outage.
+
+import { useEffect, useRef, useState } from "preact/hooks";
+import { outage, signOut } from "../lib/api.js";
+import { useShortcut, useStore } from "../lib/hooks.js";
+import { html } from "../lib/html.js";
+import { useMayCreate } from "../lib/permissions.js";
+import { findResource, resources, titleOf } from "../lib/resources.js";
+import { link, route } from "../lib/router.js";
+import { cluster, selectedNamespaces } from "../lib/session.js";
+import { Toast } from "./dialog.js";
+import { Icon } from "./icon.js";
+import { NamespacePicker } from "./namespace-picker.js";
+import { Palette } from "./palette.js";
+
+/** @typedef {import("../lib/resources.js").Resource} Resource */
+
+const SECTIONS = {
+  Workloads: "pods deployments.apps statefulsets.apps daemonsets.apps jobs.batch cronjobs.batch",
+  Network:
+    "services ingresses.networking.k8s.io httproutes.gateway.networking.k8s.io networkpolicies.networking.k8s.io",
+  "Configuration and storage": "configmaps secrets persistentvolumeclaims",
+  Cluster: "nodes namespaces events",
+};
+
+const THEME_KEY = "corten.theme";
+document.documentElement.dataset.theme = localStorage.getItem(THEME_KEY) ?? "";
+
+/** Switches between light and dark. Arriving at the system's theme means following the system again. */
+function switchTheme() {
+  const { dataset } = document.documentElement;
+  dataset.theme = dataset.theme ? "" : matchMedia("(prefers-color-scheme: dark)").matches ? "light" : "dark";
+  localStorage.setItem(THEME_KEY, dataset.theme);
+}
+
+/** @param {{segments: string[], label: string, icon?: string}} props */
+function NavigationLink({ segments, label, icon }) {
+  const current = useStore(route).segments;
+  const isCurrent = segments.length ? segments.every((segment, index) => segment === current[index]) : !current.length;
+  return html`<a href=${link(segments)} aria-current=${isCurrent ? "page" : undefined}>
+    ${icon && html`<${Icon} name=${icon} />`}<span>${label}</span>
+  </a>`;
+}
+
+/** @param {Resource | undefined} resource */
+function resourceLink(resource) {
+  return resource && html`<${NavigationLink} segments=${[resource.id]} label=${titleOf(resource)} />`;
+}
+
+function Navigation() {
+  const all = useStore(resources);
+  const groups = [...new Set(all.map((resource) => resource.group))].sort();
+  // Kubernetes' own groups have no dot, or end in .k8s.io.
+  const custom = groups.filter((group) => group.includes(".") && !group.endsWith(".k8s.io"));
+  /** @param {string} group */
+  const folder = (group) => html`<details key=${group}>
+    <summary><${Icon} name="right" /><span>${group || "core"}</span></summary>
+    ${all.filter((resource) => resource.group === group).map(resourceLink)}
+  </details>`;
+  return html`<nav aria-label="Main">
+    <${NavigationLink} segments=${[]} label="Overview" icon="overview" />
+    ${cluster.value.hasHistory && html`<${NavigationLink} segments=${["-", "changes"]} label="Changes" icon="clock" />`}
+    ${Object.entries(SECTIONS).map(([title, ids]) => html`<h2>${title}</h2>${ids.split(" ").map(findResource).map(resourceLink)}`)}
+    ${custom.length > 0 && html`<h2>Custom resources</h2>${custom.map(folder)}`}
+    <details class="all-kinds">
+      <summary><${Icon} name="right" /><span>All built-in kinds</span></summary>
+      ${groups.filter((group) => !custom.includes(group)).map(folder)}
+    </details>
+  </nav>`;
+}
+
+/** @param {{children: import("../lib/html.js").Children}} props */
+export function Shell({ children }) {
+  const [isMenuOpen, setMenuOpen] = useState(false);
+  const [isPaletteOpen, setPaletteOpen] = useState(false);
+  const main = useRef(/** @type {HTMLElement | null} */ (null));
+  const page = useStore(route).segments.slice(0, 3).join("/");
+  const problem = useStore(outage);
+  const { user, server, namespace } = cluster.value;
+  const mayCreate = useMayCreate(selectedNamespaces()[0] ?? namespace);
+  useShortcut("g", () => setPaletteOpen(true));
+  useShortcut("/", () => main.current?.querySelector(/** @type {"input"} */ ("input[type=search]"))?.focus());
+  useEffect(() => {
+    setMenuOpen(false);
+    main.current?.scrollTo({ top: 0 });
+    if (!main.current?.contains(document.activeElement)) main.current?.focus();
+  }, [page]);
+  return html`<div class="shell ${isMenuOpen ? "menu-open" : ""}">
+    <button class="skip" onClick=${() => main.current?.focus()}>Skip to the content</button>
+    <aside>
+      <a class="brand" href=${link([])}><img src="/src/logo.svg" alt="" /><span><strong>Corten</strong><small>${server.replace(/^\w+:\/\//, "")}</small></span></a>
+      <${Navigation} />
+      <footer>
+        <span class="user" title=${user}>${user}</span>
+        <button class="quiet" aria-label="Switch between light and dark" title="Light or dark" onClick=${switchTheme}><${Icon} name="theme" /></button>
+        <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${() => signOut().catch(() => {})}><${Icon} name="exit" /></button>
+      </footer>
+    </aside>
+    <div class="scrim" onClick=${() => setMenuOpen(false)} />
+    <header class="top-bar">
+      <button class="quiet menu" aria-label="Menu" aria-expanded=${isMenuOpen} onClick=${() => setMenuOpen(!isMenuOpen)}><${Icon} name="menu" /></button>
+      <${NamespacePicker} />
+      <button class="go-to" aria-label="Go to" onClick=${() => setPaletteOpen(true)}><${Icon} name="search" /><span>Go to…</span><kbd>g</kbd></button>
+      ${mayCreate && html`<a class="button primary" aria-label="Create" href=${link(["-", "create"])}><${Icon} name="plus" /><span>Create</span></a>`}
+    </header>
+    ${
+      problem &&
+      html`<div class="outage" role="alert">
+      <${Icon} name="offline" /><span><strong>Disconnected.</strong> What you see may be out of date. Reconnecting… (${problem})</span>
+    </div>`
+    }
+    <main ref=${main} tabindex="-1">${children}</main>
+    ${isPaletteOpen && html`<${Palette} close=${() => setPaletteOpen(false)} />`}
+    <${Toast} />
+  </div>`;
+}

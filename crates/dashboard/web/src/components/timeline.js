@@ -1,0 +1,110 @@
+// The recorded changes of one object or of the cluster, with their diffs and undo.
+
+import { useState } from "preact/hooks";
+import { request } from "../lib/api.js";
+import { useLoad } from "../lib/hooks.js";
+import { html } from "../lib/html.js";
+import { action, useAllowed } from "../lib/permissions.js";
+import { targetOf } from "../lib/resources.js";
+import { Confirm } from "./dialog.js";
+import { Icon } from "./icon.js";
+import { Empty, Messages, loaded } from "./states.js";
+import { Age, Diff, ObjectLink } from "./widgets.js";
+
+/** @typedef {import("../lib/resources.js").Target} Target */
+/**
+ * @typedef {import("../lib/resources.js").Reference & {revision: string, time: string, manager?: string,
+ *   action: "created" | "updated" | "deleted", changed?: string[], diff?: string, undoable: boolean}} Change
+ */
+
+const PAGE = 50;
+
+/** @param {{target: Target, to?: string, close: () => void}} props */
+function UndoDialog({ target, to, close }) {
+  const preview = useLoad(() => request("/ui/undo", { body: { target, to } }), [to]);
+  const act = async () => {
+    await request("/ui/undo", { body: { target, to, confirmedDiff: preview.data.diff } });
+    return `Restored ${target.name}`;
+  };
+  const title = to ? `Restore ${target.name} to revision ${to}?` : `Undo the last change to ${target.name}?`;
+  return html`<${Confirm} wide title=${title} verb=${to ? "Restore" : "Undo"} disabled=${!preview.data?.diff} act=${act} close=${close}>
+    ${loaded(
+      preview,
+      ({ diff, warnings }) => html`
+      <${Messages} warnings=${warnings} />
+      ${diff ? html`<${Diff} text=${diff} />` : html`<p>The object is in this state already.</p>`}`,
+    )}
+  <//>`;
+}
+
+/** @param {{change: Change, target: Target, isLatest: boolean, isDeleted: boolean}} props */
+function UndoButton({ change, target, isLatest, isDeleted }) {
+  const [isOpen, setOpen] = useState(false);
+  const allowed = useAllowed(isDeleted ? action("create", { ...target, name: "" }) : action("update", target));
+  if (!allowed || !change.undoable || change.action === (isLatest ? "created" : "deleted")) return null;
+  return html`<button onClick=${() => setOpen(true)}><${Icon} name="undo" />${isLatest ? "Undo this change" : "Restore this revision"}</button>
+    ${isOpen && html`<${UndoDialog} target=${target} to=${isLatest ? undefined : change.revision} close=${() => setOpen(false)} />`}`;
+}
+
+/** @param {{change: Change, latest: Change, ofOneObject: boolean}} props `latest` is that of the same object */
+function ChangeItem({ change, latest, ofOneObject }) {
+  const isLatest = change === latest;
+  const [isOpen, setOpen] = useState(ofOneObject && isLatest);
+  const target = targetOf(change);
+  const toggled = (/** @type {{currentTarget: HTMLDetailsElement}} */ event) => setOpen(event.currentTarget.open);
+  const fields = change.action === "updated" && change.changed?.join(", ");
+  return html`<details class="change ${{ created: "good", updated: "info", deleted: "bad" }[change.action]}" open=${isOpen} onToggle=${toggled}>
+    <summary>
+      <span class="dot" />
+      <span class="change-title">
+        <span>${ofOneObject ? html`<strong>Revision ${change.revision}</strong>` : html`<${ObjectLink} reference=${change} tab="history" />`}</span>
+        <span class="muted">${change.action}${change.manager && ` by ${change.manager}`}${fields && html` · <code>${fields}</code>`}</span>
+      </span>
+      <span class="muted when"><${Age} time=${change.time} suffix=" ago" /></span>
+    </summary>
+    ${
+      isOpen &&
+      html`<div class="change-body">
+      ${change.diff && html`<${Diff} text=${change.diff} />`}
+      ${target && html`<${UndoButton} change=${change} target=${target} isLatest=${isLatest} isDeleted=${latest.action === "deleted"} />`}
+    </div>`
+    }
+  </details>`;
+}
+
+/**
+ * @param {{target?: Target, namespaces?: string[]}} selection
+ * @param {number} count
+ * @returns {Promise<{changes: Change[], hasMore: boolean}>}
+ */
+async function loadChanges(selection, count) {
+  const changes = [];
+  let continueToken = "";
+  do {
+    const page = await request("/ui/history", { body: { ...selection, limit: count - changes.length, continueToken } });
+    changes.push(...page.items);
+    continueToken = page.continue ?? "";
+  } while (continueToken && changes.length < count);
+  return { changes, hasMore: Boolean(continueToken) };
+}
+
+/** @param {{target?: Target, namespaces?: string[], refresh: unknown, limit?: number}} props without `limit`, older changes can be loaded */
+export function Timeline({ target, namespaces, refresh, limit }) {
+  const [count, setCount] = useState(limit ?? PAGE);
+  const load = () => loadChanges({ target, namespaces }, count);
+  const result = useLoad(load, [String(namespaces)], { refresh: `${refresh} ${count}` });
+  return loaded(result, ({ changes, hasMore }) => {
+    if (!changes.length)
+      return html`<${Empty} icon="clock" title="No changes">Nothing has changed within the retention period.<//>`;
+    const keyOf = (/** @type {Change} */ change) =>
+      [change.apiVersion, change.kind, change.namespace, change.name].join("/");
+    const latest = new Map(changes.toReversed().map((change) => [keyOf(change), change]));
+    return html`<div class="timeline">
+      ${changes.map(
+        (change) => html`<${ChangeItem} key=${`${change.revision} ${change.time} ${keyOf(change)}`} change=${change}
+        latest=${latest.get(keyOf(change))} ofOneObject=${Boolean(target)} />`,
+      )}
+      ${hasMore && !limit && html`<p class="footnote"><button onClick=${() => setCount(count + PAGE)}>Show older changes</button></p>`}
+    </div>`;
+  });
+}

@@ -1,0 +1,141 @@
+// Requests and WebSockets to the dashboard's server, and the state of the connection.
+
+import { Store } from "./store.js";
+
+/** @typedef {Record<string, any>} Json */
+
+const STORAGE_KEY = "corten.session";
+const PROBE_INTERVAL_MS = 1500;
+
+export const sessionKey = new Store(localStorage.getItem(STORAGE_KEY) ?? "");
+addEventListener("storage", () => sessionKey.set(localStorage.getItem(STORAGE_KEY) ?? ""));
+
+/** Why the cluster cannot be reached; empty if it can. */
+export const outage = new Store("");
+/** Counts the ends of outages. Everything that was loaded is loaded again after one. */
+export const reconnects = new Store(0);
+
+export class ApiError extends Error {
+  /** @param {{code: number, reason?: string, message: string}} status */
+  constructor({ code, reason = "", message }) {
+    super(message);
+    this.code = code;
+    this.reason = reason;
+  }
+}
+
+/** @param {string} key */
+function setSessionKey(key) {
+  localStorage.setItem(STORAGE_KEY, key);
+  sessionKey.set(key);
+}
+
+/** @param {string} secret a one-time code or a token */
+export async function signIn(secret) {
+  setSessionKey((await send("/ui/sign-in", { body: { secret } })).key);
+}
+
+export async function signOut() {
+  await send("/ui/session", { method: "DELETE" }).finally(() => {
+    setSessionKey("");
+    // Unfinished edits must not be left for the next user.
+    location.reload();
+  });
+}
+
+/** @typedef {{method?: string, body?: unknown, contentType?: string, signal?: AbortSignal}} Options */
+
+/**
+ * @param {string} path
+ * @param {Options} options
+ * @returns {Promise<any>}
+ */
+async function send(path, { body, method = body ? "POST" : "GET", contentType = "application/json", signal }) {
+  const headers = {
+    accept: "application/json",
+    authorization: `Bearer ${sessionKey.value}`,
+    "content-type": contentType,
+  };
+  let response, text;
+  try {
+    response = await fetch(path, { method, headers, body: JSON.stringify(body), signal });
+    text = await response.text();
+  } catch (error) {
+    if (signal?.aborted) throw error;
+    throw new ApiError({ code: 502, reason: "Unreachable", message: "corten dashboard does not respond" });
+  }
+  if (response.ok) return JSON.parse(text);
+  const status = text.startsWith("{") ? JSON.parse(text) : {};
+  throw new ApiError({ code: response.status, reason: status.reason, message: status.message ?? text });
+}
+
+/**
+ * Sends JSON and returns JSON. The method is POST if there is a body.
+ * @param {string} path
+ * @param {Options} [options]
+ * @returns {Promise<any>}
+ */
+export async function request(path, options = {}) {
+  const key = sessionKey.value;
+  try {
+    return await send(path, options);
+  } catch (error) {
+    if (error instanceof ApiError && key === sessionKey.value) noteFailure(error);
+    throw error;
+  }
+}
+
+/**
+ * A request to the API server.
+ * @param {string} path
+ * @param {Options} [options]
+ */
+export function kubernetes(path, options) {
+  return request(`/k8s${path}`, options);
+}
+
+/**
+ * @param {string} path
+ * @param {unknown} body
+ * @param {"merge" | "json" | "strategic-merge"} [type]
+ */
+export function patch(path, body, type = "merge") {
+  return kubernetes(path, { method: "PATCH", body, contentType: `application/${type}-patch+json` });
+}
+
+/** @param {ApiError} error */
+export function noteFailure(error) {
+  if (error.reason === "NoSession") {
+    setSessionKey("");
+  } else if (error.reason === "Unreachable" && !outage.value) {
+    outage.set(error.message);
+    void probeUntilBack();
+  }
+}
+
+async function probeUntilBack() {
+  for (;;) {
+    await new Promise((resolve) => setTimeout(resolve, PROBE_INTERVAL_MS));
+    const error = await request("/k8s/version").then(
+      () => undefined,
+      (error) => error,
+    );
+    if (error?.reason !== "Unreachable") break;
+    outage.set(error.message);
+  }
+  outage.set("");
+  reconnects.set(reconnects.value + 1);
+}
+
+/**
+ * @param {string} path
+ * @param {string[]} [protocols]
+ */
+export function openSocket(path, protocols = ["stream"]) {
+  const socket = new WebSocket(location.origin.replace(/^http/, "ws") + path, [
+    ...protocols,
+    `session.${sessionKey.value}`,
+  ]);
+  socket.binaryType = "arraybuffer";
+  return socket;
+}

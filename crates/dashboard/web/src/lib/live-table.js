@@ -1,0 +1,77 @@
+// Follows a resource's table over WebSockets, one for each namespace, and reconnects.
+
+import { useLayoutEffect, useMemo } from "preact/hooks";
+import { ApiError, kubernetes, noteFailure, openSocket } from "./api.js";
+import { useRedraw } from "./hooks.js";
+import { collectionPath } from "./resources.js";
+import { Rows } from "./rows.js";
+
+const RETRY_MS = 2000;
+/** For errors that rarely go away by themselves, such as Forbidden. */
+const SLOW_RETRY_MS = 15000;
+
+/** @typedef {{rows: Rows, pending: Set<string>, errors: Map<string, ApiError>}} LiveTable */
+
+/**
+ * @param {LiveTable} table
+ * @param {string} path
+ * @param {boolean} canWatch
+ * @param {() => void} changed
+ * @returns {() => void} stops following
+ */
+function follow(table, path, canWatch, changed) {
+  /** @type {WebSocket} */
+  let socket;
+  let timer = 0;
+  const connect = () => {
+    /** @type {ApiError | undefined} */
+    let error;
+    socket = openSocket(`/ui/table?${new URLSearchParams({ path, watch: String(canWatch) })}`);
+    socket.onmessage = (event) => {
+      const message = JSON.parse(event.data);
+      if (message.error) {
+        error = new ApiError(message.error);
+        noteFailure(error);
+        table.errors.set(path, error);
+        table.pending.delete(path);
+      } else {
+        table.rows.apply(path, message, Date.now());
+        if (message.endsList) [table.pending, table.errors].forEach((paths) => paths.delete(path));
+      }
+      changed();
+    };
+    socket.onclose = () => {
+      // A socket does not say why it failed. A request reports a lost session or connection.
+      if (!error) kubernetes("/version").catch(() => {});
+      timer = setTimeout(connect, error && error.code < 500 ? SLOW_RETRY_MS : RETRY_MS);
+    };
+  };
+  connect();
+  return () => {
+    clearTimeout(timer);
+    socket.onclose = socket.onmessage = null;
+    socket.close();
+  };
+}
+
+/**
+ * @param {import("./resources.js").Resource | undefined} resource
+ * @param {string[]} namespaces all if there are none
+ * @param {{labelSelector?: string, fieldSelector?: string}} [selectors]
+ * @returns {{rows: Rows, loading: boolean, errors: ApiError[]}}
+ */
+export function useLiveTable(resource, namespaces, selectors = {}) {
+  const scopes = resource?.namespaced && namespaces.length ? namespaces : [""];
+  const paths = resource ? scopes.map((namespace) => collectionPath(resource, namespace, selectors)) : [];
+  /** @type {LiveTable} */
+  const table = useMemo(() => ({ rows: new Rows(), pending: new Set(paths), errors: new Map() }), [paths.join(" ")]);
+  const redraw = useRedraw();
+  useLayoutEffect(() => {
+    // Drawing waits for a frame, so a hidden tab does no work.
+    let frame = 0;
+    const changed = () => (frame ||= requestAnimationFrame(() => ((frame = 0), redraw())));
+    const stops = paths.map((path) => follow(table, path, Boolean(resource?.verbs.includes("watch")), changed));
+    return () => stops.forEach((stop) => stop());
+  }, [table]);
+  return { rows: table.rows, loading: table.pending.size > 0, errors: [...table.errors.values()] };
+}

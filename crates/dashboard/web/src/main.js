@@ -1,0 +1,74 @@
+// The entry point: signs in, loads the list of resources, and shows the page that the address names.
+
+import { render } from "preact";
+import { useEffect } from "preact/hooks";
+import { Shell } from "./components/shell.js";
+import { Empty, Failure, Loading } from "./components/states.js";
+import { request, sessionKey, signIn } from "./lib/api.js";
+import { useLoad, useStore } from "./lib/hooks.js";
+import { html } from "./lib/html.js";
+import { isAllowed } from "./lib/permissions.js";
+import { findResource, loadResources, resources } from "./lib/resources.js";
+import { route, setParameters } from "./lib/router.js";
+import { cluster } from "./lib/session.js";
+import { ChangesPage } from "./pages/changes.js";
+import { CreatePage } from "./pages/create.js";
+import { ListPage } from "./pages/list.js";
+import { ObjectPage } from "./pages/object.js";
+import { OverviewPage } from "./pages/overview.js";
+import { SignInPage } from "./pages/sign-in.js";
+
+async function loadCluster() {
+  const [session, hasHistory, seesAll] = await Promise.all([
+    request("/ui/session"),
+    request("/ui/history", { body: { limit: 1 } }).then(
+      () => true,
+      (error) => error.reason !== "NotSupported",
+    ),
+    isAllowed({ verb: "list", resource: "pods" }),
+    loadResources(),
+  ]);
+  cluster.set({ ...session, hasHistory, seesAll });
+}
+
+/** @param {{id: string}} props */
+function UnknownResource({ id }) {
+  // It may be a CRD that is newer than the page.
+  const { loading } = useLoad(loadResources, [id]);
+  return loading ? html`<${Loading} />` : html`<${Empty} title="No such kind">This cluster has no ${id}.<//>`;
+}
+
+function Page() {
+  useStore(resources);
+  const [id, scope, name, tab] = useStore(route).segments;
+  if (!id) return html`<${OverviewPage} />`;
+  if (id === "-" && scope === "create") return html`<${CreatePage} />`;
+  if (id === "-" && scope === "changes" && cluster.value.hasHistory) return html`<${ChangesPage} />`;
+  const resource = findResource(id);
+  if (!resource) return html`<${UnknownResource} id=${id === "-" ? scope : id} />`;
+  if (!name) return html`<${ListPage} key=${id} resource=${resource} />`;
+  const target = { resource, namespace: resource.namespaced ? scope : "", name };
+  return html`<${ObjectPage} key=${`${id}/${scope}/${name}`} target=${target} tab=${tab ?? "summary"} />`;
+}
+
+function SignedIn() {
+  const { error, loading } = useLoad(loadCluster, []);
+  if (useStore(cluster).server) return html`<${Shell}><${Page} /><//>`;
+  return html`<main class="centered">${error && !loading ? html`<${Failure} error=${error} />` : html`<${Loading} />`}</main>`;
+}
+
+function App() {
+  const key = useStore(sessionKey);
+  const code = useStore(route).parameters.get("code");
+  const redeemed = useLoad(async () => code && signIn(code), [code]);
+  // The code leaves the address, so that the link can be shared. A used one stays until it has been explained.
+  useEffect(() => {
+    if (code && key && !redeemed.loading) setParameters({ code: "" });
+  }, [code, key, redeemed.loading]);
+  if (code && redeemed.loading) return html`<main class="centered"><${Loading} /></main>`;
+  return key ? html`<${SignedIn} key=${key} />` : html`<${SignInPage} linkError=${redeemed.error} />`;
+}
+
+// What the previous user was allowed to see must not stay.
+sessionKey.subscribe(() => cluster.set({ ...cluster.value, server: "" }));
+render(html`<${App} />`, document.body);

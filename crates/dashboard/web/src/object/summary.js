@@ -1,0 +1,206 @@
+// The Summary tab: what is wrong, the main facts, pods, containers and conditions.
+
+import { useState } from "preact/hooks";
+import { Problems } from "../components/problems.js";
+import { Usage, total } from "../components/usage.js";
+import { Age, Card, CopyButton, ObjectLink, Status } from "../components/widgets.js";
+import { request } from "../lib/api.js";
+import { useLoad, useTick } from "../lib/hooks.js";
+import { html } from "../lib/html.js";
+import { useLiveTable } from "../lib/live-table.js";
+import { findResource } from "../lib/resources.js";
+import { link } from "../lib/router.js";
+import { fieldSelector, podSelector } from "../lib/selectors.js";
+import { Results } from "../pages/list.js";
+
+/** @typedef {import("../lib/api.js").Json} Json */
+/** @typedef {import("../lib/resources.js").Target} Target */
+/** @typedef {{target: Target, object: Json}} Props */
+
+/** It repeats the whole object, and for a Secret the values. */
+const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
+
+/** @param {{facts: [string, unknown][]}} props empty facts are left out */
+function Facts({ facts }) {
+  const known = facts.filter(([, value]) => value && value !== "<none>" && !(Array.isArray(value) && !value.length));
+  return html`<dl class="facts">${known.map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
+}
+
+/** @param {Props} props */
+function Diagnosis({ target, object }) {
+  const refresh = `${object.metadata.resourceVersion} ${useTick(5000)}`;
+  const { data } = useLoad((signal) => request("/ui/why", { body: { target }, signal }), [], {
+    refresh,
+    pauseMs: 1500,
+  });
+  return data?.problems.length > 0 && html`<${Card} title="What is wrong"><${Problems} report=${data} /><//>`;
+}
+
+/** @param {Props & {rows: import("../lib/rows.js").Rows}} props */
+function Details({ target, object: { metadata, spec, involvedObject }, rows }) {
+  const repeated = ["Name", "Age", "Created At", "Containers", "Images", "Node"];
+  const columns = rows.list.length ? rows.columns.filter(({ name }) => !repeated.includes(name)) : [];
+  const linkTo = (/** @type {Json} */ reference) =>
+    html`<${ObjectLink} reference=${{ namespace: target.namespace, ...reference }} />`;
+  const labels = Object.entries(metadata.labels ?? {}).map((pair) => pair.join("="));
+  const annotations = Object.entries(metadata.annotations ?? {}).filter(([key]) => key !== LAST_APPLIED);
+  /** @type {Json[]} */
+  const taints = (target.resource.id === "nodes" && spec.taints) || [];
+  return html`<${Card} title="Details"><${Facts} facts=${[
+    ...columns.map(({ name }) => [name, rows.cell(rows.list[0], name)]),
+    ["Node", target.resource.id === "pods" && spec.nodeName && linkTo({ kind: "Node", name: spec.nodeName })],
+    ["About", target.resource.id === "events" && linkTo(involvedObject)],
+    ["Owner", metadata.ownerReferences?.map(linkTo)],
+    ["Created", html`<${Age} time=${metadata.creationTimestamp} suffix=" ago" />`],
+    [
+      "Taints",
+      taints.map(({ key, value, effect }) => html`<span class="chip">${key}${value && `=${value}`}:${effect}</span>`),
+    ],
+    ["Finalizers", metadata.finalizers?.join(", ")],
+    [
+      "Labels",
+      labels.map((label) => html`<a class="chip" href=${link([target.resource.id], { labels: label })}>${label}</a>`),
+    ],
+    [
+      "Annotations",
+      annotations.map(
+        ([key, value]) => html`<div class="annotation"><span class="muted">${key}:</span> ${value}</div>`,
+      ),
+    ],
+  ]} /><//>`;
+}
+
+/** @param {{container: Json, status?: Json, isInit: boolean}} props */
+function Container({ container, status, isInit }) {
+  const { running, waiting, terminated } = status?.state ?? {};
+  const state = running ? (status?.ready ? "Running" : "NotReady") : (waiting ?? terminated)?.reason;
+  const last = terminated ?? status?.lastState?.terminated;
+  const amounts = (/** @type {Json | undefined} */ list) =>
+    Object.entries(list ?? {})
+      .map((pair) => pair.join(" "))
+      .join(", ");
+  const command = [...(container.command ?? []), ...(container.args ?? [])].join(" ");
+  return html`<div class="container">
+    <h3>${container.name}${isInit && html`<span class="chip">init</span>`}${state && html`<${Status} text=${state} />`}</h3>
+    <${Facts} facts=${[
+      ["Image", html`<code>${container.image}</code>`],
+      ["Command", command && html`<code class="annotation">${command}</code>`],
+      [
+        "Ports",
+        container.ports?.map((/** @type {Json} */ port) => `${port.containerPort}/${port.protocol}`).join(", "),
+      ],
+      ["Requests", amounts(container.resources?.requests)],
+      ["Limits", amounts(container.resources?.limits)],
+      ["Restarts", status?.restartCount],
+      [
+        "Last exit",
+        last && html`code ${last.exitCode} (${last.reason}), <${Age} time=${last.finishedAt} suffix=" ago" />`,
+      ],
+      ["Message", waiting?.message],
+    ]} />
+  </div>`;
+}
+
+/** @param {{object: Json}} props */
+function Containers({ object: { spec, status } }) {
+  const pod = spec?.jobTemplate?.spec?.template?.spec ?? spec?.template?.spec ?? spec;
+  const named = (/** @type {unknown} */ list) => (Array.isArray(list) ? list.filter((item) => item?.name) : []);
+  const [init, main] = [named(pod?.initContainers), named(pod?.containers)];
+  const statuses = [...named(status?.initContainerStatuses), ...named(status?.containerStatuses)];
+  return (
+    main.length > 0 &&
+    html`<${Card} title="Containers">
+    ${[...init, ...main].map(
+      (container) => html`<${Container} container=${container} isInit=${init.includes(container)}
+      status=${statuses.find(({ name }) => name === container.name)} />`,
+    )}
+  <//>`
+  );
+}
+
+/** @param {{conditions: unknown}} props */
+function Conditions({ conditions }) {
+  /** @param {Json} condition */
+  const tone = ({ type, status }) => {
+    const isBadIfTrue = /Pressure|Unavailable|Fail|Degraded|Stalled|Disruption/.test(type);
+    return status === (isBadIfTrue ? "False" : "True") ? "good" : "warn";
+  };
+  return (
+    Array.isArray(conditions) &&
+    conditions.length > 0 &&
+    html`<${Card} title="Conditions"><ul class="entries">
+    ${conditions
+      .filter((condition) => condition?.type)
+      .map(
+        (condition) => html`<li>
+      <div><${Status} tone=${tone(condition)} text=${`${condition.type}: ${condition.status}`} /><p class="muted">${condition.message ?? condition.reason}</p></div>
+      <span class="muted when"><${Age} time=${condition.lastTransitionTime} suffix=" ago" /></span>
+    </li>`,
+      )}
+  </ul><//>`
+  );
+}
+
+/** @param {{name: string, value: string, isSecret: boolean}} props */
+function DataEntry({ name, value, isSecret }) {
+  const [isShown, setShown] = useState(!isSecret);
+  const text = isSecret ? new TextDecoder().decode(Uint8Array.from(atob(value), (byte) => byte.charCodeAt(0))) : value;
+  return html`<div class="container">
+    <h3>${name}<span class="spacer" />
+      ${isSecret && html`<button class="quiet" onClick=${() => setShown(!isShown)}>${isShown ? "Hide" : "Show"}</button>`}
+      <${CopyButton} text=${text} />
+    </h3>
+    <pre class="snippet" tabindex="0">${isShown ? text : "••••••••"}</pre>
+  </div>`;
+}
+
+/** @param {Props} props */
+function Data({ target: { resource }, object }) {
+  const entries = ["configmaps", "secrets"].includes(resource.id) ? Object.entries(object.data ?? {}) : [];
+  return (
+    entries.length > 0 &&
+    html`<${Card} title="Data">
+    ${entries.map(([name, value]) => html`<${DataEntry} key=${name} name=${name} value=${value ?? ""} isSecret=${resource.id === "secrets"} />`)}
+  <//>`
+  );
+}
+
+/** @param {Props} props */
+function Pods({ target: { resource, namespace, name }, object }) {
+  const isNode = resource.id === "nodes";
+  const labelSelector = podSelector(object);
+  const pods = isNode || labelSelector ? findResource("pods") : undefined;
+  const selectors = isNode ? { fieldSelector: fieldSelector({ "spec.nodeName": name }) } : { labelSelector };
+  const table = useLiveTable(pods, [namespace], selectors);
+  const empty = isNode ? "No pod is on this node." : `No pod has the labels ${labelSelector}.`;
+  return (
+    pods &&
+    html`<${Card} title="Pods"><${Results} resource=${pods} table=${table} showsNamespace=${isNode} empty=${empty} /><//>`
+  );
+}
+
+/** @param {Props} props */
+function ObjectUsage({ target: { resource, namespace, name }, object }) {
+  const isRunningPod = resource.id === "pods" && object.status?.phase === "Running";
+  if (!isRunningPod && resource.id !== "nodes") return null;
+  const path = `${isRunningPod ? `namespaces/${namespace}/` : ""}${resource.plural}/${encodeURIComponent(name)}`;
+  const limits = isRunningPod
+    ? object.spec.containers.map((/** @type {Json} */ one) => one.resources?.limits)
+    : [object.status?.allocatable];
+  return html`<${Card} title="Usage"><${Usage} paths=${[path]} capacity=${total(limits)} /><//>`;
+}
+
+/** @param {Props & {rows: import("../lib/rows.js").Rows}} props */
+export function Summary({ rows, ...props }) {
+  const isNode = props.target.resource.id === "nodes";
+  const pods = html`<${Pods} ...${props} />`;
+  return html`<div class="stack">
+    <${Diagnosis} ...${props} />
+    ${!isNode && pods}
+    <div class="columns even">
+      <div class="stack"><${Details} ...${props} rows=${rows} /><${Conditions} conditions=${props.object.status?.conditions} /></div>
+      <div class="stack"><${Containers} object=${props.object} /><${ObjectUsage} ...${props} /><${Data} ...${props} /></div>
+    </div>
+    ${isNode && pods}
+  </div>`;
+}

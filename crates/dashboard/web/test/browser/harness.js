@@ -1,0 +1,83 @@
+// Starts `corten dashboard` and a headless Chromium. The caller provides a running cluster, in CORTEN_DATA_DIR.
+
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { createInterface } from "node:readline";
+import { setTimeout } from "node:timers/promises";
+import { chromium } from "playwright-core";
+
+const { CORTEN, CHROMIUM } = process.env;
+/** It only ends a test that hangs. */
+const TIMEOUT_MS = 90_000;
+
+export function corten(args, input) {
+  return execFileSync(CORTEN, args, { input, encoding: "utf8", stdio: "pipe" }).trim();
+}
+
+export function kubectl(words, input) {
+  return corten(["kubectl", ...words.split(" ")], input);
+}
+
+export async function eventually(check) {
+  for (const end = Date.now() + TIMEOUT_MS; ; await setTimeout(200)) {
+    try {
+      return await check();
+    } catch (error) {
+      if (Date.now() > end) throw error;
+    }
+  }
+}
+
+const dashboards = [];
+process.on("exit", () => dashboards.forEach((child) => child.kill()));
+
+export async function startDashboard(...flags) {
+  const child = spawn(CORTEN, ["dashboard", ...flags], { stdio: ["ignore", "pipe", "inherit"] });
+  dashboards.push(child);
+  const [link] = await Promise.race([once(createInterface(child.stdout), "line"), once(child, "exit")]);
+  const stop = () => child.kill() && once(child, "exit");
+  return { link, origin: new URL(link).origin, stop };
+}
+
+export const browser = await chromium.launch({ executablePath: CHROMIUM });
+
+/** Script errors, violations of the Content-Security-Policy, alerts, and requests to other origins. */
+export const faults = [];
+
+export async function openPage(link, options = {}) {
+  const context = await browser.newContext({
+    viewport: { width: 1360, height: 860 },
+    ignoreHTTPSErrors: true,
+    ...options,
+  });
+  context.setDefaultTimeout(TIMEOUT_MS);
+  const page = await context.newPage();
+  const { origin } = new URL(link);
+  page.on("pageerror", (error) => faults.push(error.stack));
+  page.on("dialog", (dialog) => faults.push(`a dialog: ${dialog.message()}`) && dialog.dismiss());
+  page.on(
+    "console",
+    (message) => /Content.Security.Policy|TrustedHTML/.test(message.text()) && faults.push(message.text()),
+  );
+  page.on(
+    "request",
+    (request) => request.url().startsWith(`${origin}/`) || faults.push(`a request to ${request.url()}`),
+  );
+  await page.goto(link);
+  return page;
+}
+
+/** The things that a user does, on one page. */
+export function userOf(page) {
+  const button = (name, scope = page) => scope.getByRole("button", { name, exact: true });
+  return {
+    button,
+    visit: (path) => page.goto(`${new URL(page.url()).origin}/#/${path}`),
+    sees: (text, within = "body") => page.locator(within).getByText(text).filter({ visible: true }).first().waitFor(),
+    follows: (name) => page.getByRole("link", { name, exact: true }).first().click(),
+    async confirms(verb) {
+      await button(verb, page.getByRole("dialog")).click();
+      await page.getByRole("dialog").waitFor({ state: "detached" });
+    },
+  };
+}
