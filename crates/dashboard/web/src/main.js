@@ -54,7 +54,8 @@ function Page() {
 function SignedIn() {
   const { error, loading } = useLoad(loadCluster, []);
   if (useStore(cluster).server) return html`<${Shell}><${Page} /><//>`;
-  return html`<main class="centered">${error && !loading ? html`<${Failure} error=${error} />` : html`<${Loading} />`}</main>`;
+  return html`<main class="centered">
+    ${error && !loading ? html`<${Failure} error=${error} />` : html`<${Loading} />`}</main>`;
 }
 
 function App() {

@@ -37,7 +37,8 @@ export function Dialog({ label, variant = "", close, children }) {
     };
   }, []);
   const closeOnBackdrop = (/** @type {Event} */ event) => event.target === dialog.current && close();
-  return html`<dialog ref=${dialog} class=${variant} aria-label=${label} onCancel=${close} onMouseDown=${closeOnBackdrop}>
+  return html`<dialog ref=${dialog} class=${variant} aria-label=${label} onCancel=${close}
+    onMouseDown=${closeOnBackdrop}>
     ${children}
   </dialog>`;
 }

@@ -22,8 +22,11 @@ export function Editor({ text, setText, line, setLine, placeholder }) {
   const moved = ({ currentTarget: area }) => setLine?.(area.value.slice(0, area.selectionStart).split("\n").length - 1);
   return html`<div class="editor ${setText ? "editable" : ""}">
     <div class="editor-layers">
-      <pre aria-hidden="true">${lines.map((content, index) => html`<div class=${index === line ? "current" : ""}>${content}</div>`)}</pre>
-      <textarea aria-label="YAML" wrap="off" spellcheck=${false} autocapitalize="off" autocomplete="off" placeholder=${placeholder}
+      <pre aria-hidden="true">${lines.map(
+        (content, index) => html`<div class=${index === line ? "current" : ""}>${content}</div>`,
+      )}</pre>
+      <textarea aria-label="YAML" wrap="off" spellcheck=${false} autocapitalize="off" autocomplete="off"
+        placeholder=${placeholder}
         readonly=${!setText} value=${text} onInput=${setText && withValue(setText)} onKeyUp=${moved} onClick=${moved} />
     </div>
   </div>`;

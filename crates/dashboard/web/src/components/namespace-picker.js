@@ -27,7 +27,8 @@ function Choices({ selected, close }) {
     select(selected.includes(name) ? selected.filter((other) => other !== name) : [...selected, name]);
   return html`<${Dialog} label="Namespaces" variant="picker" close=${close}>
     <div>
-      <${SearchField} label=${errors.length ? "Type a namespace" : "Find a namespace"} value=${search} set=${setSearch} />
+      <${SearchField} label=${errors.length ? "Type a namespace" : "Find a namespace"} value=${search}
+        set=${setSearch} />
       <div class="choices">
         <label><input type="checkbox" checked=${!selected.length} onChange=${() => select([])} />All namespaces</label>
         ${names
@@ -48,7 +49,8 @@ export function NamespacePicker() {
   const [isOpen, setOpen] = useState(false);
   const selected = selectedNamespaces();
   const label = selected.length > 2 ? `${selected.length} namespaces` : selected.join(", ") || "All namespaces";
-  return html`<button class="namespaces" aria-haspopup="dialog" title="Select namespaces" onClick=${() => setOpen(true)}>
+  return html`<button class="namespaces" aria-haspopup="dialog" title="Select namespaces"
+    onClick=${() => setOpen(true)}>
       <${Icon} name="layers" /><span>${label}</span><${Icon} name="down" />
     </button>
     ${isOpen && html`<${Choices} selected=${selected} close=${() => setOpen(false)} />`}`;

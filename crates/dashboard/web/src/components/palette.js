@@ -1,7 +1,7 @@
 // "Go to": finds any kind of the cluster by keyboard.
 
 import { useEffect, useState } from "preact/hooks";
-import { useLoad, useStore } from "../lib/hooks.js";
+import { useLoad, useStore, withValue } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { loadResources, resources, titleOf } from "../lib/resources.js";
 import { link } from "../lib/router.js";
@@ -35,9 +35,10 @@ export function Palette({ close }) {
     <div>
       <label class="field">
         <${Icon} name="search" />
-        <input role="combobox" aria-label="Kind" aria-expanded="true" aria-controls="kinds" aria-activedescendant="kind-${position}"
+        <input role="combobox" aria-label="Kind" aria-expanded="true" aria-controls="kinds"
+          aria-activedescendant="kind-${position}"
           placeholder="A kind, and a search: pods web" value=${search} onKeyDown=${pressed}
-          onInput=${(/** @type {{currentTarget: HTMLInputElement}} */ event) => setState({ search: event.currentTarget.value, position: 0 })} />
+          onInput=${withValue((search) => setState({ search, position: 0 }))} />
       </label>
       <div class="choices" id="kinds" role="listbox" aria-label="Kinds">
         ${matches.map(

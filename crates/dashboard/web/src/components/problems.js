@@ -35,7 +35,10 @@ function ProblemItem({ problem: { object, severity, summary, chain = [], details
       ${
         chain.length > 1 &&
         html`<ol class="chain">
-        ${chain.map((step) => html`<li><${ObjectLink} reference=${step.object} /> <span class="muted">${step.finding}</span></li>`)}
+        ${chain.map(
+          (step) =>
+            html`<li><${ObjectLink} reference=${step.object} /> <span class="muted">${step.finding}</span></li>`,
+        )}
       </ol>`
       }
       ${details.map((detail) => html`<p class="muted">${detail}</p>`)}
@@ -44,7 +47,10 @@ function ProblemItem({ problem: { object, severity, summary, chain = [], details
         fix &&
         html`<div class="fix">
         <p><strong>Fix</strong> ${fix.text}</p>
-        ${fix.command && html`<div class="command"><code>${fix.command}</code><${CopyButton} text=${fix.command} /></div>`}
+        ${
+          fix.command &&
+          html`<div class="command"><code>${fix.command}</code><${CopyButton} text=${fix.command} /></div>`
+        }
       </div>`
       }
     </div>
@@ -55,8 +61,13 @@ function ProblemItem({ problem: { object, severity, summary, chain = [], details
 export function Problems({ report: { problems, unknown = [] } }) {
   const keyOf = (/** @type {Problem} */ { object }) => `${object.kind}/${object.namespace}/${object.name}`;
   return html`<div class="problems">
-    ${problems.slice(0, MAX_SHOWN).map((problem, index) => html`<${ProblemItem} key=${keyOf(problem)} problem=${problem} open=${index === 0} />`)}
-    ${problems.length > MAX_SHOWN && html`<p class="footnote">And ${problems.length - MAX_SHOWN} more. Select a namespace to see them.</p>`}
+    ${problems
+      .slice(0, MAX_SHOWN)
+      .map((problem, index) => html`<${ProblemItem} key=${keyOf(problem)} problem=${problem} open=${index === 0} />`)}
+    ${
+      problems.length > MAX_SHOWN &&
+      html`<p class="footnote">And ${problems.length - MAX_SHOWN} more. Select a namespace to see them.</p>`
+    }
     ${
       unknown.length > 0 &&
       html`<details class="footnote">

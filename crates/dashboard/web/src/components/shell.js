@@ -60,7 +60,9 @@ function Navigation() {
   return html`<nav aria-label="Main">
     <${NavigationLink} segments=${[]} label="Overview" icon="overview" />
     ${cluster.value.hasHistory && html`<${NavigationLink} segments=${["-", "changes"]} label="Changes" icon="clock" />`}
-    ${Object.entries(SECTIONS).map(([title, ids]) => html`<h2>${title}</h2>${ids.split(" ").map(findResource).map(resourceLink)}`)}
+    ${Object.entries(SECTIONS).map(
+      ([title, ids]) => html`<h2>${title}</h2>${ids.split(" ").map(findResource).map(resourceLink)}`,
+    )}
     ${custom.length > 0 && html`<h2>Custom resources</h2>${custom.map(folder)}`}
     <details class="all-kinds">
       <summary><${Icon} name="right" /><span>All built-in kinds</span></summary>
@@ -88,25 +90,35 @@ export function Shell({ children }) {
   return html`<div class="shell ${isMenuOpen ? "menu-open" : ""}">
     <button class="skip" onClick=${() => main.current?.focus()}>Skip to the content</button>
     <aside>
-      <a class="brand" href=${link([])}><img src="/src/logo.svg" alt="" /><span><strong>Corten</strong><small>${server.replace(/^\w+:\/\//, "")}</small></span></a>
+      <a class="brand" href=${link([])}><img src="/src/logo.svg" alt="" />
+        <span><strong>Corten</strong><small>${server.replace(/^\w+:\/\//, "")}</small></span></a>
       <${Navigation} />
       <footer>
         <span class="user" title=${user}>${user}</span>
-        <button class="quiet" aria-label="Switch between light and dark" title="Light or dark" onClick=${switchTheme}><${Icon} name="theme" /></button>
-        <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${() => signOut().catch(() => {})}><${Icon} name="exit" /></button>
+        <button class="quiet" aria-label="Switch between light and dark" title="Light or dark" onClick=${switchTheme}>
+          <${Icon} name="theme" /></button>
+        <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${() => signOut().catch(() => {})}>
+          <${Icon} name="exit" /></button>
       </footer>
     </aside>
     <div class="scrim" onClick=${() => setMenuOpen(false)} />
     <header class="top-bar">
-      <button class="quiet menu" aria-label="Menu" aria-expanded=${isMenuOpen} onClick=${() => setMenuOpen(!isMenuOpen)}><${Icon} name="menu" /></button>
+      <button class="quiet menu" aria-label="Menu" aria-expanded=${isMenuOpen}
+        onClick=${() => setMenuOpen(!isMenuOpen)}><${Icon} name="menu" /></button>
       <${NamespacePicker} />
-      <button class="go-to" aria-label="Go to" onClick=${() => setPaletteOpen(true)}><${Icon} name="search" /><span>Go to…</span><kbd>g</kbd></button>
-      ${mayCreate && html`<a class="button primary" aria-label="Create" href=${link(["-", "create"])}><${Icon} name="plus" /><span>Create</span></a>`}
+      <button class="go-to" aria-label="Go to" onClick=${() => setPaletteOpen(true)}>
+        <${Icon} name="search" /><span>Go to…</span><kbd>g</kbd></button>
+      ${
+        mayCreate &&
+        html`<a class="button primary" aria-label="Create" href=${link(["-", "create"])}>
+        <${Icon} name="plus" /><span>Create</span></a>`
+      }
     </header>
     ${
       problem &&
       html`<div class="outage" role="alert">
-      <${Icon} name="offline" /><span><strong>Disconnected.</strong> What you see may be out of date. Reconnecting… (${problem})</span>
+      <${Icon} name="offline" />
+        <span><strong>Disconnected.</strong> What you see may be out of date. Reconnecting… (${problem})</span>
     </div>`
     }
     <main ref=${main} tabindex="-1">${children}</main>

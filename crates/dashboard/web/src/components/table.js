@@ -121,8 +121,10 @@ export function Table(props) {
         ${fields.map((field, index) => {
           const isSorted = Boolean(sort) && field.sort === sort;
           const order = descending ? "descending" : "ascending";
-          return html`<th scope="col" style=${{ width: `${pixels[index]}px` }} aria-sort=${isSorted ? order : undefined}>
-            <button title=${field.description} disabled=${!field.sort} onClick=${() => setSort(field.sort, isSorted && !descending)}>
+          return html`<th scope="col" style=${{ width: `${pixels[index]}px` }}
+            aria-sort=${isSorted ? order : undefined}>
+            <button title=${field.description} disabled=${!field.sort}
+              onClick=${() => setSort(field.sort, isSorted && !descending)}>
               ${field.name}${isSorted && html`<${Icon} name="down" />`}
             </button>
           </th>`;
@@ -132,7 +134,10 @@ export function Table(props) {
         ${spacer(first)}
         ${visible.map(
           (row, index) => html`<tr key=${row.key} aria-rowindex=${first + index + 2}>
-          ${fields.map((field) => html`<td title=${field.text(row).length > 40 ? field.text(row) : undefined}>${field.show(row)}</td>`)}
+          ${fields.map(
+            (field) =>
+              html`<td title=${field.text(row).length > 40 ? field.text(row) : undefined}>${field.show(row)}</td>`,
+          )}
         </tr>`,
         )}
         ${spacer(rows.length - first - visible.length)}

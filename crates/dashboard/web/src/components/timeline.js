@@ -14,7 +14,8 @@ import { Age, Diff, ObjectLink } from "./widgets.js";
 /** @typedef {import("../lib/resources.js").Target} Target */
 /**
  * @typedef {import("../lib/resources.js").Reference & {revision: string, time: string, manager?: string,
- *   action: "created" | "updated" | "deleted", changed?: string[], diff?: string, undoable: boolean}} Change
+ *   action: "created" | "updated" | "deleted", changed?: string[], diff?: string, undoable: boolean,
+ *   error?: string}} Change
  */
 
 const PAGE = 50;
@@ -27,7 +28,8 @@ function UndoDialog({ target, to, close }) {
     return `Restored ${target.name}`;
   };
   const title = to ? `Restore ${target.name} to revision ${to}?` : `Undo the last change to ${target.name}?`;
-  return html`<${Confirm} wide title=${title} verb=${to ? "Restore" : "Undo"} disabled=${!preview.data?.diff} act=${act} close=${close}>
+  return html`<${Confirm} wide title=${title} verb=${to ? "Restore" : "Undo"} disabled=${!preview.data?.diff} act=${act}
+    close=${close}>
     ${loaded(
       preview,
       ({ diff, warnings }) => html`
@@ -42,8 +44,13 @@ function UndoButton({ change, target, isLatest, isDeleted }) {
   const [isOpen, setOpen] = useState(false);
   const allowed = useAllowed(isDeleted ? action("create", { ...target, name: "" }) : action("update", target));
   if (!allowed || !change.undoable || change.action === (isLatest ? "created" : "deleted")) return null;
-  return html`<button onClick=${() => setOpen(true)}><${Icon} name="undo" />${isLatest ? "Undo this change" : "Restore this revision"}</button>
-    ${isOpen && html`<${UndoDialog} target=${target} to=${isLatest ? undefined : change.revision} close=${() => setOpen(false)} />`}`;
+  return html`<button onClick=${() => setOpen(true)}>
+    <${Icon} name="undo" />${isLatest ? "Undo this change" : "Restore this revision"}</button>
+    ${
+      isOpen &&
+      html`<${UndoDialog} target=${target} to=${isLatest ? undefined : change.revision}
+      close=${() => setOpen(false)} />`
+    }`;
 }
 
 /** @param {{change: Change, latest: Change, ofOneObject: boolean}} props `latest` is that of the same object */
@@ -53,20 +60,33 @@ function ChangeItem({ change, latest, ofOneObject }) {
   const target = targetOf(change);
   const toggled = (/** @type {{currentTarget: HTMLDetailsElement}} */ event) => setOpen(event.currentTarget.open);
   const fields = change.action === "updated" && change.changed?.join(", ");
-  return html`<details class="change ${{ created: "good", updated: "info", deleted: "bad" }[change.action]}" open=${isOpen} onToggle=${toggled}>
+  return html`<details class="change ${{ created: "good", updated: "info", deleted: "bad" }[change.action]}"
+    open=${isOpen} onToggle=${toggled}>
     <summary>
       <span class="dot" />
       <span class="change-title">
-        <span>${ofOneObject ? html`<strong>Revision ${change.revision}</strong>` : html`<${ObjectLink} reference=${change} tab="history" />`}</span>
-        <span class="muted">${change.action}${change.manager && ` by ${change.manager}`}${fields && html` · <code>${fields}</code>`}</span>
+        <span>${
+          ofOneObject
+            ? html`<strong>
+          Revision ${change.revision}</strong>`
+            : html`<${ObjectLink} reference=${change} tab="history" />`
+        }</span>
+        <span class="muted">${change.action}${change.manager && ` by ${change.manager}`}${
+          fields && html` · <code>${fields}</code>`
+        }</span>
       </span>
       <span class="muted when"><${Age} time=${change.time} suffix=" ago" /></span>
     </summary>
     ${
       isOpen &&
       html`<div class="change-body">
+      <${Messages} warnings=${change.error ? [change.error] : []} />
       ${change.diff && html`<${Diff} text=${change.diff} />`}
-      ${target && html`<${UndoButton} change=${change} target=${target} isLatest=${isLatest} isDeleted=${latest.action === "deleted"} />`}
+      ${
+        target &&
+        html`<${UndoButton} change=${change} target=${target} isLatest=${isLatest}
+        isDeleted=${latest.action === "deleted"} />`
+      }
     </div>`
     }
   </details>`;
@@ -75,36 +95,46 @@ function ChangeItem({ change, latest, ofOneObject }) {
 /**
  * @param {{target?: Target, namespaces?: string[]}} selection
  * @param {number} count
- * @returns {Promise<{changes: Change[], hasMore: boolean}>}
+ * @returns {Promise<{changes: Change[], hasMore: boolean, warnings: string[]}>}
  */
 async function loadChanges(selection, count) {
   const changes = [];
+  const warnings = [];
   let continueToken = "";
   do {
     const page = await request("/ui/history", { body: { ...selection, limit: count - changes.length, continueToken } });
     changes.push(...page.items);
+    warnings.push(...(page.warnings ?? []));
     continueToken = page.continue ?? "";
   } while (continueToken && changes.length < count);
-  return { changes, hasMore: Boolean(continueToken) };
+  return { changes, hasMore: Boolean(continueToken), warnings: [...new Set(warnings)] };
 }
 
-/** @param {{target?: Target, namespaces?: string[], refresh: unknown, limit?: number}} props without `limit`, older changes can be loaded */
+/**
+ * @param {{target?: Target, namespaces?: string[], refresh: unknown, limit?: number}} props without `limit`, older
+ *   changes can be loaded
+ */
 export function Timeline({ target, namespaces, refresh, limit }) {
   const [count, setCount] = useState(limit ?? PAGE);
   const load = () => loadChanges({ target, namespaces }, count);
   const result = useLoad(load, [String(namespaces)], { refresh: `${refresh} ${count}` });
-  return loaded(result, ({ changes, hasMore }) => {
-    if (!changes.length)
+  return loaded(result, ({ changes, hasMore, warnings }) => {
+    if (!changes.length && !warnings.length)
       return html`<${Empty} icon="clock" title="No changes">Nothing has changed within the retention period.<//>`;
     const keyOf = (/** @type {Change} */ change) =>
       [change.apiVersion, change.kind, change.namespace, change.name].join("/");
     const latest = new Map(changes.toReversed().map((change) => [keyOf(change), change]));
     return html`<div class="timeline">
+      <div class="outcomes"><${Messages} warnings=${warnings} /></div>
       ${changes.map(
         (change) => html`<${ChangeItem} key=${`${change.revision} ${change.time} ${keyOf(change)}`} change=${change}
         latest=${latest.get(keyOf(change))} ofOneObject=${Boolean(target)} />`,
       )}
-      ${hasMore && !limit && html`<p class="footnote"><button onClick=${() => setCount(count + PAGE)}>Show older changes</button></p>`}
+      ${
+        hasMore &&
+        !limit &&
+        html`<p class="footnote"><button onClick=${() => setCount(count + PAGE)}>Show older changes</button></p>`
+      }
     </div>`;
   });
 }

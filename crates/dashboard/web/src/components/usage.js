@@ -45,7 +45,10 @@ async function sample(paths) {
   return [...samples];
 }
 
-/** @param {{paths: string[], capacity?: Amounts}} props `paths` are below the metrics API, and their usage is added up */
+/**
+ * @param {{paths: string[], capacity?: Amounts}} props `paths` are below the metrics API, and their usage is added
+ *   up
+ */
 export function Usage({ paths, capacity = { cpu: 0, memory: 0 } }) {
   const result = useLoad(() => sample(paths), paths, { refresh: useTick(INTERVAL_MS) });
   if ([404, 503].includes(result.error?.code ?? 0) || result.data?.length === 0) {
@@ -54,8 +57,10 @@ export function Usage({ paths, capacity = { cpu: 0, memory: 0 } }) {
   return loaded(
     result,
     (samples) => html`<div class="charts">
-    <${Chart} title="CPU" format=${cores} capacity=${capacity.cpu} points=${samples.map(({ time, cpu }) => ({ time, value: cpu }))} />
-    <${Chart} title="Memory" format=${bytes} capacity=${capacity.memory} points=${samples.map(({ time, memory }) => ({ time, value: memory }))} />
+    <${Chart} title="CPU" format=${cores} capacity=${capacity.cpu}
+      points=${samples.map(({ time, cpu }) => ({ time, value: cpu }))} />
+    <${Chart} title="Memory" format=${bytes} capacity=${capacity.memory}
+      points=${samples.map(({ time, memory }) => ({ time, value: memory }))} />
   </div>`,
   );
 }

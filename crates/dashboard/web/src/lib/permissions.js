@@ -3,7 +3,10 @@
 import { kubernetes } from "./api.js";
 import { useLoad } from "./hooks.js";
 
-/** @typedef {{verb: string, resource: string, group?: string, subresource?: string, namespace?: string, name?: string}} Attributes */
+/**
+ * @typedef {{verb: string, resource: string, group?: string, subresource?: string, namespace?: string, name?:
+ *   string}} Attributes
+ */
 
 /**
  * @param {Attributes} resourceAttributes

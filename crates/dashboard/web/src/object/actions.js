@@ -27,7 +27,8 @@ function Scale({ target, object, close }) {
     return `Scaled ${target.name} to ${counted(replicas, "replica")}`;
   };
   return html`<${Confirm} title="Scale ${target.name}" verb="Scale" danger=${text === "0"} act=${act} close=${close}>
-    <label class="inline">Replicas <input type="number" min="0" max="2147483647" required value=${text} onInput=${withValue(setText)} /></label>
+    <label class="inline">Replicas <input type="number" min="0" max="2147483647" required value=${text}
+      onInput=${withValue(setText)} /></label>
     ${text === "0" && html`<${Notice}>This stops all of its pods.<//>`}
   <//>`;
 }
@@ -39,8 +40,13 @@ function Restart({ target, object, close }) {
     await patch(objectPath(target), { spec: { template: { metadata: { annotations } } } });
     return `Restarting ${target.name}`;
   };
-  return html`<${Confirm} title="Restart ${target.name}?" verb="Restart" disabled=${object.spec.paused} act=${act} close=${close}>
-    <p>${object.spec.paused ? "Its rollout is paused. Resume it first." : "Its pods are replaced with new ones, by its update strategy."}</p>
+  return html`<${Confirm} title="Restart ${target.name}?" verb="Restart" disabled=${object.spec.paused} act=${act}
+    close=${close}>
+    <p>${
+      object.spec.paused
+        ? "Its rollout is paused. Resume it first."
+        : "Its pods are replaced with new ones, by its update strategy."
+    }</p>
   <//>`;
 }
 
@@ -50,7 +56,11 @@ function Cordon({ target, object, close }) {
   const verb = unschedulable ? "Cordon" : "Uncordon";
   const act = () => patch(objectPath(target), { spec: { unschedulable } }).then(() => `${verb}ed ${target.name}`);
   return html`<${Confirm} title="${verb} ${target.name}?" verb=${verb} act=${act} close=${close}>
-    <p>${unschedulable ? "No new pods are scheduled to it. Its pods keep running." : "New pods can be scheduled to it again."}</p>
+    <p>${
+      unschedulable
+        ? "No new pods are scheduled to it. Its pods keep running."
+        : "New pods can be scheduled to it again."
+    }</p>
   <//>`;
 }
 
@@ -75,13 +85,22 @@ function Delete({ target: { resource, namespace, name }, object, close }) {
     location.hash = link([resource.id]);
     return `Deleted ${name}`;
   };
-  return html`<${Confirm} danger title="Delete ${resource.kind} ${name}?" verb="Delete" disabled=${Boolean(risk) && typed !== name} act=${act} close=${close}>
-    <p>${risk ?? `This deletes it${namespace && ` from the namespace ${namespace}`}, with the objects that it owns.`}</p>
-    ${risk && html`<label class="inline">Type its name <input autocomplete="off" value=${typed} onInput=${withValue(setTyped)} /></label>`}
+  return html`<${Confirm} danger title="Delete ${resource.kind} ${name}?" verb="Delete"
+    disabled=${Boolean(risk) && typed !== name} act=${act} close=${close}>
+    <p>${risk ?? `This deletes it${namespace && ` from the namespace ${namespace}`}, with the objects that it owns.`}
+      </p>
+    ${
+      risk &&
+      html`<label class="inline">
+      Type its name <input autocomplete="off" value=${typed} onInput=${withValue(setTyped)} /></label>`
+    }
   <//>`;
 }
 
-/** @param {Omit<DialogProps, "close"> & {label: string, dialog: (props: DialogProps) => unknown, needs: Parameters<typeof useAllowed>}} props */
+/**
+ * @param {Omit<DialogProps, "close"> & {label: string, dialog: (props: DialogProps) => unknown, needs:
+ *   Parameters<typeof useAllowed>}} props
+ */
 function Action({ label, dialog, needs, ...props }) {
   const [isOpen, setOpen] = useState(false);
   return (
@@ -106,7 +125,8 @@ export function Actions(props) {
     <${Action} ...${props} label="Scale" dialog=${Scale} needs=${[action("patch", target, "scale")]} />
     <${Action} ...${props} label="Restart" dialog=${Restart} needs=${[patchRolling]} />
     <${Action} ...${props} label="Roll back" dialog=${RollBack} needs=${[patchRolling, listRevisions]} />
-    <${Action} ...${props} label=${object.spec?.unschedulable ? "Uncordon" : "Cordon"} dialog=${Cordon} needs=${[patchNode]} />
+    <${Action} ...${props} label=${object.spec?.unschedulable ? "Uncordon" : "Cordon"} dialog=${Cordon}
+      needs=${[patchNode]} />
     <${Action} ...${props} label="Drain" dialog=${Drain} needs=${[patchNode, ...evictPods]} />
     <${Action} ...${props} label="Delete" dialog=${Delete} needs=${[action("delete", target)]} />
   </div>`;

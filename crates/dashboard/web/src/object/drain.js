@@ -90,14 +90,16 @@ export function Drain({ target, close }) {
       await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
     }
   };
-  return html`<${Confirm} danger title="Drain ${target.name}?" verb="Drain" disabled=${!plan.data} act=${act} close=${close}>
+  return html`<${Confirm} danger title="Drain ${target.name}?" verb="Drain" disabled=${!plan.data} act=${act}
+    close=${close}>
     ${
       waiting
         ? html`<p>Waiting for ${counted(waiting.length, "pod")}:</p><pre class="snippet">${waiting.join("\n")}</pre>`
         : loaded(
             plan,
             (pods) => html`
-      <p>This cordons the node and evicts ${counted(pods.length, "pod")}, within their disruption budgets. Static pods and those of DaemonSets stay.</p>
+      <p>This cordons the node and evicts ${counted(pods.length, "pod")}, within their disruption budgets.
+        Static pods and those of DaemonSets stay.</p>
       <${Messages} warnings=${risksOf(pods)} />`,
           )
     }

@@ -25,7 +25,8 @@ function eventItem(event) {
   return html`<li key=${event.metadata.uid}>
     <div>
       <${Status} tone=${event.type === "Warning" ? "warn" : "plain"} text=${event.reason} />${" "}
-      <span class="muted">${event.reportingComponent || event.source?.component}${count > 1 && ` · ${count} times`}</span>
+      <span class="muted">
+        ${event.reportingComponent || event.source?.component}${count > 1 && ` · ${count} times`}</span>
       <p>${event.message}</p>
     </div>
     <span class="muted when"><${Age} time=${lastSeen(event)} suffix=" ago" /></span>
@@ -36,7 +37,8 @@ function eventItem(event) {
 export function Events({ target: { resource, namespace, name } }) {
   const query = { fieldSelector: fieldSelector({ "involvedObject.kind": resource.kind, "involvedObject.name": name }) };
   const { rows } = useLiveTable(findResource("events"), [namespace], query);
-  const path = `/api/v1/${namespace && `namespaces/${encodeURIComponent(namespace)}/`}events?${new URLSearchParams(query)}`;
+  const scope = namespace && `namespaces/${encodeURIComponent(namespace)}/`;
+  const path = `/api/v1/${scope}events?${new URLSearchParams(query)}`;
   /** @type {() => Promise<Json[]>} */
   const load = async () => (await kubernetes(path)).items;
   return html`<div class="card">${loaded(useLoad(load, [], { refresh: rows.version }), (events) => {

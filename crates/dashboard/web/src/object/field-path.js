@@ -41,7 +41,8 @@ function resolve(schemas, schema) {
 /**
  * @param {Json} schemas of an OpenAPI v3 document
  * @param {{apiVersion: string, kind: string, keys: string[]}} field
- * @returns {{path: string[], type: string, description: string, values: unknown[], fields: string[], unknown?: string} | undefined}
+ * @returns {{path: string[], type: string, description: string, values: unknown[], fields: string[],
+ *   unknown?: string} | undefined}
  */
 export function describeField(schemas, { apiVersion, kind, keys }) {
   /** @param {Json} one */

@@ -124,6 +124,11 @@ export function Graph({ target, object }) {
         ? html`<${Drawing} graph=${graph} namespace=${target.namespace} />`
         : html`<${Empty} title="No related objects">Nothing owns, selects or uses this object.<//>`
     }
-      ${incomplete.length > 0 && html`<p class="footnote">Some may be missing, because they are too many or you may not list them: ${incomplete.sort().join(", ")}.</p>`}`;
+      ${
+        incomplete.length > 0 &&
+        html`<p class="footnote">
+        Some may be missing, because they are too many or you may not list them: ${incomplete.sort().join(", ")}.
+        </p>`
+      }`;
   })}</div>`;
 }

@@ -42,7 +42,10 @@ function drawLine({ id, source, time, text, json }, { search, raw, times, showsP
   const content =
     json && !raw
       ? html`${json.level && html`<span class="level ${tone}">${json.level}</span> `}${marked(json.message, search)}
-        ${json.fields.map(([key, value]) => html` <span class="muted">${marked(key, search)}=</span><span class="key">${marked(value, search)}</span>`)}`
+        ${json.fields.map(
+          ([key, value]) =>
+            html` <span class="muted">${marked(key, search)}=</span><span class="key">${marked(value, search)}</span>`,
+        )}`
       : marked(text, search);
   return html`<div key=${id}>
     ${times && html`<span class="muted">${time.slice(0, 23).replace("T", " ")}Z </span>`}
@@ -113,8 +116,16 @@ function LogViewer({ name, pods }) {
       : [];
   return html`<div class="toolbar">
       <${SearchField} label="Search the log" value=${search} set=${setter("q")} />
-      ${(pods.length > 1 || pod) && html`<${Select} label="Pod" all="All pods" value=${pod} options=${pods.map(({ metadata }) => metadata.name)} set=${setter("pod")} />`}
-      ${containers.length > 1 && html`<${Select} label="Container" all="All containers" value=${container} options=${containers} set=${setter("container")} />`}
+      ${
+        (pods.length > 1 || pod) &&
+        html`<${Select} label="Pod" all="All pods" value=${pod}
+        options=${pods.map(({ metadata }) => metadata.name)} set=${setter("pod")} />`
+      }
+      ${
+        containers.length > 1 &&
+        html`<${Select} label="Container" all="All containers" value=${container}
+        options=${containers} set=${setter("container")} />`
+      }
       <${Toggle} label="Follow" checked=${!frozen} set=${setFollowing} />
       <${Toggle} label="Previous" checked=${previous} set=${setter("previous")} />
       <${Toggle} label="Times" checked=${times} set=${setter("times")} />
@@ -123,9 +134,15 @@ function LogViewer({ name, pods }) {
     </div>
     <div class="outcomes"><${Messages} warnings=${[...tooMany, ...live.errors]} /></div>
     <div class="log" role="log" aria-live="off" aria-label="Log" tabindex="0" ref=${viewport} onScroll=${scrolled}>
-      ${lines.length ? lines : html`<${Empty} icon="search" title=${entries.length ? "No matches" : "No log lines yet"} />`}
+      ${
+        lines.length
+          ? lines
+          : html`<${Empty} icon="search"
+        title=${entries.length ? "No matches" : "No log lines yet"} />`
+      }
     </div>
-    <p class="footnote">${search && `${shown.length} of `}${counted(entries.length, "line")}${entries.length === MAX_LINES && ", the most that are kept"}</p>`;
+    <p class="footnote">${search && `${shown.length} of `}${counted(entries.length, "line")}
+      ${entries.length === MAX_LINES && ", the most that are kept"}</p>`;
 }
 
 /** @param {{object: Json}} props */

@@ -47,10 +47,12 @@ export function RollBack({ target, object, close }) {
   /** @type {(revision: Revision, position: number) => unknown} */
   const option = ({ number, created, template }, position) => html`<label>
     <input type="radio" name="revision" checked=${position === index} onChange=${() => setIndex(position)} />
-    <span><strong>Revision ${number}</strong><br /><code>${template.spec.containers.map((/** @type {Json} */ one) => one.image).join(", ")}</code></span>
+    <span><strong>Revision ${number}</strong>
+      <br /><code>${template.spec.containers.map((/** @type {Json} */ one) => one.image).join(", ")}</code></span>
     <span class="muted"><${Age} time=${created} suffix=" ago" /></span>
   </label>`;
-  return html`<${Confirm} title="Roll back ${target.name}" verb="Roll back" disabled=${!chosen} act=${act} close=${close}>
+  return html`<${Confirm} title="Roll back ${target.name}" verb="Roll back" disabled=${!chosen} act=${act}
+    close=${close}>
     ${
       object.spec.paused
         ? html`<p>Its rollout is paused. Resume it first.</p>`

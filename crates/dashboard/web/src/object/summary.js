@@ -81,7 +81,9 @@ function Container({ container, status, isInit }) {
       .join(", ");
   const command = [...(container.command ?? []), ...(container.args ?? [])].join(" ");
   return html`<div class="container">
-    <h3>${container.name}${isInit && html`<span class="chip">init</span>`}${state && html`<${Status} text=${state} />`}</h3>
+    <h3>${container.name}${
+      isInit && html`<span class="chip">init</span>`
+    }${state && html`<${Status} text=${state} />`}</h3>
     <${Facts} facts=${[
       ["Image", html`<code>${container.image}</code>`],
       ["Command", command && html`<code class="annotation">${command}</code>`],
@@ -133,7 +135,8 @@ function Conditions({ conditions }) {
       .filter((condition) => condition?.type)
       .map(
         (condition) => html`<li>
-      <div><${Status} tone=${tone(condition)} text=${`${condition.type}: ${condition.status}`} /><p class="muted">${condition.message ?? condition.reason}</p></div>
+      <div><${Status} tone=${tone(condition)} text=${`${condition.type}: ${condition.status}`} />
+        <p class="muted">${condition.message ?? condition.reason}</p></div>
       <span class="muted when"><${Age} time=${condition.lastTransitionTime} suffix=" ago" /></span>
     </li>`,
       )}
@@ -147,7 +150,10 @@ function DataEntry({ name, value, isSecret }) {
   const text = isSecret ? new TextDecoder().decode(Uint8Array.from(atob(value), (byte) => byte.charCodeAt(0))) : value;
   return html`<div class="container">
     <h3>${name}<span class="spacer" />
-      ${isSecret && html`<button class="quiet" onClick=${() => setShown(!isShown)}>${isShown ? "Hide" : "Show"}</button>`}
+      ${
+        isSecret &&
+        html`<button class="quiet" onClick=${() => setShown(!isShown)}>${isShown ? "Hide" : "Show"}</button>`
+      }
       <${CopyButton} text=${text} />
     </h3>
     <pre class="snippet" tabindex="0">${isShown ? text : "••••••••"}</pre>
@@ -160,7 +166,10 @@ function Data({ target: { resource }, object }) {
   return (
     entries.length > 0 &&
     html`<${Card} title="Data">
-    ${entries.map(([name, value]) => html`<${DataEntry} key=${name} name=${name} value=${value ?? ""} isSecret=${resource.id === "secrets"} />`)}
+    ${entries.map(
+      ([name, value]) =>
+        html`<${DataEntry} key=${name} name=${name} value=${value ?? ""} isSecret=${resource.id === "secrets"} />`,
+    )}
   <//>`
   );
 }
@@ -175,7 +184,8 @@ function Pods({ target: { resource, namespace, name }, object }) {
   const empty = isNode ? "No pod is on this node." : `No pod has the labels ${labelSelector}.`;
   return (
     pods &&
-    html`<${Card} title="Pods"><${Results} resource=${pods} table=${table} showsNamespace=${isNode} empty=${empty} /><//>`
+    html`<${Card} title="Pods">
+      <${Results} resource=${pods} table=${table} showsNamespace=${isNode} empty=${empty} /><//>`
   );
 }
 
@@ -198,8 +208,10 @@ export function Summary({ rows, ...props }) {
     <${Diagnosis} ...${props} />
     ${!isNode && pods}
     <div class="columns even">
-      <div class="stack"><${Details} ...${props} rows=${rows} /><${Conditions} conditions=${props.object.status?.conditions} /></div>
-      <div class="stack"><${Containers} object=${props.object} /><${ObjectUsage} ...${props} /><${Data} ...${props} /></div>
+      <div class="stack">
+        <${Details} ...${props} rows=${rows} /><${Conditions} conditions=${props.object.status?.conditions} /></div>
+      <div class="stack">
+        <${Containers} object=${props.object} /><${ObjectUsage} ...${props} /><${Data} ...${props} /></div>
     </div>
     ${isNode && pods}
   </div>`;

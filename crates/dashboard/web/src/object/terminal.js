@@ -24,8 +24,10 @@ export function Terminal({ object }) {
     const container = containers.find((one) => one === parameter("container")) ?? containers[0];
     const source = `/src/terminal.html?${new URLSearchParams({ namespace, pod: name, container })}`;
     return html`<div class="toolbar">
-        <${Select} label="Pod" value=${name} options=${running.map(({ metadata }) => metadata.name)} set=${(/** @type {string} */ pod) => setParameters({ pod })} />
-        <${Select} label="Container" value=${container} options=${containers} set=${(/** @type {string} */ container) => setParameters({ container })} />
+        <${Select} label="Pod" value=${name} options=${running.map(({ metadata }) => metadata.name)}
+          set=${(/** @type {string} */ pod) => setParameters({ pod })} />
+        <${Select} label="Container" value=${container} options=${containers}
+          set=${(/** @type {string} */ container) => setParameters({ container })} />
         <button onClick=${() => setAttempt(attempt + 1)}>Reconnect</button>
         <span class="spacer" /><span class="muted">Shift+Tab leaves the terminal</span>
       </div>

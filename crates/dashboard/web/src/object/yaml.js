@@ -57,14 +57,16 @@ export function Yaml({ target, object }) {
     result,
     ({ whole, editable }) => html`
     <div class="toolbar">
-      <span class="muted">${draft ? "Editing. You will see a diff before anything changes." : "Live, without managed fields"}</span>
+      <span class="muted">
+        ${draft ? "Editing. You will see a diff before anything changes." : "Live, without managed fields"}</span>
       <span class="spacer" />
       <${CopyButton} text=${draft?.edited ?? whole} />
       ${
         draft
           ? html`
         <button onClick=${() => run(async () => setDraft())}>Cancel</button>
-        <button class="primary" disabled=${busy || draft.edited === draft.original} onClick=${() => run(() => send(true).then(setReview))}>Review changes</button>`
+        <button class="primary" disabled=${busy || draft.edited === draft.original}
+          onClick=${() => run(() => send(true).then(setReview))}>Review changes</button>`
           : mayEdit && html`<button onClick=${() => setDraft(editable)}>Edit</button>`
       }
     </div>
@@ -79,7 +81,11 @@ export function Yaml({ target, object }) {
       html`<${Confirm} wide title="Apply these changes to ${target.name}?" verb="Apply" disabled=${!review.diff}
       act=${apply} close=${() => setReview(undefined)}>
       <${Messages} warnings=${review.warnings} />
-      <p class="muted">${review.diff ? "This is the result of a dry run on the server." : "In a dry run on the server, your edit changed nothing."}</p>
+      <p class="muted">${
+        review.diff
+          ? "This is the result of a dry run on the server."
+          : "In a dry run on the server, your edit changed nothing."
+      }</p>
       ${review.diff && html`<${Diff} text=${review.diff} />`}
     <//>`
     }

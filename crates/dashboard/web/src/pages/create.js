@@ -60,7 +60,8 @@ export function CreatePage() {
     });
   const cannotSubmit = busy || !text.trim();
   return html`<div class="page fill">
-    <header class="page-header"><h1>Create</h1><span class="muted">From YAML or JSON, with any number of documents</span></header>
+    <header class="page-header">
+      <h1>Create</h1><span class="muted">From YAML or JSON, with any number of documents</span></header>
     <div class="card fill">
       <div class="toolbar">
         <label class="inline">Default namespace <input value=${namespace} onInput=${withValue(setNamespace)} /></label>
@@ -74,7 +75,8 @@ export function CreatePage() {
         ${result.outcomes.map((outcome) => html`<${OutcomeNotice} outcome=${outcome} dryRun=${result.dryRun} />`)}
       </div>
       <div class="with-docs">
-        <${Editor} text=${text} setText=${(/** @type {string} */ text) => draft.set(text)} line=${line} setLine=${setLine} placeholder="Paste a manifest here" />
+        <${Editor} text=${text} setText=${(/** @type {string} */ text) => draft.set(text)} line=${line}
+          setLine=${setLine} placeholder="Paste a manifest here" />
         <${FieldDocs} text=${text} line=${line} />
       </div>
     </div>

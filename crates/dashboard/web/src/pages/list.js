@@ -32,7 +32,8 @@ export function Results({ resource, table: { rows, loading, errors }, showsNames
   /** @type {(sort: string, descending: boolean) => void} */
   const setSort = (sort, descending) => setParameters({ sort: `${descending ? "-" : ""}${sort}` });
   return html`<${Messages} warnings=${warnings} />
-    <${Table} resource=${resource} label=${titleOf(resource)} columns=${rows.columns} rows=${shown} wide=${parameter("wide") === "1"}
+    <${Table} resource=${resource} label=${titleOf(resource)} columns=${rows.columns} rows=${shown}
+      wide=${parameter("wide") === "1"}
       showsNamespace=${showsNamespace} sort=${sort} descending=${descending} setSort=${setSort} />`;
 }
 
@@ -53,15 +54,19 @@ export function ListPage({ resource }) {
     </header>
     <div class="card fill">
       <div class="toolbar">
-        <${SearchField} label="Search" value=${parameter("q")} set=${(/** @type {string} */ q) => setParameters({ q })} />
+        <${SearchField} label="Search" value=${parameter("q")}
+          set=${(/** @type {string} */ q) => setParameters({ q })} />
         <label class="field">
           <${Icon} name="tag" />
-          <input key=${labelSelector} aria-label="Label selector" placeholder="Labels: app=web,tier!=db" defaultValue=${labelSelector}
+          <input key=${labelSelector} aria-label="Label selector" placeholder="Labels: app=web,tier!=db"
+            defaultValue=${labelSelector}
             onChange=${withValue((labels) => setParameters({ labels: labels.trim() }))} />
         </label>
-        <${Toggle} label="All columns" checked=${parameter("wide") === "1"} set=${(/** @type {boolean} */ on) => setParameters({ wide: on ? "1" : "" })} />
+        <${Toggle} label="All columns" checked=${parameter("wide") === "1"}
+          set=${(/** @type {boolean} */ on) => setParameters({ wide: on ? "1" : "" })} />
       </div>
-      <${Results} resource=${resource} table=${table} showsNamespace=${resource.namespaced && namespaces.length !== 1} empty=${empty} />
+      <${Results} resource=${resource} table=${table} showsNamespace=${resource.namespaced && namespaces.length !== 1}
+        empty=${empty} />
     </div>
   </div>`;
 }

@@ -68,7 +68,8 @@ export function ObjectPage({ target, tab }) {
     }
     if (error) return html`<${Failure} error=${error} />`;
     if (!object || mayReadLogs === undefined || mayExec === undefined) return html`<${Loading} />`;
-    return html`<${Empty} icon="lock" title="This tab is not available">The object has no such tab, or you lack the permission.<//>`;
+    return html`<${Empty} icon="lock" title="This tab is not available">
+      The object has no such tab, or you lack the permission.<//>`;
   };
   return html`<div class="page ${["yaml", "logs", "terminal"].includes(tab) ? "fill" : ""}">
     <header class="object-header">
@@ -77,12 +78,19 @@ export function ObjectPage({ target, tab }) {
           <a href=${link([resource.id])}>${titleOf(resource)}</a>
           ${namespace && html`<a href=${link([resource.id], { ns: namespace })}>${namespace}</a>`}
         </nav>
-        <div class="page-header"><h1>${name}</h1>${status && html`<span class="pill"><${Status} text=${status} /></span>`}</div>
+        <div class="page-header"><h1>${name}</h1>${
+          status && html`<span class="pill"><${Status} text=${status} /></span>`
+        }</div>
       </div>
       ${object && html`<${Actions} ...${props} />`}
     </header>
     <nav class="tabs" aria-label="Tabs">
-      ${tabs.map(([id, title, content]) => content && html`<a key=${id} href=${objectLink(target, id)} aria-current=${id === tab ? "page" : undefined}>${title}</a>`)}
+      ${tabs.map(
+        ([id, title, content]) =>
+          content &&
+          html`<a key=${id} href=${objectLink(target, id)}
+        aria-current=${id === tab ? "page" : undefined}>${title}</a>`,
+      )}
     </nav>
     <${ErrorBoundary} key=${tab}>${content || html`<div class="card">${missing()}</div>`}<//>
   </div>`;

@@ -48,8 +48,13 @@ function Tile({ spec: { id, title, state, isHealthy }, table: { rows, loading, e
   const missing = loading ? "Loading…" : errors.length ? (errors[0].code === 403 ? "No access" : "Unknown") : "None";
   return html`<a class="card tile" href=${link([id])}>
     <h2>${title}</h2>
-    <p>${count ? html`<strong>${healthy.toLocaleString("en")}</strong> of ${count.toLocaleString("en")} ${state}` : html`<strong>–</strong> ${missing}`}</p>
-    <div class="meter ${healthy < count ? "warn" : ""}"><div style=${{ width: `${count && (100 * healthy) / count}%` }} /></div>
+    <p>${
+      count
+        ? html`<strong>${healthy.toLocaleString("en")}</strong> of ${count.toLocaleString("en")} ${state}`
+        : html`<strong>–</strong> ${missing}`
+    }</p>
+    <div class="meter ${healthy < count ? "warn" : ""}">
+      <div style=${{ width: `${count && (100 * healthy) / count}%` }} /></div>
   </a>`;
 }
 
@@ -78,7 +83,11 @@ export function OverviewPage() {
   return html`<div class="page">
     <header class="page-header">
       <h1>Overview</h1>
-      ${count !== undefined && html`<span class="pill ${tone}"><${Status} tone=${tone} text=${count ? counted(count, "problem") : "Healthy"} /></span>`}
+      ${
+        count !== undefined &&
+        html`<span class="pill ${tone}">
+        <${Status} tone=${tone} text=${count ? counted(count, "problem") : "Healthy"} /></span>`
+      }
     </header>
     <div class="tiles">${TILES.map((spec, index) => html`<${Tile} spec=${spec} table=${tables[index]} />`)}</div>
     <div class="columns">
@@ -86,7 +95,11 @@ export function OverviewPage() {
         ${loaded(
           why,
           (report) => html`
-          ${!count && html`<${Empty} icon="check" tone="good" title="No problems found">When something breaks, its cause and the fix appear here.<//>`}
+          ${
+            !count &&
+            html`<${Empty} icon="check" tone="good" title="No problems found">
+            When something breaks, its cause and the fix appear here.<//>`
+          }
           <${Problems} report=${report} />`,
         )}
       <//>

@@ -16,7 +16,8 @@ function TokenForm() {
   };
   return html`<form onSubmit=${submit}>
     <p>Sign in with a token of the cluster. You can do here what that token may do.</p>
-    <input type="password" aria-label="Token" placeholder="Token" autocomplete="off" autofocus required value=${token} onInput=${withValue(setToken)} />
+    <input type="password" aria-label="Token" placeholder="Token" autocomplete="off" autofocus required value=${token}
+      onInput=${withValue(setToken)} />
     <${Messages} error=${error} />
     <button class="primary" disabled=${busy}>Sign in</button>
     <p class="muted">For a service account, <code>kubectl create token NAME</code> prints one.</p>
@@ -36,7 +37,8 @@ export function SignInPage({ linkError }) {
           ? html`<${TokenForm} />`
           : html`
         <${Messages} error=${linkError} />
-        <p>To sign in, open the link that <code>corten dashboard</code> prints. Each link works once; press Enter in its terminal for another.</p>`,
+        <p>To sign in, open the link that <code>corten dashboard
+          </code> prints. Each link works once; press Enter in its terminal for another.</p>`,
       )}
     </div>
   </main>`;

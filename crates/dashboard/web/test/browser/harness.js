@@ -74,7 +74,7 @@ export function userOf(page) {
     button,
     visit: (path) => page.goto(`${new URL(page.url()).origin}/#/${path}`),
     sees: (text, within = "body") => page.locator(within).getByText(text).filter({ visible: true }).first().waitFor(),
-    follows: (name) => page.getByRole("link", { name, exact: true }).first().click(),
+    follows: (name) => page.getByRole("link", { name, exact: true }).last().click(),
     async confirms(verb) {
       await button(verb, page.getByRole("dialog")).click();
       await page.getByRole("dialog").waitFor({ state: "detached" });
