@@ -5,9 +5,9 @@ use diagnosis::Scope;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::Dashboard;
 use crate::forward::Api;
 use crate::response::{Error, Response, Result, json};
+use crate::{Audience, Dashboard};
 
 /// A resource as `/ui/resources` lists it.
 #[derive(Deserialize)]
@@ -55,7 +55,13 @@ pub async fn why(dashboard: &Dashboard, api: &Api, selection: Selection) -> Resu
     let (clock, entropy) = (dashboard.clock.clone(), dashboard.entropy.clone());
     let report = diagnosis::diagnose(api.client.clone(), scope, clock, entropy).await;
     match report {
-        Ok(report) => Ok(json(&report)),
+        Ok(report) if report.has_checked_nothing => Err(Error::forbidden(report.unknown.join("; "))),
+        Ok(mut report) => {
+            if let Audience::Local { kubectl_flags } = &dashboard.audience {
+                report.add_kubectl_flags(kubectl_flags);
+            }
+            Ok(json(&report))
+        }
         Err(error @ diagnosis::Error::NotFound(_)) => Err(Error::new(404, "NotFound", error)),
         Err(error @ diagnosis::Error::Unreadable(_)) => Err(Error::forbidden(error)),
         Err(error @ diagnosis::Error::Cluster(_)) => Err(Error::new(500, "InternalError", error)),
@@ -95,14 +101,19 @@ pub struct Undo {
 pub async fn undo(api: &Api, undo: Undo) -> Result<Response> {
     let Target { resource, namespace, name } = undo.target;
     let resource = resource.into();
-    let plan = history::plan_undo(&api.client, &resource, &namespace, &name, undo.to.as_deref());
-    let plan = plan.await.map_err(history_error)?;
-    match undo.confirmed_diff {
-        Some(diff) if diff == plan.diff => plan.apply(&api.client).await.map_err(history_error)?,
-        Some(_) => {
-            return Err(Error::new(409, "Conflict", "The object has changed again. Nothing was undone."));
+    let mut retries = 0..5;
+    loop {
+        let plan = history::plan_undo(&api.client, &resource, &namespace, &name, undo.to.as_deref());
+        let plan = plan.await.map_err(history_error)?;
+        match &undo.confirmed_diff {
+            Some(diff) if *diff == plan.diff => match plan.apply(&api.client).await {
+                // A new status conflicts too, but leaves the diff as it was.
+                Err(history::Error::Conflict) if retries.next().is_some() => continue,
+                applied => applied.map_err(history_error)?,
+            },
+            Some(_) => return Err(history_error(history::Error::Conflict)),
+            None => {}
         }
-        None => {}
+        return Ok(json(&json!({ "diff": plan.diff, "warnings": plan.warnings })));
     }
-    Ok(json(&json!({ "diff": plan.diff, "warnings": plan.warnings })))
 }

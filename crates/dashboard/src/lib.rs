@@ -42,7 +42,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Who may use the dashboard.
 pub enum Audience {
     /// One user on this machine, who opens a one-time link and acts with the kubeconfig's credentials.
-    Local,
+    Local {
+        /// Such as `--context=prod`, for the commands that the page suggests.
+        kubectl_flags: Vec<String>,
+    },
     /// Users who sign in with their own tokens, over TLS. The kubeconfig's credentials are not used.
     Team {
         tls: Arc<ServerConfig>,
@@ -96,7 +99,7 @@ impl Dashboard {
     async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
         let _ = stream.set_nodelay(true);
         let stream: Box<dyn Wire> = match &self.audience {
-            Audience::Local => Box::new(stream),
+            Audience::Local { .. } => Box::new(stream),
             Audience::Team { tls, .. } => {
                 let handshake = TlsAcceptor::from(tls.clone()).accept(stream);
                 let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };

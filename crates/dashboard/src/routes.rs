@@ -21,7 +21,7 @@ pub async fn respond(dashboard: &Dashboard, request: Request) -> Response {
 
 async fn route(dashboard: &Dashboard, request: Request) -> Result<Response> {
     let certificate = match &dashboard.audience {
-        Audience::Local => None,
+        Audience::Local { .. } => None,
         Audience::Team { certificate, .. } => Some(certificate),
     };
     guard::check_host_and_origin(request.headers(), certificate)?;
@@ -87,7 +87,7 @@ struct SignIn {
 
 async fn sign_in(dashboard: &Dashboard, form: SignIn) -> Result<Response> {
     let secret = form.secret.trim();
-    if let Audience::Local = dashboard.audience {
+    if let Audience::Local { .. } = dashboard.audience {
         return Ok(json(&json!({ "key": dashboard.sessions.redeem(secret)? })));
     }
     let rejected = || Error::no_session("The cluster does not accept this token.");

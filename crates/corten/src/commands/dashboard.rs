@@ -65,7 +65,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         if flags.listen.is_none() {
             check_reachable(cluster.client("corten-dashboard")?, &cluster.access.server).await?;
         }
-        let audience = if flags.listen.is_some() { team(&flags, &world)? } else { Audience::Local };
+        let audience = match flags.listen {
+            Some(_) => team(&flags, &world)?,
+            None => Audience::Local { kubectl_flags: flags.cluster.kubectl_flags()? },
+        };
         let listener = bind(&flags).await?;
         let address = listener.local_addr()?;
         let dashboard = Dashboard::new(cluster.access.clone(), audience, world.clock, world.entropy);

@@ -8,14 +8,12 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::{Args, Command};
 
-const GROUPS: [(&str, &[&str]); 7] = [
-    (
-        "Everyday",
-        &["up", "down", "stop", "restart", "status", "logs", "check", "why", "explain-pod", "config"],
-    ),
+const GROUPS: [(&str, &[&str]); 8] = [
+    ("Everyday", &["up", "down", "stop", "restart", "status", "logs", "check", "config"]),
+    ("Understand", &["dashboard", "why", "history", "undo", "explain-pod"]),
     ("Service", &["install", "uninstall"]),
     ("Machines", &["token", "join", "invite", "node", "recover"]),
-    ("Data", &["history", "undo", "snapshot", "image"]),
+    ("Data", &["snapshot", "image"]),
     ("Tools", &["kubectl", "kubeadm", "etcdctl", "etcdutl"]),
     (
         "Standalone components, with upstream's flags",

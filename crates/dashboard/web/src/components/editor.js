@@ -20,6 +20,8 @@ export function Editor({ text, setText, line, setLine, placeholder }) {
   const lines = useMemo(() => text.split("\n").map(highlight), [text]);
   /** @param {{currentTarget: HTMLTextAreaElement}} event */
   const moved = ({ currentTarget: area }) => setLine?.(area.value.slice(0, area.selectionStart).split("\n").length - 1);
+  // In Chromium, the keyboard cannot move the cursor of a text area that is readonly.
+  const refuse = (/** @type {Event} */ event) => event.preventDefault();
   return html`<div class="editor ${setText ? "editable" : ""}">
     <div class="editor-layers">
       <pre aria-hidden="true">${lines.map(
@@ -27,7 +29,8 @@ export function Editor({ text, setText, line, setLine, placeholder }) {
       )}</pre>
       <textarea aria-label="YAML" wrap="off" spellcheck=${false} autocapitalize="off" autocomplete="off"
         placeholder=${placeholder}
-        readonly=${!setText} value=${text} onInput=${setText && withValue(setText)} onKeyUp=${moved} onClick=${moved} />
+        aria-readonly=${!setText} inputmode=${setText ? "text" : "none"} onBeforeInput=${setText ? undefined : refuse}
+        value=${text} onInput=${setText && withValue(setText)} onKeyUp=${moved} onClick=${moved} />
     </div>
   </div>`;
 }

@@ -73,10 +73,7 @@ export function SearchField({ label, value, set }) {
 
 /** @param {{text: string}} props a unified diff */
 export function Diff({ text }) {
-  const lines = text
-    .trimEnd()
-    .replace(/^--- .*\n\+\+\+ .*\n/, "")
-    .split("\n");
+  const lines = text.trimEnd().split("\n");
   /** @param {string} line */
   const styleOf = (line) => ({ "+": "added", "-": "removed", "@": "hunk" })[line[0]] ?? "";
   return html`<pre class="diff" tabindex="0" aria-label="Diff">

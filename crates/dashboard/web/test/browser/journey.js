@@ -69,7 +69,7 @@ await step("read the logs of both pods, and use the terminal", async () => {
   await sees("2 of 4 lines");
   await follows("Terminal");
   const terminal = page.frameLocator("iframe");
-  await terminal.getByText("#").first().waitFor();
+  await terminal.getByText("/ #").first().waitFor();
   await terminal.getByRole("textbox").pressSequentially("echo $((6 * 7))$MODE\n");
   await terminal.getByText("42healthy").waitFor();
 });
@@ -329,8 +329,9 @@ await step("the page outlives a restart of the server, and hides history if ther
 await step("a closed dashboard watches nothing, and a stopped one signs the page out", async () => {
   const watches = () =>
     kubectl("get --raw /metrics").match(
-      /^apiserver_longrunning_requests\{.*resource="configmaps".*scope="resource".*\} (\d+)$/m,
+      /^apiserver_longrunning_requests\{.*resource="widgets",scope="namespace".*\} (\d+)$/m,
     )?.[1] ?? "0";
+  await visit("widgets.example.com?ns=default");
   await eventually(() => assert.equal(watches(), "1"));
   await page.goto(`${dashboard.origin}/src/logo.svg`);
   await eventually(() => assert.equal(watches(), "0"));
