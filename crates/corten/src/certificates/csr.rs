@@ -39,8 +39,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 pub enum Purpose {
     /// Authenticates the kubelet to the API server.
     Client,
-    /// The kubelet's serving certificate, for this host name and IP address.
-    Serving(String, IpAddr),
+    /// The kubelet's serving certificate, for this host name and these IP addresses.
+    Serving(String, Vec<IpAddr>),
 }
 
 impl Purpose {
@@ -77,15 +77,16 @@ impl Purpose {
     fn is_met_by(&self, facts: &CertificateInfo) -> bool {
         match self {
             Purpose::Client => true,
-            Purpose::Serving(_, address) => facts.addresses.contains(address),
+            Purpose::Serving(_, addresses) => addresses.iter().all(|it| facts.addresses.contains(it)),
         }
     }
 
     fn names(&self) -> Result<Vec<SanType>> {
         Ok(match self {
             Purpose::Client => Vec::new(),
-            Purpose::Serving(name, address) => {
-                vec![SanType::DnsName(name.as_str().try_into()?), SanType::IpAddress(*address)]
+            Purpose::Serving(name, addresses) => {
+                let addresses = addresses.iter().copied().map(SanType::IpAddress);
+                std::iter::once(SanType::DnsName(name.as_str().try_into()?)).chain(addresses).collect()
             }
         })
     }
@@ -354,7 +355,7 @@ mod tests {
 
         let temporary = tempfile::tempdir().unwrap();
         let (old, new) = (IpAddr::from([192, 0, 2, 2]), IpAddr::from([192, 0, 2, 3]));
-        let purpose = Purpose::Serving("b".to_owned(), new);
+        let purpose = Purpose::Serving("b".to_owned(), vec![new]);
         let serving = NodeCertificate::new(temporary.path().to_owned(), "b", purpose, World::real());
         let now: Timestamp = "2026-12-22T12:00:00Z".parse().unwrap();
         let authority = CertificateAuthority::new("kubernetes", None, now).unwrap();

@@ -107,11 +107,11 @@ async fn services(directory: &Directory, settings: &Settings) -> Vec<Finding> {
     if !is_routed_here(ranges.dns_address()) || !is_routed_here(ranges.api_server_address()) {
         let message = format!(
             "the host does not route {} to the bridge {bridge}, so they were not tried",
-            ranges.services
+            ranges.services.primary
         );
         let remedy = format!(
             "see `ip route show root {}`; the cluster restores a missing route within half a minute",
-            ranges.services
+            ranges.services.primary
         );
         return vec![Finding::warning("Services", message, remedy)];
     }

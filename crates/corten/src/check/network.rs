@@ -4,6 +4,7 @@ use network::cni::Names;
 
 use super::{ClusterState, Finding, NEEDS_ROOT, Target};
 use crate::cluster::directory::SECURE_PORT;
+use crate::cluster::dual_stack::family_name;
 use crate::cluster::ranges::{self, Ranges};
 use crate::cluster::routing::{self, Table};
 
@@ -25,7 +26,7 @@ pub fn examine(target: Target<'_>, table: &Table) -> Vec<Finding> {
             Finding::error("CIDRs", error.to_string(), "`ip route` shows which networks are in use")
         }
     });
-    findings.push(route_finding(table));
+    findings.push(route_finding(table, target.settings.is_none_or(|it| it.ranges.is_primarily_ipv4())));
     findings.extend(ranges.ok().map(|ranges| proxy_finding(ranges, |name| std::env::var(name).ok())));
     findings
 }
@@ -95,13 +96,17 @@ fn cidr_finding(ranges: Ranges, own: &Names, table: &Table) -> Finding {
     )
 }
 
-fn route_finding(table: &Table) -> Finding {
-    let of_vpn = table.routes.iter().find(|route| route.range.is_part_of_default_route());
-    match of_vpn.map(|route| &route.interface).or(table.default_interface.as_ref()) {
+fn route_finding(table: &Table, is_ipv4: bool) -> Finding {
+    let mut routes = table.routes.iter().filter(|route| route.range.address.is_ipv4() == is_ipv4);
+    let of_vpn = routes.find(|route| route.range.is_part_of_default_route());
+    match of_vpn.map(|route| route.interface.as_str()).or(table.default_interface(is_ipv4)) {
         Some(interface) => Finding::ok("routes", format!("the default route is on {interface}")),
         None => Finding::warning(
             "routes",
-            "there is no IPv4 default route, so pods reach only the local networks and images may not be pulled",
+            format!(
+                "there is no {} default route, so pods reach only the local networks and images may not be pulled",
+                family_name(is_ipv4)
+            ),
             "connect the machine to a network, or import images with `corten image import`",
         ),
     }
@@ -147,7 +152,7 @@ mod tests {
             let range = Range { address: address.parse().unwrap(), prefix: prefix.parse().unwrap() };
             Route { range, interface: interface.to_string(), has_gateway: *has_gateway }
         };
-        Table { routes: routes.iter().map(route).collect(), default_interface: None }
+        Table { routes: routes.iter().map(route).collect(), default_interfaces: [None, None] }
     }
 
     #[test]
@@ -195,14 +200,14 @@ mod tests {
         let tables = [
             table(&[]),
             table(&[("0.0.0.0/1", "tun0", true)]),
-            Table { default_interface: Some("eth0".into()), ..table(&[]) },
+            Table { default_interfaces: [Some("eth0".into()), None], ..table(&[]) },
         ];
         let expect = [
             "warning: routes",
             "ok: routes: the default route is on tun0",
             "ok: routes: the default route is on eth0",
         ];
-        assert_findings(&tables.each_ref().map(route_finding), &expect);
+        assert_findings(&tables.each_ref().map(|table| route_finding(table, true)), &expect);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! networks, and a server may boot before it has an address. No component follows such a change, so `up`
 //! re-executes itself.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use linux::netlink::RouteWatch;
@@ -21,14 +21,36 @@ const VIRTUAL_INTERFACE_PREFIXES: [&str; 8] =
 
 struct LocalAddress {
     interface: String,
-    address: Ipv4Addr,
+    address: IpAddr,
     is_up: bool,
 }
 
-fn all() -> Option<Vec<LocalAddress>> {
+fn is_reachable(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
+        IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
+    }
+}
+
+/// Parses a line of `/proc/net/if_inet6`, which unlike `getifaddrs` tells the addresses that will not last.
+fn parse_ipv6_address(line: &str) -> Option<LocalAddress> {
+    /// `IFA_F_TEMPORARY`, `IFA_F_DADFAILED` and `IFA_F_DEPRECATED`.
+    const SHORT_LIVED: u128 = 0x01 | 0x08 | 0x20;
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let number = |index: usize| u128::from_str_radix(fields.get(index)?, 16).ok();
+    let (address, interface) = (Ipv6Addr::from(number(0)?).into(), fields.get(5)?.to_string());
+    // The kernel removes the IPv6 addresses of an interface that goes down.
+    (number(4)? & SHORT_LIVED == 0).then_some(LocalAddress { interface, address, is_up: true })
+}
+
+fn all(is_ipv4: bool) -> Option<Vec<LocalAddress>> {
+    if !is_ipv4 {
+        let text = std::fs::read_to_string("/proc/net/if_inet6").ok()?;
+        return Some(text.lines().filter_map(parse_ipv6_address).collect());
+    }
     let own = |it: nix::ifaddrs::InterfaceAddress| {
         let (address, is_up) =
-            (it.address?.as_sockaddr_in()?.ip(), it.flags.contains(InterfaceFlags::IFF_UP));
+            (it.address?.as_sockaddr_in()?.ip().into(), it.flags.contains(InterfaceFlags::IFF_UP));
         Some(LocalAddress { interface: it.interface_name, address, is_up })
     };
     Some(nix::ifaddrs::getifaddrs().ok()?.filter_map(own).collect())
@@ -37,26 +59,35 @@ fn all() -> Option<Vec<LocalAddress>> {
 /// Returns `kept` while the machine still has it, else the address of the default route, else the first one
 /// that other machines could reach.
 fn choose(kept: Option<IpAddr>, all: &[LocalAddress], default_interface: Option<&str>) -> Option<IpAddr> {
-    let usable =
-        || all.iter().filter(|own| own.is_up && !own.address.is_loopback() && !own.address.is_link_local());
-    let chosen = (all.iter().find(|own| Some(own.address.into()) == kept))
+    let usable = || all.iter().filter(|own| own.is_up && is_reachable(own.address));
+    let chosen = (all.iter().find(|own| Some(own.address) == kept))
         .or_else(|| usable().find(|own| Some(own.interface.as_str()) == default_interface))
         .or_else(|| {
             usable()
                 .find(|own| !VIRTUAL_INTERFACE_PREFIXES.iter().any(|start| own.interface.starts_with(start)))
         });
-    chosen.map(|own| own.address.into())
+    chosen.map(|own| own.address)
 }
 
 /// The fallback for a machine without a network: the address of the pod bridge.
 fn fallback(ranges: Ranges) -> IpAddr {
-    ranges.pods.nth(1).into()
+    ranges.pods.primary.nth(1)
 }
 
 /// The node IP for a new cluster.
 pub fn first(ranges: Ranges) -> IpAddr {
-    choose(None, &all().unwrap_or_default(), routing::table().default_interface.as_deref())
-        .unwrap_or(fallback(ranges))
+    detect(ranges.is_primarily_ipv4(), None, None).unwrap_or(fallback(ranges))
+}
+
+/// An address of this machine in one family: `kept` while it exists, else one on the interface of `sibling`, which
+/// is the node IP of the other family, else that of the default route.
+pub fn detect(is_ipv4: bool, kept: Option<IpAddr>, sibling: Option<IpAddr>) -> Option<IpAddr> {
+    let (table, candidates) = (routing::table(), all(is_ipv4)?);
+    let sibling = all(!is_ipv4).into_iter().flatten().find(|own| Some(own.address) == sibling);
+    let shared = sibling
+        .map(|own| own.interface)
+        .filter(|name| candidates.iter().any(|own| own.interface == *name && is_reachable(own.address)));
+    choose(kept, &candidates, shared.as_deref().or(table.default_interface(is_ipv4)))
 }
 
 #[derive(Clone, Copy)]
@@ -76,8 +107,8 @@ fn plan(
     default_interface: Option<&str>,
 ) -> Option<IpAddr> {
     let AddressState { address: old, fallback, is_given, has_invited, is_automatic } = standing;
-    // Joined nodes know only this address. An IPv6 address can only come from the flag.
-    if is_given || old.is_ipv6() || (old != fallback && has_invited) {
+    // Joined nodes know only this address. An address of another family can only come from the flag.
+    if is_given || old.is_ipv4() != fallback.is_ipv4() || (old != fallback && has_invited) {
         return None;
     }
     all.retain(|own| {
@@ -96,7 +127,8 @@ pub fn next(directory: &Directory, kept: &Settings, is_automatic: bool) -> Optio
         has_invited: directory.has_invited(),
         is_automatic,
     };
-    plan(standing, all()?, routing::table().default_interface.as_deref())
+    let is_ipv4 = kept.ranges.is_primarily_ipv4();
+    plan(standing, all(is_ipv4)?, routing::table().default_interface(is_ipv4))
 }
 
 /// Whether the node IP is neither on an interface nor the future address of the pod bridge.
@@ -119,7 +151,7 @@ pub async fn moved(directory: &Directory, settings: &Settings) -> IpAddr {
     let next = || next(directory, settings, true);
     loop {
         // Every address change also changes a route.
-        if let Ok(watch) = RouteWatch::open(false)
+        if let Ok(watch) = RouteWatch::open(!settings.ranges.is_primarily_ipv4())
             && next().is_none()
         {
             watch.changed().await;
@@ -156,6 +188,18 @@ mod tests {
             );
         }
         assert_eq!(choose(Some(ip(9)), &all[..2], None), None);
+    }
+
+    #[test]
+    fn an_ipv6_address_must_be_stable_and_routable() {
+        let lines = [
+            "fe800000000000000000000000000001 02 40 20 80     eth0",
+            "20010db8000000000000000000000002 02 40 00 01     eth0",
+            "20010db8000000000000000000000003 02 40 00 20     eth0",
+            "20010db8000000000000000000000004 02 40 00 00     eth0",
+        ];
+        let all = Vec::from_iter(lines.into_iter().filter_map(parse_ipv6_address));
+        assert_eq!(choose(None, &all, Some("eth0")), "2001:db8::4".parse().ok());
     }
 
     #[test]

@@ -9,6 +9,7 @@ use pki::file::write_file;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::dual_stack::NodeIps;
 use super::invitation::InvitedNode;
 use super::options::{ControlPlaneOptions, Feature, NodeOptions};
 use super::ranges::Ranges;
@@ -37,6 +38,9 @@ pub struct Settings {
     pub secure_port: u16,
     pub kubelet_port: u16,
     pub advertise_address: IpAddr,
+    /// The node IP of the other family, in a dual-stack cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secondary_address: Option<IpAddr>,
     /// Whether the user set the address. If so, it is kept even while no interface has it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub address_given: bool,
@@ -116,6 +120,10 @@ impl Settings {
     /// Where other machines reach the API, also after this server has failed if there is a virtual IP.
     pub fn public_endpoint(&self) -> SocketAddr {
         SocketAddr::new(self.control_plane.vip.map_or(self.advertise_address, IpAddr::V4), self.secure_port)
+    }
+
+    pub fn node_ips(&self) -> NodeIps {
+        NodeIps { primary: self.advertise_address, secondary: self.secondary_address }
     }
 
     pub fn is_witness(&self) -> bool {

@@ -1,8 +1,6 @@
 //! The invitation file with which another machine joins: a kubeconfig with the node's credentials, and the
 //! cluster's CIDRs in an extension.
 
-use std::net::IpAddr;
-
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,6 +8,7 @@ use pki::issue::CertKeyPair;
 use serde::{Deserialize, Serialize};
 use tree::{Value, json};
 
+use super::dual_stack::NodeIps;
 use super::ranges::Ranges;
 
 /// The kubeconfig's context. Every part of the node authenticates as the kubelet.
@@ -22,7 +21,7 @@ const EXTENSION: &str = "corten.dev/node";
 #[serde(rename_all = "camelCase")]
 pub struct InvitedNode {
     pub name: String,
-    pub address: IpAddr,
+    pub address: NodeIps,
     pub ranges: Ranges,
     pub cluster_domain: String,
 }
@@ -30,7 +29,7 @@ pub struct InvitedNode {
 impl InvitedNode {
     /// Advice for the user if the node IP has changed: the control plane signs certificates only for the
     /// address at which the node has joined.
-    pub fn outdated(&self, now: IpAddr) -> Option<String> {
+    pub fn outdated(&self, now: NodeIps) -> Option<String> {
         let InvitedNode { name, address, .. } = self;
         (*address != now).then(|| {
             format!(
@@ -119,10 +118,10 @@ mod tests {
     #[test]
     fn a_node_at_another_address_is_told_what_to_do() {
         let ranges = super::super::ranges::plan(None, None, &[]).unwrap();
-        let address = IpAddr::from([192, 0, 2, 2]);
+        let address = "192.0.2.2".parse().unwrap();
         let told = InvitedNode { name: "b".into(), address, ranges, cluster_domain: "c.local".into() };
         assert_eq!(told.outdated(address), None);
-        let advice = told.outdated(IpAddr::from([192, 0, 2, 3])).unwrap();
+        let advice = told.outdated("192.0.2.3".parse().unwrap()).unwrap();
         assert!(advice.contains("corten invite b 192.0.2.3 > node.conf"), "{advice}");
     }
 }

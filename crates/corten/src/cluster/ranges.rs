@@ -1,29 +1,34 @@
 //! Chooses pod and Service CIDRs that nothing else on this machine uses.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use anyhow::{Context, Result, bail};
-use ipnet::Ipv4Net;
+use anyhow::{Context, Result, bail, ensure};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+
+use super::dual_stack::{DualStack, HasFamily, family_name};
 
 /// The offset of `kube-dns` in the Service CIDR.
 const DNS: u32 = 10;
 
-/// An IPv4 CIDR, such as `10.96.0.0/16`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+/// A CIDR, such as `10.96.0.0/16` or `fd00:10:96::/112`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub prefix: u8,
 }
 
 impl Range {
-    fn network(self) -> Ipv4Net {
-        Ipv4Net::new_assert(self.address, self.prefix.min(32))
+    pub fn network(self) -> IpNet {
+        IpNet::new(self.address, self.prefix).unwrap_or(self.address.into())
+    }
+
+    pub fn contains(self, address: IpAddr) -> bool {
+        self.network().contains(&address)
     }
 
     pub fn overlaps(self, other: Range) -> bool {
-        self.network().contains(&other.address) || other.network().contains(&self.address)
+        self.contains(other.address) || other.contains(self.address)
     }
 
     /// Whether a route is too broad to be that of a network. VPNs override the default route with `0.0.0.0/1`
@@ -33,8 +38,17 @@ impl Range {
     }
 
     /// The address at `offset` from the start.
-    pub fn nth(self, offset: u32) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.network().network()).wrapping_add(offset))
+    pub fn nth(self, offset: u32) -> IpAddr {
+        match self.network().network() {
+            IpAddr::V4(start) => Ipv4Addr::from(u32::from(start).wrapping_add(offset)).into(),
+            IpAddr::V6(start) => Ipv6Addr::from(u128::from(start).wrapping_add(offset.into())).into(),
+        }
+    }
+}
+
+impl HasFamily for Range {
+    fn is_ipv4(self) -> bool {
+        self.address.is_ipv4()
     }
 }
 
@@ -42,35 +56,22 @@ impl std::str::FromStr for Range {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Range> {
-        if text.contains(':') {
-            bail!("IPv6 is not supported, nor is dual-stack; give one IPv4 CIDR");
-        }
-        if text.contains(',') {
-            bail!("several CIDRs are not supported; give one IPv4 CIDR");
-        }
-        let (address, prefix) =
-            text.split_once('/').with_context(|| format!("{text} is not a CIDR (a.b.c.d/n)"))?;
-        let address = address.parse().with_context(|| format!("{text} is not an IPv4 CIDR"))?;
-        let prefix = prefix.parse().ok().filter(|prefix| (8..=30).contains(prefix));
-        let prefix = prefix.with_context(|| format!("{text}: the prefix must be between 8 and 30"))?;
+        let not_cidr = || format!("{text:?} is not a CIDR, such as 10.244.0.0/16 or fd00:10:244::/56");
+        let (address, prefix) = text.split_once('/').with_context(not_cidr)?;
+        let address: IpAddr = address.parse().with_context(not_cidr)?;
+        let longest = if address.is_ipv4() { 30 } else { 126 };
+        let prefix = prefix.parse().ok().filter(|prefix| (8..=longest).contains(prefix));
+        let prefix = prefix.with_context(|| format!("{text}: the prefix must be between 8 and {longest}"))?;
         let range = Range { address, prefix };
         if range.nth(0) != address {
             bail!("{text}: the address has bits outside the prefix; did you mean {}/{prefix}?", range.nth(0));
         }
+        if let IpAddr::V6(address) = address
+            && (address.segments()[0] == 0 || address.is_multicast() || address.is_unicast_link_local())
+        {
+            bail!("{text} is reserved; give a global prefix, or a part of fd00::/8");
+        }
         Ok(range)
-    }
-}
-
-impl TryFrom<String> for Range {
-    type Error = anyhow::Error;
-    fn try_from(text: String) -> Result<Range> {
-        text.parse()
-    }
-}
-
-impl From<Range> for String {
-    fn from(range: Range) -> String {
-        range.to_string()
     }
 }
 
@@ -80,35 +81,101 @@ impl std::fmt::Display for Range {
     }
 }
 
-/// The pod and Service CIDRs of a cluster.
+/// The value of `--cluster-cidr` or `--service-cluster-ip-range`.
+pub type Cidrs = DualStack<Range>;
+
+impl Cidrs {
+    pub fn networks(self) -> Vec<IpNet> {
+        self.iter().map(Range::network).collect()
+    }
+}
+
+/// The pod and Service CIDRs of a cluster. Both have the same IP families, in the same order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ranges {
-    pub pods: Range,
-    pub services: Range,
+    pub pods: Cidrs,
+    pub services: Cidrs,
 }
 
 impl Ranges {
     /// The cluster IP of the Service `kubernetes`.
     pub fn api_server_address(self) -> IpAddr {
-        IpAddr::V4(self.services.nth(1))
+        self.services.primary.nth(1)
     }
 
     /// The cluster IP of the Service `kube-dns`.
     pub fn dns_address(self) -> IpAddr {
-        IpAddr::V4(self.services.nth(DNS))
+        self.services.primary.nth(DNS)
+    }
+
+    pub fn is_primarily_ipv4(self) -> bool {
+        self.pods.primary.is_ipv4()
+    }
+
+    pub fn has_ipv6(self) -> bool {
+        self.pods.of_family(false).is_some()
+    }
+
+    /// All CIDRs, of pods and of Services.
+    pub fn networks(self) -> Vec<IpNet> {
+        [self.pods.networks(), self.services.networks()].concat()
+    }
+
+    /// The address that a server binds to. An IPv6 socket accepts IPv4 too.
+    pub fn wildcard_address(self) -> IpAddr {
+        if self.has_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
     }
 }
 
-/// Picks the CIDRs: the requested ones, else upstream's usual ones, else others that overlap nothing in
-/// `taken` (this machine's routes). If a VPN routes all private networks, the usual ones are used anyway.
-pub fn plan(pods: Option<Range>, services: Option<Range>, taken: &[Range]) -> Result<Ranges> {
-    let sixteen = |first: u8, second: u8| Range { address: Ipv4Addr::new(first, second, 0, 0), prefix: 16 };
-    let choose = |within_ten: Vec<u8>, other: Option<Range>| {
+/// Picks the CIDRs: the requested ones, else the usual ones, else others that overlap nothing in `taken` (this
+/// machine's routes). The requested ones decide the IP families; the default is IPv4.
+pub fn plan(pods: Option<Cidrs>, services: Option<Cidrs>, taken: &[Range]) -> Result<Ranges> {
+    if let Some((pods, services)) = pods.zip(services) {
+        let names = |cidrs: Cidrs| Vec::from_iter(cidrs.families().into_iter().map(family_name)).join(",");
+        ensure!(
+            pods.families() == services.families(),
+            "--cluster-cidr has {} and --service-cluster-ip-range has {}: give both the same IP families, in the \
+             same order",
+            names(pods),
+            names(services)
+        );
+    }
+    let of_family = |is_ipv4: bool| {
+        let [pods, services] = [pods, services].map(|cidrs| cidrs?.of_family(is_ipv4));
+        plan_family(is_ipv4, pods, services, taken)
+    };
+    let given = pods.or(services);
+    let first = of_family(given.is_none_or(|cidrs| cidrs.primary.is_ipv4()))?;
+    let second =
+        given.and_then(|cidrs| cidrs.secondary).map(|range| of_family(range.is_ipv4())).transpose()?;
+    Ok(Ranges {
+        pods: Cidrs { primary: first.0, secondary: second.map(|(pods, _)| pods) },
+        services: Cidrs { primary: first.1, secondary: second.map(|(_, services)| services) },
+    })
+}
+
+/// The pod and the Service CIDR of one family. If a VPN routes all private networks, the usual ones are used anyway.
+fn plan_family(
+    is_ipv4: bool,
+    pods: Option<Range>,
+    services: Option<Range>,
+    taken: &[Range],
+) -> Result<(Range, Range)> {
+    let sixteen = |first: u8, second: u8| Range { address: [first, second, 0, 0].into(), prefix: 16 };
+    // 10.244.0.0/16 corresponds to fd00:10:244::, as in kind.
+    let unique_local = |number: u8, prefix: u8| {
+        let digits = u16::from(number / 100) << 8 | u16::from(number / 10 % 10) << 4 | u16::from(number % 10);
+        Range { address: Ipv6Addr::new(0xfd00, 0x10, digits, 0, 0, 0, 0, 0).into(), prefix }
+    };
+    let choose = |numbers: Vec<u8>, ipv6_prefix: u8, other: Option<Range>| {
         // From the top, because Docker takes its networks from the bottom. 172.31.0.0/16 is the default VPC
         // of AWS.
         let outside_ten = (18..=30).rev().map(|second| sixteen(172, second));
-        let all = within_ten.into_iter().map(|second| sixteen(10, second)).chain(outside_ten);
-        let all = Vec::from_iter(all.filter(|range| !other.is_some_and(|other| other.overlaps(*range))));
+        let mut all: Vec<Range> = match is_ipv4 {
+            true => numbers.into_iter().map(|second| sixteen(10, second)).chain(outside_ten).collect(),
+            false => numbers.into_iter().map(|number| unique_local(number, ipv6_prefix)).collect(),
+        };
+        all.retain(|range| !other.is_some_and(|other| other.overlaps(*range)));
         let avoiding = |counts: fn(&Range) -> bool| {
             let is_free = |range: &Range| !taken.iter().any(|route| counts(route) && route.overlaps(*range));
             all.iter().copied().find(is_free)
@@ -116,25 +183,26 @@ pub fn plan(pods: Option<Range>, services: Option<Range>, taken: &[Range]) -> Re
         avoiding(|route| !route.is_part_of_default_route()).or_else(|| avoiding(|route| route.prefix >= 16))
     };
     let services = match services {
-        Some(range) if !range.overlaps(Range { address: range.nth(DNS), prefix: 32 }) => bail!(
-            "--service-cluster-ip-range {range} is too small for the cluster's DNS, at {}; a /28 is the smallest",
-            range.nth(DNS)
+        Some(range) if !range.contains(range.nth(DNS)) => bail!(
+            "--service-cluster-ip-range {range} is too small for the cluster's DNS, at {}; a /{} is the smallest",
+            range.nth(DNS),
+            if is_ipv4 { 28 } else { 124 }
         ),
         Some(range) => range,
-        None => choose((96..112).collect(), pods).context(
+        None => choose((96..112).collect(), 112, pods).context(
             "the machine has routes to every CIDR that is tried for Services; choose one with --service-cluster-ip-range",
         )?,
     };
     let pods = match pods {
         Some(range) => range,
-        None => choose((200..=244).rev().collect(), Some(services)).context(
+        None => choose((200..=244).rev().collect(), 56, Some(services)).context(
             "the machine has routes to every CIDR that is tried for pods; choose one with --cluster-cidr",
         )?,
     };
     if pods.overlaps(services) {
         bail!("the CIDRs for pods ({pods}) and Services ({services}) overlap");
     }
-    Ok(Ranges { pods, services })
+    Ok((pods, services))
 }
 
 #[cfg(test)]
@@ -185,12 +253,23 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_is_refused_by_name() {
-        for text in ["fd00::/64", "10.42.0.0/16,fd00:42::/56", "fd00:43::/112,10.43.0.0/16"] {
-            assert!(
-                text.parse::<Range>().unwrap_err().to_string().starts_with("IPv6 is not supported"),
-                "{text}"
-            );
+    fn the_given_cidrs_decide_the_families() {
+        let (pods, services) = ("10.42.0.0/16,fd00:42::/56", "10.43.0.0/16,fd00:43::/112");
+        check(pods, services, &[], &format!("{pods} {services}"));
+        check(pods, "", &[], &format!("{pods} 10.96.0.0/16,fd00:10:96::/112"));
+        check("", "fd00:43::/112,10.43.0.0/16", &[], "fd00:10:244::/56,10.244.0.0/16 fd00:43::/112,10.43");
+        check("", "fd00:43::/112", &["fd00:10:244::/64"], "fd00:10:243::/56 fd00:43::/112");
+        check(
+            pods,
+            "10.43.0.0/16",
+            &[],
+            "--cluster-cidr has IPv4,IPv6 and --service-cluster-ip-range has IPv4:",
+        );
+        check(pods, "fd00:43::/112,10.43.0.0/16", &[], "--cluster-cidr has IPv4,IPv6 and");
+        check(pods, "10.43.0.0/16,fd00:42::/112", &[], "the CIDRs for pods (fd00:42::/56) and Services");
+        check("", "fd00:43::/125", &[], "--service-cluster-ip-range fd00:43::/125 is too small");
+        for text in ["fd00::1/64", "fd00::/129", "fe80::/64", "ff02::/64", "::ffff:10.0.0.0/112", "fd00::"] {
+            assert!(text.parse::<Cidrs>().is_err(), "{text}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the routing table, to find the CIDRs that this machine already uses.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use network::cni::Names;
 
@@ -12,50 +12,73 @@ pub struct Route {
     pub has_gateway: bool,
 }
 
-/// The kernel's IPv4 routes.
+/// The kernel's routes.
 pub struct Table {
     /// All except default routes.
     pub routes: Vec<Route>,
-    /// The interface of the default route.
-    pub default_interface: Option<String>,
+    /// The interfaces of the default routes, for IPv4 and for IPv6.
+    pub default_interfaces: [Option<String>; 2],
 }
 
 impl Table {
+    pub fn default_interface(&self, is_ipv4: bool) -> Option<&str> {
+        self.default_interfaces[usize::from(!is_ipv4)].as_deref()
+    }
+
     /// The interface of the most specific route to an address, without the default route.
     pub fn interface_for(&self, address: IpAddr) -> Option<&str> {
-        let IpAddr::V4(address) = address else { return None };
-        let routes = self.routes.iter().filter(|route| route.range.overlaps(Range { address, prefix: 32 }));
+        let routes = self.routes.iter().filter(|route| route.range.contains(address));
         routes.min_by_key(|route| std::cmp::Reverse(route.range.prefix)).map(|route| route.interface.as_str())
     }
 }
 
 pub fn table() -> Table {
-    parse(&std::fs::read_to_string("/proc/net/route").unwrap_or_default())
+    let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
+    parse(&read("/proc/net/route"), &read("/proc/net/ipv6_route"))
 }
 
-fn parse(table: &str) -> Table {
-    let (defaults, routes): (Vec<Route>, _) = table
-        .lines()
-        .skip(1)
-        .filter_map(|line| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok().map(u32::swap_bytes);
-            let (interface, address, mask) = (fields.first()?.to_string(), number(1)?, number(7)?);
-            let range = Range { address: address.into(), prefix: mask.count_ones() as u8 };
-            Some(Route { range, interface, has_gateway: number(2)? != 0 })
-        })
-        .partition(|route| route.range.prefix == 0);
-    // The kernel lists the preferred default route first.
-    Table { routes, default_interface: defaults.into_iter().next().map(|route| route.interface) }
+fn parse(ipv4: &str, ipv6: &str) -> Table {
+    // The kernel lists the preferred default route first only for IPv4.
+    let mut ipv6 = Vec::from_iter(ipv6.lines().filter_map(parse_ipv6_route));
+    ipv6.sort_by_key(|(metric, _)| *metric);
+    let all =
+        ipv4.lines().skip(1).filter_map(parse_ipv4_route).chain(ipv6.into_iter().map(|(_, route)| route));
+    let (defaults, routes): (Vec<Route>, _) = all.partition(|route| route.range.prefix == 0);
+    let interface = |is_ipv4: bool| {
+        defaults.iter().find(|route| route.range.address.is_ipv4() == is_ipv4).map(|it| it.interface.clone())
+    };
+    Table { routes, default_interfaces: [true, false].map(interface) }
+}
+
+fn parse_ipv4_route(line: &str) -> Option<Route> {
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok().map(u32::swap_bytes);
+    let (interface, address, mask) = (fields.first()?.to_string(), number(1)?, number(7)?);
+    let range = Range { address: IpAddr::V4(address.into()), prefix: mask.count_ones() as u8 };
+    Some(Route { range, interface, has_gateway: number(2)? != 0 })
+}
+
+/// With its metric. The file also has the routes of the table `local`, which are left out.
+fn parse_ipv6_route(line: &str) -> Option<(u128, Route)> {
+    /// `RTF_LOCAL`, `RTF_ANYCAST` and `RTF_REJECT`.
+    const NOT_FORWARDING: u128 = 0x8000_0000 | 0x0010_0000 | 0x0200;
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let number = |index: usize| u128::from_str_radix(fields.get(index)?, 16).ok();
+    let address = Ipv6Addr::from(number(0)?);
+    if number(8)? & NOT_FORWARDING != 0 || address.is_multicast() || address.is_unicast_link_local() {
+        return None;
+    }
+    let range = Range { address: address.into(), prefix: u8::try_from(number(1)?).ok()? };
+    Some((number(5)?, Route { range, interface: fields.get(9)?.to_string(), has_gateway: number(4)? != 0 }))
 }
 
 /// The routes that overlap these CIDRs and are not the cluster's own.
 pub fn overlaps<'a>(ranges: Ranges, own: &'a Names, routes: &'a [Route]) -> impl Iterator<Item = &'a Route> {
     routes.iter().filter(move |Route { range, interface, has_gateway }| {
         let is_to_other_node =
-            *has_gateway && range.prefix > ranges.pods.prefix && range.overlaps(ranges.pods);
+            *has_gateway && ranges.pods.iter().any(|pods| range.prefix > pods.prefix && range.overlaps(pods));
         let is_foreign = *interface != own.bridge && !is_to_other_node && !range.is_part_of_default_route();
-        is_foreign && (range.overlaps(ranges.pods) || range.overlaps(ranges.services))
+        is_foreign && ranges.pods.iter().chain(ranges.services.iter()).any(|cidr| range.overlaps(cidr))
     })
 }
 
@@ -72,6 +95,7 @@ mod tests {
 
     #[test]
     fn the_routing_table_is_read() {
+        let parse = |table: &str| parse(table, "");
         let table = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
                      eth0\t00000000\t0102A8C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
                      cni0\t0000F40A\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n\
@@ -81,7 +105,31 @@ mod tests {
         assert_eq!(got, ["cni0 10.244.0.0/16"]);
         let interface = |address: [u8; 4]| parse(table).interface_for(address.into()).map(str::to_owned);
         assert_eq!([[10, 244, 0, 9], [10, 96, 0, 1]].map(interface), [Some("cni0".to_owned()), None]);
-        assert_eq!(parse(table).default_interface.as_deref(), Some("eth0"));
+        assert_eq!(parse(table).default_interface(true), Some("eth0"));
+    }
+
+    #[test]
+    fn the_ipv6_table_is_read_without_local_routes() {
+        let line = |(start, prefix, metric, flags, interface): (&str, &str, u8, &str, &str)| {
+            format!(
+                "{start:0<32} {prefix} {0:032} 00 {0:032} {metric:08x} 00000001 00000000 {flags} {interface}\n",
+                0
+            )
+        };
+        let lines = [
+            ("fd000042", "40", 1, "00000001", "crt0"),
+            ("fd000042", "80", 0, "80200001", "crt0"),
+            ("fe80", "40", 1, "00000001", "eth0"),
+            ("", "00", 9, "00000003", "wlan0"),
+            ("", "00", 2, "00000003", "eth0"),
+            ("", "00", 0, "00200200", "lo"),
+        ];
+        let table = parse("", &lines.map(line).concat());
+        assert_eq!(
+            Vec::from_iter(table.routes.iter().map(|route| route.range.to_string())),
+            ["fd00:42::/64"]
+        );
+        assert_eq!([true, false].map(|is_ipv4| table.default_interface(is_ipv4)), [None, Some("eth0")]);
     }
 
     #[test]

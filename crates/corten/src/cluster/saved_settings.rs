@@ -33,7 +33,6 @@ fn pointer(key: &str) -> String {
         name.extend(letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters));
     }
     match key {
-        "node-ip" => "/advertiseAddress".to_owned(),
         "cluster-cidr" => "/ranges/pods".to_owned(),
         "service-cluster-ip-range" => "/ranges/services".to_owned(),
         "write-kubeconfig" => "/kubeconfig".to_owned(),
@@ -50,6 +49,9 @@ fn pointer(key: &str) -> String {
 pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
     if let Some(secret) = settings.s3.secrets.clone().by_key(key) {
         return secret.as_ref().map(|_| vec![s3_secrets::HIDDEN.to_owned()]);
+    }
+    if key == "node-ip" {
+        return Some(vec![settings.node_ips().to_string()]);
     }
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),

@@ -75,7 +75,7 @@ pub async fn certificates(
     let inline = |pem: &str| Some(Secret::Inline(pem.into()));
     let (client_certificate, client_key) = (inline(&own.certificate), inline(&own.key));
     let client = connect(server, Access { client_certificate, client_key, ..Access::default() })?;
-    let purpose = Purpose::Serving(node.name.clone(), node.address);
+    let purpose = Purpose::Serving(node.name.clone(), node.address.iter().collect());
     let serving = request(purpose, client, KeyPair::generate()?).await?;
     Ok([own, serving])
 }

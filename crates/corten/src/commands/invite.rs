@@ -1,6 +1,6 @@
 //! `corten invite`: the file with which another machine joins.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
@@ -8,7 +8,9 @@ use clap::Args;
 use pki::issue::Subject;
 
 use super::DataDirFlag;
+use crate::cluster::dual_stack::NodeIps;
 use crate::cluster::invitation::{self, InvitedNode};
+use crate::cluster::node_ips;
 use crate::world::World;
 
 #[derive(Args)]
@@ -17,8 +19,9 @@ pub struct Flags {
     which: DataDirFlag,
     /// The new node's name
     name: String,
-    /// The new node's IP address, as this machine reaches it
-    address: IpAddr,
+    /// The new node's IP address, as this machine reaches it; for dual stack, one of each family with a comma
+    /// between them
+    address: NodeIps,
 }
 
 /// Prints the invitation. It is a secret: its holder can act as this node.
@@ -34,6 +37,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     if !problems.is_empty() || flags.name == settings.node_name {
         bail!("{:?} cannot be the new node's name {}", flags.name, problems.join("; "));
     }
+    let address = node_ips::arrange(flags.address, settings.ranges, |_| None)?;
     let now = World::real().clock.now();
     let mut pki = pki::store::Store::open(&directory.pki())?;
     if let Some(seconds) = settings.certificate_validity {
@@ -45,12 +49,12 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let kubelet = Subject {
         organizations: vec!["system:nodes".to_owned()],
         client: true,
-        ..Subject::server(&user, vec![flags.name.clone()], vec![flags.address])
+        ..Subject::server(&user, vec![flags.name.clone()], address.iter().collect())
     };
     let kubelet = authority.sign_for(&kubelet, now, pki.validity())?;
     let told = InvitedNode {
         name: flags.name,
-        address: flags.address,
+        address,
         ranges: settings.ranges,
         cluster_domain: settings.cluster_domain.clone(),
     };

@@ -2,7 +2,6 @@
 //! starts the machine as `corten up` does from then on.
 
 use std::ffi::OsString;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -19,10 +18,11 @@ use super::up_flags::{RuntimeFlags, SETTINGS_HELP, StartFlags};
 use super::{DataDirFlag, enrollment, require_root, settings, up};
 use crate::certificates::discovery;
 use crate::cluster::directory::Settings;
+use crate::cluster::dual_stack::NodeIps;
 use crate::cluster::invitation::{self, Invitation, InvitedNode};
 use crate::cluster::options::NodeOptions;
 use crate::cluster::token::{self, JoinToken};
-use crate::cluster::{Directory, address, pid_file};
+use crate::cluster::{Directory, address, node_ips, pid_file};
 use crate::environment::is_detached;
 use crate::flags::eviction::EvictionFlags;
 use crate::wiring::node::own_certificates;
@@ -57,9 +57,9 @@ pub struct Flags {
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME", help_heading = "Node")]
     node_name: Option<String>,
-    /// The node IP [default: the address from which this machine reaches the server]
+    /// The node IP, or one of each IP family with a comma between them [default: the address from which this machine reaches the server]
     #[arg(long, value_name = "ADDRESS", help_heading = "Node")]
-    node_ip: Option<IpAddr>,
+    node_ip: Option<NodeIps>,
     #[command(flatten, next_help_heading = "Node")]
     node: NodeOptions,
     #[command(flatten)]
@@ -251,17 +251,19 @@ fn with_token(
     let server = enrollment::block_on(discovery::verify_server(&url, &token.ca_hash))?;
     let shared = enrollment::block_on(enrollment::node_settings(&server, token))?;
     let name = flags.node_name.as_deref().or(kept.as_ref().map(|kept| kept.node_name.as_str()));
-    let kept_address =
-        kept.as_ref().filter(|kept| !address::is_missing(kept)).map(|kept| kept.advertise_address);
+    let kept_address = kept.as_ref().filter(|kept| !address::is_missing(kept)).map(Settings::node_ips);
     // The server may be behind a tunnel or proxy on this machine.
     let local_address = Some(server.local_address).filter(|address| !address.is_loopback());
+    // With IPv6, the server may be reached over a family that the pods lack.
+    let local_address = local_address.filter(|address| {
+        !shared.ranges.has_ipv6() || shared.ranges.pods.of_family(address.is_ipv4()).is_some()
+    });
+    let detected = || local_address.unwrap_or_else(|| address::first(shared.ranges)).into();
+    let given = flags.node_ip.or(kept_address).unwrap_or_else(detected);
+    let detect = |is_ipv4| address::detect(is_ipv4, None, Some(given.primary));
     let node = InvitedNode {
         name: settings::node_name(name)?,
-        address: flags
-            .node_ip
-            .or(kept_address)
-            .or(local_address)
-            .unwrap_or_else(|| address::first(shared.ranges)),
+        address: node_ips::arrange(given, shared.ranges, detect)?,
         ranges: shared.ranges,
         cluster_domain: shared.cluster_domain,
     };
@@ -286,7 +288,9 @@ fn with_token(
 /// Whether `--node-name` and `--node-ip` agree with this node.
 fn is_for(flags: &Flags, node: &InvitedNode) -> bool {
     flags.node_name.as_ref().is_none_or(|name| *name == node.name)
-        && flags.node_ip.is_none_or(|address| address == node.address)
+        && flags
+            .node_ip
+            .is_none_or(|ips| ips.iter().all(|ip| node.address.of_family(ip.is_ipv4()) == Some(ip)))
 }
 
 /// What an earlier join has saved, if the node's address and certificates are still good.
@@ -298,7 +302,7 @@ fn valid_membership(directory: &Directory, kept: &Settings) -> Option<Invitation
         certificate.is_some_and(|certificate| world.clock.now().as_second() < certificate.not_after)
     };
     let files = own_certificates(directory, kept, &world).map(|certificate| certificate.current());
-    let is_in_place = saved.told.address == kept.advertise_address && !address::is_missing(kept);
+    let is_in_place = saved.told.address == kept.node_ips() && !address::is_missing(kept);
     (is_in_place && directory.authority().exists() && files.into_iter().all(is_valid)).then_some(saved)
 }
 
@@ -386,7 +390,7 @@ mod tests {
         std::fs::create_dir(directory.pki()).unwrap();
         std::fs::write(directory.pki().join("ca.crt"), &own.pair.certificate).unwrap();
 
-        let (address, cluster_domain) = (settings.advertise_address, settings.cluster_domain.clone());
+        let (address, cluster_domain) = (settings.node_ips(), settings.cluster_domain.clone());
         let told = invitation::InvitedNode { name: name.into(), address, ranges, cluster_domain };
         let pair = inviting.sign(&Subject::client(name, &[]), now()).unwrap();
         let file = temporary.path().join("b.conf");

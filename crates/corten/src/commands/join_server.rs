@@ -63,10 +63,10 @@ pub fn prepare(
     let name = settings::node_name(
         flags.node_name.as_deref().or(kept.as_ref().map(|kept| kept.node_name.as_str())),
     )?;
-    let given_address = flags.node_ip.or(kept.as_ref().map(|kept| kept.advertise_address));
+    let given_address = flags.node_ip.or(kept.as_ref().map(Settings::node_ips));
     let asked = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let server = discovery::verify_server(&discovery::server_url(url)?, &token.ca_hash).await?;
-        let address = given_address.unwrap_or(server.local_address);
+        let address = given_address.map_or(server.local_address, |ips| ips.primary);
         check_address(address)?;
         let request = JoinRequest {
             token_id: token.id.clone(),
@@ -86,7 +86,14 @@ pub fn prepare(
         asked => asked?,
     };
     let cluster = &response.settings;
-    (flags.node_name, flags.node_ip) = (Some(name), Some(address));
+    let is_ipv4 = cluster.ranges.is_primarily_ipv4();
+    if cluster.ranges.has_ipv6() && address.is_ipv4() != is_ipv4 {
+        let family = crate::cluster::dual_stack::family_name(is_ipv4);
+        bail!(
+            "the servers reach each other over {family}: give --node-ip, with this machine's {family} address first"
+        );
+    }
+    (flags.node_name, flags.node_ip) = (Some(name), given_address.or(Some(address.into())));
     (flags.cluster_cidr, flags.service_cluster_ip_range) =
         (Some(cluster.ranges.pods), Some(cluster.ranges.services));
     flags.cluster_domain = Some(cluster.cluster_domain.clone());

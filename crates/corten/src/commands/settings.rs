@@ -9,8 +9,9 @@ use anyhow::{Context, Result, bail};
 use super::arguments;
 use super::up::Flags;
 use crate::cluster::directory::{Directory, FORMAT, SECURE_PORT, Settings, default_domain};
+use crate::cluster::dual_stack::NodeIps;
 use crate::cluster::options::Feature;
-use crate::cluster::{address, ranges, routing, saved_settings};
+use crate::cluster::{address, node_ips, ranges, routing, saved_settings};
 use crate::flags::etcd::EtcdFlags;
 use crate::flags::eviction::EvictionFlags;
 use crate::replication;
@@ -53,7 +54,8 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) ->
         Some(kept) => again(directory, &without_forgotten(kept, flags)?, flags)?,
         None => first(directory, flags)?,
     };
-    let settings = with_options(settings, flags)?;
+    let settings = with_node_ips(with_options(settings, flags)?, flags)?;
+    node_ips::check_kernel(settings.ranges)?;
     if let Some(kept) = kept.filter(|kept| kept.replication.is_some()) {
         check_member(kept, &settings)?;
     }
@@ -67,6 +69,19 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) ->
     crate::wiring::cgroups::validate(&settings)?;
     crate::wiring::runtime::validate(directory, &settings)?;
     Ok(settings)
+}
+
+/// Applies `--node-ip`, and finds the address of a family that it does not name.
+fn with_node_ips(settings: Settings, flags: &Flags) -> Result<Settings> {
+    let kept = settings.node_ips();
+    let given = flags.node_ip.unwrap_or(if settings.address_given { kept } else { kept.primary.into() });
+    // A worker gets certificates only for the addresses with which it has joined.
+    let detect = |is_ipv4| match settings.server {
+        Some(_) => kept.of_family(is_ipv4).filter(|_| flags.server.is_none()),
+        None => address::detect(is_ipv4, kept.of_family(is_ipv4), Some(given.primary)),
+    };
+    let NodeIps { primary, secondary } = node_ips::arrange(given, settings.ranges, detect)?;
+    Ok(Settings { advertise_address: primary, secondary_address: secondary, ..settings })
 }
 
 /// Refuses the changes that would cut a server off from the others.
@@ -176,7 +191,8 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         node_name,
         secure_port: flags.secure_port.unwrap_or(SECURE_PORT),
         kubelet_port: free_port_from(KUBELET_PORT)?,
-        advertise_address: flags.node_ip.unwrap_or_else(|| address::first(ranges)),
+        advertise_address: flags.node_ip.map_or_else(|| address::first(ranges), |ips| ips.primary),
+        secondary_address: None,
         address_given: flags.node_ip.is_some(),
         ranges,
         server: None,
@@ -300,8 +316,8 @@ fn again(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settin
     // server uses it, and reads it from the Node.
     settings.kubelet_port = free_port_from(kept.kubelet_port)?;
     settings.secure_port = flags.secure_port.unwrap_or(kept.secure_port);
-    if let Some(address) = flags.node_ip {
-        (settings.advertise_address, settings.address_given) = (address, true);
+    if flags.node_ip.is_some() {
+        settings.address_given = true;
     } else if let Some(address) = address::next(directory, kept, flags.moved) {
         settings.advertise_address = address;
     }
@@ -506,6 +522,19 @@ mod tests {
             up(temporary.path(), &["--node-ip", address]);
             assert_eq!(up(temporary.path(), &[]).advertise_address.to_string(), address);
         }
+    }
+
+    #[test]
+    fn a_dual_stack_cluster_keeps_its_families() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        let first =
+            up(root, &["--cluster-cidr=10.42.0.0/16,fd00:42::/56", "--node-ip=2001:db8::77,203.0.113.77"]);
+        let again = up(root, &[]);
+        assert_eq!((again.ranges, again.node_ips()), (first.ranges, first.node_ips()));
+        assert_eq!(saved_settings::values(&again, "node-ip").unwrap(), ["203.0.113.77,2001:db8::77"]);
+        let error = try_up(root, &["--cluster-cidr=10.42.0.0/16"]).unwrap_err().to_string();
+        assert!(error.contains("is 10.42.0.0/16,fd00:42::/56 in this cluster"), "{error}");
     }
 
     #[test]

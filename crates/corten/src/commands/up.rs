@@ -103,6 +103,10 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
         ));
     }
 
+    if let Some(warning) = crate::cluster::node_ips::missing_family(settings.node_ips(), settings.ranges) {
+        progress.say(&warning);
+    }
+
     let runtime = executor::runtime()?;
     let ended = runtime.block_on(async {
         let told = CancellationToken::new();

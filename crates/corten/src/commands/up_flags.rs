@@ -1,7 +1,6 @@
 //! The flags of `corten up`, which are also the keys of the configuration file.
 
 use std::ffi::OsString;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,8 +9,9 @@ use clap::Args;
 
 use super::DataDirFlag;
 use super::arguments::{self, Sources};
+use crate::cluster::dual_stack::NodeIps;
 use crate::cluster::options::{ControlPlaneOptions, NodeOptions};
-use crate::cluster::ranges::Range;
+use crate::cluster::ranges::Cidrs;
 use crate::cluster::s3_options::S3Options;
 use crate::flags::etcd::EtcdFlags;
 use crate::flags::eviction::EvictionFlags;
@@ -66,9 +66,9 @@ pub struct Flags {
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME", help_heading = "Node")]
     pub node_name: Option<String>,
-    /// The node IP [default: the address of the default route; it is updated when that changes]
+    /// The node IP, or one of each IP family with a comma between them [default: the address of the default route; it is updated when that changes]
     #[arg(long, value_name = "ADDRESS", help_heading = "Node")]
-    pub node_ip: Option<IpAddr>,
+    pub node_ip: Option<NodeIps>,
     #[command(flatten, next_help_heading = "Node")]
     pub node: NodeOptions,
     #[command(flatten)]
@@ -81,12 +81,12 @@ pub struct Flags {
     /// Write the administrator's kubeconfig here [default: D/admin.conf]
     #[arg(long, value_name = "FILE")]
     pub write_kubeconfig: Option<PathBuf>,
-    /// The pod CIDR [default: a free one, 10.244.0.0/16 first]
+    /// The pod CIDR, IPv4 or IPv6, or one of each with a comma between them [default: a free one, 10.244.0.0/16 first]
     #[arg(long, value_name = "CIDR")]
-    pub cluster_cidr: Option<Range>,
-    /// The Service CIDR [default: a free one, 10.96.0.0/16 first]
+    pub cluster_cidr: Option<Cidrs>,
+    /// The Service CIDR, or one for each IP family of the pods [default: a free one, 10.96.0.0/16 first]
     #[arg(long, value_name = "CIDR", alias = "service-cidr")]
-    pub service_cluster_ip_range: Option<Range>,
+    pub service_cluster_ip_range: Option<Cidrs>,
     /// The cluster's DNS domain [default: cluster.local]
     #[arg(long, value_name = "DOMAIN")]
     pub cluster_domain: Option<String>,

@@ -145,7 +145,7 @@ async fn begin(
         renewed,
         shutdown.clone(),
     ));
-    let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, settings.secure_port));
+    let address = SocketAddr::new(settings.ranges.wildcard_address(), settings.secure_port);
     let serving = api_server::start(server.clone(), address, certificates, &agreement, auditor);
     let serving = opened.during(serving).await?;
     progress.say(&format!("API server on port {}", settings.secure_port));
@@ -359,8 +359,8 @@ fn wanted(settings: &Settings) -> Result<CertificateSpec> {
         IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(std::net::Ipv6Addr::LOCALHOST),
         settings.ranges.api_server_address(),
-        settings.advertise_address,
     ];
+    addresses.extend(settings.node_ips().iter());
     addresses.extend(more_addresses);
     addresses.extend(settings.control_plane.vip.map(IpAddr::V4));
     addresses.sort();
@@ -381,6 +381,6 @@ fn wanted(settings: &Settings) -> Result<CertificateSpec> {
         api_server_names: names,
         api_server_addresses: addresses,
         node_name: settings.node_name.clone(),
-        node_addresses: vec![settings.advertise_address, IpAddr::V4(Ipv4Addr::LOCALHOST)],
+        node_addresses: settings.node_ips().iter().chain([IpAddr::V4(Ipv4Addr::LOCALHOST)]).collect(),
     })
 }

@@ -97,7 +97,7 @@ fn config_maps(
     // Unlike kubeadm's, this API server verifies the kubelets' serving certificates.
     let kubelet = format!(
         "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n\
-         clusterDNS: [{}]\nclusterDomain: {domain}\nserverTLSBootstrap: true\n",
+         clusterDNS: [\"{}\"]\nclusterDomain: {domain}\nserverTLSBootstrap: true\n",
         ranges.dns_address()
     );
     Ok([

@@ -123,7 +123,7 @@ fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
     config.tls_cert_file = directory.pki().join("kubelet.crt");
     config.tls_private_key_file = directory.pki().join("kubelet.key");
     config.client_ca_file = Some(directory.authority());
-    config.node_ips = vec![settings.advertise_address];
+    config.node_ips = settings.node_ips().iter().collect();
     // Imported images cannot be pulled again, and the runtime may have other users.
     config.image_gc.only_pulled = true;
     // The disk is shared with other software, and often nearly full. With upstream's percentages, every image

@@ -16,7 +16,7 @@ use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::cluster::problems::{Problem, Problems};
-use crate::cluster::ranges::{Range, Ranges};
+use crate::cluster::ranges::{Cidrs, Ranges};
 use crate::components::proxy::health_check_ports;
 use crate::world::World;
 
@@ -121,8 +121,8 @@ pub async fn start(
     Ok(())
 }
 
-pub fn prefix(range: Range) -> Option<IpNet> {
-    range.to_string().parse().ok()
+pub fn prefix(cidrs: Cidrs) -> Vec<IpNet> {
+    cidrs.networks()
 }
 
 pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config {
@@ -135,7 +135,7 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
         all_services,
         loopback_node_ports: all_services,
         cluster_cidrs: prefix(settings.ranges.pods).into_iter().collect(),
-        service_cidrs: prefix(settings.ranges.services).filter(|_| all_services).into_iter().collect(),
+        service_cidrs: prefix(settings.ranges.services).into_iter().filter(|_| all_services).collect(),
         bridge: Some(names.bridge),
         foreign_interfaces: Some(names.all_bridges.to_owned()),
         ..proxy::Config::new(&settings.node_name)
@@ -145,7 +145,7 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
 pub fn firewall_config(directory: &Directory, ranges: Ranges) -> firewall::Config {
     firewall::Config {
         bridge: cni::names(&directory.root).bridge,
-        cluster_cidrs: prefix(ranges.pods).into_iter().collect(),
+        cluster_cidrs: ranges.pods.of_family(true).iter().map(|range| range.network()).collect(),
         own_services: vec![ranges.api_server_address(), ranges.dns_address()],
     }
 }

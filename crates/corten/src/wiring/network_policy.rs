@@ -9,7 +9,7 @@ use network::status::{Failure, Part};
 use network::{cni, policy};
 use tree::{Value, json};
 
-use super::network::{prefix, status};
+use super::network::status;
 use super::node::Parts;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
@@ -71,7 +71,7 @@ pub async fn remove(directory: &Directory) -> Result<()> {
 
 fn config(directory: &Directory, settings: &Settings) -> policy::Config {
     policy::Config {
-        cluster_cidr: prefix(settings.ranges.pods),
+        cluster_cidr: settings.ranges.pods.of_family(true).map(|range| range.network()),
         dns_address: match settings.ranges.dns_address() {
             IpAddr::V4(address) if settings.is_enabled(Feature::Dns) => Some(address),
             _ => None,

@@ -72,7 +72,7 @@ impl Clients {
         let text = std::fs::read_to_string(directory.node_conf())
             .with_context(|| format!("reading {}", directory.node_conf().display()))?;
         let invited = invitation::read(&text)?;
-        if let Some(advice) = invited.told.outdated(settings.advertise_address) {
+        if let Some(advice) = invited.told.outdated(settings.node_ips()) {
             progress.say(&advice);
         }
         serving.offer(Some(&invited.kubelet))?;
@@ -111,7 +111,7 @@ fn access_as_joined(directory: &Directory, settings: &Settings, world: &World) -
 /// A joined node's client certificate and serving certificate.
 pub fn own_certificates(directory: &Directory, settings: &Settings, world: &World) -> [NodeCertificate; 2] {
     let name = &settings.node_name;
-    [Purpose::Client, Purpose::Serving(name.clone(), settings.advertise_address)]
+    [Purpose::Client, Purpose::Serving(name.clone(), settings.node_ips().iter().collect())]
         .map(|purpose| NodeCertificate::new(directory.pki(), name, purpose, world.clone()))
 }
 

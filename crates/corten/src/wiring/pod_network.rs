@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::dns_objects;
-use super::network::{HOST_RESOLV_CONF, cni_config, prefix};
+use super::network::{HOST_RESOLV_CONF, cni_config};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
@@ -126,7 +126,7 @@ impl PodNetwork {
         let own = vec![gateway, ranges.dns_address()];
         let path = self.settings.node.resolv_conf.clone().unwrap_or_else(|| HOST_RESOLV_CONF.into());
         config.resolv_conf = Some(dns::ResolvConf { path, own });
-        config.reverse = [ranges.pods, ranges.services].into_iter().filter_map(prefix).collect();
+        config.reverse = ranges.networks();
         config.checkpoint = self.dns_memory();
         let server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
         server.follow_custom(custom, vec![ranges.dns_address()]);

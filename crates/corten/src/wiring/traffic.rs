@@ -15,7 +15,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::sync::watch;
 
-use super::network::{prefix, status};
+use super::network::status;
 use super::node::{Admin, Parts};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
@@ -134,10 +134,11 @@ fn warn_of_idle_settings(directory: &Directory, settings: &Settings) {
 /// Finds the errors in the settings that [`start`] reads.
 pub fn validate(settings: &Settings) -> Result<()> {
     if let Some(vip) = settings.control_plane.vip {
-        let in_cluster = [settings.ranges.pods, settings.ranges.services]
-            .into_iter()
-            .filter_map(prefix)
-            .any(|range| range.contains(&IpAddr::V4(vip)));
+        let in_cluster = settings.ranges.networks().iter().any(|range| range.contains(&IpAddr::V4(vip)));
+        ensure!(
+            settings.ranges.is_primarily_ipv4(),
+            "--vip is not supported if the cluster's first CIDR is IPv6"
+        );
         let is_special =
             vip.is_loopback() || vip.is_unspecified() || vip.is_multicast() || vip.is_broadcast();
         ensure!(
@@ -161,7 +162,7 @@ pub fn validate(settings: &Settings) -> Result<()> {
 }
 
 fn pool(settings: &Settings) -> Result<Pool> {
-    let ranges = [settings.ranges.pods, settings.ranges.services].into_iter().filter_map(prefix);
+    let ranges = settings.ranges.networks().into_iter();
     let reserved = Vec::from_iter(ranges.chain(settings.control_plane.vip.map(|vip| IpAddr::V4(vip).into())));
     Pool::parse(&settings.control_plane.load_balancer_pool, &reserved)
         .map_err(|error| anyhow!("--load-balancer-pool {error}"))

@@ -129,9 +129,9 @@ fn in_a_network_of_its_own() {
     drop(taken);
     assert_eq!(nft("list ruleset"), rules_before);
     assert_eq!(fs::read_dir(&c.dir).unwrap().count(), 1, "only the images");
-    corten(&["up", "--detach", "--cluster-cidr", "10.42.0.0/16,fd00:42::/56"])
+    corten(&["up", "--detach", "--cluster-cidr", "10.42.0.0/16,10.52.0.0/16"])
         .fails()
-        .has(&["IPv6 is not supported"]);
+        .has(&["one for IPv4 and one for IPv6"]);
 
     step("nft refuses the rules, and then takes them");
     let (refuses, resolv_conf) = (c.home.join("nft.refuses"), c.home.join("resolv.conf"));

@@ -9,7 +9,7 @@ mod peers;
 mod tls;
 mod unsupported_flags;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -347,7 +347,10 @@ async fn serve(
         config.aggregator.identity = shown.extensions.as_ref().map(|(_, identity)| identity.clone() as _);
         tune(flags, config)
     })?;
-    let address = SocketAddr::new(flags.bind_address, flags.secure_port);
+    // As in Go, 0.0.0.0 stands for both families; here only if the cluster has IPv6.
+    let is_for_both = flags.bind_address.is_unspecified() && flags.service_cluster_ip_range.contains(':');
+    let bound = if is_for_both { Ipv6Addr::UNSPECIFIED.into() } else { flags.bind_address };
+    let address = SocketAddr::new(bound, flags.secure_port);
     let (certificates, agreement) = (flags.tls.certificates(identity.clone())?, flags.tls.agreement()?);
     tokio::spawn(follow(watched(flags, &server, &identity, &shown, &certificates), shutdown.clone()));
     follow_authentication(flags, initial, &server, shutdown.clone());
@@ -560,7 +563,10 @@ async fn advertise_address(flags: &Flags) -> Result<Option<IpAddr>> {
         None => {
             let netlink = linux::netlink::Netlink::connect()
                 .context("detecting the address for --advertise-address")?;
-            let found = netlink.primary_address(bound.is_ipv4()).await;
+            // It is the endpoint of the `kubernetes` Service, which has the first CIDR's family.
+            let services = api_server::service_ranges(&flags.service_cluster_ip_range).unwrap_or_default();
+            let is_ipv4 = services.first().is_none_or(|cidr| cidr.first().is_ipv4());
+            let found = netlink.primary_address(is_ipv4).await;
             let found = found.context("detecting the address for --advertise-address")?;
             if found.is_none() {
                 tracing::warn!(

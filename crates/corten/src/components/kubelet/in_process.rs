@@ -82,7 +82,7 @@ fn presets(settings: &Settings) -> Vec<Preset> {
         Preset::new("hostname-override", &settings.node_name),
         // Required, but not read.
         Preset::new("kubeconfig", "none"),
-        Preset::new("node-ip", settings.advertise_address),
+        Preset::new("node-ip", settings.node_ips()),
         Preset::new("rotate-certificates", true),
     ];
     let preset =

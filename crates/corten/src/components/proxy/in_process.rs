@@ -47,7 +47,7 @@ pub fn setup(settings: &Settings, mut config: Config) -> Result<ProxySetup> {
     if file.hostname_override.as_ref().is_some_and(|name| *name != settings.node_name) {
         bail!("hostnameOverride cannot be set for kube-proxy: use --node-name");
     }
-    if file.cluster_cidrs.as_ref().is_some_and(|cidrs| *cidrs != [pods]) {
+    if file.cluster_cidrs.as_ref().is_some_and(|cidrs| cidrs.join(",") != pods) {
         bail!("clusterCIDR cannot be set for kube-proxy: use --cluster-cidr");
     }
     if file.kubeconfig.is_some() {

@@ -183,8 +183,7 @@ impl Approver {
         let endpoints = slices.items.iter().flat_map(|slice| slice.endpoints.iter().flatten());
         let servers = endpoints.flat_map(|endpoint| &endpoint.addresses).filter_map(parse).collect();
 
-        let ranges = self.settings.ranges;
-        let mut cidrs = vec![ranges.pods.to_string(), ranges.services.to_string()];
+        let mut cidrs = Vec::from_iter(self.settings.ranges.networks().iter().map(ToString::to_string));
         let more = client.dynamic(&Gvr::new("networking.k8s.io", "v1", "servicecidrs"));
         for object in more.list("", &all).await.context("listing ServiceCIDRs")?.items {
             cidrs

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use kinds::certificates::signers::{KUBELET_CLIENT, ParsedCsr, SERVING, rejection_reason};
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::dual_stack::NodeIps;
 use crate::cluster::token::{KUBEADM_GROUP, NODE_GROUP, key_hash};
 
 /// For this long after a join, the node chooses its addresses, and holds its name without a Node.
@@ -139,9 +140,9 @@ fn matches_name(pattern: &str, name: &str) -> bool {
 
 impl Claims {
     /// Records an invitation, unless the name has been given away since.
-    pub fn invite(&mut self, name: &str, address: IpAddr, since: i64) {
+    pub fn invite(&mut self, name: &str, ips: NodeIps, since: i64) {
         if self.0.get(name).is_none_or(|claim| claim.origin != Origin::Server && claim.since < since) {
-            let claim = Claim { addresses: vec![address], ..Claim::new(Origin::Invitation, since) };
+            let claim = Claim { addresses: ips.iter().collect(), ..Claim::new(Origin::Invitation, since) };
             self.0.insert(name.to_owned(), claim);
         }
     }
