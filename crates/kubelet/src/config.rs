@@ -75,6 +75,8 @@ pub struct Config {
     pub static_pod_path: Option<PathBuf>,
     /// The node IPs, the primary one first. If empty, one is detected.
     pub node_ips: Vec<IpAddr>,
+    /// The Node's addresses of the type `ExternalIP`.
+    pub external_ips: Vec<IpAddr>,
     /// Whether the kubelet creates its Node object.
     pub register_node: bool,
     pub node_labels: BTreeMap<String, String>,
@@ -143,6 +145,7 @@ impl Config {
             single_process_oom_kill: false,
             static_pod_path: None,
             node_ips: Vec::new(),
+            external_ips: Vec::new(),
             register_node: true,
             node_labels: BTreeMap::new(),
             register_with_taints: Vec::new(),

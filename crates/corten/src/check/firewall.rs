@@ -10,6 +10,9 @@ use crate::wiring::network::{firewall_config, problem};
 const SUBJECT: &str = "firewall";
 
 pub async fn examine(target: Target<'_>) -> Vec<Finding> {
+    if target.settings.is_some_and(|settings| !settings.has_own_pod_network()) {
+        return vec![Finding::skipped(SUBJECT, "with --pod-network none, the CNI plugin has to open it")];
+    }
     if !linux::is_root() {
         return vec![Finding::skipped(SUBJECT, NEEDS_ROOT)];
     }

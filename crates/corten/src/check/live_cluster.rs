@@ -100,6 +100,9 @@ fn node_findings(own: &str, nodes: &[Node]) -> Vec<Finding> {
 }
 
 async fn services(directory: &Directory, settings: &Settings) -> Vec<Finding> {
+    if !settings.has_own_pod_network() {
+        return vec![Finding::skipped("Services", "with --pod-network none, try them from a pod")];
+    }
     // With any other route, a packet that no rule translates would leave the machine.
     let (ranges, bridge) = (settings.ranges, network::cni::names(&directory.root).bridge);
     let table = routing::table();

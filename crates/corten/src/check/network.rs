@@ -21,6 +21,9 @@ pub fn examine(target: Target<'_>, table: &Table) -> Vec<Finding> {
     }
     let ranges = planned_ranges(target, table);
     findings.push(match &ranges {
+        Ok(_) if target.settings.is_some_and(|settings| !settings.has_own_pod_network()) => {
+            Finding::skipped("CIDRs", "with --pod-network none, the CNI plugin's routes are not known")
+        }
         Ok(ranges) => cidr_finding(*ranges, &network::cni::names(&target.directory.root), table),
         Err(error) => {
             Finding::error("CIDRs", error.to_string(), "`ip route` shows which networks are in use")

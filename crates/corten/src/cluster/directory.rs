@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::dual_stack::NodeIps;
 use super::invitation::InvitedNode;
-use super::options::{ControlPlaneOptions, Feature, NodeOptions};
+use super::options::{ControlPlaneOptions, Feature, NodeOptions, PodNetworkMode};
 use super::ranges::Ranges;
 use super::s3_options::S3Options;
 use super::s3_secrets::S3Secrets;
@@ -98,6 +98,12 @@ pub struct Settings {
     /// until `--enable`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub created_with: Vec<Feature>,
+    /// The mode without `--pod-network`: the default when the cluster was created, or what a worker has learned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_pod_network: Option<PodNetworkMode>,
+    /// A mode that a worker has learned, and does not use yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_pod_network: Option<PodNetworkMode>,
     /// The file of `--config`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<PathBuf>,
@@ -119,7 +125,17 @@ pub struct Replication {
 impl Settings {
     /// Where other machines reach the API, also after this server has failed if there is a virtual IP.
     pub fn public_endpoint(&self) -> SocketAddr {
-        SocketAddr::new(self.control_plane.vip.map_or(self.advertise_address, IpAddr::V4), self.secure_port)
+        let own = self.node.node_external_ip.unwrap_or(self.advertise_address);
+        SocketAddr::new(self.control_plane.vip.map_or(own, IpAddr::V4), self.secure_port)
+    }
+
+    pub fn pod_network(&self) -> PodNetworkMode {
+        self.control_plane.pod_network.or(self.default_pod_network).unwrap_or(PodNetworkMode::Routes)
+    }
+
+    /// Whether Corten connects the pods, and not a CNI plugin of the user's.
+    pub fn has_own_pod_network(&self) -> bool {
+        self.pod_network() != PodNetworkMode::None
     }
 
     pub fn node_ips(&self) -> NodeIps {
@@ -132,6 +148,10 @@ impl Settings {
 
     /// Whether a feature runs in this cluster.
     pub fn is_enabled(&self, feature: Feature) -> bool {
+        // The rules are those of Corten's own bridge.
+        if feature == Feature::NetworkPolicy && !self.has_own_pod_network() {
+            return false;
+        }
         let by_default =
             !Feature::OPT_IN_AFTER_UPGRADE.contains(&feature) || self.created_with.contains(&feature);
         !self.node.disable.contains(&feature) && (by_default || self.node.enable.contains(&feature))

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tree::{Value, json};
 
 use super::dual_stack::NodeIps;
+use super::options::PodNetworkMode;
 use super::ranges::Ranges;
 
 /// The kubeconfig's context. Every part of the node authenticates as the kubelet.
@@ -24,6 +25,9 @@ pub struct InvitedNode {
     pub address: NodeIps,
     pub ranges: Ranges,
     pub cluster_domain: String,
+    /// Earlier releases do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_network: Option<PodNetworkMode>,
 }
 
 impl InvitedNode {
@@ -100,6 +104,7 @@ mod tests {
     fn written_and_read() {
         let ranges = super::super::ranges::plan(None, None, &[]).unwrap();
         let told = InvitedNode {
+            pod_network: Some(PodNetworkMode::None),
             name: "b".into(),
             address: "192.0.2.2".parse().unwrap(),
             ranges,
@@ -119,7 +124,7 @@ mod tests {
     fn a_node_at_another_address_is_told_what_to_do() {
         let ranges = super::super::ranges::plan(None, None, &[]).unwrap();
         let address = "192.0.2.2".parse().unwrap();
-        let told = InvitedNode { name: "b".into(), address, ranges, cluster_domain: "c.local".into() };
+        let told = InvitedNode { name: "b".into(), address, ranges, cluster_domain: "c.local".into(), pod_network: None };
         assert_eq!(told.outdated(address), None);
         let advice = told.outdated("192.0.2.3".parse().unwrap()).unwrap();
         assert!(advice.contains("corten invite b 192.0.2.3 > node.conf"), "{advice}");

@@ -2,7 +2,7 @@
 //! configuration file and a key of `D/cluster.json`.
 
 use std::cmp::Ordering;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
@@ -40,10 +40,29 @@ pub enum CgroupDriver {
     Systemd,
 }
 
+/// How pods reach those of other nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum PodNetworkMode {
+    #[value(alias = "host-gw")]
+    Routes,
+    None,
+}
+
+impl std::fmt::Display for PodNetworkMode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.to_possible_value().map_or(Ok(()), |value| f.write_str(value.get_name()))
+    }
+}
+
 /// The settings of every node.
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct NodeOptions {
+    /// The address at which other networks reach this machine, if it is behind NAT
+    #[arg(long, value_name = "ADDRESS")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_external_ip: Option<IpAddr>,
     /// Add a label to the node
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -136,6 +155,11 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "PORT")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer_port: Option<u16>,
+    /// How pods reach those of other nodes; none leaves their network to a CNI plugin that you install
+    /// [default: routes]
+    #[arg(long, value_name = "MODE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_network: Option<PodNetworkMode>,
     /// The port range of NodePort Services [default: 30000-32767]
     #[arg(long, value_name = "FROM-TO")]
     #[serde(skip_serializing_if = "Option::is_none")]

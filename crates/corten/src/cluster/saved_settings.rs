@@ -53,6 +53,9 @@ pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
     if key == "node-ip" {
         return Some(vec![settings.node_ips().to_string()]);
     }
+    if key == "pod-network" {
+        return Some(vec![settings.pod_network().to_string()]);
+    }
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
         Value::Object(duration) => format!("{}s", duration.get("secs").unwrap_or(&Value::Null)),

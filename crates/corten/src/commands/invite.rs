@@ -57,9 +57,11 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         address,
         ranges: settings.ranges,
         cluster_domain: settings.cluster_domain.clone(),
+        pod_network: Some(settings.pod_network()),
     };
     directory.invite(&told)?;
-    let server = format!("https://{}", SocketAddr::new(settings.advertise_address, settings.secure_port));
+    let address = settings.node.node_external_ip.unwrap_or(settings.advertise_address);
+    let server = format!("https://{}", SocketAddr::new(address, settings.secure_port));
     print!("{}", invitation::render(&server, &told, &authority.pair.certificate, &kubelet));
     Ok(ExitCode::SUCCESS)
 }

@@ -20,7 +20,7 @@ use crate::certificates::discovery;
 use crate::cluster::directory::Settings;
 use crate::cluster::dual_stack::NodeIps;
 use crate::cluster::invitation::{self, Invitation, InvitedNode};
-use crate::cluster::options::NodeOptions;
+use crate::cluster::options::{NodeOptions, PodNetworkMode};
 use crate::cluster::token::{self, JoinToken};
 use crate::cluster::{Directory, address, node_ips, pid_file};
 use crate::environment::is_detached;
@@ -92,6 +92,7 @@ impl Flags {
             cluster_cidr: Some(node.ranges.pods),
             service_cluster_ip_range: Some(node.ranges.services),
             cluster_domain: Some(node.cluster_domain.clone()),
+            cluster_pod_network: Some(node.pod_network.unwrap_or(PodNetworkMode::Routes)),
             // Nothing listens there: the API server is elsewhere.
             secure_port: Some(0),
             server: Some(server.to_owned()),
@@ -266,6 +267,7 @@ fn with_token(
         address: node_ips::arrange(given, shared.ranges, detect)?,
         ranges: shared.ranges,
         cluster_domain: shared.cluster_domain,
+        pod_network: shared.pod_network,
     };
     let flags = flags.for_node(&url, &node);
     let settings = settings::resolve(directory, kept.as_ref(), &flags)?;
@@ -391,7 +393,7 @@ mod tests {
         std::fs::write(directory.pki().join("ca.crt"), &own.pair.certificate).unwrap();
 
         let (address, cluster_domain) = (settings.node_ips(), settings.cluster_domain.clone());
-        let told = invitation::InvitedNode { name: name.into(), address, ranges, cluster_domain };
+        let told = invitation::InvitedNode { name: name.into(), address, ranges, cluster_domain, pod_network: None };
         let pair = inviting.sign(&Subject::client(name, &[]), now()).unwrap();
         let file = temporary.path().join("b.conf");
         std::fs::write(

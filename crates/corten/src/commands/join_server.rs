@@ -134,6 +134,7 @@ fn adopt(own: Settings, cluster: &Settings, witness: bool) -> Settings {
         snapshot_schedule: cluster.snapshot_schedule.clone(),
         snapshot_retention: cluster.snapshot_retention,
         created_with: cluster.created_with.clone(),
+        default_pod_network: cluster.default_pod_network,
         control_plane: if witness { for_witness } else { shared },
         node: NodeOptions {
             disable: cluster.node.disable.clone(),

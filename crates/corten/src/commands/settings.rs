@@ -10,7 +10,7 @@ use super::arguments;
 use super::up::Flags;
 use crate::cluster::directory::{Directory, FORMAT, SECURE_PORT, Settings, default_domain};
 use crate::cluster::dual_stack::NodeIps;
-use crate::cluster::options::Feature;
+use crate::cluster::options::{Feature, PodNetworkMode};
 use crate::cluster::{address, node_ips, ranges, routing, saved_settings};
 use crate::flags::etcd::EtcdFlags;
 use crate::flags::eviction::EvictionFlags;
@@ -55,6 +55,7 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) ->
         None => first(directory, flags)?,
     };
     let settings = with_node_ips(with_options(settings, flags)?, flags)?;
+    let settings = crate::wiring::network_mode::resolve(directory, kept, settings)?;
     node_ips::check_kernel(settings.ranges)?;
     if let Some(kept) = kept.filter(|kept| kept.replication.is_some()) {
         check_member(kept, &settings)?;
@@ -149,7 +150,7 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
     node.resolve_switches(rank("enable", &flags.node.enable).cmp(&rank("disable", &flags.node.disable)))?;
     if let Some(server) = settings.server.as_ref().filter(|_| settings.control_plane != Default::default()) {
         bail!(
-            "this machine is a node of {server}: give --tls-san and the other control plane settings there"
+            "this machine is a node of {server}: give --tls-san, --pod-network and the other control plane settings there"
         );
     }
     settings.s3 = settings.s3.overlay(&flags.s3, |name| std::env::var(name).ok())?;
@@ -216,6 +217,8 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         node: Default::default(),
         control_plane: Default::default(),
         created_with: Feature::OPT_IN_AFTER_UPGRADE.into(),
+        default_pod_network: Some(flags.cluster_pod_network.unwrap_or(PodNetworkMode::Routes)),
+        next_pod_network: None,
         config: None,
         keys_from_file: Vec::new(),
     })

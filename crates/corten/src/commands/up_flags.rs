@@ -10,7 +10,7 @@ use clap::Args;
 use super::DataDirFlag;
 use super::arguments::{self, Sources};
 use crate::cluster::dual_stack::NodeIps;
-use crate::cluster::options::{ControlPlaneOptions, NodeOptions};
+use crate::cluster::options::{ControlPlaneOptions, NodeOptions, PodNetworkMode};
 use crate::cluster::ranges::Cidrs;
 use crate::cluster::s3_options::S3Options;
 use crate::flags::etcd::EtcdFlags;
@@ -122,6 +122,9 @@ pub struct Flags {
     /// The API server of the invitation that `corten join` has read.
     #[arg(skip)]
     pub server: Option<String>,
+    /// The `--pod-network` of the cluster that `corten join` joins.
+    #[arg(skip)]
+    pub cluster_pod_network: Option<PodNetworkMode>,
     #[arg(skip)]
     pub sources: Sources,
 }

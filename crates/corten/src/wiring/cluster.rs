@@ -280,9 +280,8 @@ impl Cluster {
         let shutdown = &parts.shutdown;
         let node = async {
             let is_ready =
-                node_ready::wait(client.clone(), directory, &settings.node_name, world, progress, parts)
-                    .await?;
-            node_metadata::reconcile(directory, settings, client, parts).await?;
+                node_ready::wait(client.clone(), directory, settings, world, progress, parts).await?;
+            node_metadata::reconcile(directory, settings, client.clone(), parts).await?;
             network::settled(directory).await;
             Ok(is_ready)
         };
@@ -294,6 +293,7 @@ impl Cluster {
         };
         match ready {
             Ok(is_ready) => {
+                super::network_mode::follow(directory, settings, client, world, parts);
                 if is_ready {
                     progress.say(&format!("node {} is Ready", settings.node_name));
                 }
@@ -362,6 +362,7 @@ fn wanted(settings: &Settings) -> Result<CertificateSpec> {
     ];
     addresses.extend(settings.node_ips().iter());
     addresses.extend(more_addresses);
+    addresses.extend(settings.node.node_external_ip);
     addresses.extend(settings.control_plane.vip.map(IpAddr::V4));
     addresses.sort();
     addresses.dedup();

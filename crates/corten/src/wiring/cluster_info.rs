@@ -12,6 +12,7 @@ use tree::{Value, json};
 use super::joined_nodes::grant;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::options::PodNetworkMode;
 use crate::cluster::ranges::Ranges;
 use crate::cluster::token::{KUBEADM_GROUP, NAMESPACE, NODE_GROUP};
 
@@ -26,6 +27,9 @@ const SETTINGS_KEY: &str = "settings.v1";
 pub struct NodeSettings {
     pub ranges: Ranges,
     pub cluster_domain: String,
+    /// Earlier releases do not publish it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_network: Option<PodNetworkMode>,
 }
 
 impl NodeSettings {
@@ -60,7 +64,8 @@ pub async fn publish(directory: &Directory, settings: &Settings, client: &Client
         json!([read(json!(["cluster-info"]))]),
     )
     .await?;
-    let rules = json!([read(json!([NODE_SETTINGS, "kubeadm-config", "kubelet-config"]))]);
+    let follow = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [NODE_SETTINGS], "verbs": ["list", "watch"]});
+    let rules = json!([read(json!([NODE_SETTINGS, "kubeadm-config", "kubelet-config"])), follow]);
     grant(
         client,
         NAMESPACE,
@@ -84,7 +89,8 @@ fn config_maps(
     ca: &str,
 ) -> Result<[(&'static str, &'static str, &'static str, String); 4]> {
     let (ranges, domain) = (settings.ranges, &settings.cluster_domain);
-    let own = serde_json::to_string(&NodeSettings { ranges, cluster_domain: domain.clone() })?;
+    let pod_network = Some(settings.pod_network());
+    let own = serde_json::to_string(&NodeSettings { ranges, cluster_domain: domain.clone(), pod_network })?;
     let server = settings.public_endpoint();
     let kubeconfig = crate::cluster::kubeconfig::cluster_info(&format!("https://{server}"), ca);
     let cluster = format!(

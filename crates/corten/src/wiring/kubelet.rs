@@ -23,6 +23,7 @@ pub fn config(directory: &Directory, settings: &Settings, endpoint: &str) -> Res
     let mut config = requested(directory, settings, &mut warnings)?;
     warnings.iter().for_each(|warning| Problems::of(directory).report(warning));
     config.container_runtime_endpoint = endpoint.to_owned();
+    config.external_ips = settings.node.node_external_ip.into_iter().collect();
     // With any other label the Node could not register; `node_metadata` sets those.
     config.node_labels.retain(|label, _| node_metadata::is_allowed_for_kubelet(label));
     Ok(config)

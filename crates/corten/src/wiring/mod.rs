@@ -13,6 +13,7 @@ pub mod kubelet;
 mod leases;
 mod manifests;
 pub mod network;
+pub mod network_mode;
 mod network_policy;
 pub mod node;
 mod node_approver;

@@ -68,6 +68,9 @@ fn pending(results: &Results) -> Vec<Part> {
 
 /// Adds the firewall rules for pod traffic, and maintains them in the background.
 pub async fn open_firewall(directory: &Directory, settings: &Settings, parts: &Parts) {
+    if !settings.has_own_pod_network() {
+        return;
+    }
     let passage = firewall::reconcile(firewall_config(directory, settings.ranges), status(directory)).await;
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
 }
@@ -100,9 +103,13 @@ pub async fn start(
         super::args::serve_proxy_endpoints(directory, &setup, proxy.handle(), world, &parts.shutdown).await;
     }
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
-    let routes =
-        routes::run(routes_config(settings), informers.clone(), status.clone(), parts.shutdown.clone());
-    parts.tracker.spawn(routes);
+    if settings.has_own_pod_network() {
+        let routes =
+            routes::run(routes_config(settings), informers.clone(), status.clone(), parts.shutdown.clone());
+        parts.tracker.spawn(routes);
+    } else {
+        status.report(Part::NodeRoutes, None);
+    }
     let (gateway_sender, gateway) = tokio::sync::watch::channel(None);
     let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateway, metrics };
     traffic::start(directory, settings, node, world, parts)?;
@@ -136,7 +143,8 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
         loopback_node_ports: all_services,
         cluster_cidrs: prefix(settings.ranges.pods).into_iter().collect(),
         service_cidrs: prefix(settings.ranges.services).into_iter().filter(|_| all_services).collect(),
-        bridge: Some(names.bridge),
+        bridge: settings.has_own_pod_network().then_some(names.bridge),
+        masquerade_pods: settings.has_own_pod_network(),
         foreign_interfaces: Some(names.all_bridges.to_owned()),
         ..proxy::Config::new(&settings.node_name)
     }
@@ -177,7 +185,9 @@ pub async fn remove(directory: &Directory, settings: &Settings) -> Result<()> {
     let rules = proxy::cleanup(&proxy_config(directory, settings)).await;
     let pod_network = cni::cleanup(&cni_config(directory, settings)).await;
     let firewall = firewall::cleanup(&firewall_config(directory, settings.ranges)).await;
-    let routes = routes::cleanup(&routes_config(settings)).await;
+    // Another plugin's routes look like ours.
+    let routes =
+        if settings.has_own_pod_network() { routes::cleanup(&routes_config(settings)).await } else { Ok(()) };
     let policies = super::network_policy::remove(directory).await;
     rules.context("removing the cluster's network rules")?;
     policies?;

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use super::node::Parts;
 use super::progress::Progress;
 use crate::cluster::Directory;
+use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems};
 use crate::world::World;
 
@@ -28,15 +29,23 @@ enum State {
     Ready,
 }
 
-/// Returns whether the node is Ready. If not, its status cannot be written, and that is a reported problem.
+impl State {
+    fn lacks_network(&self) -> bool {
+        matches!(self, State::NotReady(message) if message.contains("NetworkReady=false"))
+    }
+}
+
+/// Returns whether the node is Ready. If not, its status cannot be written or it awaits the user's CNI plugin, and
+/// that is a reported problem.
 pub async fn wait(
     client: Client,
     directory: &Directory,
-    name: &str,
+    settings: &Settings,
     world: &World,
     progress: &Progress,
     parts: &Parts,
 ) -> Result<bool> {
+    let (name, awaits_plugin) = (&settings.node_name, !settings.has_own_pod_network());
     let own = ListParams::fields(format!("metadata.name={name}"));
     let nodes: Informer<Node> = Informer::new(client, "", own, world.entropy.clone());
     let (sender, state) = watch::channel(State::Unseen);
@@ -62,8 +71,9 @@ pub async fn wait(
         _ => "the kubelet has not reported yet".to_owned(),
     };
     let what = format!("node {name} to be Ready");
-    let is_ready =
-        progress.wait_with_notices(&what, why, progress.ready_within, outcome(state.clone())).await??;
+    let is_ready = progress
+        .wait_with_notices(&what, why, progress.ready_within, outcome(state.clone(), awaits_plugin))
+        .await??;
     for pressure in nodes.store().list().iter().flat_map(|node| pressures(node)) {
         progress.say(&format!("but node {name} has {pressure}"));
     }
@@ -71,14 +81,27 @@ pub async fn wait(
         done.cancel();
         return Ok(true);
     }
-    problems.report(&Problem::error(
-        SUBJECT,
-        format!("the kubelet has not updated the Node {name} since this start"),
-        format!("see corten logs{}; an admission webhook that is down may refuse it", directory.as_flag()),
-    ));
+    let lacks_plugin = awaits_plugin && state.borrow().lacks_network();
+    problems.report(&match lacks_plugin {
+        true => Problem::warning(
+            SUBJECT,
+            format!("node {name} is not Ready until it has a CNI plugin (--pod-network none)"),
+            "install one, such as flannel, into /etc/cni/net.d and /opt/cni/bin; NetworkPolicy is left to it",
+        ),
+        false => Problem::error(
+            SUBJECT,
+            format!("the kubelet has not updated the Node {name} since this start"),
+            format!(
+                "see corten logs{}; an admission webhook that is down may refuse it",
+                directory.as_flag()
+            ),
+        ),
+    });
     let mut state = state;
     parts.tracker.spawn(done.clone().run_until_cancelled_owned(async move {
-        if state.wait_for(|state| *state != State::Stale).await.is_ok() {
+        let is_over =
+            |state: &State| if lacks_plugin { *state == State::Ready } else { *state != State::Stale };
+        if state.wait_for(is_over).await.is_ok() {
             problems.clear(SUBJECT);
         }
         done.cancel();
@@ -86,14 +109,17 @@ pub async fn wait(
     Ok(false)
 }
 
-async fn outcome(mut state: watch::Receiver<State>) -> Result<bool> {
+async fn outcome(mut state: watch::Receiver<State>, awaits_plugin: bool) -> Result<bool> {
     let mut until =
         async |is: fn(&State) -> bool| state.wait_for(is).await.map(drop).context("waiting for the node");
     until(|state| *state != State::Unseen).await?;
     if tokio::time::timeout(FIRST_REPORT_TIMEOUT, until(|state| *state != State::Stale)).await.is_err() {
         return Ok(false);
     }
-    until(|state| *state == State::Ready).await.map(|()| true)
+    // The plugin is usually a DaemonSet, which the user can apply only after the start.
+    let last =
+        state.wait_for(|state| *state == State::Ready || (awaits_plugin && state.lacks_network())).await;
+    Ok(*last.context("waiting for the node")? == State::Ready)
 }
 
 /// Whether this run's kubelet has written the condition, and not the one before a restart or a power cut.

@@ -18,6 +18,11 @@ use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::world::World;
 
+/// The node IP may be public, and must not become an open resolver. A CNI plugin may use any of these for pods.
+const PRIVATE_NETWORKS: [&str; 5] =
+    ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
+const ADDRESS_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+
 pub struct PodNetwork {
     pub directory: Directory,
     pub settings: Settings,
@@ -66,6 +71,9 @@ impl PodNetwork {
     /// Maintains the bridge. Tells the kubelet which pods have lost their network, and sends the bridge's
     /// address to `gateway`.
     async fn keep_bridge(&self, gateway: watch::Sender<Option<IpAddr>>) -> Result<()> {
+        if !self.settings.has_own_pod_network() {
+            return self.go_without_bridge(gateway).await;
+        }
         let nodes = self.informers.get::<Node>();
         self.informers.start(&self.shutdown);
         let tell = |laid: cni::BridgeState| {
@@ -77,6 +85,33 @@ impl PodNetwork {
         cni::reconcile_bridge(config, &self.settings.node_name, &nodes, &self.status, tell)
             .await
             .context("creating the pod bridge")
+    }
+
+    /// Under `--pod-network none`, pods reach the node at its own IP.
+    async fn go_without_bridge(&self, gateway: watch::Sender<Option<IpAddr>>) -> Result<()> {
+        self.informers.start(&self.shutdown);
+        // Only their IP families matter.
+        let config = cni_config(&self.directory, &self.settings);
+        let config = cni::Config { pod_cidrs: config.service_cidrs.clone(), ..config };
+        for (part, failure) in cni::prepare_kernel(&config).await.context("enabling IP forwarding")?.failures
+        {
+            // Not every plugin uses a bridge.
+            self.status.report(part, Some(Failure { is_error: false, ..failure }));
+        }
+        self.status.report(Part::Bridge, None);
+        let address = self.settings.advertise_address;
+        while linux::tcp::is_foreign(address) {
+            let message = format!(
+                "with --pod-network none it listens on the node IP {address}, which no interface has"
+            );
+            self.status.report(
+                Part::Dns,
+                Some(Failure::error(message, "give --node-ip an address of this machine")),
+            );
+            tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
+        }
+        gateway.send_replace(Some(address));
+        std::future::pending().await
     }
 
     /// Only a joined node can run without its API server.
@@ -128,6 +163,10 @@ impl PodNetwork {
         config.resolv_conf = Some(dns::ResolvConf { path, own });
         config.reverse = ranges.networks();
         config.checkpoint = self.dns_memory();
+        if !self.settings.has_own_pod_network() {
+            let private = PRIVATE_NETWORKS.iter().filter_map(|cidr| cidr.parse().ok());
+            config.clients = private.chain(config.reverse.clone()).chain([gateway.into()]).collect();
+        }
         let server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
         server.follow_custom(custom, vec![ranges.dns_address()]);
         // Started here, or they would stop with this server.

@@ -120,6 +120,7 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
     allocatable.insert("ephemeral-storage".into(), Quantity(disk.to_string()));
     let address = |type_: &str, address: &str| NodeAddress { type_: type_.into(), address: address.into() };
     let mut addresses: Vec<_> = context.host_ips.iter().map(|ip| address("InternalIP", ip)).collect();
+    addresses.extend(config.external_ips.iter().map(|ip| address("ExternalIP", &ip.to_string())));
     addresses.push(address("Hostname", &config.hostname));
 
     let now = context.clock.now();

@@ -143,11 +143,22 @@ pub async fn narrow_mtu(ipv4: bool) -> Result<Option<u32>, Error> {
 /// Creates everything that pods need. It is idempotent, works in the calling thread's network namespace, and
 /// needs a tokio runtime.
 pub async fn setup(config: &Config) -> Result<Setup, Error> {
+    load_module().await;
+    repair(config).await
+}
+
+/// The part of [`setup`] that other CNI plugins expect too: IP forwarding and bridge netfilter.
+pub async fn prepare_kernel(config: &Config) -> Result<Setup, Error> {
+    load_module().await;
+    let mut done = Setup::default();
+    kernel_settings(config, &mut done).map(|()| done)
+}
+
+async fn load_module() {
     if !sysctl::exists("net/bridge/bridge-nf-call-iptables") {
         // The module is never loaded on demand. If this fails, `repair` reports what is missing.
         let _ = linux::program::command("modprobe").arg("br_netfilter").kill_on_drop(true).output().await;
     }
-    repair(config).await
 }
 
 /// [`setup`] without loading the kernel module. It starts no process, so it can run often.

@@ -48,6 +48,8 @@ const MAX_RECORDS: [u8; 4] = [1, 1, 1, 2];
 pub struct Config {
     /// Where to listen, over UDP and TCP. Port 0 picks one port for both.
     pub listen: Vec<SocketAddr>,
+    /// If there are any, queries from other addresses get no response.
+    pub clients: Vec<IpNet>,
     /// `cluster.local` by default.
     pub domain: String,
     /// The resolvers for external names. Without any, such names get NXDOMAIN at once.
@@ -67,6 +69,7 @@ impl Config {
     pub fn new(listen: Vec<SocketAddr>) -> Self {
         Config {
             listen,
+            clients: Vec::new(),
             domain: "cluster.local".to_owned(),
             resolvers: Vec::new(),
             resolv_conf: None,
@@ -96,6 +99,7 @@ pub struct Server {
 
 struct Core {
     zone: RwLock<Zone>,
+    clients: Vec<IpNet>,
     external_names: ExternalNames,
     /// Rotates the order of addresses between responses, because most clients use the first.
     turn: AtomicUsize,
@@ -168,6 +172,7 @@ impl Server {
         let core = Core {
             zone: RwLock::new(checkpoint.map_or_else(|| live.clone(), |checkpoint| live.restore(checkpoint))),
             external_names: ExternalNames::new(nodes.store().clone(), resolvers, entropy),
+            clients: config.clients,
             turn: AtomicUsize::new(0),
             waiting: Semaphore::new(LIMIT),
             stats: Arc::default(),
@@ -300,6 +305,9 @@ async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown: Cancellati
         while asking.try_join_next().is_some() {}
         // An error here refers to an earlier response that could not be delivered.
         let Ok((length, from)) = received else { continue };
+        if !core.serves(from) {
+            continue;
+        }
         let Some(Ok(query)) = buffer.get(..length).map(parse) else { continue };
         match core.local(&query) {
             Reply::Done(reply) => send(&socket, from, &query, &reply).await,
@@ -357,6 +365,7 @@ async fn serve_tcp(core: Arc<Core>, listener: TcpListener, shutdown: Cancellatio
             accepted = listener.accept() => accepted,
         };
         match accepted {
+            Ok((_, from)) if !core.serves(from) => {}
             Ok((stream, _)) => {
                 // Close the oldest connection: if new ones had to wait, one pod could lock out all others.
                 open.retain(|task| !task.is_finished());
@@ -431,6 +440,10 @@ enum Reply {
 }
 
 impl Core {
+    fn serves(&self, client: SocketAddr) -> bool {
+        self.clients.is_empty() || self.clients.iter().any(|cidr| cidr.contains(&client.ip()))
+    }
+
     /// Resolves as much of a query as possible without forwarding.
     fn local(&self, query: &Message) -> Reply {
         self.stats.questions.fetch_add(1, Ordering::Relaxed);

@@ -88,7 +88,10 @@ impl Arguments {
     pub fn parse(settings: &Settings) -> Result<Arguments> {
         let own_issuer = format!("https://kubernetes.default.svc.{}", settings.cluster_domain);
         let mut presets = vec![
-            Preset::new("advertise-address", settings.advertise_address),
+            Preset::new(
+                "advertise-address",
+                settings.node.node_external_ip.unwrap_or(settings.advertise_address),
+            ),
             Preset::new("allow-privileged", true),
             // Cluster IPs may not be routable from this process.
             Preset::new("enable-aggregator-routing", true),

@@ -59,6 +59,7 @@ pub fn plan(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> Re
 /// a mistake in them never blocks a teardown.
 pub fn teardown_configs(directory: &Directory, settings: &Settings) -> (Option<Config>, Config) {
     let mut plain = base(directory, &settings.node);
+    choose_cni(&mut plain, settings);
     plain.systemd_cgroup = crate::wiring::cgroups::uses_systemd(settings);
     plain.snapshotter = snapshotter::in_use(&plain).unwrap_or_else(|| NATIVE.to_owned());
     let drop_ins = read_drop_ins(directory).ok().filter(|drop_ins| !drop_ins.is_empty());
@@ -67,6 +68,13 @@ pub fn teardown_configs(directory: &Directory, settings: &Settings) -> (Option<C
         Config { drop_ins, snapshotter, ..plain.clone() }
     });
     (full, plain)
+}
+
+/// Under `--pod-network none`, points containerd at the directories into which CNI plugins install themselves.
+pub fn choose_cni(config: &mut Config, settings: &Settings) {
+    if !settings.has_own_pod_network() {
+        (config.cni_conf_dir, config.cni_bin_dir) = ("/etc/cni/net.d".into(), "/opt/cni/bin".into());
+    }
 }
 
 /// The image of sandboxes in the cluster's own containerd.

@@ -66,12 +66,13 @@ pub async fn prepare(
     if let Some(problem) = unused_settings(directory, settings) {
         Problems::of(directory).report(&problem);
     }
+    let has_bridge = settings.has_own_pod_network();
     if let Ok(connected) = tokio::time::timeout(RESPONSE_TIMEOUT, connect(client)).await {
-        return set_up(directory, client, connected?, parts).await;
+        return set_up(directory, client, connected?, has_bridge, parts).await;
     }
     let (directory, client, later) = (directory.clone(), client.clone(), parts.clone());
     parts.spawn_vital("preparing the container runtime", async move {
-        let work = async { set_up(&directory, &client, connect(&client).await?, &later).await };
+        let work = async { set_up(&directory, &client, connect(&client).await?, has_bridge, &later).await };
         later.shutdown.run_until_cancelled(work).await.unwrap_or(Ok(()))
     });
     Ok(())
@@ -103,9 +104,13 @@ async fn set_up(
     directory: &Directory,
     client: &cri::Client,
     configuration: tree::Value,
+    has_bridge: bool,
     parts: &Parts,
 ) -> Result<()> {
-    cni_file::maintain(directory, &configuration, parts)?;
+    match has_bridge {
+        true => cni_file::maintain(directory, &configuration, parts)?,
+        false => cni_file::remove(directory)?,
+    }
     archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
     trial_sandbox::check(directory, client, None, parts).await;
     Ok(())

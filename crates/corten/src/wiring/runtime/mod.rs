@@ -8,6 +8,8 @@ mod external_runtime;
 mod registries;
 mod trial_sandbox;
 
+use std::path::Path;
+
 use anyhow::{Context, Result};
 use cri::containerd::{Containerd, Images};
 use network::cni;
@@ -18,10 +20,10 @@ pub use registries::forget_mirrors;
 
 use super::network::cni_config;
 use super::node::Parts;
-use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::NodeOptions;
 use crate::cluster::problems::{Problem, Problems};
+use crate::cluster::{Directory, preflight};
 
 /// The pause image, which holds a pod's namespaces open. Corten builds it at the first start.
 pub const PAUSE: &str = "corten.local/pause:1";
@@ -82,6 +84,10 @@ pub fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Resul
     cni_file::remove(directory)?;
     let config::Plan { mut config, hosts, mut problems } =
         config::plan(directory, &settings.node, &settings.registry_mirrors)?;
+    config::choose_cni(&mut config, settings);
+    if !settings.has_own_pod_network() {
+        link_reference_plugins(&config.cni_bin_dir)?;
+    }
     config.systemd_cgroup = super::cgroups::uses_systemd(settings);
     problems.extend(registries::write(directory, &settings.registry_mirrors, &hosts)?);
     for problem in &problems {
@@ -92,6 +98,21 @@ pub fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Resul
     let shutdown = parts.shutdown.clone();
     parts.spawn_vital("running containerd", async move { Ok(containerd.run(shutdown).await?) });
     Ok(Runtime { client: handle.client(), own: Some(OwnContainerd { handle, config }), parts: parts.clone() })
+}
+
+/// Links the reference plugins that `folder` lacks from where the distribution has them: containerd needs
+/// `loopback`, and flannel calls the others.
+fn link_reference_plugins(folder: &Path) -> Result<()> {
+    let Some(source) = preflight::cni_directory() else { return Ok(()) };
+    std::fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
+    for plugin in preflight::CNI_PLUGINS {
+        let link = folder.join(plugin);
+        if link.symlink_metadata().is_err() {
+            std::os::unix::fs::symlink(source.join(plugin), &link)
+                .with_context(|| format!("creating the link {}", link.display()))?;
+        }
+    }
+    Ok(())
 }
 
 /// Gets the runtime ready for pods: imports the pause image and the archives of `D/images`, and reports what
