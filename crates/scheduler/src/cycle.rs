@@ -28,6 +28,13 @@ pub enum Failure {
     Error(Rejection),
 }
 
+/// The log target of the nodes' scores, which upstream logs at `-v 10`.
+const SCORES: &str = "scheduler::scores";
+
+fn logs_scores() -> bool {
+    tracing::enabled!(target: SCORES, tracing::Level::DEBUG)
+}
+
 /// In clusters with fewer nodes than this, all nodes are evaluated.
 const MIN_FEASIBLE_NODES: usize = 100;
 
@@ -84,7 +91,7 @@ impl Decider {
         profile: &Profile,
         tie: u64,
     ) -> Result<Decision, Failure> {
-        match self.find(pod, cluster, profile, Some(tie))? {
+        match self.find(pod, cluster, profile, Some(tie).filter(|_| !logs_scores()))? {
             FilterOutcome::Best(decision) => Ok(decision),
             FilterOutcome::Feasible(feasible) => Ok(feasible.choose(&[], pod, cluster, profile, tie)),
         }
@@ -306,12 +313,20 @@ impl FeasibleNodes {
         if let [node] = nodes.as_slice() {
             return Decision { node: *node, state };
         }
+        // The cache has only the sums of the scores.
+        let known = known.filter(|_| !logs_scores());
         let all = known.is_none();
         let mut totals = known.unwrap_or_else(|| vec![0; nodes.len()]);
         totals.iter_mut().zip(more).for_each(|(total, more)| *total += more);
         for (slot, enabled) in profile.slots(Point::Score) {
             if (all || !enabled.scores_nodes_alone()) && !state.skips_score(slot) {
                 add_scores(&mut totals, enabled, &mut state, &nodes, pod, cluster);
+            }
+        }
+        if logs_scores() {
+            for (id, score) in nodes.iter().zip(&totals) {
+                let node = &*cluster.node(*id).name;
+                tracing::debug!(target: SCORES, pod = %pod.key(), node, score, "Calculated node's final score for pod");
             }
         }
         let most = totals.iter().copied().max().unwrap_or(0);
@@ -331,6 +346,12 @@ fn add_scores(
     cluster: &mut Cluster,
 ) {
     if let Some(scores) = scores(&**plugin, state, nodes, pod, cluster) {
+        if logs_scores() {
+            for (id, score) in nodes.iter().zip(&scores) {
+                let (plugin, node, score) = (plugin.name(), &*cluster.node(*id).name, weight * score);
+                tracing::debug!(target: SCORES, pod = %pod.key(), plugin, node, score, "Plugin scored node for pod");
+            }
+        }
         totals.iter_mut().zip(scores).for_each(|(total, score)| *total += weight * score);
     }
 }
@@ -544,6 +565,23 @@ mod tests {
         }
         let used = trial.cluster.nodes().filter(|node| !node.pods.is_empty()).count();
         assert!(used > 150, "{used}");
+    }
+
+    #[test]
+    fn scores_are_logged_and_add_up() {
+        let taints = json!({"taints": [{"key": "k", "effect": "PreferNoSchedule"}]});
+        let mut trial = cluster(&[node("a", taints, json!({})), node("b", json!({}), json!({}))], &[]);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt().with_env_filter("scheduler::scores=debug").with_ansi(false);
+        let _log = tracing::subscriber::set_default(log.with_writer(file.reopen().unwrap()).finish());
+        check(&mut trial, json!({}), "b");
+        let text = std::fs::read_to_string(&file).unwrap();
+        assert!(text.contains(r#"pod=default/p plugin="TaintToleration" node="b" score=300"#), "{text}");
+        let sum = |message: &str| -> i64 {
+            let lines = text.lines().filter(|line| line.contains(message) && line.contains(r#"node="b""#));
+            lines.map(|line| line.rsplit('=').next().unwrap().parse::<i64>().unwrap()).sum()
+        };
+        assert_eq!(sum("Plugin scored node"), sum("final score"), "{text}");
     }
 
     /// The caches must not change a decision: a cached and a fresh decider find the same best score, whatever
