@@ -16,6 +16,7 @@ pub use crate::images::access::plan::Verification;
 pub use crate::images::gc::plan::ImageGc;
 pub use crate::log_rotation::plan::LogRotation;
 pub use crate::shutdown::settings::{GracefulShutdown, PriorityGroup};
+pub use crate::static_pods::url::ManifestUrl;
 
 /// The configuration of one kubelet.
 #[derive(Debug, Clone)]
@@ -51,6 +52,9 @@ pub struct Config {
     /// The serving certificate and key. Both are reloaded when they change.
     pub tls_cert_file: PathBuf,
     pub tls_private_key_file: PathBuf,
+    /// The serving certificate is requested from the cluster, so its file may be missing. Handshakes fail
+    /// until it exists.
+    pub server_tls_bootstrap: bool,
     /// `tlsMinVersion` and `tlsCipherSuites`.
     pub tls_agreement: HandshakeOptions,
     /// The CA for client certificates. With `None`, no client certificate is accepted.
@@ -64,6 +68,10 @@ pub struct Config {
     pub cgroup_root: String,
     /// Used only if the container runtime does not report its own driver (`cgroupDriver`).
     pub cgroup_driver: CgroupDriver,
+    /// The cgroup that the kubelet moves itself into; empty for none.
+    pub kubelet_cgroups: String,
+    /// The cgroup for the processes of the root cgroup; empty for none.
+    pub system_cgroups: String,
     pub swap_behavior: SwapBehavior,
     pub shutdown: GracefulShutdown,
     /// Whether the kubelet creates QoS and pod cgroups (`cgroupsPerQOS`).
@@ -73,6 +81,10 @@ pub struct Config {
     pub single_process_oom_kill: bool,
     /// The file or directory of static pod manifests; `None` disables static pods.
     pub static_pod_path: Option<PathBuf>,
+    /// A second source of static pods, with the headers of its requests and the time between them.
+    pub static_pod_url: Option<ManifestUrl>,
+    pub static_pod_url_header: http::HeaderMap,
+    pub http_check_frequency: Duration,
     /// The node IPs, the primary one first. If empty, one is detected.
     pub node_ips: Vec<IpAddr>,
     /// The Node's addresses of the type `ExternalIP`.
@@ -82,6 +94,8 @@ pub struct Config {
     pub node_labels: BTreeMap<String, String>,
     pub register_with_taints: Vec<Taint>,
     pub provider_id: String,
+    /// `--cloud-provider=external`.
+    pub external_cloud_provider: bool,
     pub eviction: Eviction,
     /// The quantities subtracted from Allocatable, by resource name.
     pub reserved: BTreeMap<String, String>,
@@ -89,6 +103,8 @@ pub struct Config {
     /// The sysctls that pods may set in addition to the safe ones: names, or prefixes that end in `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
     pub serialize_image_pulls: bool,
+    /// The limit when pulls are not serialized.
+    pub max_parallel_image_pulls: Option<usize>,
     pub image_gc: ImageGc,
     pub image_verification: Verification,
     pub node_status_update_frequency: Duration,
@@ -131,6 +147,7 @@ impl Config {
             healthz: Some(([127, 0, 0, 1], 10248).into()),
             tls_cert_file: PathBuf::new(),
             tls_private_key_file: PathBuf::new(),
+            server_tls_bootstrap: false,
             tls_agreement: HandshakeOptions::default(),
             client_ca_file: None,
             anonymous_auth: false,
@@ -138,23 +155,30 @@ impl Config {
             max_pods: 110,
             cgroup_root: "/".into(),
             cgroup_driver: CgroupDriver::default(),
+            kubelet_cgroups: String::new(),
+            system_cgroups: String::new(),
             swap_behavior: SwapBehavior::default(),
             shutdown: GracefulShutdown::default(),
             cgroups_per_qos: true,
             cpu_cfs_quota: true,
             single_process_oom_kill: false,
             static_pod_path: None,
+            static_pod_url: None,
+            static_pod_url_header: http::HeaderMap::new(),
+            http_check_frequency: Duration::from_secs(20),
             node_ips: Vec::new(),
             external_ips: Vec::new(),
             register_node: true,
             node_labels: BTreeMap::new(),
             register_with_taints: Vec::new(),
             provider_id: String::new(),
+            external_cloud_provider: false,
             eviction: Eviction::default(),
             reserved: BTreeMap::new(),
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
             serialize_image_pulls: true,
+            max_parallel_image_pulls: None,
             image_gc: ImageGc::default(),
             image_verification: Verification::default(),
             node_status_update_frequency: Duration::from_secs(10),

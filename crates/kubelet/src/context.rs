@@ -83,8 +83,16 @@ pub struct Context {
 }
 
 impl Context {
+    /// The node's IPs as pods see them. A cloud provider's replace those that the kubelet has found.
+    pub fn pod_host_ips(&self) -> Vec<String> {
+        let node = self.config.external_cloud_provider.then(|| self.node.cached()).flatten();
+        let addresses = node.as_ref().and_then(|node| node.status.as_ref()?.addresses.as_deref());
+        let of_cloud = addresses.map(crate::node::cloud::host_ips).filter(|ips| !ips.is_empty());
+        of_cloud.unwrap_or_else(|| self.host_ips.clone())
+    }
+
     pub fn facts(&self, pod_ips: Vec<String>) -> Facts {
-        Facts { pod_ips, host_ips: self.host_ips.clone(), allocatable: self.allocatable }
+        Facts { pod_ips, host_ips: self.pod_host_ips(), allocatable: self.allocatable }
     }
 
     pub fn pod_dir(&self, uid: &str) -> PathBuf {

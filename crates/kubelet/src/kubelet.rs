@@ -180,6 +180,7 @@ impl Kubelet {
         context.events.node(false, "Starting", "Starting kubelet.");
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(crate::cm::qos::run(context.clone(), pods.clone(), stop.clone()));
+        tasks.spawn(crate::cm::process_cgroups::run(context.clone(), stop.clone()));
         tasks.spawn(crate::shutdown::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(crate::eviction::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(runtime_health::run(context.clone(), readiness, stop.clone()));

@@ -41,20 +41,22 @@ pub enum Purpose {
     Client,
     /// The kubelet's serving certificate, for this host name and these IP addresses.
     Serving(String, Vec<IpAddr>),
+    /// The same for all addresses of a Node. A certificate that lacks one is replaced at once.
+    ServingAll { names: Vec<String>, addresses: Vec<IpAddr> },
 }
 
 impl Purpose {
     fn signer(&self) -> &'static str {
         match self {
             Purpose::Client => CLIENT,
-            Purpose::Serving(..) => SERVING,
+            Purpose::Serving(..) | Purpose::ServingAll { .. } => SERVING,
         }
     }
 
     fn usage(&self) -> &'static str {
         match self {
             Purpose::Client => "client auth",
-            Purpose::Serving(..) => "server auth",
+            Purpose::Serving(..) | Purpose::ServingAll { .. } => "server auth",
         }
     }
 
@@ -62,7 +64,7 @@ impl Purpose {
     fn prefix(&self) -> &'static str {
         match self {
             Purpose::Client => "kubelet-client",
-            Purpose::Serving(..) => "kubelet-server",
+            Purpose::Serving(..) | Purpose::ServingAll { .. } => "kubelet-server",
         }
     }
 
@@ -70,7 +72,7 @@ impl Purpose {
     fn word(&self) -> &'static str {
         match self {
             Purpose::Client => "client",
-            Purpose::Serving(..) => "serving",
+            Purpose::Serving(..) | Purpose::ServingAll { .. } => "serving",
         }
     }
 
@@ -78,6 +80,10 @@ impl Purpose {
         match self {
             Purpose::Client => true,
             Purpose::Serving(_, addresses) => addresses.iter().all(|it| facts.addresses.contains(it)),
+            Purpose::ServingAll { names, addresses } => {
+                names.iter().all(|name| facts.names.contains(name))
+                    && addresses.iter().all(|address| facts.addresses.contains(address))
+            }
         }
     }
 
@@ -87,6 +93,12 @@ impl Purpose {
             Purpose::Serving(name, addresses) => {
                 let addresses = addresses.iter().copied().map(SanType::IpAddress);
                 std::iter::once(SanType::DnsName(name.as_str().try_into()?)).chain(addresses).collect()
+            }
+            Purpose::ServingAll { names, addresses } => {
+                let names = names.iter().map(|name| name.as_str().try_into().map(SanType::DnsName));
+                names
+                    .chain(addresses.iter().map(|it| Ok(SanType::IpAddress(*it))))
+                    .collect::<Result<_, _>>()?
             }
         })
     }
@@ -146,8 +158,11 @@ impl NodeCertificate {
         let clock = self.world.clock.clone();
         let events = Recorder::start(client.clone(), "kubelet", &self.node, clock, shutdown.clone());
         let (mut pause, purpose) = (BACKOFF_RANGE[0], self.purpose.word());
+        // Only until the first renewal: a signer may leave names out.
+        let mut checks_names = matches!(self.purpose, Purpose::ServingAll { .. });
         loop {
             let kept = std::fs::read_to_string(self.current()).ok().and_then(|pem| parse_certificate(&pem));
+            let kept = kept.filter(|facts| !checks_names || self.purpose.is_met_by(facts));
             let mut random = [0; 8];
             self.world.entropy.fill(&mut random);
             let at = kept.map_or(Timestamp::UNIX_EPOCH, |facts| deadline(&facts, u64::from_le_bytes(random)));
@@ -161,7 +176,7 @@ impl NodeCertificate {
             match self.renew(&client, &shutdown).await {
                 Ok(()) => {
                     tracing::info!(node = self.node, purpose, "renewed a certificate");
-                    pause = BACKOFF_RANGE[0];
+                    (pause, checks_names) = (BACKOFF_RANGE[0], false);
                 }
                 Err(error) => {
                     if shutdown.is_cancelled() {

@@ -35,7 +35,7 @@ pub struct StartFlags {
     /// Reset a setting saved in the data directory to its default
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
     pub reset: Vec<String>,
-    /// Log verbosity, from 0 to 5
+    /// Log verbosity, from 0 to 10
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub v: u8,
 }

@@ -22,8 +22,8 @@ pub type ManagedFlags = &'static [(&'static [&'static str], &'static str)];
 
 /// Rejected for every component.
 const MANAGED_FOR_ALL: ManagedFlags = &[
-    (&["v"], "all components share one log; use -v"),
-    (&["kubeconfig", "bootstrap-kubeconfig"], "Corten gives each component its credentials"),
+    (&["v", "logging-format"], "all components share one log; use -v"),
+    (&["kubeconfig", "bootstrap-kubeconfig", "master"], "Corten gives each component its credentials"),
     (&["leader-elect*"], "Corten sets up the election among its servers"),
 ];
 

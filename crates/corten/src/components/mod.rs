@@ -8,6 +8,7 @@ pub mod controller_manager;
 mod delegation;
 pub mod etcd;
 pub mod kubelet;
+mod master;
 mod oom_score;
 pub mod proxy;
 mod reload;
@@ -28,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::executor::cancel_on_signal;
 use crate::flags::duration;
+use crate::flags::logging_config::LoggingConfig;
 use crate::flags::unsupported::{CommonTable, UnsupportedFlags};
 use crate::logging;
 use crate::text::read;
@@ -36,11 +38,26 @@ use crate::world::World;
 /// Flags of every component.
 #[derive(Args, Clone, Debug)]
 pub struct CommonFlags {
-    /// Log verbosity, from 0 to 5
-    #[arg(short, long, value_name = "N", default_value_t = 0)]
-    pub v: u8,
+    /// Log verbosity, from 0 to 10 [default: 0]
+    #[arg(short, long, value_name = "N")]
+    v: Option<u8>,
+    /// The format of the log [default: text]
+    #[arg(long, value_name = "FORMAT")]
+    logging_format: Option<logging::Format>,
     #[command(flatten)]
     absent: UnsupportedFlags<CommonTable>,
+}
+
+impl CommonFlags {
+    /// These flags, over the `logging` section of a configuration file.
+    fn over_file(&self, path: Option<&Path>) -> CommonFlags {
+        let file = path.map(LoggingConfig::of_file).unwrap_or_default();
+        CommonFlags {
+            v: self.v.or(Some(file.verbosity())),
+            logging_format: self.logging_format.or(Some(file.format())),
+            absent: self.absent.clone(),
+        }
+    }
 }
 
 /// The flag with which a component connects to the API server.
@@ -51,22 +68,14 @@ pub struct Kubeconfig {
     pub kubeconfig: PathBuf,
 }
 
-impl Kubeconfig {
-    fn access(&self) -> Result<Access> {
-        access(&self.kubeconfig)
-    }
-
-    fn client(&self, agent: &str) -> Result<Client> {
-        client_of(&self.kubeconfig, agent)
-    }
-
-    /// The CA bundle that verifies the API server, in PEM; empty if there is none.
-    fn authority(&self) -> Result<String> {
-        match self.access()?.certificate_authority {
-            Some(Secret::Inline(bytes)) => String::from_utf8(bytes).context("reading the kubeconfig's CA"),
-            Some(Secret::File(path)) => read(&path),
-            None => Ok(String::new()),
+/// The CA bundle that verifies the API server, in PEM; empty if there is none.
+fn authority(access: &Access) -> Result<String> {
+    match &access.certificate_authority {
+        Some(Secret::Inline(bytes)) => {
+            String::from_utf8(bytes.clone()).context("reading the kubeconfig's CA")
         }
+        Some(Secret::File(path)) => read(path),
+        None => Ok(String::new()),
     }
 }
 
@@ -80,12 +89,14 @@ fn client_of(kubeconfig: &Path, agent: &str) -> Result<Client> {
     Ok(Client::new(Arc::new(transport), agent))
 }
 
-/// Adds request metrics to a client, and returns it with their registry.
-fn measured(client: Client, kubeconfig: &Path) -> Result<(Client, Registry)> {
+/// A client with request metrics, and their registry.
+fn measured(access: &Access, agent: &str) -> Result<(Client, Registry)> {
+    let transport = HttpTransport::new(access.clone()).context("creating the API client")?;
+    let client = Client::new(Arc::new(transport), agent);
     let (metrics, mut registry) = (client::Metrics::default(), Registry::default());
     metrics.register(&mut registry);
-    let server = access(kubeconfig)?.server;
-    let host = server.split("://").nth(1).unwrap_or(&server).split('/').next().unwrap_or_default();
+    let server = &access.server;
+    let host = server.split("://").nth(1).unwrap_or(server).split('/').next().unwrap_or_default();
     Ok((client.with_metrics(&metrics, host), registry))
 }
 
@@ -171,7 +182,8 @@ fn execute<F>(common: &CommonFlags, work: impl FnOnce(World, CancellationToken) 
 where
     F: Future<Output = Result<()>>,
 {
-    logging::start(logging::level(common.v), None)?;
+    let format = common.logging_format.unwrap_or(logging::Format::Text);
+    logging::start_as(format, logging::level(common.v.unwrap_or_default()), None)?;
     common.absent.warn_of_ignored();
     let runtime = crate::executor::runtime()?;
     let ended = runtime.block_on(async {

@@ -1,7 +1,6 @@
 //! Decodes the components' configuration files, and rejects unsupported fields.
 
 use anyhow::{Context, Result, bail};
-use apiserver::feature_gates::Gates;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tree::Value;
@@ -38,11 +37,11 @@ pub fn decode_with<T: DeserializeOwned>(
     if version != Some(api_version.into()) || is != Some(kind.into()) {
         bail!("the file is not a {kind} of {api_version}");
     }
-    // For a feature gate, `false` is not a zero value unless the gate is off by default.
-    if let Some(Value::Object(gates)) = object.get("featureGates")
-        && let Some(name) = gates.keys().map(|name| name.as_str()).find(|name| Gates::default().enabled(name))
+    if matches!(kind, "KubeletConfiguration" | "KubeProxyConfiguration")
+        && let Some(gates) = object.remove("featureGates").filter(|gates| !gates.is_null())
     {
-        bail!("featureGates is not supported: {name} cannot be set");
+        let gates = tree::from_value(gates).context("featureGates: give true or false for each name")?;
+        super::feature_gates::check_file(&gates).context("featureGates")?;
     }
     for field in unsupported {
         if let Some(given) = object.remove(*field)

@@ -6,6 +6,7 @@ pub mod etcd;
 pub mod eviction;
 pub mod feature_gates;
 pub mod go_compat;
+pub mod logging_config;
 pub mod parsed;
 pub mod request_header;
 pub mod tls_names;

@@ -92,7 +92,8 @@ const OF_CONTROLLERS: FlagRules = &[
 
 const OF_KUBELET: FlagRules = &[
     ("authentication-token-webhook", Only(&["true"], "tokens are always checked with the API server")),
-    ("cloud-provider", Only(&[""], "cloud providers are not supported")),
+    ("cloud-config", Ignored(Text, CLOUD)),
+    ("containerd", Ignored(Text, "there is no cAdvisor; --container-runtime-endpoint names the runtime")),
     ("cpu-manager-policy", Only(&["none"], "the CPU manager is not supported")),
     ("enforce-node-allocatable", Only(&["pods"], "only the cgroup of all pods gets limits")),
     ("event-burst", Ignored(Integer, NO_RATE_LIMIT)),
@@ -115,8 +116,10 @@ const OF_KUBELET: FlagRules = &[
 pub enum CommonTable {}
 
 impl Table for CommonTable {
-    const PARTS: &'static [FlagRules] =
-        &[&[("vmodule", Ignored(Text, "-v sets the verbosity of all modules"))]];
+    const PARTS: &'static [FlagRules] = &[&[
+        ("log-flush-frequency", Ignored(Duration, "lines are not buffered")),
+        ("vmodule", Ignored(Text, "-v sets the verbosity of all modules")),
+    ]];
 }
 
 pub enum KubeletTable {}

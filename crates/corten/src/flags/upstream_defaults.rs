@@ -63,7 +63,7 @@ const SCHEDULER: &[FieldDefault] =
 /// where Corten behaves differently.
 pub fn remove(kind: &str, configuration: &mut Value) {
     let tables: &[&[FieldDefault]] = match kind {
-        "KubeletConfiguration" => &[KUBELET, LOGGING],
+        "KubeletConfiguration" => &[KUBELET],
         "KubeProxyConfiguration" => &[PROXY, LOGGING, CLIENT],
         "KubeSchedulerConfiguration" => &[SCHEDULER, CLIENT],
         _ => &[],

@@ -10,6 +10,7 @@
 pub mod allocations;
 pub mod cgroups;
 mod driver;
+pub mod process_cgroups;
 pub mod qos;
 mod slices;
 pub mod swap;

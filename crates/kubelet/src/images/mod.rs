@@ -4,6 +4,7 @@ pub mod access;
 pub mod credentials;
 pub mod gc;
 pub mod origins;
+mod pull_limit;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,8 +31,7 @@ pub struct Images {
     clock: Arc<dyn Clock>,
     events: Events,
     state: Mutex<State>,
-    /// Held during a pull if pulls are serialized.
-    turn: Option<tokio::sync::Mutex<()>>,
+    pull_limit: pull_limit::PullLimit,
     pub uses: Uses,
     access: Access,
     /// Whether only pulled images may be garbage-collected.
@@ -49,7 +49,6 @@ struct State {
 impl Images {
     pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events, config: &Config) -> Images {
         let state = State { backoff: Backoff::for_containers(), errors: BTreeMap::new() };
-        let turn = config.serialize_image_pulls.then(|| tokio::sync::Mutex::new(()));
         let access = Access::new(&config.root_dir, config.image_verification.clone());
         let only_pulled = config.image_gc.only_pulled;
         Images {
@@ -57,7 +56,7 @@ impl Images {
             clock,
             events,
             state: Mutex::new(state),
-            turn,
+            pull_limit: pull_limit::PullLimit::new(config),
             uses: Uses::default(),
             access,
             only_pulled,
@@ -168,10 +167,7 @@ impl Images {
         }
         self.events.container(pod, &container.name, false, "Pulling", &format!("Pulling image {asked:?}"));
         let asked_at = tokio::time::Instant::now();
-        let turn = match &self.turn {
-            Some(turn) => Some(turn.lock().await),
-            None => None,
-        };
+        let turn = self.pull_limit.acquire().await;
         let mut credentials: Vec<(Option<v1::AuthConfig>, Option<Grant>)> =
             credentials(image, secrets).into_iter().map(|(auth, grant)| (Some(auth), Some(grant))).collect();
         let (before, pulling) = if credentials.is_empty() {

@@ -1,6 +1,7 @@
 //! Node registration, status updates and the node's Lease.
 
 mod cache;
+pub mod cloud;
 mod lease;
 mod report;
 pub mod status;
@@ -196,14 +197,17 @@ pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::No
 
 async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Result<(), String> {
     let config = &context.config;
-    let taints = config.register_with_taints.clone();
-    let annotations =
-        [("volumes.kubernetes.io/controller-managed-attach-detach".to_owned(), "true".to_owned())];
+    let (taints, provided_ip) = (cloud::taints(config), cloud::provided_node_ip(config));
+    let mut annotations = BTreeMap::from([(
+        "volumes.kubernetes.io/controller-managed-attach-detach".to_owned(),
+        "true".to_owned(),
+    )]);
+    annotations.extend(provided_ip.clone().map(|ip| (cloud::PROVIDED_NODE_IP.to_owned(), ip)));
     let node = Node {
         metadata: ObjectMeta {
             name: Some(config.node_name.clone()),
             labels: Some(labels(config)),
-            annotations: Some(annotations.into()),
+            annotations: Some(annotations),
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
@@ -223,10 +227,12 @@ async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Resul
     let have = there.metadata.labels.unwrap_or_default();
     let missing: BTreeMap<_, _> =
         labels(config).into_iter().filter(|(k, v)| have.get(k) != Some(v)).collect();
-    if missing.is_empty() {
+    let annotated_ip = there.metadata.annotations.and_then(|mut all| all.remove(cloud::PROVIDED_NODE_IP));
+    if missing.is_empty() && annotated_ip == provided_ip {
         return Ok(());
     }
-    let patch = Patch::Strategic(tree::json!({"metadata": {"labels": missing}}));
+    let annotations = BTreeMap::from([(cloud::PROVIDED_NODE_IP, provided_ip)]);
+    let patch = Patch::Merge(tree::json!({"metadata": {"labels": missing, "annotations": annotations}}));
     context.client.patch::<Node>("", &config.node_name, &patch).await.map(drop).map_err(|e| e.chain())
 }
 

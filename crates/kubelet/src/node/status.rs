@@ -122,6 +122,7 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
     let mut addresses: Vec<_> = context.host_ips.iter().map(|ip| address("InternalIP", ip)).collect();
     addresses.extend(config.external_ips.iter().map(|ip| address("ExternalIP", &ip.to_string())));
     addresses.push(address("Hostname", &config.hostname));
+    let addresses = super::cloud::addresses(config, old.addresses.as_deref().unwrap_or_default(), addresses);
 
     let now = context.clock.now();
     let previous = old.conditions.as_deref().unwrap_or_default();

@@ -31,6 +31,8 @@ pub struct Tls {
     key: PathBuf,
     ca: Option<PathBuf>,
     agreement: HandshakeOptions,
+    /// Whether the certificate may be missing, because it has yet to be issued.
+    is_requested: bool,
     current: Mutex<(Vec<Option<SystemTime>>, TlsState)>,
 }
 
@@ -56,8 +58,10 @@ impl Tls {
         let (cert, key) = (config.tls_cert_file.clone(), config.tls_private_key_file.clone());
         let ca = config.client_ca_file.clone();
         let agreement = config.tls_agreement.clone();
-        let first = (stamps(&cert, &key, ca.as_deref()), load(&cert, &key, ca.as_deref(), &agreement)?);
-        Ok(Tls { cert, key, ca, agreement, current: Mutex::new(first) })
+        let is_requested = config.server_tls_bootstrap;
+        let stamps = stamps(&cert, &key, ca.as_deref());
+        let first = (stamps, load(&cert, &key, ca.as_deref(), &agreement, is_requested)?);
+        Ok(Tls { cert, key, ca, agreement, is_requested, current: Mutex::new(first) })
     }
 
     /// The TLS configuration for a new connection.
@@ -83,7 +87,7 @@ impl Tls {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps(&self.cert, &self.key, self.ca.as_deref());
         if current.0 != stamps {
-            match load(&self.cert, &self.key, self.ca.as_deref(), &self.agreement) {
+            match load(&self.cert, &self.key, self.ca.as_deref(), &self.agreement, self.is_requested) {
                 Ok(loaded) => *current = (stamps, loaded),
                 // The files may be partly written. Keep the old configuration until the next check.
                 Err(error) => tracing::warn!("{error}"),
@@ -103,6 +107,7 @@ fn load(
     key: &Path,
     ca: Option<&Path>,
     agreement: &HandshakeOptions,
+    is_requested: bool,
 ) -> Result<TlsState, TlsError> {
     let fail = |path: &Path, reason: String| TlsError { path: path.display().to_string(), reason };
     let read = |path: &Path| -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -119,9 +124,13 @@ fn load(
             (builder.with_client_cert_verifier(Arc::new(any)), Some(verifier))
         }
     };
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|e| fail(key, e.to_string()))?;
-    let shown = tls::cert_resolver(read(cert)?, &private).map_err(|e| fail(cert, e))?;
-    let mut config = builder.with_cert_resolver(shown);
+    let mut config = if is_requested && !cert.exists() {
+        // This resolver has no certificate for any client.
+        builder.with_cert_resolver(Arc::new(rustls::server::ResolvesServerCertUsingSni::new()))
+    } else {
+        let private = PrivateKeyDer::from_pem_file(key).map_err(|e| fail(key, e.to_string()))?;
+        builder.with_cert_resolver(tls::cert_resolver(read(cert)?, &private).map_err(|e| fail(cert, e))?)
+    };
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would keep the client's original certificate, even long after it expired.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
@@ -191,7 +200,7 @@ mod tests {
         let (cert, key) = (dir.path().join("tls.crt"), dir.path().join("tls.key"));
         std::fs::write(&cert, made.cert.pem()).unwrap();
         std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
-        let server = load(&cert, &key, None, &HandshakeOptions::default()).unwrap().config;
+        let server = load(&cert, &key, None, &HandshakeOptions::default(), false).unwrap().config;
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());

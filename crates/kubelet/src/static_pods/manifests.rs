@@ -12,7 +12,7 @@ use super::changes::ReadScope;
 use super::is_namesake;
 use crate::pod::{manifest, spec};
 
-const SOURCE: &str = "file";
+pub const SOURCE: &str = "file";
 
 /// A directory of manifests, or a single one.
 pub struct Manifests {
@@ -97,10 +97,15 @@ fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(shown.map(|entry| entry.path()).collect())
 }
 
-/// Parses a manifest (YAML or JSON). The pod gets the node's name as a suffix, upstream's annotations, and
-/// the API server's defaults.
+/// Parses a manifest file (YAML or JSON).
 fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
     let (value, _) = apimachinery::codec::yaml::parse(text.as_bytes()).map_err(|e| e.to_string())?;
+    static_pod(value, SOURCE, text, node_name)
+}
+
+/// The pod gets the node's name as a suffix, upstream's annotations, and the API server's defaults. Its hash
+/// is that of `text`.
+pub fn static_pod(value: tree::Value, source: &str, text: &str, node_name: &str) -> Result<Pod, String> {
     let mut pod = manifest::checked(value, node_name)?;
     let hash: String =
         Sha256::digest(format!("{node_name}\n{text}")).iter().take(16).map(|b| format!("{b:02x}")).collect();
@@ -110,10 +115,12 @@ fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
     }
     let annotations = meta.annotations.get_or_insert_default();
     annotations.insert(spec::CONFIG_HASH.into(), hash);
-    annotations.insert(spec::CONFIG_SOURCE.into(), SOURCE.into());
+    annotations.insert(spec::CONFIG_SOURCE.into(), source.into());
     if let Some(pod_spec) = &mut pod.spec {
         pod_spec.node_name = Some(node_name.into());
-        // Static pods must not be evicted because of a taint.
+    }
+    // Pods from files must not be evicted because of a taint. As upstream, those from a URL may be.
+    if let Some(pod_spec) = pod.spec.as_mut().filter(|_| source == SOURCE) {
         let tolerations = pod_spec.tolerations.get_or_insert_default();
         tolerations.push(api::core::v1::Toleration {
             operator: Some("Exists".into()),

@@ -19,17 +19,22 @@ const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The time of the last rejection, by pod UID.
 pub type RejectionTimes = Arc<Mutex<BTreeMap<String, Instant>>>;
 
-/// Creates and deletes mirror pods to match the static pods, and updates their statuses.
+/// Creates and deletes mirror pods to match the static pods, and updates their statuses. The mirror pods of
+/// the `unread` sources stay.
 pub async fn sync(
     context: Arc<Context>,
     pods: Pods,
     known: BTreeMap<String, Arc<Pod>>,
+    unread: Vec<&'static str>,
     refused: RejectionTimes,
 ) {
     let mut refused = refused.lock().await;
     refused.retain(|_, at| at.elapsed() < REJECTION_RETRY_DELAY);
     let client = &context.client;
     for mirror in pods.mirrors() {
+        if spec::annotation(&mirror, spec::CONFIG_SOURCE).is_some_and(|source| unread.contains(&source)) {
+            continue;
+        }
         let hash = spec::annotation(&mirror, spec::CONFIG_MIRROR).unwrap_or_default();
         // No worker finishes the graceful deletion of a mirror pod. It is deleted here, and then recreated.
         let waits = mirror.metadata.deletion_grace_period_seconds.is_some_and(|grace| grace > 0);

@@ -248,7 +248,7 @@ impl Worker {
             observed,
             reasons: &self.reasons,
             probed: &probed,
-            host_ips: &self.context.host_ips,
+            host_ips: &self.context.pod_host_ips(),
             runtime: "containerd",
             terminal,
             verdict: self.verdict.as_ref(),
@@ -281,7 +281,7 @@ impl Worker {
         self.track_resize(pod, &observed);
         self.context.objects.register(pod, &self.wake);
         let known = self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        self.context.probes.sync(pod, &observed, &self.context.host_ips, &known, &self.probed);
+        self.context.probes.sync(pod, &observed, &self.context.pod_host_ips(), &known, &self.probed);
         let status = self.show(pod, &observed, false);
         if spec::is_terminal(status.phase.as_deref()) {
             self.stage = Stage::Terminating;

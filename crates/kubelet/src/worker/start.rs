@@ -127,7 +127,7 @@ impl Worker {
         }
         self.context.wait_for_network(pod, &ips).await?;
         if spec::host_network(pod) {
-            ips = self.context.host_ips.clone();
+            ips = self.context.pod_host_ips();
         }
         let sources = self.sources(pod).await?;
         let site = SandboxContext { sandbox_id, sandbox, ips, sources };

@@ -71,7 +71,7 @@ impl Worker {
 
     async fn ip_of(&self, pod: &Pod) -> String {
         if spec::host_network(pod) {
-            return self.context.host_ips.first().cloned().unwrap_or_default();
+            return self.context.pod_host_ips().first().cloned().unwrap_or_default();
         }
         let observed = self.context.runtime.observe(spec::uid(pod)).await.unwrap_or_default();
         observed.ips().first().cloned().unwrap_or_default()

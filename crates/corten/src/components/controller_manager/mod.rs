@@ -17,8 +17,9 @@ use clap::Args;
 use component_base::endpoints;
 use controllers::Controllers;
 
+use super::master::MasterFlag;
 use super::serving::ServingFlags;
-use super::{CommonFlags, Kubeconfig, LeaderElectionFlags, execute, measured};
+use super::{CommonFlags, LeaderElectionFlags, authority, execute, measured};
 use crate::flags::unsupported::{ControllerManagerTable, UnsupportedFlags};
 use crate::flags::{duration, positive_duration};
 use crate::text::read;
@@ -32,8 +33,11 @@ const NAME: &str = "kube-controller-manager";
 pub struct Flags {
     #[command(flatten)]
     common: CommonFlags,
+    /// Kubeconfig with the API server's address and this component's credentials
+    #[arg(long, value_name = "FILE", required_unless_present = "master")]
+    kubeconfig: Option<PathBuf>,
     #[command(flatten)]
-    kubeconfig: Kubeconfig,
+    master: MasterFlag,
     #[command(flatten)]
     leadership: LeaderElectionFlags,
     #[command(flatten)]
@@ -130,10 +134,11 @@ impl Flags {
 pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
         flags.absent.warn_of_ignored();
-        let (client, registry) = measured(flags.kubeconfig.client(NAME)?, &flags.kubeconfig.kubeconfig)?;
+        let access = flags.master.access(flags.kubeconfig.as_deref())?;
+        let (client, registry) = measured(&access, NAME)?;
         let authority = match &flags.root_ca_file {
             Some(file) => read(file)?,
-            None => flags.kubeconfig.authority()?,
+            None => authority(&access)?,
         };
         let config = flags.config(&authority)?;
         let mut controllers =
@@ -141,7 +146,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
                 .context("configuring the controllers")?;
         if flags.use_service_account_credentials {
             let counted = client.clone();
-            let accounts = ServiceAccounts::new(client.clone(), flags.kubeconfig.access()?, world.clone())?;
+            let accounts = ServiceAccounts::new(client.clone(), access, world.clone())?;
             controllers = controllers.with_identities(move |account| {
                 accounts.client(account, &format!("{NAME}/{account}")).with_metrics_of(&counted)
             });

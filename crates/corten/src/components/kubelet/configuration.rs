@@ -14,9 +14,10 @@ use kubelet::config::{
 };
 use serde::Deserialize;
 
-use super::reservations;
 use super::unsupported_fields::{ACCEPTED_VALUES, IGNORED, UNSUPPORTED};
+use super::{node_flags, reservations};
 use crate::flags::component_config::decode_with;
+use crate::flags::logging_config::LoggingConfig;
 use crate::flags::{duration, tls_names};
 use crate::text::read;
 
@@ -47,6 +48,17 @@ struct File {
     cluster_domain: Option<String>,
     container_runtime_endpoint: Option<String>,
     static_pod_path: Option<PathBuf>,
+    #[serde(rename = "staticPodURL")]
+    static_pod_url: Option<String>,
+    #[serde(rename = "staticPodURLHeader")]
+    static_pod_url_header: Option<tree::Value>,
+    http_check_frequency: Option<String>,
+    #[serde(rename = "serverTLSBootstrap")]
+    server_tls_bootstrap: Option<bool>,
+    kubelet_cgroups: Option<String>,
+    system_cgroups: Option<String>,
+    max_parallel_image_pulls: Option<i32>,
+    logging: Option<LoggingConfig>,
     pod_logs_dir: Option<PathBuf>,
     container_log_max_size: Option<String>,
     container_log_max_files: Option<usize>,
@@ -272,6 +284,26 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<ProcessSet
     if let Some(path) = whole(file.static_pod_path) {
         config.static_pod_path = Some(path);
     }
+    config.static_pod_url =
+        node_flags::manifest_url(&file.static_pod_url.unwrap_or_default()).context("staticPodURL")?;
+    if let Some(given) = file.static_pod_url_header {
+        // The decoder's error would repeat the value, which may be a secret.
+        let lists: BTreeMap<String, Vec<String>> = tree::from_value(given)
+            .ok()
+            .context("staticPodURLHeader: give a list of strings for each name")?;
+        let pairs =
+            lists.iter().flat_map(|(name, list)| list.iter().map(move |it| (name.as_str(), it.as_str())));
+        config.static_pod_url_header = node_flags::headers(pairs).context("staticPodURLHeader")?;
+    }
+    set_duration(
+        &mut config.http_check_frequency,
+        file.http_check_frequency.as_deref(),
+        "httpCheckFrequency",
+    )?;
+    set(&mut config.server_tls_bootstrap, file.server_tls_bootstrap);
+    set(&mut config.kubelet_cgroups, file.kubelet_cgroups);
+    set(&mut config.system_cgroups, file.system_cgroups);
+    file.logging.unwrap_or_default().check()?;
     set(&mut config.pod_logs_dir, whole(file.pod_logs_dir));
     let logs = &mut config.log_rotation;
     if let Some(size) = file.container_log_max_size.filter(|size| !size.is_empty()) {
@@ -317,6 +349,11 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<ProcessSet
     )?;
     set(&mut config.seccomp_default, file.seccomp_default);
     set(&mut config.allowed_unsafe_sysctls, file.allowed_unsafe_sysctls);
+    if let Some(most) = file.max_parallel_image_pulls {
+        let most = usize::try_from(most).ok().filter(|most| *most > 0);
+        config.max_parallel_image_pulls = Some(most.context("maxParallelImagePulls must be 1 or more")?);
+        config.serialize_image_pulls = most == Some(1);
+    }
     set(&mut config.serialize_image_pulls, file.serialize_image_pulls);
     config.image_verification = Verification::parse(
         &file.image_pull_credentials_verification_policy.unwrap_or_default(),
@@ -388,46 +425,6 @@ mod tests {
             (got, _) => panic!("{body}: {got:?}"),
         }
     }
-
-    /// All that kubeadm writes for a node.
-    const KUBEADM: &str = "
-authentication:
-  anonymous: {enabled: false}
-  webhook: {cacheTTL: 0s, enabled: true}
-  x509: {clientCAFile: /etc/kubernetes/pki/ca.crt}
-authorization:
-  mode: Webhook
-  webhook: {cacheAuthorizedTTL: 0s, cacheUnauthorizedTTL: 0s}
-cgroupDriver: systemd
-clusterDNS: [10.96.0.10]
-clusterDomain: cluster.local
-containerRuntimeEndpoint: ''
-cpuManagerReconcilePeriod: 0s
-crashLoopBackOff: {}
-evictionPressureTransitionPeriod: 0s
-fileCheckFrequency: 0s
-healthzBindAddress: 127.0.0.1
-healthzPort: 10248
-httpCheckFrequency: 0s
-imageMaximumGCAge: 0s
-imageMinimumGCAge: 0s
-logging:
-  flushFrequency: 0
-  options: {json: {infoBufferSize: '0'}, text: {infoBufferSize: '0'}}
-  verbosity: 0
-memorySwap: {}
-nodeStatusReportFrequency: 0s
-nodeStatusUpdateFrequency: 0s
-resolvConf: /run/systemd/resolve/resolv.conf
-rotateCertificates: true
-runtimeRequestTimeout: 0s
-shutdownGracePeriod: 0s
-shutdownGracePeriodCriticalPods: 0s
-staticPodPath: /etc/kubernetes/manifests
-streamingConnectionIdleTimeout: 0s
-syncFrequency: 0s
-volumeStatsAggPeriod: 0s
-";
 
     #[test]
     fn unsafe_sysctls_can_be_allowed() {
@@ -567,7 +564,12 @@ volumeStatsAggPeriod: 0s
     #[test]
     fn what_kubeadm_writes() {
         let mut config = Config::new("n");
-        let asked = apply(&format!("{HEAD}{KUBEADM}"), Path::new("/var/lib/kubelet"), &mut config).unwrap();
+        let asked = apply(
+            include_str!("../../../tests/golden/installers/kubelet-kubeadm.yaml"),
+            Path::new("/var/lib/kubelet"),
+            &mut config,
+        )
+        .unwrap();
         assert_eq!(asked, ProcessSettings { rotate_certificates: true, ..ProcessSettings::default() });
         let fresh = Config::new("n");
         // Empty and zero values mean the default.
@@ -621,9 +623,10 @@ volumeStatsAggPeriod: 0s
         check("authorization: {webhook: {cacheAuthorizedTTL: 0s}}", Ok(|_| true));
         check("authorization: {webhook: {cacheAuthorizedTTL: 1s}}", Err("only 5m0s"));
         check("cgroupDriver: runc", Err("cgroupDriver \"runc\""));
-        check("serverTLSBootstrap: true", Err("serverTLSBootstrap is not supported"));
+        check("serverTLSBootstrap: true", Ok(|c| c.server_tls_bootstrap));
         check("featureGates: {KubeletInUserNamespace: false}", Ok(|_| true));
-        check("featureGates: {ImageVolume: false}", Err("ImageVolume cannot be set"));
+        check("featureGates: {ImageVolume: false}", Err("gate ImageVolume"));
+        check("featureGates: {ImageVolume: true}", Ok(|_| true));
         check("cgroupDrivr: cgroupfs", Err("cgroupDrivr"));
         check("authentication: {x509: {ca: x}}", Err("ca"));
         check("authentication: {webhook: {enabled: false}}", Err("only true is supported"));

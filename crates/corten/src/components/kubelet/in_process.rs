@@ -14,10 +14,12 @@ use super::{Flags, apply_flags, check_host, field_of_file, load_file};
 use crate::cluster::directory::Settings;
 use crate::cluster::options::CgroupDriver;
 use crate::components::component_args::{Component, Preset, last_value, require_absolute, split};
+use crate::flags::logging_config::LoggingConfig;
 use crate::flags::warnings::warn;
 
 const CERTIFICATES: &str = "Corten issues and renews the node's certificates";
 const PORT: &str = "Corten takes the first free port from 10250 on";
+const ONE_PROCESS: &str = "all components share one process, which stays in its service's cgroup";
 const CGROUP_ROOT: &str = "each cluster has a cgroup of its own";
 
 pub const COMPONENT: Component = Component {
@@ -30,6 +32,8 @@ pub const COMPONENT: Component = Component {
         (&["root-dir"], "use --data-dir, or mount a disk at its kubelet folder"),
         (&["port"], PORT),
         (&["cgroup-root"], CGROUP_ROOT),
+        (&["kubelet-cgroups", "system-cgroups"], ONE_PROCESS),
+        (&["rotate-server-certificates"], CERTIFICATES),
         (
             &["cert-dir", "client-ca-file", "rotate-certificates", "tls-cert-file", "tls-private-key-file"],
             CERTIFICATES,
@@ -48,6 +52,10 @@ pub fn config(settings: &Settings, mut config: Config) -> Result<Config> {
     let defaults = config.clone();
     let asked = load_file(&flags, &mut config)?;
     refuse_managed_fields(&defaults, &config)?;
+    flags.config.iter().for_each(|file| LoggingConfig::of_file(file).warn_of_shared_log());
+    if std::mem::take(&mut config.server_tls_bootstrap) {
+        warn(format!("serverTLSBootstrap has no effect: {CERTIFICATES}"));
+    }
     settings.eviction.merge_into(&mut config.eviction).map_err(anyhow::Error::msg)?;
     // The default low threshold of `up` must not invalidate a high threshold that upstream accepts on its
     // own.
@@ -102,6 +110,8 @@ fn refuse_managed_fields(before: &Config, after: &Config) -> Result<()> {
         ("tlsCertFile", before.tls_cert_file != after.tls_cert_file, CERTIFICATES),
         ("tlsPrivateKeyFile", before.tls_private_key_file != after.tls_private_key_file, CERTIFICATES),
         ("clientCAFile", before.client_ca_file != after.client_ca_file, CERTIFICATES),
+        ("kubeletCgroups", !after.kubelet_cgroups.is_empty(), ONE_PROCESS),
+        ("systemCgroups", !after.system_cgroups.is_empty(), ONE_PROCESS),
         ("podLogsDir", before.pod_logs_dir != after.pod_logs_dir, "it depends on --data-dir"),
         ("registerNode", !after.register_node, "the node must register to become Ready"),
     ] {
@@ -221,6 +231,9 @@ mod tests {
             "tls-min-version=VersionTLS13",
             "tls-cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
             "resolv-conf=/r",
+            "manifest-url=http://127.0.0.1",
+            "manifest-url-header=a:b",
+            "cloud-provider=external",
             "pod-manifest-path=/m",
             "image-gc-high-threshold=99",
             "system-reserved=cpu=1",

@@ -4,8 +4,12 @@ mod certificates;
 mod configuration;
 mod credentials;
 pub mod in_process;
+#[cfg(test)]
+mod installer_tests;
 mod kernel;
+mod node_flags;
 mod reservations;
+mod serving_certificate;
 mod unsupported_fields;
 
 use std::collections::BTreeMap;
@@ -40,6 +44,8 @@ pub struct Flags {
     kubeconfig: Kubeconfig,
     #[command(flatten)]
     eviction: EvictionFlags,
+    #[command(flatten)]
+    node: node_flags::NodeFlags,
     #[command(flatten)]
     absent: UnsupportedFlags<KubeletTable>,
     #[command(flatten)]
@@ -359,6 +365,7 @@ fn apply_flags(
         config.register_with_taints =
             entries.map(|text| taint("--register-with-taints", text)).collect::<Result<_>>()?;
     }
+    flags.node.apply(&mut config)?;
     Ok((config, asked))
 }
 
@@ -374,7 +381,7 @@ fn check_host(asked: &ProcessSettings) -> Result<()> {
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
-    execute(&flags.common.clone(), |world, shutdown| async move {
+    execute(&flags.common.over_file(flags.config.as_deref()), |world, shutdown| async move {
         flags.absent.warn_of_ignored();
         let (kubeconfig, cert_dir) = (flags.kubeconfig.kubeconfig.clone(), flags.cert_dir.clone());
         let bootstrap_kubeconfig = flags.bootstrap_kubeconfig.clone();
@@ -391,8 +398,11 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             world: world.clone(),
             shutdown: shutdown.clone(),
         };
-        let client = credentials.client(config.static_pod_path.is_some()).await?;
-        if config.tls_cert_file.as_os_str().is_empty() {
+        let has_static_pods = config.static_pod_path.is_some() || config.static_pod_url.is_some();
+        let client = credentials.client(has_static_pods).await?;
+        if config.server_tls_bootstrap {
+            serving_certificate::start(&mut config, cert_dir, client.clone(), world.clone(), &shutdown)?;
+        } else if config.tls_cert_file.as_os_str().is_empty() {
             let (node, addresses) = (config.node_name.clone(), config.node_ips.clone());
             (config.tls_cert_file, config.tls_private_key_file) =
                 certificates::serving(&cert_dir, &node, &addresses, world.clock.now())?;

@@ -8,14 +8,15 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::Args;
 use client::{Key, SharedInformers};
 use component_base::endpoints::{self, Reply};
 use scheduler::{Scheduler, View};
 
+use super::master::MasterFlag;
 use super::serving::ServingFlags;
-use super::{CommonFlags, LeaderElectionFlags, client_of, execute, measured};
+use super::{CommonFlags, LeaderElectionFlags, execute, measured};
 use crate::flags::feature_gates::FeatureGateFlags;
 use crate::flags::parsed::WithParsedFlags;
 use crate::flags::unsupported::{SchedulerTable, UnsupportedFlags};
@@ -31,8 +32,10 @@ pub struct Flags {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Kubeconfig with the API server's address and this component's credentials
-    #[arg(long, value_name = "FILE", required_unless_present = "config")]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["config", "master"])]
     kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    master: MasterFlag,
     #[command(flatten)]
     leadership: LeaderElectionFlags,
     #[command(flatten)]
@@ -52,9 +55,7 @@ pub fn run(WithParsedFlags(mut flags, given): WithParsedFlags<Flags>) -> Result<
             let kubeconfig = load(path, &mut config, &mut flags.leadership, &given)?;
             flags.kubeconfig = flags.kubeconfig.or(kubeconfig);
         }
-        let kubeconfig =
-            flags.kubeconfig.context("--kubeconfig or clientConnection.kubeconfig is required")?;
-        let (client, mut registry) = measured(client_of(&kubeconfig, NAME)?, &kubeconfig)?;
+        let (client, mut registry) = measured(&flags.master.access(flags.kubeconfig.as_deref())?, NAME)?;
         // As upstream, the source of leader election events is the first profile's scheduler name.
         let author = config.profiles.first().and_then(|first| first.scheduler_name.clone());
         let author = author.unwrap_or_else(|| "default-scheduler".to_owned());
