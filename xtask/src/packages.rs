@@ -168,12 +168,12 @@ fn install_from_conda(package: &str, program: &str, test: &str) -> Result<Option
     Ok(Some(prefix))
 }
 
-/// Upstream's kubeadm: the one in `CORTEN_TEST_KUBEADM`, or conda-forge's.
+/// Upstream's kubeadm, with the components beside it: the one in `CORTEN_TEST_KUBEADM`, or conda-forge's.
 pub fn install_kubeadm() -> Result<Option<std::path::PathBuf>> {
     if let Some(given) = std::env::var_os("CORTEN_TEST_KUBEADM") {
         return Ok(Some(given.into()));
     }
-    let prefix = install_from_conda("kubernetes-node=1.34.3", "kubeadm", "upstream's kubeadm")?;
+    let prefix = install_from_conda("kubernetes-server=1.34.3", "kubeadm", "upstream's kubeadm")?;
     Ok(prefix.map(|prefix| prefix.join("bin/kubeadm")))
 }
 

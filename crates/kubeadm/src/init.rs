@@ -55,7 +55,7 @@ pub async fn run(mut flags: Init, host: &Host) -> Result<()> {
     certificates::write_kubeconfig(host, &cluster, "kubelet.conf", &node.server(), &kubelet_user)?;
 
     println!("[images] Importing the components' image");
-    runtime.import_images(host, &cluster).await?;
+    runtime.import_images(host, &cluster, false).await?;
     write_manifest(host, &manifests::etcd(&cluster, &node, &[]))?;
     write_control_plane(host, &cluster, &node)?;
 

@@ -5,6 +5,7 @@ use api::core::v1::Node as NodeObject;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::{Access, Client, Secret};
+use oci::components::UPSTREAM_REPOSITORY;
 use serde_json::{Value, json};
 
 use crate::config::{Cluster, File, InitConfiguration, Node, split_endpoint, url};
@@ -75,7 +76,7 @@ pub async fn run(flags: Join, host: &Host) -> Result<()> {
     let bootstrap_file = kubeconfig_path("bootstrap-kubelet.conf");
     host.write(&bootstrap_file, &bootstrap, 0o600)?;
     println!("[images] Importing the components' image");
-    runtime.import_images(host, &cluster).await?;
+    runtime.import_images(host, &cluster, !flags.control_plane).await?;
 
     println!("[kubelet-start] Starting the kubelet");
     let steps = async {
@@ -91,13 +92,15 @@ pub async fn run(flags: Join, host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// A worker needs only the image tags, so it also joins a cluster with settings that are not supported.
+/// A worker needs only the images' names, so it also joins a cluster with settings that are not supported.
 async fn read_cluster(client: &Client, is_control_plane: bool) -> Result<Cluster> {
     let text = objects::read_entry(client, "kubeadm-config", "ClusterConfiguration").await?;
     if !is_control_plane {
         let all: Value = serde_saphyr::from_str(&text).context("reading the cluster's configuration")?;
         let kubernetes_version = all["kubernetesVersion"].as_str().unwrap_or_default().to_owned();
-        return Cluster { kubernetes_version, ..Cluster::default() }.complete();
+        let named = all["imageRepository"].as_str().filter(|name| !name.is_empty());
+        let image_repository = named.unwrap_or(UPSTREAM_REPOSITORY).to_owned();
+        return Cluster { kubernetes_version, image_repository, ..Cluster::default() }.complete();
     }
     let cluster = File::parse(&text).and_then(|file| file.cluster.complete());
     let cluster = cluster.context("reading the cluster's configuration")?;

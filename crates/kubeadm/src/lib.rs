@@ -34,6 +34,7 @@ use anyhow::Result;
 
 pub use flags::Command;
 pub use host::Host;
+pub use objects::create_proxy_for_label;
 
 /// Runs one command.
 pub async fn run(command: Command, host: &Host) -> Result<()> {

@@ -2,8 +2,9 @@
 
 use anyhow::{Context, Result, ensure};
 use api::core::v1::{ConfigMap, Node};
+use apimachinery::version::UPSTREAM;
 use client::{Client, Gvr, Patch};
-use oci::components::{DNS, LOCAL_REPOSITORY};
+use oci::components::{DNS, LOCAL_REPOSITORY, UPSTREAM_REPOSITORY};
 use serde_json::{Map, Value, json};
 
 use crate::config::{Cluster, PROXY_VERSION};
@@ -165,27 +166,7 @@ pub async fn create_addons(
 ) -> Result<()> {
     let network = &cluster.networking;
     if !cluster.proxy.disabled {
-        let mut config = json!({
-            "apiVersion": PROXY_VERSION, "kind": "KubeProxyConfiguration", "mode": "nftables", "clusterCIDR": network.pod_subnet,
-        });
-        proxy.into_iter().for_each(|(name, value)| config[name] = value);
-        let connection = &mut config["clientConnection"];
-        ensure!(connection.is_null() || connection.is_object(), "clientConnection must be an object");
-        connection["kubeconfig"] = "/var/lib/kube-proxy/kubeconfig.conf".into();
-        let kubeconfig = kubeconfig::with_credentials(
-            json!({"server": server, "certificate-authority": format!("{SERVICE_ACCOUNT_DIR}/ca.crt")}),
-            json!({"tokenFile": format!("{SERVICE_ACCOUNT_DIR}/token")}),
-        )?;
-        let data = json!({"config.conf": serde_saphyr::to_string(&config)?, "kubeconfig.conf": kubeconfig});
-        let binding = cluster_binding(
-            "kubeadm:node-proxier",
-            "system:node-proxier",
-            subject("ServiceAccount", "kube-proxy"),
-        );
-        apply_all(admin, [config_map(SYSTEM, "kube-proxy", data), binding]).await?;
-        allow_reading(admin, "kube-proxy", "configmaps", "kube-proxy", &[BOOTSTRAPPERS]).await?;
-        let text = include_str!("objects/kube-proxy.yaml").replace("@IMAGE@", &cluster.image("kube-proxy"));
-        apply_all(admin, serde_saphyr::from_multiple(&text)?).await?;
+        create_proxy(admin, &cluster.image("kube-proxy"), server, &network.pod_subnet, proxy, None).await?;
     }
     if !cluster.dns.disabled {
         let role = "corten:cluster-dns";
@@ -201,4 +182,52 @@ pub async fn create_addons(
         apply_all(admin, serde_saphyr::from_multiple(&text)?).await?;
     }
     Ok(())
+}
+
+/// Creates upstream's kube-proxy for the nodes on which `label` is `true`.
+pub async fn create_proxy_for_label(
+    admin: &Client,
+    server: &str,
+    pod_cidrs: &str,
+    label: &str,
+) -> Result<()> {
+    // As on the cluster's other nodes, the machine's conntrack limit stays.
+    let settings = Map::from_iter([("conntrack".to_owned(), json!({"maxPerCore": 0}))]);
+    let image = format!("{UPSTREAM_REPOSITORY}/kube-proxy:{UPSTREAM}");
+    create_proxy(admin, &image, server, pod_cidrs, settings, Some(label)).await
+}
+
+async fn create_proxy(
+    admin: &Client,
+    image: &str,
+    server: &str,
+    pod_cidrs: &str,
+    proxy: Map<String, Value>,
+    label: Option<&str>,
+) -> Result<()> {
+    let mut config = json!({
+        "apiVersion": PROXY_VERSION, "kind": "KubeProxyConfiguration", "mode": "nftables", "clusterCIDR": pod_cidrs,
+    });
+    proxy.into_iter().for_each(|(name, value)| config[name] = value);
+    let connection = &mut config["clientConnection"];
+    ensure!(connection.is_null() || connection.is_object(), "clientConnection must be an object");
+    connection["kubeconfig"] = "/var/lib/kube-proxy/kubeconfig.conf".into();
+    let kubeconfig = kubeconfig::with_credentials(
+        json!({"server": server, "certificate-authority": format!("{SERVICE_ACCOUNT_DIR}/ca.crt")}),
+        json!({"tokenFile": format!("{SERVICE_ACCOUNT_DIR}/token")}),
+    )?;
+    let data = json!({"config.conf": serde_saphyr::to_string(&config)?, "kubeconfig.conf": kubeconfig});
+    let binding = cluster_binding(
+        "kubeadm:node-proxier",
+        "system:node-proxier",
+        subject("ServiceAccount", "kube-proxy"),
+    );
+    apply_all(admin, [config_map(SYSTEM, "kube-proxy", data), binding]).await?;
+    allow_reading(admin, "kube-proxy", "configmaps", "kube-proxy", &[BOOTSTRAPPERS]).await?;
+    let text = include_str!("objects/kube-proxy.yaml").replace("@IMAGE@", image);
+    let mut objects: Vec<Value> = serde_saphyr::from_multiple(&text)?;
+    if let Some((label, set)) = label.zip(objects.last_mut()) {
+        set["spec"]["template"]["spec"]["nodeSelector"][label] = "true".into();
+    }
+    apply_all(admin, objects).await
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use cri::containerd::Images;
-use oci::components::{self, LOCAL_REPOSITORY, PAUSE_IMAGES};
+use oci::components::{self, LOCAL_REPOSITORY, PAUSE_IMAGES, UPSTREAM_REPOSITORY};
 use serde_json::Value;
 
 use crate::config::Cluster;
@@ -47,9 +47,18 @@ impl Runtime {
     }
 
     /// Imports this program as the image of all components, and a pause image if the runtime has none.
-    pub async fn import_images(&self, host: &Host, cluster: &Cluster) -> Result<()> {
-        let names =
+    pub async fn import_images(&self, host: &Host, cluster: &Cluster, is_worker: bool) -> Result<()> {
+        let mut names =
             components::names(LOCAL_REPOSITORY, &cluster.kubernetes_version, &cluster.etcd.local.image_tag);
+        // A worker needs no registry in upstream's cluster either.
+        let proxy = cluster.image("kube-proxy");
+        if is_worker
+            && cluster.image_repository == UPSTREAM_REPOSITORY
+            && self.client.image_status(&proxy).await?.is_none()
+        {
+            println!("[images] {proxy} is Corten's kube-proxy on this machine");
+            names.push(proxy);
+        }
         let mut images = vec![components::image(&host.program, &self.nft, &names)?];
         // containerd 2 does not report its pause image: those of its releases are the candidates.
         let configured = self.config["sandboxImage"].as_str().filter(|name| !name.is_empty());

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::{DataDirFlag, Output, require_root, server_tokens};
 use crate::cluster::directory::Settings;
-use crate::cluster::token::{self, JoinToken, NAMESPACE, NODE_GROUP, SECRET_TYPE};
+use crate::cluster::token::{self, JoinToken, KUBEADM_GROUP, NAMESPACE, NODE_GROUP, SECRET_TYPE};
 use crate::cluster::{Directory, pid_file};
 use crate::wiring::cluster_info;
 use crate::world::World;
@@ -140,7 +140,9 @@ async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
     let expires = (!ttl.is_zero()).then(|| clock.now().checked_add(ttl)).transpose()?;
     // The server may have started only just now, or long enough ago for the CA to have been renewed.
     cluster_info::publish(directory, settings, client).await?;
-    let secret = token.to_secret(NODE_GROUP, expires, flags.description.as_deref().unwrap_or_default());
+    // The group tells the server that the node needs a kube-proxy pod.
+    let group = if flags.kubeadm { KUBEADM_GROUP } else { NODE_GROUP };
+    let secret = token.to_secret(group, expires, flags.description.as_deref().unwrap_or_default());
     client.create(&secret).await.context("creating the token's Secret")?;
 
     let until = expires.map_or("it is deleted".to_owned(), |at| at.strftime("%F %T UTC").to_string());

@@ -103,7 +103,9 @@ fn config_maps(
     // Unlike kubeadm's, this API server verifies the kubelets' serving certificates.
     let kubelet = format!(
         "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n\
-         clusterDNS: [\"{}\"]\nclusterDomain: {domain}\nserverTLSBootstrap: true\n",
+         clusterDNS: [\"{}\"]\nclusterDomain: {domain}\nserverTLSBootstrap: true\n\
+         rotateCertificates: true\nstaticPodPath: /etc/kubernetes/manifests\n\
+         authentication:\n  x509:\n    clientCAFile: /etc/kubernetes/pki/ca.crt\n",
         ranges.dns_address()
     );
     Ok([

@@ -20,12 +20,12 @@ imageGCHighThresholdPercent: 100
 ";
 
 /// What the kubelet's systemd unit does for upstream's kubeadm.
-const KUBELET_SERVICE: &str = "
+pub const KUBELET_SERVICE: &str = "
 while sleep 0.5; do
   [ -f /var/lib/kubelet/config.yaml -a -f /var/lib/kubelet/kubeadm-flags.env ] || continue
   . /var/lib/kubelet/kubeadm-flags.env
   kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf --kubeconfig=/etc/kubernetes/kubelet.conf \
-    --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS || true
+    --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS $KUBELET_EXTRA_ARGS || true
 done > /var/log/kubelet.log 2>&1 < /dev/null &";
 
 /// Stands in for systemd: it runs the unit that kubeadm writes.
@@ -146,14 +146,7 @@ fn three_control_planes(prepare: impl Fn(&IsolatedMachine) -> String, is_cortens
     for machine in [&second, &third] {
         machine.sh(&with(prepare(machine), &format!("{join} --control-plane --certificate-key {key}"))).ok();
     }
-    if !is_cortens {
-        // kube-proxy's image has upstream's name.
-        let proxy = format!("kube-proxy:{}", apimachinery::version::UPSTREAM);
-        let tag = format!("ctr -n k8s.io images tag corten.local/{proxy} registry.k8s.io/{proxy}");
-        worker.sh(&format!("kubeadm {join}; {tag}")).ok();
-    } else {
-        worker.sh(&format!("kubeadm {join}")).ok();
-    }
+    worker.sh(&format!("kubeadm {join}")).ok();
     let dns_pods = if is_cortens { 2 } else { 0 };
     until_pods_are_ready(&first, 3 * 4 + 4 + dns_pods);
     first.sh(MEMBER_LIST).is("3").unwrap();
@@ -177,7 +170,7 @@ fn three_control_planes(prepare: impl Fn(&IsolatedMachine) -> String, is_cortens
     });
 }
 
-fn is_full_run() -> bool {
+pub fn is_full_run() -> bool {
     std::env::var_os("CORTEN_FULL_TESTS").is_some() && super::cluster::etcd_servers().is_none()
 }
 

@@ -24,6 +24,7 @@ mod lan;
 mod lifecycle;
 mod load_balancer;
 mod manifests;
+mod mixed_nodes;
 mod network;
 mod network_policy;
 mod operation;

@@ -5,6 +5,7 @@
 //! Here one ConfigMap records that. Every server runs this approver: a claim is written before its CSR is
 //! approved, and the ConfigMap's resourceVersion keeps two servers from giving away the same thing.
 
+mod kubeadm_proxy;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use self::plan::{Claim, Claims, Decision, Observed, Origin, Request};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::options::Feature;
 use crate::cluster::token::NAMESPACE;
 use crate::world::World;
 
@@ -41,6 +43,7 @@ struct Approver {
     nodes: Informer<PartialObject>,
     /// Set once the policy for joined nodes is in place. A cluster without any does not pay for it.
     volume_policy: OnceCell<()>,
+    kubeadm_proxy: OnceCell<()>,
 }
 
 /// Runs until shutdown. The client is an administrator's.
@@ -67,8 +70,16 @@ pub async fn run(
         }
     });
     queue.add(());
-    let approver =
-        Approver { directory, settings, client, world, requests, nodes, volume_policy: OnceCell::new() };
+    let approver = Approver {
+        directory,
+        settings,
+        client,
+        world,
+        requests,
+        nodes,
+        volume_policy: OnceCell::new(),
+        kubeadm_proxy: OnceCell::new(),
+    };
     let work = async {
         while queue.get().await.is_some() {
             match approver.sync().await {
@@ -122,6 +133,21 @@ impl Approver {
         }
         for (csr, decision) in decisions {
             self.apply(csr, decision).await?;
+        }
+        self.add_proxies(&claims).await
+    }
+
+    /// A node whose label the user has set to another value keeps that.
+    async fn add_proxies(&self, claims: &Claims) -> Result<()> {
+        let is_enabled = self.settings.is_enabled(Feature::KubeProxy);
+        for (name, _) in claims.0.iter().filter(|(_, claim)| claim.kubeadm && is_enabled) {
+            let Some(node) = self.nodes.store().get("", name) else { continue };
+            self.kubeadm_proxy
+                .get_or_try_init(|| kubeadm_proxy::create(&self.client, &self.settings))
+                .await?;
+            if !node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(kubeadm_proxy::LABEL)) {
+                kubeadm_proxy::label(&self.client, name).await?;
+            }
         }
         Ok(())
     }

@@ -37,6 +37,9 @@ pub struct Claim {
     /// The hash of the key with which it has joined by token.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub key: String,
+    /// It has joined with kubeadm's token, and so has no proxy of its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kubeadm: bool,
     /// A server's DNS names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
@@ -45,7 +48,15 @@ pub struct Claim {
 
 impl Claim {
     pub fn new(origin: Origin, since: i64) -> Claim {
-        Claim { origin, since, registered: false, key: String::new(), names: vec![], addresses: vec![] }
+        Claim {
+            origin,
+            since,
+            registered: false,
+            key: String::new(),
+            kubeadm: false,
+            names: vec![],
+            addresses: vec![],
+        }
     }
 
     fn is_joining(&self, now: i64) -> bool {
@@ -165,12 +176,14 @@ impl Claims {
     /// Decides on a request, and records what an approval gives away.
     pub fn decide(&mut self, request: &Request, observed: &Observed) -> Decision {
         match request {
-            Request::Join { node, key, is_kubeadm_token } => match self.join(node, key, observed) {
-                Ok(()) => Decision::Approve,
-                // The user may have bound kubeadm's group to upstream's approver.
-                Err(why) if *is_kubeadm_token => Decision::Leave(why),
-                Err(why) => Decision::Deny(why),
-            },
+            Request::Join { node, key, is_kubeadm_token } => {
+                match self.join(node, key, *is_kubeadm_token, observed) {
+                    Ok(()) => Decision::Approve,
+                    // The user may have bound kubeadm's group to upstream's approver.
+                    Err(why) if *is_kubeadm_token => Decision::Leave(why),
+                    Err(why) => Decision::Deny(why),
+                }
+            }
             Request::Serving { node, names, addresses } => self.serve(node, names, addresses, observed),
         }
     }
@@ -179,7 +192,7 @@ impl Claims {
         self.0.iter().filter(|(name, claim)| observed.is_in_force(name, claim))
     }
 
-    fn join(&mut self, node: &str, key: &str, observed: &Observed) -> Result<(), String> {
+    fn join(&mut self, node: &str, key: &str, kubeadm: bool, observed: &Observed) -> Result<(), String> {
         if !apimachinery::names::is_dns1123_subdomain(node).is_empty() {
             return Err(format!("{node:?} cannot be a node's name; choose one with --node-name"));
         }
@@ -204,6 +217,7 @@ impl Claims {
         }
         let claim = Claim {
             key: key.to_owned(),
+            kubeadm,
             addresses,
             registered: has_node,
             ..Claim::new(Origin::Token, observed.now)
