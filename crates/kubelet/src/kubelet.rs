@@ -1,7 +1,7 @@
 //! Builds and runs the kubelet: wires its parts together and starts their tasks.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,11 +102,14 @@ impl Kubelet {
             disk: disk.capacity as i64,
         };
         node::check_reserved(&config, &machine, linux::sysinfo::max_tasks()).map_err(Error::Machine)?;
-        let host_ips = match config.node_ips.is_empty() {
+        let host_ips: Vec<String> = match config.node_ips.is_empty() {
             false => config.node_ips.iter().map(ToString::to_string).collect(),
             true => vec![node::find_address().map_err(Error::Machine)?.to_string()],
         };
-        let address = SocketAddr::new(config.address, config.port);
+        // As in Go, 0.0.0.0 stands for both families; here only if the node has an IPv6 address.
+        let is_for_both = config.address.is_unspecified() && host_ips.iter().any(|ip| ip.contains(':'));
+        let address = if is_for_both { Ipv6Addr::UNSPECIFIED.into() } else { config.address };
+        let address = SocketAddr::new(address, config.port);
         let listener = linux::tcp::bind(address).await.map_err(|source| Error::Listen { address, source })?;
         let server = Server::build(&config, listener, client.clone())?;
         let healthz = match config.healthz {

@@ -7,12 +7,12 @@ use linux::netlink::{Address, Link};
 
 /// An address is announced on the interface whose network has it, or else on that of the node's IP. Pure.
 pub fn interface(
-    address: Ipv4Addr,
+    address: IpAddr,
     node_address: IpAddr,
     addresses: &[Address],
     links: &[Link],
 ) -> linux::Result<(u32, Mac)> {
-    let on_link = addresses.iter().filter(|own| own.prefix.contains(&IpAddr::V4(address)));
+    let on_link = addresses.iter().filter(|own| own.prefix.contains(&address));
     let of_node = addresses.iter().filter(|own| own.prefix.addr() == node_address);
     let found = on_link.chain(of_node).find_map(|own| {
         let link = links.iter().find(|link| link.index == own.index && !link.loopback)?;

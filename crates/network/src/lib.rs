@@ -11,6 +11,8 @@ pub mod cni;
 pub mod dns;
 mod file;
 pub mod firewall;
+mod ip_family;
+mod iptables;
 pub mod load_balancer;
 pub mod policy;
 mod program;

@@ -33,7 +33,7 @@ pub async fn hold(
             let mut addresses = netlink.addresses().await?;
             addresses.retain(|own| own.prefix != prefix);
             let interface =
-                announcement::interface(address, node_address, &addresses, &netlink.links().await?)?;
+                announcement::interface(address.into(), node_address, &addresses, &netlink.links().await?)?;
             netlink.lease_address(interface.0, prefix, LIFETIME_SECONDS).await?;
             held_on = Some(interface.0);
             if renewals < FIRST_ANNOUNCEMENTS || renewals % ANNOUNCE_EVERY == 0 {

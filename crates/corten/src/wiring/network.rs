@@ -110,8 +110,8 @@ pub async fn start(
     } else {
         status.report(Part::NodeRoutes, None);
     }
-    let (gateway_sender, gateway) = tokio::sync::watch::channel(None);
-    let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateway, metrics };
+    let (gateway_sender, gateways) = tokio::sync::watch::channel(Vec::new());
+    let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateways, metrics };
     traffic::start(directory, settings, node, world, parts)?;
     let network = PodNetwork {
         directory: directory.clone(),
@@ -153,7 +153,7 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
 pub fn firewall_config(directory: &Directory, ranges: Ranges) -> firewall::Config {
     firewall::Config {
         bridge: cni::names(&directory.root).bridge,
-        cluster_cidrs: ranges.pods.of_family(true).iter().map(|range| range.network()).collect(),
+        cluster_cidrs: ranges.pods.networks(),
         own_services: vec![ranges.api_server_address(), ranges.dns_address()],
     }
 }

@@ -1,7 +1,5 @@
 //! Connects the NetworkPolicy enforcer to the kubelet, and lets joined nodes read what it needs.
 
-use std::net::IpAddr;
-
 use anyhow::{Context, Result};
 use client::{Backoff, Client, Gvr};
 use kubelet::{Kubelet, NetworkGate};
@@ -71,11 +69,8 @@ pub async fn remove(directory: &Directory) -> Result<()> {
 
 fn config(directory: &Directory, settings: &Settings) -> policy::Config {
     policy::Config {
-        cluster_cidr: settings.ranges.pods.of_family(true).map(|range| range.network()),
-        dns_address: match settings.ranges.dns_address() {
-            IpAddr::V4(address) if settings.is_enabled(Feature::Dns) => Some(address),
-            _ => None,
-        },
+        cluster_cidrs: settings.ranges.pods.networks(),
+        dns_address: settings.is_enabled(Feature::Dns).then(|| settings.ranges.dns_address()),
         ..policy::Config::new(&settings.node_name, &cni::names(&directory.root))
     }
 }
@@ -83,12 +78,7 @@ fn config(directory: &Directory, settings: &Settings) -> policy::Config {
 fn gate(handle: policy::Handle) -> NetworkGate {
     Box::new(move |pod, addresses| {
         let handle = handle.clone();
-        Box::pin(async move {
-            match addresses.into_iter().find(IpAddr::is_ipv4) {
-                Some(IpAddr::V4(address)) => handle.admit(&pod, address).await,
-                _ => Ok(()),
-            }
-        })
+        Box::pin(async move { handle.admit(&pod, &addresses).await })
     })
 }
 

@@ -37,11 +37,11 @@ pub struct PodNetwork {
 }
 
 impl PodNetwork {
-    /// Runs until the shutdown. `addresses` gets the bridge's address.
+    /// Runs until the shutdown. `addresses` gets the bridge's addresses, that of the primary family first.
     ///
     /// # Errors
     /// If the first pod CIDR cannot be set up, or the DNS cannot listen.
-    pub async fn run(self, addresses: watch::Sender<Option<IpAddr>>) -> Result<()> {
+    pub async fn run(self, addresses: watch::Sender<Vec<IpAddr>>) -> Result<()> {
         // The DNS stops when the sender is dropped.
         let gateway = addresses.subscribe();
         let bridge =
@@ -69,8 +69,8 @@ impl PodNetwork {
     }
 
     /// Maintains the bridge. Tells the kubelet which pods have lost their network, and sends the bridge's
-    /// address to `gateway`.
-    async fn keep_bridge(&self, gateway: watch::Sender<Option<IpAddr>>) -> Result<()> {
+    /// addresses to `gateway`.
+    async fn keep_bridge(&self, gateway: watch::Sender<Vec<IpAddr>>) -> Result<()> {
         if !self.settings.has_own_pod_network() {
             return self.go_without_bridge(gateway).await;
         }
@@ -78,7 +78,7 @@ impl PodNetwork {
         self.informers.start(&self.shutdown);
         let tell = |laid: cni::BridgeState| {
             self.sandboxes.cut_off(laid.cut_off);
-            gateway.send_replace(laid.gateways.first().copied());
+            gateway.send_replace(laid.gateways);
         };
         let mtu = cni::narrow_mtu(self.settings.ranges.dns_address().is_ipv4()).await?;
         let config = cni::Config { mtu, ..cni_config(&self.directory, &self.settings) };
@@ -88,7 +88,7 @@ impl PodNetwork {
     }
 
     /// Under `--pod-network none`, pods reach the node at its own IP.
-    async fn go_without_bridge(&self, gateway: watch::Sender<Option<IpAddr>>) -> Result<()> {
+    async fn go_without_bridge(&self, gateway: watch::Sender<Vec<IpAddr>>) -> Result<()> {
         self.informers.start(&self.shutdown);
         // Only their IP families matter.
         let config = cni_config(&self.directory, &self.settings);
@@ -110,7 +110,7 @@ impl PodNetwork {
             );
             tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
         }
-        gateway.send_replace(Some(address));
+        gateway.send_replace(vec![address]);
         std::future::pending().await
     }
 
@@ -131,7 +131,7 @@ impl PodNetwork {
     /// Runs a DNS server at the bridge's address, and replaces it when that changes.
     async fn keep_dns(
         &self,
-        mut gateway: watch::Receiver<Option<IpAddr>>,
+        mut gateway: watch::Receiver<Vec<IpAddr>>,
         custom: &Informer<ConfigMap>,
     ) -> Result<()> {
         let mut server = self.former_dns(custom).await;
@@ -140,8 +140,9 @@ impl PodNetwork {
             let over = self.shutdown.child_token();
             let moved = async {
                 let _over = over.drop_guard_ref();
-                let other = gateway.wait_for(|now| now.is_some() && *now != at.map(|at| at.ip()));
-                other.await.ok().and_then(|now| *now)
+                let other =
+                    gateway.wait_for(|now| now.first().is_some_and(|now| Some(*now) != at.map(|at| at.ip())));
+                other.await.ok().and_then(|now| now.first().copied())
             };
             let serve = async {
                 if let Some((server, at)) = server.zip(at) {

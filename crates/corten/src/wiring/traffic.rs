@@ -1,7 +1,7 @@
 //! Starts what lets traffic in: the load balancer, the virtual IP, and the controller for Ingress and Gateway API.
 
 use std::io::Write as _;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -19,6 +19,7 @@ use super::network::status;
 use super::node::{Admin, Parts};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::dual_stack::family_name;
 use crate::cluster::options::Feature;
 use crate::cluster::problems::{Problem, Problems};
 use crate::logging::RotatingLog;
@@ -33,8 +34,8 @@ pub struct Node<'a> {
     pub informers: &'a SharedInformers,
     /// Only on the machine of the control plane.
     pub admin: Option<&'a Admin>,
-    /// The address of the pod bridge.
-    pub gateway: watch::Receiver<Option<IpAddr>>,
+    /// The addresses of the pod bridge.
+    pub gateways: watch::Receiver<Vec<IpAddr>>,
     pub metrics: MetricsSources,
 }
 
@@ -76,7 +77,7 @@ pub fn start(
 
     hold_virtual_ip(directory, settings, leads, parts);
 
-    let config = ingress_config(directory, settings, node.gateway, leads.clone(), world)?;
+    let config = ingress_config(directory, settings, node.gateways, leads.clone(), world)?;
     let ingress =
         controller::Controller::build(config, admin, node.informers, world.entropy.clone(), shutdown);
     let routing = ingress.routing();
@@ -146,7 +147,14 @@ pub fn validate(settings: &Settings) -> Result<()> {
             "--vip {vip}: give a free address on the servers' network, which no node, pod or Service has"
         );
     }
-    pool(settings)?;
+    let pool = pool(settings)?;
+    for is_ipv4 in [true, false] {
+        let family = family_name(is_ipv4);
+        ensure!(
+            !pool.has_family(is_ipv4) || settings.ranges.services.of_family(is_ipv4).is_some(),
+            "--load-balancer-pool has {family} addresses, and the cluster has no {family} CIDR"
+        );
+    }
     ports(settings)?;
     acme_config(settings)?;
     for host in
@@ -208,7 +216,7 @@ fn acme_config(settings: &Settings) -> Result<Option<acme::Config>> {
 fn ingress_config(
     directory: &Directory,
     settings: &Settings,
-    gateway: watch::Receiver<Option<IpAddr>>,
+    gateways: watch::Receiver<Vec<IpAddr>>,
     leads: watch::Receiver<bool>,
     world: &World,
 ) -> Result<controller::Config> {
@@ -221,9 +229,9 @@ fn ingress_config(
             Some(false) => controller::Mode::Disabled,
             None => controller::Mode::AwaitingOptIn,
         },
-        address: options.vip.map_or(settings.advertise_address, IpAddr::V4),
+        addresses: options.vip.map_or_else(|| settings.node_ips().iter().collect(), |vip| vec![vip.into()]),
         leads,
-        bind_address: Ipv4Addr::UNSPECIFIED.into(),
+        bind_address: settings.ranges.wildcard_address(),
         http_port,
         shared_hosts: options.ingress_shared_hosts.clone(),
         acme: acme_config(settings)?,
@@ -232,7 +240,7 @@ fn ingress_config(
             limits: Limits::for_open_files(open_files),
             https_port,
             mark: Some(network::policy::INGRESS_MARK),
-            source_address: gateway,
+            source_addresses: gateways,
             access_log: options
                 .ingress_access_log
                 .filter(|is_on| *is_on)

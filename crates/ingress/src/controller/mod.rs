@@ -56,8 +56,8 @@ pub enum Mode {
 
 pub struct Config {
     pub mode: Mode,
-    /// The server's address, or the virtual IP, which statuses name.
-    pub address: IpAddr,
+    /// The server's addresses, or the virtual IP, which statuses name.
+    pub addresses: Vec<IpAddr>,
     /// Every server serves requests. Only the one that leads writes statuses and events, and orders certificates.
     pub leads: watch::Receiver<bool>,
     /// The address that ports are bound to.
@@ -101,15 +101,17 @@ impl Controller {
         let (client, clock) = (client.with_user_agent(AGENT), config.proxy.clock.clone());
         let recorder = Recorder::start(client.clone(), AGENT, "", clock.clone(), shutdown.clone());
         let routing = Arc::<Routing>::default();
+        let ports = [config.http_port, config.proxy.https_port];
         let own =
-            [config.http_port, config.proxy.https_port].map(|port| SocketAddr::new(config.address, port));
+            config.addresses.iter().flat_map(|address| ports.map(|port| SocketAddr::new(*address, port)));
+        let own = Vec::from_iter(own);
         let start_acme = |acme| {
             Acme::start(acme, client.clone(), routing.clone(), recorder.clone(), clock.clone(), shutdown)
         };
         Controller {
             observer: Observer::start(client.clone(), informers, entropy, config.mode, shutdown),
             classes: Classes::default(),
-            planner: Planner::new(config.shared_hosts.clone(), own.into()),
+            planner: Planner::new(config.shared_hosts.clone(), own),
             gateways: gateway::Plan::default(),
             ports: Ports::new(config.proxy.clone(), config.bind_address, routing.clone()),
             statuses: StatusWriter::start(client.clone(), shutdown),
@@ -174,7 +176,7 @@ impl Controller {
         affected.append(&mut dirty.ingresses);
         if self
             .ports
-            .reconcile(self.wanted_ports(), self.observer.ports_of_services(self.config.address))
+            .reconcile(self.wanted_ports(), self.observer.ports_of_services(&self.config.addresses))
             .await
         {
             affected.extend(self.planner.keys().cloned());
@@ -218,7 +220,7 @@ impl Controller {
         if let Some(objects) = objects {
             let context = gateway::Context {
                 references: self.observer.references(),
-                address: self.config.address,
+                addresses: &self.config.addresses,
                 ingress_ports: [self.config.http_port, self.config.proxy.https_port],
                 shared_hosts: &self.config.shared_hosts,
                 port_failures: self.ports.failures(),
@@ -303,16 +305,17 @@ impl Controller {
         }
         self.events.set_for_ingress(key, reference(&*ingress), warnings);
 
-        let address = (is_served && http_failure.is_none()).then_some(self.config.address);
-        let is_known = ownership::is_empty_or(&ingress, self.config.address);
+        let addresses = if is_served && http_failure.is_none() { &self.config.addresses[..] } else { &[] };
+        let is_known = ownership::is_empty_or(&ingress, &self.config.addresses);
         let may_write = match ownership {
             Some(Ownership::Ours { has_foreign_status }) => !has_foreign_status,
             Some(Ownership::Former) => true,
             Some(_) => false,
             None => is_served && is_known,
         };
-        if may_write && !ownership::has_only(&ingress, address) {
-            let entries = address.map_or(Value::Null, |address| json!([{"ip": address.to_string()}]));
+        if may_write && !ownership::has_only(&ingress, addresses) {
+            let entries = Vec::from_iter(addresses.iter().map(|address| json!({"ip": address.to_string()})));
+            let entries = if entries.is_empty() { Value::Null } else { json!(entries) };
             let version = ingress.metadata.resource_version.as_deref().unwrap_or_default();
             self.statuses.write(
                 Ingress::gvr(),

@@ -206,11 +206,11 @@ impl Observer {
     }
 
     /// The ports of an address that lead to LoadBalancer Services. They can be bound, but get no connection.
-    pub fn ports_of_services(&self, address: IpAddr) -> BTreeSet<u16> {
+    pub fn ports_of_services(&self, addresses: &[IpAddr]) -> BTreeSet<u16> {
         self.balanced_ports
             .values()
             .flatten()
-            .filter(|(own, _)| *own == address)
+            .filter(|(own, _)| addresses.contains(own))
             .map(|(_, port)| *port)
             .collect()
     }

@@ -33,16 +33,16 @@ fn addresses(ingress: &Ingress) -> &[IngressLoadBalancerIngress] {
     ingress.status.load_balancer.as_ref().and_then(|status| status.ingress.as_deref()).unwrap_or_default()
 }
 
-/// Whether the status has this address and no other.
-pub fn has_only(ingress: &Ingress, address: Option<IpAddr>) -> bool {
+/// Whether the status has these addresses and no other.
+pub fn has_only(ingress: &Ingress, own: &[IpAddr]) -> bool {
     addresses(ingress)
         .iter()
         .map(|entry| entry.ip.clone())
-        .eq(address.map(|address| Some(address.to_string())))
+        .eq(own.iter().map(|address| Some(address.to_string())))
 }
 
-pub fn is_empty_or(ingress: &Ingress, address: IpAddr) -> bool {
-    has_only(ingress, None) || has_only(ingress, Some(address))
+pub fn is_empty_or(ingress: &Ingress, own: &[IpAddr]) -> bool {
+    has_only(ingress, &[]) || has_only(ingress, own)
 }
 
 pub async fn find(
@@ -67,9 +67,9 @@ pub async fn find(
         None => name == Some(CLASS_NAME) || (name.is_none() && config.mode != Mode::Enabled),
     };
     let is_certain =
-        name.is_some() && is_ours && config.mode == Mode::Enabled && has_only(ingress, Some(config.address));
+        name.is_some() && is_ours && config.mode == Mode::Enabled && has_only(ingress, &config.addresses);
     // Behind a LoadBalancer Service, another controller has the same address as we do.
-    let may_be_ours = is_ours || has_only(ingress, Some(config.address));
+    let may_be_ours = is_ours || has_only(ingress, &config.addresses);
     let has_our_status =
         has_status && (is_certain || (may_be_ours && is_status_ours(client, ingress).await?));
     let has_foreign_status = has_status && !has_our_status;

@@ -52,8 +52,8 @@ pub struct Config {
     pub https_port: u16,
     /// The socket mark of connections to backends. Setting one needs `CAP_NET_ADMIN`.
     pub mark: Option<u32>,
-    /// Their source address.
-    pub source_address: watch::Receiver<Option<IpAddr>>,
+    /// Their source address, for each IP family.
+    pub source_addresses: watch::Receiver<Vec<IpAddr>>,
     pub access_log: Option<AccessLog>,
     pub clock: Arc<dyn Clock>,
 }

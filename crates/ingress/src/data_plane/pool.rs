@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -183,8 +183,9 @@ pub async fn dial(state: &State, address: SocketAddr) -> io::Result<TcpStream> {
     if let Some(mark) = state.config.mark {
         setsockopt(&socket, sockopt::Mark, &mark)?;
     }
-    let source = *state.config.source_address.borrow();
-    if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
+    let is_same_family = |source: &IpAddr| source.is_ipv4() == address.is_ipv4();
+    let source = state.config.source_addresses.borrow().iter().copied().find(is_same_family);
+    if let Some(source) = source {
         // Otherwise each connection would take a port from all destinations. Not every kernel has the option.
         let _ = setsockopt(&socket, sockopt::IpBindAddressNoPort, &true);
         socket.bind(SocketAddr::new(source, 0))?;

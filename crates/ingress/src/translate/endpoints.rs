@@ -45,7 +45,16 @@ pub fn resolve(
     let (name, port_name) = (&target.service.name, port.name.as_deref().unwrap_or_default());
 
     let (mut ready, mut terminating, mut refused) = (BTreeSet::new(), BTreeSet::new(), None);
+    // A dual-stack Service lists each pod in both families.
+    let families = service.spec.as_ref().and_then(|spec| spec.ip_families.as_deref()).unwrap_or_default();
+    let has_slice = |family: &String| {
+        references.slices_of(&target.service).into_iter().any(|it| it.address_type == *family)
+    };
+    let secondary = families.get(1).filter(|_| has_slice(&families[0]));
     for slice in references.slices_of(&target.service) {
+        if secondary == Some(&slice.address_type) {
+            continue;
+        }
         let port =
             slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == port_name);
         let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) else { continue };

@@ -90,7 +90,7 @@ impl Cluster {
     pub fn apply(&mut self, mut changes: Changes) -> usize {
         let context = gateway::Context {
             references: &self.references,
-            address: [192, 0, 2, 1].into(),
+            addresses: &[[192, 0, 2, 1].into()],
             ingress_ports: [80, 443],
             shared_hosts: &self.shared_hosts,
             port_failures: &self.port_failures,

@@ -53,7 +53,7 @@ impl Proxy {
             limits,
             https_port: 443,
             mark: None,
-            source_address: tokio::sync::watch::channel(None).1,
+            source_addresses: tokio::sync::watch::channel(Vec::new()).1,
             access_log: Some(Arc::new(move |line| lines.lock().unwrap().push_str(line))),
             clock: Arc::new(linux::time::SystemClock),
         };
@@ -139,7 +139,7 @@ impl Proxy {
         };
         let context = gateway::Context {
             references: &self.references,
-            address: self.http.ip(),
+            addresses: &[self.http.ip()],
             ingress_ports: [80, 443],
             shared_hosts: &[],
             port_failures: &Default::default(),

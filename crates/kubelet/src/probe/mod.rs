@@ -21,7 +21,7 @@ use crate::events::Events;
 use crate::pod::plan::{Health, HealthByContainer};
 use crate::pod::runtime_state::{self, PodRuntimeState};
 use crate::pod::spec;
-use crate::pod::status::ProbeStatus;
+use crate::pod::status::{ProbeStatus, sorted_ips};
 use state::{Outcome, Series};
 
 /// The number of attempts for a probe that cannot be executed.
@@ -119,7 +119,7 @@ impl Probes {
     ) {
         let uid = spec::uid(pod);
         let ips = if spec::host_network(pod) { host_ips } else { observed.ips() };
-        let ip = ips.first().cloned().unwrap_or_default();
+        let ip = sorted_ips(ips, host_ips).into_iter().next().unwrap_or_default();
         let mut containers = lock(&self.containers);
         containers.retain(|id, e| e.uid != uid || observed.running().any(|c| &c.id == id));
         for seen in observed.running() {

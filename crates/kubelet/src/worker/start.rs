@@ -129,6 +129,7 @@ impl Worker {
         if spec::host_network(pod) {
             ips = self.context.pod_host_ips();
         }
+        let ips = status::sorted_ips(&ips, &self.context.host_ips);
         let sources = self.sources(pod).await?;
         let site = SandboxContext { sandbox_id, sandbox, ips, sources };
 

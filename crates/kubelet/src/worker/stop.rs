@@ -14,7 +14,7 @@ use crate::lifecycle;
 use crate::log_rotation::files;
 use crate::pod::plan::KillReason;
 use crate::pod::runtime_state::{Container, PodRuntimeState, Sandbox, State};
-use crate::pod::{restart_all, spec};
+use crate::pod::{restart_all, spec, status};
 
 /// The minimum grace period in seconds, so that a container is not killed while it is already exiting.
 const MIN_GRACE_PERIOD: i64 = 2;
@@ -74,7 +74,7 @@ impl Worker {
             return self.context.pod_host_ips().first().cloned().unwrap_or_default();
         }
         let observed = self.context.runtime.observe(spec::uid(pod)).await.unwrap_or_default();
-        observed.ips().first().cloned().unwrap_or_default()
+        status::sorted_ips(observed.ips(), &self.context.host_ips).into_iter().next().unwrap_or_default()
     }
 
     /// The grace period of a container that is killed individually.

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::program;
+use crate::ip_family::IpFamily;
+use crate::iptables;
 
 /// Has one rule for each pod, which jumps to the pod's chain.
 const DISPATCH: &str = "CNI-HOSTPORT-DNAT";
@@ -14,32 +15,24 @@ const SET_MARK: &str = "CNI-HOSTPORT-SETMARK";
 const SHARED: [&str; 3] = [DISPATCH, SET_MARK, "CNI-HOSTPORT-MASQ"];
 
 /// Removes the host ports of a network, and then the shared chains if no other network has a rule in them.
-pub async fn remove(network: &str) -> linux::Result<()> {
+pub async fn remove(network: &str, family: IpFamily) -> linux::Result<()> {
+    let list = || iptables::list(family, "nat");
     // The plugin cannot have written to a table that iptables cannot read.
     let Ok(mut listing) = list().await else { return Ok(()) };
     let own = own_removal(network, &listing);
     if !own.is_empty() {
-        apply(&own).await?;
+        iptables::apply(family, "nat", &own).await?;
         listing = list().await?;
     }
     let shared = shared_removal(&listing);
     if !shared.is_empty()
-        && let Err(error) = apply(&shared).await
+        && let Err(error) = iptables::apply(family, "nat", &shared).await
         // Otherwise another network has added a host port meanwhile, or has removed the chains.
         && list().await? == listing
     {
         return Err(error);
     }
     Ok(())
-}
-
-async fn list() -> linux::Result<String> {
-    program::output("iptables", &["-w", "5", "-t", "nat", "-S"], "").await
-}
-
-async fn apply(lines: &str) -> linux::Result<()> {
-    let script = format!("*nat\n{lines}COMMIT\n");
-    program::output("iptables-restore", &["-w", "5", "--noflush"], &script).await.map(drop)
 }
 
 /// The rules of a listing: chain, the rule without `-A`, target.

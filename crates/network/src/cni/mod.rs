@@ -13,6 +13,7 @@
 //! pod, from an address that the client never connected to.
 
 mod host_ports;
+mod ipv6;
 mod leases;
 mod reconcile;
 mod sweep;
@@ -29,6 +30,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use tree::{Value, json};
 
+use crate::ip_family::IpFamily;
 use crate::status::{Failure, Part};
 
 /// The configuration of a node's pod network.
@@ -165,22 +167,24 @@ async fn load_module() {
 pub async fn repair(config: &Config) -> Result<Setup, Error> {
     let text = conflist(config)?;
     let mut done = Setup::default();
+    let (netlink, has_ipv6) = (Netlink::connect()?, !config.pod_cidrs.iter().all(IpNet::is_ipv4));
+    if has_ipv6 {
+        ipv6::keep_router_advertisements(&netlink).await?;
+    }
     kernel_settings(config, &mut done)?;
-    let netlink = Netlink::connect()?;
     if !netlink.link(&config.bridge).await?.is_some_and(|link| link.up) {
         done.made.push(format!("the bridge {}", config.bridge));
     }
     let bridge = netlink.ensure_bridge(&config.bridge).await?;
+    if has_ipv6 {
+        ipv6::configure_bridge(&config.bridge)?;
+    }
+    if let Some(gateway) = config.pod_cidrs.first().and_then(gateway) {
+        // Otherwise the bridge takes the lowest MAC address of its ports, which changes while pods are running.
+        netlink.ensure_mac(bridge.index, bridge_mac(gateway)).await?;
+    }
     for cidr in &config.pod_cidrs {
         let gateway = gateway(cidr).ok_or(Error::Range(*cidr))?;
-        if let IpAddr::V4(v4) = gateway {
-            // Otherwise the bridge takes the lowest MAC address of its ports, which changes while pods are
-            // running.
-            let [a, b, c, d] = v4.octets();
-            netlink.ensure_mac(bridge.index, [0x0a, 0x58, a, b, c, d]).await?;
-        } else {
-            sysctl::ensure(&format!("net/ipv6/conf/{}/accept_dad", config.bridge), "0")?;
-        }
         let own = IpNet::new_assert(gateway, cidr.prefix_len());
         for found in netlink.addresses().await? {
             if found.index == bridge.index && is_outdated(found.prefix, own) {
@@ -189,6 +193,9 @@ pub async fn repair(config: &Config) -> Result<Setup, Error> {
         }
         if netlink.ensure_address(bridge.index, own).await? {
             done.made.push(format!("the address {own}"));
+        }
+        if gateway.is_ipv6() {
+            ipv6::wait_until_usable(gateway).await;
         }
         done.gateways.push(gateway);
     }
@@ -226,6 +233,18 @@ pub async fn repair(config: &Config) -> Result<Setup, Error> {
 fn is_outdated(found: IpNet, own: IpNet) -> bool {
     let link_local = matches!(found.addr(), IpAddr::V6(v6) if v6.is_unicast_link_local());
     found != own && found.is_ipv4() == own.is_ipv4() && !link_local
+}
+
+/// A locally administered MAC address, derived from the gateway.
+fn bridge_mac(gateway: IpAddr) -> [u8; 6] {
+    let [a, b, c, d] = match gateway {
+        IpAddr::V4(address) => address.octets(),
+        IpAddr::V6(address) => {
+            let bits = u128::from(address);
+            ((bits >> 64) as u32 ^ bits as u32).to_be_bytes()
+        }
+    };
+    [0x0a, 0x58, a, b, c, d]
 }
 
 fn kernel_settings(config: &Config, done: &mut Setup) -> Result<(), Error> {
@@ -281,7 +300,13 @@ pub async fn cleanup(config: &Config) -> Result<(), Error> {
     let removed = fs::remove_dir_all(&path);
     gone(path, removed)?;
     sweep::remove_results(&config.network);
-    Ok(host_ports::remove(&config.network).await?)
+    for family in IpFamily::ALL {
+        let mut cidrs = config.pod_cidrs.iter().chain(&config.service_cidrs);
+        if family == IpFamily::V4 || cidrs.any(|cidr| family.has(cidr.addr())) {
+            host_ports::remove(&config.network, family).await?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 use linux::netlink::IpNet;
 
 use super::listing::Table;
+use crate::ip_family::IpFamily;
 use crate::program;
 use crate::status::Failure;
 
@@ -17,7 +18,8 @@ const ZONE: &str = "--zone=trusted";
 pub fn without_zone(table: &Table, cidrs: &[IpNet]) -> Vec<IpNet> {
     let rules = || table.chains.iter().flat_map(|chain| &chain.rules);
     let has_zone = |cidr: &IpNet| {
-        let dispatch = ["goto", "jump"].map(|verb| format!("ip saddr {cidr} {verb} "));
+        let dispatch = ["goto", "jump"]
+            .map(|verb| format!("{} saddr {cidr} {verb} ", IpFamily::of(cidr.addr()).keyword()));
         rules().any(|rule| dispatch.iter().any(|start| rule.starts_with(start)))
     };
     cidrs.iter().copied().filter(|cidr| !has_zone(cidr)).collect()

@@ -1,5 +1,6 @@
 //! Parses the nftables tables of other programs from the output of `nft list`.
 
+use crate::ip_family::IpFamily;
 use crate::program;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -19,12 +20,16 @@ pub struct Chain {
 }
 
 impl Table {
-    /// The base chains that see the IPv4 traffic of pods, without those of iptables and of our proxies.
+    pub fn sees(&self, family: IpFamily) -> bool {
+        self.name.split(' ').next().is_some_and(|own| own == "inet" || own == family.keyword())
+    }
+
+    /// The base chains that may see the traffic of pods, without those of iptables and of our proxies.
     pub fn filters(&self) -> impl Iterator<Item = &Chain> {
         let (family, name) = self.name.split_once(' ').unwrap_or_default();
-        let counts = matches!(family, "ip" | "inet") && !name.starts_with("corten-");
+        let counts = matches!(family, "ip" | "ip6" | "inet") && !name.starts_with("corten-");
         self.chains.iter().filter(move |chain| {
-            let is_of_iptables = family == "ip"
+            let is_of_iptables = family != "inet"
                 && matches!(name, "filter" | "mangle" | "security")
                 && matches!(chain.name.as_str(), "INPUT" | "FORWARD");
             counts && !is_of_iptables && matches!(chain.hook.as_deref(), Some("input" | "forward"))

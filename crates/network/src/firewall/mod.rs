@@ -17,9 +17,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use linux::netlink::IpNet;
-use linux::{iptables, nftables};
+use linux::nftables;
 use tokio::time::{sleep, timeout};
 
+use crate::ip_family::IpFamily;
+use crate::iptables;
 use crate::status::{Failure, Part, Status};
 
 /// How often to check whether the firewall was reloaded.
@@ -29,7 +31,7 @@ const FIREWALLD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long node startup waits for the first pass: more than twice as long as `iptables` waits for its lock.
 const FIRST_PASS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The traffic to allow. IPv4 only.
+/// The traffic to allow.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Forwarding from and to this bridge is allowed.
@@ -41,15 +43,28 @@ pub struct Config {
     pub own_services: Vec<IpAddr>,
 }
 
+impl Config {
+    /// Those of the pods.
+    fn families(&self) -> Vec<IpFamily> {
+        let is_used = |family: &IpFamily| self.cluster_cidrs.iter().any(|cidr| family.has(cidr.addr()));
+        IpFamily::ALL.into_iter().filter(is_used).collect()
+    }
+}
+
 /// Inserts our iptables rules into the chains that need them, and returns whether anything changed.
 ///
 /// # Errors
 /// Also if the table cannot be listed, although the bridge's traffic is then still allowed.
 pub async fn open(config: &Config) -> linux::Result<bool> {
-    match iptables::list().await {
-        Ok(listing) => apply(&plan::plan(config, &listing)).await,
-        Err(error) => native_nft::allow_forwarding(&config.bridge).await.and(Err(error)),
+    let mut result = Ok(false);
+    for family in config.families() {
+        let opened = match list(family).await {
+            Ok(listing) => apply(family, &plan::plan(config, family, &listing)).await,
+            Err(error) => native_nft::allow_forwarding(family, &config.bridge).await.and(Err(error)),
+        };
+        result = result.and_then(|has_changed| Ok(opened? || has_changed));
     }
+    result
 }
 
 /// Opens every firewall once, within fifteen seconds. The returned future repeats that periodically until it
@@ -157,9 +172,16 @@ pub struct Inspection {
 /// Inspects the firewalls without changing them. Needs root.
 pub async fn inspect(config: &Config) -> Inspection {
     let mut found = Inspection::default();
-    let (rules, tables) = tokio::join!(iptables::list(), listing::firewalls());
-    match rules {
-        Ok(listing) => found.iptables_is_closed = !plan::plan(config, &listing).is_empty(),
+    let is_closed = async {
+        let mut is_closed = false;
+        for family in config.families() {
+            is_closed |= !plan::plan(config, family, &list(family).await?).is_empty();
+        }
+        linux::Result::Ok(is_closed)
+    };
+    let (is_closed, tables) = tokio::join!(is_closed, listing::firewalls());
+    match is_closed {
+        Ok(is_closed) => found.iptables_is_closed = is_closed,
         Err(error) => found.failures.push((Part::Iptables, iptables_failure(config, &error))),
     }
     let failure = match &tables {
@@ -178,10 +200,13 @@ pub async fn inspect(config: &Config) -> Inspection {
 /// Removes what [`reconcile`] has added.
 pub async fn cleanup(config: &Config) -> linux::Result<()> {
     let bridge = &config.bridge;
-    let removed = match iptables::list().await {
-        Ok(listing) => apply(&plan::removal(bridge, &listing)).await.map(drop),
-        Err(_) => native_nft::forbid_forwarding(bridge).await,
-    };
+    let mut removed = Ok(());
+    for family in config.families() {
+        removed = removed.and(match list(family).await {
+            Ok(listing) => apply(family, &plan::removal(bridge, &listing)).await.map(drop),
+            Err(_) => native_nft::forbid_forwarding(family, bridge).await,
+        });
+    }
     // firewalld is opened only if this can be listed.
     let tables = listing::firewalls().await.unwrap_or_default();
     if let Some(table) = tables.iter().find(|table| table.name == firewalld::TABLE) {
@@ -195,6 +220,18 @@ fn comment(bridge: &str) -> String {
     format!("corten {bridge}")
 }
 
-async fn apply(lines: &str) -> linux::Result<bool> {
-    if lines.is_empty() { Ok(false) } else { iptables::apply(lines).await.map(|()| true) }
+async fn list(family: IpFamily) -> linux::Result<String> {
+    match family {
+        IpFamily::V4 => linux::iptables::list().await,
+        IpFamily::V6 => iptables::list(family, "filter").await,
+    }
+}
+
+async fn apply(family: IpFamily, lines: &str) -> linux::Result<bool> {
+    match family {
+        _ if lines.is_empty() => return Ok(false),
+        IpFamily::V4 => linux::iptables::apply(lines).await?,
+        IpFamily::V6 => iptables::apply(family, "filter", lines).await?,
+    }
+    Ok(true)
 }

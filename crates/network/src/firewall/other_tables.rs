@@ -5,12 +5,14 @@ use linux::netlink::IpNet;
 
 use super::Config;
 use super::listing::{Chain, Table};
+use crate::ip_family::IpFamily;
 use crate::status::Failure;
 
 /// A failure whose remedy is the rules to add, if a chain drops by default and has no rule for pods.
 pub fn examine(config: &Config, tables: &[Table]) -> Option<Failure> {
     let (mut names, mut commands, mut is_certain) = (Vec::new(), String::new(), false);
-    for table in tables.iter().filter(|table| table.name != super::firewalld::TABLE) {
+    let sees_pods = |table: &&Table| config.families().into_iter().any(|family| table.sees(family));
+    for table in tables.iter().filter(sees_pods).filter(|table| table.name != super::firewalld::TABLE) {
         for chain in table.filters().filter(|chain| drops_by_default(chain)) {
             let is_input = chain.hook.as_deref() == Some("input");
             let accepting = accepting_rules(table, chain);
@@ -20,7 +22,7 @@ pub fn examine(config: &Config, tables: &[Table]) -> Option<Failure> {
             // Other rules may cover pods in ways that are not understood here.
             is_certain |= accepting.iter().all(|rule| is_for_others(rule, is_input));
             names.push(format!("{} {}", table.name, chain.name));
-            for rule in wanted(config, is_input) {
+            for rule in wanted(config, table, is_input) {
                 commands += &format!("sudo nft 'insert rule {} {} {rule} accept'\n", table.name, chain.name);
             }
         }
@@ -33,14 +35,19 @@ pub fn examine(config: &Config, tables: &[Table]) -> Option<Failure> {
 }
 
 /// The rules for the same traffic that is allowed in iptables.
-fn wanted(config: &Config, is_input: bool) -> Vec<String> {
+fn wanted(config: &Config, table: &Table, is_input: bool) -> Vec<String> {
     let bridge = &config.bridge;
     if is_input {
         return vec![format!("iifname \"{bridge}\" ct status dnat")];
     }
     let mut rules = vec![format!("iifname \"{bridge}\""), format!("oifname \"{bridge}\"")];
     for pods in &config.cluster_cidrs {
-        rules.extend(["daddr", "saddr"].map(|side| format!("ip {side} {pods} ct status dnat")));
+        let family = IpFamily::of(pods.addr());
+        if table.sees(family) {
+            rules.extend(
+                ["daddr", "saddr"].map(|side| format!("{} {side} {pods} ct status dnat", family.keyword())),
+            );
+        }
     }
     rules
 }

@@ -4,19 +4,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Config, comment};
+use crate::ip_family::IpFamily;
 
 /// The `iptables-restore` lines that bring a `listing` of `iptables -S` to the desired state; empty if
 /// nothing must change.
-pub fn plan(config: &Config, listing: &str) -> String {
+pub fn plan(config: &Config, family: IpFamily, listing: &str) -> String {
     let (table, bridge) = (Table::read(listing), &config.bridge);
     // Spelled as `iptables -S` prints it.
     const TRANSLATED: &str = "-m conntrack --ctstate DNAT";
-    let input = config.own_services.iter().map(|ip| format!("-i {bridge} {TRANSLATED} --ctorigdst {ip}"));
+    let own = config.own_services.iter().filter(|ip| family.has(**ip));
+    let mut input = Vec::from_iter(own.map(|ip| format!("-i {bridge} {TRANSLATED} --ctorigdst {ip}")));
+    if family == IpFamily::V6 {
+        // Unlike ARP, neighbour solicitations and advertisements are filtered.
+        input
+            .extend([135, 136].map(|kind| format!("-i {bridge} -p ipv6-icmp -m icmp6 --icmpv6-type {kind}")));
+    }
     let mut forward = vec![format!("-i {bridge}"), format!("-o {bridge}")];
-    for pods in &config.cluster_cidrs {
+    for pods in config.cluster_cidrs.iter().filter(|cidr| family.has(cidr.addr())) {
         forward.extend(["-d", "-s"].map(|side| format!("{side} {pods} {TRANSLATED}")));
     }
-    table.change("INPUT", bridge, &Vec::from_iter(input)) + &table.change("FORWARD", bridge, &forward)
+    table.change("INPUT", bridge, &input) + &table.change("FORWARD", bridge, &forward)
 }
 
 /// The lines that delete all rules of a bridge.

@@ -1,7 +1,7 @@
 //! Chooses the node that announces each pool address, and records it in a Lease.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -19,15 +19,15 @@ use super::{LEASE_LABEL, LEASE_NAMESPACE};
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(22);
 
 /// The nodes that can serve each address.
-pub type Candidates = BTreeMap<Ipv4Addr, Vec<String>>;
+pub type Candidates = BTreeMap<IpAddr, Vec<String>>;
 
 /// A holder stays while it can serve, since a move breaks connections. A free address goes to the node that has
 /// the fewest. Pure.
 fn plan(
     candidates: &Candidates,
-    holders: &BTreeMap<Ipv4Addr, String>,
+    holders: &BTreeMap<IpAddr, String>,
     lost: &BTreeSet<String>,
-) -> BTreeMap<Ipv4Addr, String> {
+) -> BTreeMap<IpAddr, String> {
     let mut candidates = candidates.clone();
     for nodes in candidates.values_mut() {
         prefer(nodes, |node| !lost.contains(node));
@@ -45,9 +45,17 @@ fn plan(
     chosen
 }
 
+/// A label cannot have colons, nor end in a dash.
+fn label(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(address) => address.to_string(),
+        IpAddr::V6(address) => address.segments().map(|segment| format!("{segment:x}")).join("-"),
+    }
+}
+
 /// The address of one of our Leases, and the node that holds it.
-pub fn holder(lease: &Lease) -> Option<(Ipv4Addr, String)> {
-    let address = lease.metadata.labels.as_ref()?.get(LEASE_LABEL)?.parse().ok()?;
+pub fn holder(lease: &Lease) -> Option<(IpAddr, String)> {
+    let address = lease.metadata.labels.as_ref()?.get(LEASE_LABEL)?.replace('-', ":").parse().ok()?;
     Some((address, lease.spec.as_ref()?.holder_identity.clone()?))
 }
 
@@ -96,19 +104,19 @@ pub async fn reconcile(
     clock: &dyn Clock,
     candidates: &Candidates,
     lost: &BTreeSet<String>,
-) -> client::Result<Vec<(Ipv4Addr, String)>> {
+) -> client::Result<Vec<(IpAddr, String)>> {
     let mut leases = client.list::<Lease>(LEASE_NAMESPACE, &ListParams::labels(LEASE_LABEL)).await?.items;
     let holders = BTreeMap::from_iter(leases.iter().filter_map(holder));
     let mut moved = Vec::new();
     for (address, node) in plan(candidates, &holders, lost) {
-        let name = format!("corten-lb-{}", address.to_string().replace('.', "-"));
+        let name = format!("corten-lb-{}", label(address).replace('.', "-"));
         let present = leases.iter().position(|lease| lease.name() == name).map(|at| leases.swap_remove(at));
         if holders.get(&address) == Some(&node) {
             continue;
         }
         let (exists, mut lease) = (present.is_some(), present.unwrap_or_default());
         (lease.metadata.namespace, lease.metadata.name) = (Some(LEASE_NAMESPACE.into()), Some(name));
-        lease.metadata.labels.get_or_insert_default().insert(LEASE_LABEL.into(), address.to_string());
+        lease.metadata.labels.get_or_insert_default().insert(LEASE_LABEL.into(), label(address));
         let spec = lease.spec.get_or_insert_default();
         spec.holder_identity = Some(node.clone());
         spec.acquire_time = Some(MicroTime(clock.now()));
@@ -129,7 +137,7 @@ mod tests {
     #[test]
     fn an_address_moves_only_when_its_node_cannot_serve_it() {
         let words = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
-        let addresses = || (1..).map(|last| Ipv4Addr::new(192, 0, 2, last));
+        let addresses = || (1..).map(|last| IpAddr::from([192, 0, 2, last]));
         for (nodes, holders, lost, expect) in [
             ("a b", "", "", "a b a"),
             ("a b", "b b b", "", "b b b"),

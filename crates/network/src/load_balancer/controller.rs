@@ -194,7 +194,7 @@ impl Controller {
                 }
             }
             match decision {
-                Decision::PoolAddress(address, nodes) => drop(candidates.insert(*address, nodes.clone())),
+                Decision::PoolAddresses(all) => candidates.extend(all.iter().cloned()),
                 Decision::Pending { reason, .. } => needs_recheck |= *reason == "PortConflict",
                 _ => {}
             }
@@ -249,7 +249,7 @@ impl Controller {
         match announcers::reconcile(&self.client, &*self.clock, &candidates, &lost).await {
             Ok(moved) => {
                 for (address, node) in moved {
-                    let has_it = |decision: &Decision| matches!(decision, Decision::PoolAddress(own, _) if *own == address);
+                    let has_it = |decision: &Decision| matches!(decision, Decision::PoolAddresses(all) if all.iter().any(|(own, _)| *own == address));
                     if let Some((service, _)) = decisions.iter().find(|(_, decision)| has_it(decision)) {
                         let message = format!("the node {node} announces {address}");
                         recorder.event(&**service, EventType::Normal, "AddressAnnounced", message);

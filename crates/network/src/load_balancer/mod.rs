@@ -1,7 +1,7 @@
 //! Gives Services of type LoadBalancer their addresses. The Service proxy does the forwarding.
 //!
 //! [`Controller`] runs with the control plane. `plan` chooses each Service's addresses: those of the nodes,
-//! or one of a [`Pool`]. `announcers` chooses the node that answers ARP for a pool address, and the controller
+//! or one of a [`Pool`]. `announcers` chooses the node that answers ARP or neighbour discovery for a pool address, and the controller
 //! records that in a Lease. [`speak`] runs on every node, and answers for the Leases that the node holds:
 //! `docs/decisions/0021-load-balancer.md`.
 //!
@@ -10,6 +10,7 @@
 
 mod announcers;
 mod controller;
+mod neighbour_discovery;
 mod plan;
 mod pool;
 mod speaker;

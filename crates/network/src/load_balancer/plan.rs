@@ -3,7 +3,7 @@
 //! Services keep what they have. What is free goes to the oldest Service that asks for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, PortStatus, Service, ServiceStatus};
@@ -12,6 +12,7 @@ use api::meta::v1::{Condition, Time};
 use client::{Key, Object as _, key_of};
 
 use super::{CLASS, CONDITION, POOL_ADDRESS, Pool, own_condition};
+use crate::ip_family::IpFamily;
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// A cloud's controller adds it before it writes a status.
@@ -33,9 +34,9 @@ pub struct Snapshot {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    NodeAddresses(Vec<Ipv4Addr>),
-    /// With the names of the nodes that can serve it.
-    PoolAddress(Ipv4Addr, Vec<String>),
+    NodeAddresses(Vec<IpAddr>),
+    /// One for each IP family, with the names of the nodes that can serve it.
+    PoolAddresses(Vec<(IpAddr, Vec<String>)>),
     Pending {
         reason: &'static str,
         message: String,
@@ -53,7 +54,7 @@ fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     status.and_then(|status| status.ingress.as_deref()).unwrap_or_default()
 }
 
-fn addresses(service: &Service) -> impl Iterator<Item = Ipv4Addr> {
+fn addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
     ingress(service).iter().filter_map(|entry| entry.ip.as_deref()?.parse().ok())
 }
 
@@ -93,9 +94,31 @@ fn ports(service: &Service, number: fn(&api::core::v1::ServicePort) -> Option<i3
         .collect()
 }
 
-fn node_address(node: &Node) -> Option<Ipv4Addr> {
+fn node_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
     let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    all.filter(|address| address.type_ == "InternalIP").find_map(|address| address.address.parse().ok())
+    all.filter(|address| address.type_ == "InternalIP").filter_map(|address| address.address.parse().ok())
+}
+
+/// The Service's families for which there are addresses. `lack` says what is missing for another.
+fn served_families(
+    service: &Service,
+    is_available: impl Fn(IpFamily) -> bool,
+    lack: &str,
+) -> Result<Vec<IpFamily>, Decision> {
+    let spec = service.spec.as_ref();
+    let wanted = match spec.and_then(|spec| spec.ip_families.as_ref()) {
+        Some(names) => {
+            names.iter().filter_map(|name| IpFamily::ALL.into_iter().find(|it| it.name() == name)).collect()
+        }
+        None => vec![IpFamily::V4],
+    };
+    let (served, missing): (Vec<IpFamily>, Vec<IpFamily>) =
+        wanted.into_iter().partition(|it| is_available(*it));
+    let needs_all = spec.is_some_and(|spec| spec.ip_family_policy.as_deref() == Some("RequireDualStack"));
+    match missing.first().filter(|_| needs_all || served.is_empty()) {
+        Some(family) => Err(pending("UnsupportedFamily", format!("{lack} {} address", family.name()))),
+        None => Ok(served),
+    }
 }
 
 fn is_ready(node: &Node) -> bool {
@@ -139,12 +162,12 @@ struct Planner<'a> {
     /// The Service that has each port of the nodes. The empty key stands for a Service that is not ours.
     ports: BTreeMap<Port, Key>,
     /// Likewise for addresses, where the empty key may also be a node.
-    addresses: BTreeMap<Ipv4Addr, Key>,
+    addresses: BTreeMap<IpAddr, Key>,
 }
 
 impl<'a> Planner<'a> {
     fn new(pool: &'a Pool, snapshot: &'a Snapshot, others: &[&Arc<Service>]) -> Planner<'a> {
-        let of_nodes = BTreeSet::from_iter(snapshot.nodes.iter().filter_map(|node| node_address(node)));
+        let of_nodes = BTreeSet::from_iter(snapshot.nodes.iter().flat_map(|node| node_addresses(node)));
         let mut taken =
             Vec::from_iter(snapshot.services.iter().flat_map(|it| ports(it, |port| port.node_port)));
         for service in others.iter().filter(|service| addresses(service).any(|it| of_nodes.contains(&it))) {
@@ -177,28 +200,29 @@ impl<'a> Planner<'a> {
         for port in held.map(|port| (port.protocol.clone(), port.port)).filter(|port| wanted.contains(port)) {
             self.ports.entry(port).or_insert_with(|| key_of(service));
         }
-        let is_wanted =
-            |address: &Ipv4Addr| requested(service).is_none_or(|text| text == address.to_string());
-        if let Some(address) = addresses(service).filter(is_wanted).find(|it| self.pool.contains(*it)) {
+        let is_wanted = |address: &IpAddr| {
+            requested_address(service)
+                .is_none_or(|wanted| wanted == *address || wanted.is_ipv4() != address.is_ipv4())
+        };
+        for address in addresses(service).filter(is_wanted).filter(|it| self.pool.contains(*it)) {
             self.addresses.entry(address).or_insert_with(|| key_of(service));
         }
     }
 
     fn decide(&mut self, service: &Service) -> Decision {
-        let families = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref());
-        if families.is_some_and(|all| !all.iter().any(|family| family == "IPv4")) {
-            return pending("UnsupportedFamily", "IPv6 load balancers are not supported".into());
-        }
-        if self.pool.is_empty() { self.on_nodes(service) } else { self.on_pool(service) }
+        let decision = if self.pool.is_empty() { self.on_nodes(service) } else { self.on_pool(service) };
+        decision.unwrap_or_else(|pending| pending)
     }
 
     /// The nodes that should get a Service's traffic. If none is ready, or has an endpoint, all stay listed, so
     /// that the addresses do not come and go.
-    fn nodes(&self, service: &Service) -> Vec<(&'a Node, Ipv4Addr)> {
+    fn nodes(&self, service: &Service, family: IpFamily) -> Vec<(&'a Node, IpAddr)> {
         let is_included =
             |node: &&Node| !node.metadata.labels.as_ref().is_some_and(|it| it.contains_key(EXCLUDED));
         let included = self.snapshot.nodes.iter().map(Arc::as_ref).filter(is_included);
-        let mut nodes = Vec::from_iter(included.filter_map(|node| Some((node, node_address(node)?))));
+        let mut nodes = Vec::from_iter(
+            included.filter_map(|node| Some((node, node_addresses(node).find(|it| family.has(*it))?))),
+        );
         prefer(&mut nodes, |(node, _)| is_ready(node));
         if is_local(service)
             && let Some(names) = self.endpoint_nodes.get(&(service.namespace(), service.name()))
@@ -208,20 +232,25 @@ impl<'a> Planner<'a> {
         nodes
     }
 
-    fn on_nodes(&mut self, service: &Service) -> Decision {
-        let mut addresses = Vec::from_iter(self.nodes(service).into_iter().map(|(_, address)| address));
+    fn on_nodes(&mut self, service: &Service) -> Result<Decision, Decision> {
+        let all = Vec::from_iter(self.snapshot.nodes.iter().flat_map(|node| node_addresses(node)));
+        let families =
+            served_families(service, |family| all.iter().any(|it| family.has(*it)), "no node has an")?;
+        let nodes = families.iter().flat_map(|family| self.nodes(service, *family));
+        let mut addresses = Vec::from_iter(nodes.map(|(_, address)| address));
         if let Some(text) = requested(service) {
-            let mut all = self.snapshot.nodes.iter().filter_map(|node| node_address(node));
-            let Some(address) = all.find(|address| address.to_string() == text) else {
+            let is_valid =
+                |address: &IpAddr| all.contains(address) && families.contains(&IpFamily::of(*address));
+            let Some(address) = requested_address(service).filter(is_valid) else {
                 let message = format!(
-                    "loadBalancerIP {text:?} is no node's IP; other addresses need --load-balancer-pool"
+                    "loadBalancerIP {text:?} is no node's IP in the Service's ipFamilies; other addresses need --load-balancer-pool"
                 );
-                return pending("InvalidAddress", message);
+                return Err(pending("InvalidAddress", message));
             };
             addresses = vec![address];
         }
         if addresses.is_empty() {
-            return pending("NoNodes", format!("no node has an IP and lacks the label {EXCLUDED}"));
+            return Err(pending("NoNodes", format!("no node has an IP and lacks the label {EXCLUDED}")));
         }
         let (key, wanted) = (key_of(service), ports(service, |port| Some(port.port)));
         let own_node_ports = ports(service, |port| port.node_port);
@@ -237,46 +266,51 @@ impl<'a> Planner<'a> {
             let (protocol, number) = port;
             let remedy =
                 "choose another port, or give Services their own addresses with --load-balancer-pool";
-            return pending(
+            return Err(pending(
                 "PortConflict",
                 format!("port {number}/{protocol} of the nodes is used by {user}; {remedy}"),
-            );
+            ));
         }
         self.ports.extend(wanted.into_iter().map(|port| (port, key.clone())));
-        addresses.sort_unstable();
+        addresses.sort_unstable_by_key(|address| (families.iter().position(|it| it.has(*address)), *address));
         addresses.dedup();
-        Decision::NodeAddresses(addresses)
+        Ok(Decision::NodeAddresses(addresses))
     }
 
-    fn on_pool(&mut self, service: &Service) -> Decision {
-        let key = key_of(service);
-        let address = if let Some(text) = requested(service) {
-            let Some(address) = text.parse().ok().filter(|address| self.pool.contains(*address)) else {
-                return pending(
-                    "InvalidAddress",
-                    format!("loadBalancerIP {text:?} is not in --load-balancer-pool"),
+    fn on_pool(&mut self, service: &Service) -> Result<Decision, Decision> {
+        let (key, pool) = (key_of(service), self.pool);
+        let families = served_families(
+            service,
+            |it| pool.addresses(it).next().is_some(),
+            "--load-balancer-pool has no",
+        )?;
+        let pinned = requested_address(service)
+            .filter(|address| pool.contains(*address) && families.contains(&IpFamily::of(*address)));
+        if let Some(text) = requested(service) {
+            let Some(address) = pinned else {
+                let message = format!(
+                    "loadBalancerIP {text:?} is not in --load-balancer-pool and the Service's ipFamilies"
                 );
+                return Err(pending("InvalidAddress", message));
             };
             if self.addresses.get(&address).is_some_and(|owner| *owner != key) {
-                return pending(
-                    "AddressConflict",
-                    format!("loadBalancerIP {text} belongs to another Service or a node"),
-                );
+                let message = format!("loadBalancerIP {text} belongs to another Service or a node");
+                return Err(pending("AddressConflict", message));
             }
-            address
-        } else {
-            let own = addresses(service).find(|address| self.addresses.get(address) == Some(&key));
-            let free = || self.pool.addresses().find(|address| !self.addresses.contains_key(address));
-            let Some(address) = own.or_else(free) else {
-                return pending("PoolExhausted", "every address of --load-balancer-pool is in use".into());
+        }
+        let mut chosen = Vec::new();
+        for family in families {
+            let own = addresses(service).filter(|address| self.addresses.get(address) == Some(&key));
+            let free = pool.addresses(family).filter(|address| !self.addresses.contains_key(address));
+            let Some(address) = pinned.into_iter().chain(own).chain(free).find(|it| family.has(*it)) else {
+                let message = format!("every {} address of --load-balancer-pool is in use", family.name());
+                return Err(pending("PoolExhausted", message));
             };
-            address
-        };
-        self.addresses.insert(address, key);
-        Decision::PoolAddress(
-            address,
-            self.nodes(service).iter().map(|(node, _)| node.name().to_owned()).collect(),
-        )
+            let nodes = self.nodes(service, family);
+            chosen.push((address, nodes.iter().map(|(node, _)| node.name().to_owned()).collect()));
+        }
+        self.addresses.extend(chosen.iter().map(|(address, _)| (*address, key.clone())));
+        Ok(Decision::PoolAddresses(chosen))
     }
 }
 
@@ -288,12 +322,16 @@ fn requested(service: &Service) -> Option<&str> {
     service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|text| !text.is_empty())
 }
 
+fn requested_address(service: &Service) -> Option<IpAddr> {
+    requested(service)?.parse().ok()
+}
+
 /// The status that a decision leads to.
 pub fn status(service: &Service, decision: &Decision, now: Time) -> ServiceStatus {
     let mut status = service.status.clone().unwrap_or_default();
     let mut conditions = status.conditions.take().unwrap_or_default();
     conditions.retain(|condition| condition.type_ != CONDITION);
-    let entry = |address: &Ipv4Addr, ports: Option<Vec<PortStatus>>| LoadBalancerIngress {
+    let entry = |address: &IpAddr, ports: Option<Vec<PortStatus>>| LoadBalancerIngress {
         ip: Some(address.to_string()),
         ip_mode: Some("VIP".into()),
         hostname: None,
@@ -311,7 +349,9 @@ pub fn status(service: &Service, decision: &Decision, now: Time) -> ServiceStatu
                 None,
             )
         }
-        Decision::PoolAddress(address, _) => (vec![entry(address, None)], POOL_ADDRESS, None),
+        Decision::PoolAddresses(all) => {
+            (all.iter().map(|(address, _)| entry(address, None)).collect(), POOL_ADDRESS, None)
+        }
         Decision::Pending { reason, message } => (Vec::new(), *reason, Some(message.clone())),
         Decision::Release if has_our_addresses(service) => (Vec::new(), "", None),
         Decision::Release => (ingress(service).to_vec(), "", None),

@@ -1,22 +1,24 @@
-//! Answers ARP requests for the pool addresses whose Leases this node holds.
+//! Answers ARP requests and neighbour solicitations for the pool addresses whose Leases this node holds.
 //!
 //! The addresses are not added to an interface, so the machine's own ports are not reachable through them.
 //! The Service proxy translates their packets before they are routed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::core::v1::Service;
 use apimachinery::clock::Entropy;
 use client::{Client, SharedInformers};
+use futures::future::try_join_all;
 use linux::arp::{self, Mac, Packet};
 use linux::netlink::Netlink;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::neighbour_discovery::Responder;
 use super::{POOL_ADDRESS, announcers, own_condition};
 use crate::announcement;
 use crate::status::{Failure, Part, Status};
@@ -26,7 +28,7 @@ use crate::status::{Failure, Part, Status};
 const INTERVALS: [Duration; 4] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(5), Duration::from_secs(30)];
 
-/// The index and MAC address of the interface on which each address is announced.
+/// The index and MAC address of the interface on which each IPv4 address is announced.
 type Interfaces = BTreeMap<Ipv4Addr, (u32, Mac)>;
 
 /// Runs until `shutdown`. It watches Leases only from the first Service with a pool address on. The caller
@@ -80,19 +82,41 @@ pub fn speak(
 }
 
 /// Returns only with an error.
-async fn serve(held: &BTreeSet<Ipv4Addr>, node_address: IpAddr, status: &Status) -> linux::Result<()> {
+async fn serve(held: &BTreeSet<IpAddr>, node_address: IpAddr, status: &Status) -> linux::Result<()> {
     let (socket, netlink) = (arp::Socket::open()?, Netlink::connect()?);
+    let mut responders = Vec::new();
     for pause in INTERVALS.into_iter().chain(std::iter::repeat(INTERVALS[3])) {
         let (addresses, links) = (netlink.addresses().await?, netlink.links().await?);
-        let mut interfaces = Interfaces::new();
+        let (mut interfaces, mut ipv6) = (Interfaces::new(), BTreeMap::<_, BTreeSet<Ipv6Addr>>::new());
         for &address in held {
             let interface = announcement::interface(address, node_address, &addresses, &links)?;
-            announcement::send(&socket, address, interface)?;
-            interfaces.insert(address, interface);
+            match address {
+                IpAddr::V4(address) => {
+                    announcement::send(&socket, address, interface)?;
+                    interfaces.insert(address, interface);
+                }
+                IpAddr::V6(address) => ipv6.entry(interface).or_default().extend([address]),
+            }
         }
+        // The old ones stay open until the new ones are, so that the interfaces stay in their multicast groups.
+        let mut opened = Vec::new();
+        for (interface, addresses) in ipv6 {
+            let Some(link) = links.iter().find(|link| link.index == interface.0) else { continue };
+            let responder = Responder::open(&link.name, interface, addresses)?;
+            responder.announce().await?;
+            opened.push(responder);
+        }
+        responders.clear();
+        responders.append(&mut opened);
         status.report(Part::LoadBalancer, None);
-        if let Ok(result) = tokio::time::timeout(pause, reply(&socket, &interfaces)).await {
-            return result;
+        let replies = async {
+            tokio::try_join!(
+                reply(&socket, &interfaces),
+                try_join_all(responders.iter().map(Responder::reply))
+            )
+        };
+        if let Ok(result) = tokio::time::timeout(pause, replies).await {
+            return result.map(drop);
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Finds the owner of each address: a pod, or the built-in DNS or Ingress, which count as pods.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
 use client::{Key, Object as _};
@@ -25,7 +25,7 @@ pub struct Snapshot {
     pub pods: Vec<Arc<Pod>>,
     pub namespaces: Vec<Arc<Namespace>>,
     pub nodes: Vec<Arc<Node>>,
-    pub claims: BTreeMap<Ipv4Addr, Claim>,
+    pub claims: BTreeMap<IpAddr, Claim>,
 }
 
 /// The pod whose sandbox the kubelet last saw with an address. It overrides the pods' statuses, which lag.
@@ -58,10 +58,10 @@ impl Protocol {
     }
 }
 
-/// What a policy can select.
+/// What a policy can select. A dual-stack pod is two of them.
 #[derive(Clone, Debug)]
 pub struct Endpoint<'a> {
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub namespace: &'a str,
     pub labels: Option<&'a Labels>,
     pub named_ports: Vec<(&'a str, Protocol, u16)>,
@@ -72,12 +72,12 @@ pub struct Endpoint<'a> {
 pub struct Endpoints<'a> {
     /// By namespace. No two have the same address.
     pub pods: BTreeMap<&'a str, Vec<Endpoint<'a>>>,
-    /// One for each control-plane node.
+    /// One for each control-plane node and IP family.
     pub ingresses: Vec<Endpoint<'a>>,
     /// This node's.
     pub dns: Option<Endpoint<'a>>,
-    /// This node's address on the bridge.
-    pub gateway: Option<Ipv4Addr>,
+    /// This node's addresses on the bridge.
+    pub gateways: Vec<IpAddr>,
     pub namespace_labels: BTreeMap<&'a str, Option<&'a Labels>>,
 }
 
@@ -94,15 +94,9 @@ impl<'a> Endpoints<'a> {
                 Endpoint { address, namespace, labels, named_ports: named_ports.collect(), is_local };
             pods.entry(namespace).or_default().push(endpoint);
         }
-        let built_in = |node: &Node, labels: &'a Labels, named_ports| {
-            let (address, is_local) = (gateway(node)?, node.name() == config.node_name);
-            Some(Endpoint {
-                address,
-                namespace: SYSTEM_NAMESPACE,
-                labels: Some(labels),
-                named_ports,
-                is_local,
-            })
+        let built_in = |node: &Node, address, labels: &'a Labels, named_ports| {
+            let is_local = node.name() == config.node_name;
+            Endpoint { address, namespace: SYSTEM_NAMESPACE, labels: Some(labels), named_ports, is_local }
         };
         let nodes = || snapshot.nodes.iter().map(Arc::as_ref);
         let servers = nodes()
@@ -112,9 +106,12 @@ impl<'a> Endpoints<'a> {
         let dns_ports = vec![("dns", Protocol::Udp, DNS_PORT), ("dns-tcp", Protocol::Tcp, DNS_PORT)];
         Endpoints {
             pods,
-            ingresses: servers.filter_map(|node| built_in(node, &INGRESS_LABELS, Vec::new())).collect(),
-            dns: own.and_then(|node| built_in(node, &DNS_LABELS, dns_ports)),
-            gateway: own.and_then(gateway),
+            ingresses: servers
+                .flat_map(|node| gateways(node).map(move |address| (node, address)))
+                .map(|(node, address)| built_in(node, address, &INGRESS_LABELS, Vec::new()))
+                .collect(),
+            dns: own.and_then(|node| Some(built_in(node, gateways(node).next()?, &DNS_LABELS, dns_ports))),
+            gateways: own.into_iter().flat_map(gateways).collect(),
             namespace_labels: snapshot
                 .namespaces
                 .iter()
@@ -132,20 +129,19 @@ impl<'a> Endpoints<'a> {
     }
 }
 
-fn gateway(node: &Node) -> Option<Ipv4Addr> {
-    match crate::cni::gateway(&node.spec.pod_cidr.as_deref()?.parse::<IpNet>().ok()?)? {
-        IpAddr::V4(address) => Some(address),
-        IpAddr::V6(_) => None,
-    }
+/// That of the primary family first.
+fn gateways(node: &Node) -> impl Iterator<Item = IpAddr> {
+    // The list begins with `podCIDR`.
+    let cidrs = node.spec.pod_cidr.iter().chain(node.spec.pod_cidrs.iter().flatten().skip(1));
+    cidrs.filter_map(|cidr| crate::cni::gateway(&cidr.parse::<IpNet>().ok()?))
 }
 
 /// The pod at each address, and whether it is on this node.
-fn owners<'a>(config: &Config, snapshot: &'a Snapshot) -> BTreeMap<Ipv4Addr, (&'a Pod, bool)> {
-    let claims: BTreeMap<(&str, &str), (Ipv4Addr, &Claim)> = snapshot
-        .claims
-        .iter()
-        .map(|(address, claim)| ((&*claim.pod.namespace, &*claim.pod.name), (*address, claim)))
-        .collect();
+fn owners<'a>(config: &Config, snapshot: &'a Snapshot) -> BTreeMap<IpAddr, (&'a Pod, bool)> {
+    let mut claims: BTreeMap<(&str, &str), Vec<(IpAddr, &Claim)>> = BTreeMap::new();
+    for (address, claim) in &snapshot.claims {
+        claims.entry((&*claim.pod.namespace, &*claim.pod.name)).or_default().push((*address, claim));
+    }
     // Of two pods whose statuses have the same address, the one that is more likely to have it now.
     let rank = |(pod, is_local): (&'a Pod, bool)| {
         let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
@@ -154,15 +150,15 @@ fn owners<'a>(config: &Config, snapshot: &'a Snapshot) -> BTreeMap<Ipv4Addr, (&'
     let mut owners = BTreeMap::new();
     for pod in snapshot.pods.iter().map(Arc::as_ref).filter(|pod| pod.is_on_pod_network()) {
         let is_local = pod.spec.node_name.as_ref() == Some(&config.node_name);
-        let claim = claims.get(&(pod.namespace(), pod.name()));
-        let claim = claim.filter(|(_, claim)| claim.uid == pod.metadata.uid || (is_local && pod.is_mirror()));
-        if let Some((address, _)) = claim {
-            owners.insert(*address, (pod, true));
-        } else if let Some(address) = pod.status.pod_ip.as_deref().and_then(|ip| ip.parse::<Ipv4Addr>().ok())
-            && !snapshot.claims.contains_key(&address)
-            && owners.get(&address).is_none_or(|other| rank(*other) < rank((pod, is_local)))
-        {
-            owners.insert(address, (pod, is_local));
+        let mut own = claims.remove(&(pod.namespace(), pod.name())).unwrap_or_default();
+        own.retain(|(_, claim)| claim.uid == pod.metadata.uid || (is_local && pod.is_mirror()));
+        owners.extend(own.iter().map(|(address, _)| (*address, (pod, true))));
+        for address in pod.addresses().filter(|_| own.is_empty()) {
+            if !snapshot.claims.contains_key(&address)
+                && owners.get(&address).is_none_or(|other| rank(*other) < rank((pod, is_local)))
+            {
+                owners.insert(address, (pod, is_local));
+            }
         }
     }
     owners

@@ -2,7 +2,7 @@
 //! metrics.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) struct SharedState {
     pub client: Client,
     pub policies: Informer<NetworkPolicy>,
     /// At most one for each address of the node, with whether the pod was admitted.
-    pub claims: Mutex<BTreeMap<Ipv4Addr, (Claim, bool)>>,
+    pub claims: Mutex<BTreeMap<IpAddr, (Claim, bool)>>,
     /// The number of passes that [`Handle::admit`] has requested.
     pub requests: AtomicU64,
     pub wake: Arc<Notify>,
@@ -48,33 +48,35 @@ pub(super) struct Outcome {
 
 pub(super) struct TableSummary {
     /// The pods that have their rules.
-    pub addresses: Vec<Ipv4Addr>,
+    pub addresses: Vec<IpAddr>,
     pub counters: BTreeMap<String, (Key, Direction)>,
 }
 
 impl SharedState {
-    pub fn claims(&self) -> MutexGuard<'_, BTreeMap<Ipv4Addr, (Claim, bool)>> {
+    pub fn claims(&self) -> MutexGuard<'_, BTreeMap<IpAddr, (Claim, bool)>> {
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Handle {
-    /// Records that a pod's sandbox has this address, and waits until the rules say so. Returns at once if
-    /// the cluster has no policies, or the pod was admitted with this address before.
+    /// Records that a pod's sandbox has these addresses, and waits until the rules say so. Returns at once if
+    /// the cluster has no policies, or the pod was admitted with these addresses before.
     ///
     /// # Errors
     /// A policy may select the pod, and is not in force. Its containers must not start; try again later.
-    pub async fn admit(&self, pod: &ObjectMeta, address: Ipv4Addr) -> Result<(), String> {
+    pub async fn admit(&self, pod: &ObjectMeta, addresses: &[IpAddr]) -> Result<(), String> {
         let namespace = pod.namespace.as_deref().unwrap_or_default();
         let key = Key::new(namespace, pod.name.as_deref().unwrap_or_default());
         let claim = Claim { pod: key, uid: pod.uid.clone() };
         {
             let mut claims = self.0.claims();
-            if claims.get(&address).is_some_and(|(old, is_admitted)| *is_admitted && *old == claim) {
+            let is_known =
+                |address| claims.get(address).is_some_and(|(old, is_admitted)| *is_admitted && *old == claim);
+            if addresses.iter().all(is_known) {
                 return Ok(());
             }
             claims.retain(|_, (old, _)| old.pod != claim.pod);
-            claims.insert(address, (claim.clone(), false));
+            claims.extend(addresses.iter().map(|address| (*address, (claim.clone(), false))));
         }
         if !self.has_no_policies() {
             // The cache may lack a policy that was created just before the pod.
@@ -83,7 +85,7 @@ impl Handle {
             let mut known = cached.iter().map(Arc::as_ref).chain(listed.iter().flatten());
             let may_be_selected = known.any(|policy| policy.selects(pod.labels.as_ref()))
                 || (listed.is_none() && !self.0.policies.has_synced());
-            let rules = self.wait_for_rules(listed.as_deref().unwrap_or_default(), address);
+            let rules = self.wait_for_rules(listed.as_deref().unwrap_or_default(), addresses);
             let late = "they were not ready in time; `corten check` on the node shows why";
             let result =
                 timeout(self.0.config.admit_timeout, rules).await.unwrap_or_else(|_| Err(late.into()));
@@ -93,8 +95,8 @@ impl Handle {
                 return Err(format!("the pod waits for its NetworkPolicy rules: {reason}"));
             }
         }
-        if let Some((_, is_admitted)) = self.0.claims().get_mut(&address).filter(|(now, _)| *now == claim) {
-            *is_admitted = true;
+        for (address, (now, is_admitted)) in self.0.claims().iter_mut() {
+            *is_admitted |= *now == claim && addresses.contains(address);
         }
         Ok(())
     }
@@ -112,7 +114,7 @@ impl Handle {
         Some(timeout(LIST_TIMEOUT, self.0.client.list(namespace, &all)).await.ok()?.ok()?.items)
     }
 
-    async fn wait_for_rules(&self, listed: &[NetworkPolicy], address: Ipv4Addr) -> Result<(), String> {
+    async fn wait_for_rules(&self, listed: &[NetworkPolicy], addresses: &[IpAddr]) -> Result<(), String> {
         let version = |policy: &NetworkPolicy| Receipt::of(policy).version;
         let is_cached = |policy: &NetworkPolicy| {
             let cached = self.0.policies.store().get(policy.namespace(), policy.name());
@@ -124,7 +126,10 @@ impl Handle {
         let request = self.0.requests.fetch_add(1, Ordering::SeqCst) + 1;
         self.0.wake.notify_one();
         let is_decided = |outcome: &Outcome| {
-            let has_pod = outcome.table.as_ref().is_none_or(|table| table.addresses.contains(&address));
+            let has_pod = outcome
+                .table
+                .as_ref()
+                .is_none_or(|table| addresses.iter().all(|it| table.addresses.contains(it)));
             outcome.requests >= request && (has_pod || outcome.error.is_some())
         };
         let outcome = outcomes.wait_for(is_decided).await.map_err(|error| error.to_string())?;

@@ -17,7 +17,7 @@ mod plan;
 mod rules;
 mod table;
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use linux::netlink::IpNet;
@@ -36,10 +36,10 @@ pub struct Config {
     /// See [`table_name`].
     pub table: String,
     pub bridge: String,
-    /// The CIDR of all pods.
-    pub cluster_cidr: Option<IpNet>,
+    /// The CIDRs of all pods. Without one for IPv6, that family is dropped on the bridge.
+    pub cluster_cidrs: Vec<IpNet>,
     /// The cluster IP of the built-in DNS; `None` if it is disabled.
-    pub dns_address: Option<Ipv4Addr>,
+    pub dns_address: Option<IpAddr>,
     /// How often the table is checked for changes by other programs.
     pub check_interval: Duration,
     /// How long [`Handle::admit`] waits for the rules.
@@ -52,7 +52,7 @@ impl Config {
             node_name: node_name.to_owned(),
             table: table_name(names),
             bridge: names.bridge.clone(),
-            cluster_cidr: None,
+            cluster_cidrs: Vec::new(),
             dns_address: None,
             check_interval: Duration::from_secs(30),
             admit_timeout: Duration::from_secs(10),

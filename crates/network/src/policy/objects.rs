@@ -1,8 +1,9 @@
 //! The API objects that policies depend on, with only the fields that are used.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
-use api::core::v1::ContainerPort;
+use api::core::v1::{ContainerPort, PodIP};
 use api::meta::v1::ObjectMeta;
 use api::networking::v1::NetworkPolicySpec;
 use serde::Deserialize;
@@ -38,6 +39,8 @@ api::stands_for!(Node, api::core::v1::Node);
 pub struct NodeSpec {
     #[serde(rename = "podCIDR")]
     pub pod_cidr: Option<String>,
+    #[serde(rename = "podCIDRs")]
+    pub pod_cidrs: Option<Vec<String>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -70,6 +73,8 @@ pub struct PodStatus {
     pub phase: Option<String>,
     #[serde(rename = "podIP")]
     pub pod_ip: Option<String>,
+    #[serde(rename = "podIPs")]
+    pub pod_ips: Option<Vec<PodIP>>,
 }
 
 impl Pod {
@@ -78,6 +83,12 @@ impl Pod {
     pub fn is_on_pod_network(&self) -> bool {
         self.spec.host_network != Some(true)
             && !matches!(self.status.phase.as_deref(), Some("Succeeded" | "Failed"))
+    }
+
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        // The list begins with `podIP`.
+        let further = self.status.pod_ips.iter().flatten().skip(1).map(|it| &it.ip);
+        self.status.pod_ip.iter().chain(further).filter_map(|ip| ip.parse().ok())
     }
 
     /// Whether it stands for a static pod, which has another UID.

@@ -13,12 +13,13 @@
 //!
 //! Pods with the same policies share a chain, and rules with the same selectors share a set, so a further
 //! replica changes only set elements. Policies that select no pod of this node are left out.
+//!
+//! Both IP families share the chains. A set for IPv6 has the name of that for IPv4, with `-ipv6` appended.
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use client::{Object as _, key_of};
-use linux::netlink::IpNetExt as _;
 use sha2::{Digest as _, Sha256};
 
 use super::endpoints::{DNS_PORT, Endpoint, Endpoints, Protocol, Snapshot};
@@ -26,6 +27,7 @@ use super::objects::NetworkPolicy;
 use super::rules::{Direction, Range, Rule};
 use super::table::{Chain, Set, Table};
 use super::{Config, INGRESS_MARK};
+use crate::ip_family::IpFamily;
 
 /// Leaves room for a prefix within nftables' limit of 255 bytes.
 const MAX_NAME: usize = 200;
@@ -33,7 +35,7 @@ const MAX_NAME: usize = 200;
 pub struct Plan {
     pub table: Table,
     /// The addresses of this node's pods.
-    pub addresses: Vec<Ipv4Addr>,
+    pub addresses: Vec<IpAddr>,
     /// Whether a policy isolates one of them.
     pub isolates_pods: bool,
 }
@@ -45,7 +47,9 @@ pub fn plan(config: &Config, snapshot: &Snapshot) -> Plan {
     for policy in &snapshot.policies {
         policies.entry(policy.namespace()).or_default().push(policy);
     }
-    let mut planner = Planner { config, endpoints: &endpoints, policies, table: Table::default() };
+    let has_ipv6 = config.cluster_cidrs.iter().any(|cidr| cidr.addr().is_ipv6());
+    let families = if has_ipv6 { &IpFamily::ALL[..] } else { &[IpFamily::V4] };
+    let mut planner = Planner { config, families, endpoints: &endpoints, policies, table: Table::default() };
     planner.hooks();
     planner.dns();
     planner.built_in_ingress();
@@ -56,6 +60,7 @@ pub fn plan(config: &Config, snapshot: &Snapshot) -> Plan {
 
 struct Planner<'a> {
     config: &'a Config,
+    families: &'a [IpFamily],
     endpoints: &'a Endpoints<'a>,
     /// By namespace.
     policies: BTreeMap<&'a str, Vec<&'a NetworkPolicy>>,
@@ -71,11 +76,11 @@ impl<'a> Planner<'a> {
         self.table.chains.insert(name.to_owned(), Chain { hook: Some(hook), rules });
     }
 
-    fn set(&mut self, name: &str, data_type: &'static str, keys: impl Iterator<Item = String>) {
+    fn set(&mut self, name: &str, data_type: String, keys: impl Iterator<Item = String>) {
         self.map(name, data_type, keys.map(|key| (key, String::new())).collect());
     }
 
-    fn map(&mut self, name: &str, data_type: &'static str, elements: BTreeMap<String, String>) {
+    fn map(&mut self, name: &str, data_type: String, elements: BTreeMap<String, String>) {
         self.table.sets.insert(name.to_owned(), Set { data_type, elements });
     }
 
@@ -96,30 +101,43 @@ impl<'a> Planner<'a> {
         ];
         self.chain("known-flows", known_flows.map(str::to_owned).to_vec());
         // A pod always reaches itself, also through a Service.
-        let hairpin = endpoints.local_pods().map(|pod| format!("{0} . {0}", pod.address));
-        self.set("hairpin", "ipv4_addr . ipv4_addr", hairpin);
+        for &family in self.families {
+            let pods = endpoints.local_pods().filter(|pod| family.has(pod.address));
+            let pairs = pods.map(|pod| format!("{0} . {0}", pod.address));
+            self.set(&set_name("hairpin", family), format!("{0} . {0}", address_type(family)), pairs);
+        }
     }
 
     /// The chain that dispatches on the pod's address. Returns whether any pod is isolated.
     fn pods(&mut self, direction: Direction) -> bool {
         let (name, endpoints) = (direction.name(), self.endpoints);
-        let verdicts: BTreeMap<String, String> = endpoints
-            .local_pods()
-            .map(|pod| (pod.address.to_string(), self.verdict(direction, pod)))
-            .collect();
-        let isolates = verdicts.values().any(|verdict| verdict != "accept");
-        self.map(&format!("{name}-pods"), "ipv4_addr : verdict", verdicts);
+        let (has_ipv6, mut isolates) = (self.families.contains(&IpFamily::V6), false);
         let own_address = if direction == Direction::Ingress { "daddr" } else { "saddr" };
-        let mut rules = vec![
+        let first = match has_ipv6 {
+            // The counterpart of ARP. The hop limit shows that it was not routed.
+            true => "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept",
             // Pods have only link-local IPv6 addresses, which tell nothing about their owner.
-            "meta nfproto ipv6 drop".to_owned(),
-            "jump known-flows".to_owned(),
-            "ip saddr . ip daddr @hairpin accept".to_owned(),
-            format!("ip {own_address} vmap @{name}-pods"),
-        ];
+            false => "meta nfproto ipv6 drop",
+        };
+        let mut rules = vec![first.to_owned(), "jump known-flows".to_owned()];
+        for &family in self.families {
+            let pods = endpoints.local_pods().filter(|pod| family.has(pod.address));
+            let verdicts: BTreeMap<String, String> =
+                pods.map(|pod| (pod.address.to_string(), self.verdict(direction, pod))).collect();
+            isolates |= verdicts.values().any(|verdict| verdict != "accept");
+            let (ip, map) = (family.keyword(), set_name(&format!("{name}-pods"), family));
+            self.map(&map, format!("{} : verdict", address_type(family)), verdicts);
+            rules.push(format!("{ip} saddr . {ip} daddr @{} accept", set_name("hairpin", family)));
+            rules.push(format!("{ip} {own_address} vmap @{map}"));
+        }
         if direction == Direction::Ingress && !isolates {
             // The bridge floods these to every pod.
             rules.push("ip daddr { 224.0.0.0-255.255.255.255 } accept".to_owned());
+            rules.extend(
+                has_ipv6.then(|| {
+                    "ip6 daddr { ff00::-ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff } accept".to_owned()
+                }),
+            );
         }
         rules.push("drop".to_owned());
         self.chain(name, rules);
@@ -133,7 +151,11 @@ impl<'a> Planner<'a> {
         let (Some(dns), Some(service)) = (&endpoints.dns, self.config.dns_address) else { return };
         let of_dns = self.isolating(Direction::Ingress, dns);
         let mut verdicts = BTreeMap::new();
-        for pod in endpoints.local_pods() {
+        let family = IpFamily::of(service);
+        if !family.has(dns.address) {
+            return;
+        }
+        for pod in endpoints.local_pods().filter(|pod| family.has(pod.address)) {
             let of_pod = self.isolating(Direction::Egress, pod);
             for protocol in [Protocol::Tcp, Protocol::Udp] {
                 let sides = [(Direction::Egress, &of_pod, dns), (Direction::Ingress, &of_dns, pod)];
@@ -151,36 +173,47 @@ impl<'a> Planner<'a> {
                 verdicts.insert(format!("{} . {}", pod.address, protocol.number()), verdict);
             }
         }
-        self.map("dns-clients", "ipv4_addr . inet_proto : verdict", verdicts);
+        self.map("dns-clients", format!("{} . inet_proto : verdict", address_type(family)), verdicts);
+        let ip = family.keyword();
         let query = format!(
-            "iifname \"{}\" ip daddr {} ct original ip daddr {service}",
+            "iifname \"{}\" {ip} daddr {} ct original {ip} daddr {service}",
             self.config.bridge, dns.address
         );
         if let Some(input) = self.table.chains.get_mut("input") {
-            input.rules.insert(0, format!("{query} ip saddr . meta l4proto vmap @dns-clients"));
+            input.rules.insert(0, format!("{query} {ip} saddr . meta l4proto vmap @dns-clients"));
         }
     }
 
     /// The Ingress's connections are the only ones from the node that policies apply to.
     fn built_in_ingress(&mut self) {
         let (config, endpoints) = (self.config, self.endpoints);
-        let Some(gateway) = endpoints.gateway else { return };
         let (bridge, mark) = (&config.bridge, format!("meta mark & {INGRESS_MARK:#x}"));
-        let from_ingress = format!("ip saddr {gateway} {mark} != 0");
-        let rules = vec![format!("{from_ingress} oifname \"{bridge}\" jump ingress")];
-        self.base_chain("output-ingress", "filter hook output priority -5", rules);
-        let Some(ingress) = endpoints.ingresses.iter().find(|it| it.is_local) else { return };
-        let verdict = self.verdict(Direction::Egress, ingress);
-        let rules = vec![format!("{from_ingress} jump known-flows"), format!("{from_ingress} {verdict}")];
-        self.base_chain("output-egress", "filter hook output priority -6", rules);
-        // Other nodes know the Ingress by the gateway's address, but the host's connections to cluster IPs
-        // have that source too. They get the node's address instead.
-        if let Some(pods) = config.cluster_cidr.filter(|cidr| cidr.is_ipv4()) {
-            let to_other_nodes =
-                format!("ip daddr {} oifname != \"{bridge}\" oifname != \"lo\"", pods.trunc());
-            let rules =
-                vec![format!("ip saddr {gateway} {mark} == 0 {to_other_nodes} masquerade fully-random")];
-            self.base_chain("nat-postrouting", "nat hook postrouting priority 101", rules);
+        let (mut to_pods, mut egress, mut masquerade) = (Vec::new(), Vec::new(), Vec::new());
+        for &gateway in &endpoints.gateways {
+            let (family, ip) = (IpFamily::of(gateway), IpFamily::of(gateway).keyword());
+            let from_ingress = format!("{ip} saddr {gateway} {mark} != 0");
+            to_pods.push(format!("{from_ingress} oifname \"{bridge}\" jump ingress"));
+            let Some(ingress) = endpoints.ingresses.iter().find(|it| it.is_local) else { continue };
+            let verdict = self.verdict(Direction::Egress, ingress);
+            egress.extend([format!("{from_ingress} jump known-flows"), format!("{from_ingress} {verdict}")]);
+            // Other nodes know the Ingress by the gateway's address, but the host's connections to cluster IPs
+            // have that source too. They get the node's address instead.
+            if let Some(pods) = config.cluster_cidrs.iter().find(|cidr| family.has(cidr.addr())) {
+                let to_other_nodes =
+                    format!("{ip} daddr {} oifname != \"{bridge}\" oifname != \"lo\"", pods.trunc());
+                masquerade.push(format!(
+                    "{ip} saddr {gateway} {mark} == 0 {to_other_nodes} masquerade fully-random"
+                ));
+            }
+        }
+        for (name, hook, rules) in [
+            ("output-ingress", "filter hook output priority -5", to_pods),
+            ("output-egress", "filter hook output priority -6", egress),
+            ("nat-postrouting", "nat hook postrouting priority 101", masquerade),
+        ] {
+            if !rules.is_empty() {
+                self.base_chain(name, hook, rules);
+            }
         }
     }
 
@@ -225,51 +258,58 @@ impl<'a> Planner<'a> {
         if !self.table.chains.contains_key(&name) {
             let mut rules = Vec::new();
             for rule in policy.rules(direction) {
-                let ports = self.port_matches(direction, &rule);
-                for peer in self.peer_matches(direction, &rule) {
-                    rules.extend(ports.iter().map(|port| format!("{peer}{port}accept")));
+                for &family in self.families {
+                    let ports = self.port_matches(direction, &rule, family);
+                    for peer in self.peer_matches(direction, &rule, family) {
+                        rules.extend(ports.iter().map(|port| format!("{peer}{port}accept")));
+                    }
                 }
             }
+            // A rule without addresses is the same in both families.
+            let mut seen = BTreeSet::new();
+            rules.retain(|rule| seen.insert(rule.clone()));
             self.chain(&name, rules);
         }
         name
     }
 
     /// The alternatives for a rule's peers. Each is empty or ends in a space.
-    fn peer_matches(&mut self, direction: Direction, rule: &Rule<'_>) -> Vec<String> {
+    fn peer_matches(&mut self, direction: Direction, rule: &Rule<'_>, family: IpFamily) -> Vec<String> {
         if rule.peers.is_empty() {
             return vec![String::new()];
         }
         let peer_address = if direction == Direction::Ingress { "saddr" } else { "daddr" };
-        let mut matches = Vec::new();
-        let (selectors, ranges) = (Vec::from_iter(rule.selectors()), rule.address_ranges());
+        let (ip, mut matches) = (family.keyword(), Vec::new());
+        let (selectors, ranges) = (Vec::from_iter(rule.selectors()), rule.address_ranges(family));
         if !selectors.is_empty() {
             let scope =
                 selectors.iter().any(|peer| peer.namespace_selector.is_none()).then_some(rule.namespace);
             let name = format!("peers/{}", digest(&format!("{:?}", (direction, scope, selectors))));
+            let name = set_name(&name, family);
             if !self.table.sets.contains_key(&name) {
                 let all = self.endpoints;
-                let mut peers: Vec<Ipv4Addr> =
+                let mut peers: Vec<IpAddr> =
                     all.pods.iter().flat_map(|(namespace, pods)| rule.select(all, namespace, pods)).collect();
                 // As a destination, the Ingress's address would open every port of its node.
                 if let (Direction::Ingress, Some(first)) = (direction, all.ingresses.first()) {
                     peers.extend(rule.select(all, first.namespace, &all.ingresses));
                 }
-                self.set(&name, "ipv4_addr", peers.iter().map(Ipv4Addr::to_string));
+                peers.retain(|address| family.has(*address));
+                self.set(&name, address_type(family).to_owned(), peers.iter().map(IpAddr::to_string));
             }
-            matches.push(format!("ip {peer_address} @{name} "));
+            matches.push(format!("{ip} {peer_address} @{name} "));
         }
         if !ranges.is_empty() {
             matches.push(format!(
-                "ip {peer_address} {} ",
-                literal(&ranges, |it| Ipv4Addr::from(it).to_string())
+                "{ip} {peer_address} {} ",
+                literal(&ranges, |it| family.address(it).to_string())
             ));
         }
         matches
     }
 
     /// The alternatives for a rule's ports. Each is empty or ends in a space.
-    fn port_matches(&mut self, direction: Direction, rule: &Rule<'_>) -> Vec<String> {
+    fn port_matches(&mut self, direction: Direction, rule: &Rule<'_>, family: IpFamily) -> Vec<String> {
         if rule.ports.is_empty() {
             return vec![String::new()];
         }
@@ -280,26 +320,38 @@ impl<'a> Planner<'a> {
         }
         for (port_name, protocol) in rule.port_names() {
             let name = format!("ports/{}", digest(&format!("{:?}", (direction, port_name, protocol))));
+            let name = set_name(&name, family);
             if !self.table.sets.contains_key(&name) {
                 let mut keys = Vec::new();
-                for pod in
-                    self.endpoints.all_pods().filter(|pod| pod.is_local || direction == Direction::Egress)
-                {
+                let pods = self.endpoints.all_pods().filter(|pod| family.has(pod.address));
+                for pod in pods.filter(|pod| pod.is_local || direction == Direction::Egress) {
                     let ports = pod.named_ports.iter().filter(|it| (it.0, it.1) == (port_name, protocol));
                     keys.extend(
                         ports.map(|it| format!("{} . {} . {}", pod.address, protocol.number(), it.2)),
                     );
                 }
-                self.set(&name, "ipv4_addr . inet_proto . inet_service", keys.into_iter());
+                self.set(
+                    &name,
+                    format!("{} . inet_proto . inet_service", address_type(family)),
+                    keys.into_iter(),
+                );
             }
-            matches.push(format!("ip daddr . meta l4proto . th dport @{name} "));
+            matches.push(format!("{} daddr . meta l4proto . th dport @{name} ", family.keyword()));
         }
         matches
     }
 }
 
+fn set_name(name: &str, family: IpFamily) -> String {
+    if family == IpFamily::V4 { name.to_owned() } else { format!("{name}-ipv6") }
+}
+
+fn address_type(family: IpFamily) -> &'static str {
+    if family == IpFamily::V4 { "ipv4_addr" } else { "ipv6_addr" }
+}
+
 /// An anonymous set.
-fn literal(ranges: &[Range], text: fn(u32) -> String) -> String {
+fn literal(ranges: &[Range], text: impl Fn(u128) -> String) -> String {
     let elements = ranges.iter().map(|&(first, last)| match first == last {
         true => text(first),
         false => format!("{}-{}", text(first), text(last)),

@@ -1,7 +1,7 @@
 //! The meaning of a NetworkPolicy's fields: which pods, addresses and ports they match.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr};
 
 use api::intstr::IntOrString;
 use api::meta::v1::LabelSelector;
@@ -10,9 +10,10 @@ use client::Object as _;
 
 use super::endpoints::{Endpoint, Endpoints, Protocol};
 use super::objects::{Labels, NetworkPolicy};
+use crate::ip_family::{IpFamily, to_number};
 
 /// The first and the last of a run of addresses or ports.
-pub type Range = (u32, u32);
+pub type Range = (u128, u128);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
@@ -73,7 +74,7 @@ impl<'a> Rule<'a> {
     }
 
     /// Those of `candidates`, which are all in `namespace`, that its selectors match.
-    pub fn select(&self, all: &Endpoints<'_>, namespace: &str, candidates: &[Endpoint<'_>]) -> Vec<Ipv4Addr> {
+    pub fn select(&self, all: &Endpoints<'_>, namespace: &str, candidates: &[Endpoint<'_>]) -> Vec<IpAddr> {
         let mut found = Vec::new();
         for peer in self.selectors() {
             let is_in_scope = match &peer.namespace_selector {
@@ -92,10 +93,10 @@ impl<'a> Rule<'a> {
         found
     }
 
-    /// The IPv4 addresses in its `ipBlock`s.
-    pub fn address_ranges(&self) -> Vec<Range> {
+    /// The addresses of one family in its `ipBlock`s.
+    pub fn address_ranges(&self, family: IpFamily) -> Vec<Range> {
         let blocks = self.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
-        merge(blocks.flat_map(block_ranges).collect())
+        merge(blocks.flat_map(|block| block_ranges(block, family)).collect())
     }
 
     /// Its ports that are given by number or by protocol alone.
@@ -130,7 +131,7 @@ impl<'a> Rule<'a> {
 
     pub fn matches_peer(&self, all: &Endpoints<'_>, peer: &Endpoint<'_>) -> bool {
         self.peers.is_empty()
-            || contains(&self.address_ranges(), peer.address.into())
+            || contains(&self.address_ranges(IpFamily::of(peer.address)), to_number(peer.address))
             || !self.select(all, peer.namespace, std::slice::from_ref(peer)).is_empty()
     }
 
@@ -162,7 +163,7 @@ fn matches(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
         })
 }
 
-fn contains(ranges: &[Range], value: u32) -> bool {
+fn contains(ranges: &[Range], value: u128) -> bool {
     ranges.iter().any(|(first, last)| (*first..=*last).contains(&value))
 }
 
@@ -179,10 +180,11 @@ fn merge(mut ranges: Vec<Range>) -> Vec<Range> {
     merged
 }
 
-/// A block without its exceptions. An IPv6 block, or one with an unreadable exception, matches nothing.
-fn block_ranges(block: &IPBlock) -> Vec<Range> {
-    let exceptions: Option<Vec<Range>> = block.except.iter().flatten().map(|cidr| cidr_range(cidr)).collect();
-    let (Some((mut next, last)), Some(exceptions)) = (cidr_range(&block.cidr), exceptions) else {
+/// A block without its exceptions. A block of the other family, or one with an unreadable exception, matches nothing.
+fn block_ranges(block: &IPBlock, family: IpFamily) -> Vec<Range> {
+    let exceptions: Option<Vec<Range>> =
+        block.except.iter().flatten().map(|cidr| cidr_range(cidr, family)).collect();
+    let (Some((mut next, last)), Some(exceptions)) = (cidr_range(&block.cidr, family), exceptions) else {
         return Vec::new();
     };
     let mut ranges = Vec::new();
@@ -200,18 +202,19 @@ fn block_ranges(block: &IPBlock) -> Vec<Range> {
 }
 
 /// Also reads the forms that only old policies have: host bits, leading zeros and IPv4-mapped addresses.
-fn cidr_range(cidr: &str) -> Option<Range> {
+fn cidr_range(cidr: &str, family: IpFamily) -> Option<Range> {
     let (address, length) = cidr.split_once('/')?;
     let length: u32 = length.parse().ok()?;
-    let (address, length) = match address.parse::<Ipv6Addr>() {
-        Ok(address) => (address.to_ipv4_mapped()?, length.checked_sub(96)?),
+    let (address, host_length) = match address.parse::<Ipv6Addr>() {
+        Ok(address) if length >= 96 => (address.to_canonical(), 128u32.checked_sub(length)?),
+        Ok(address) => (address.into(), 128 - length),
         Err(_) => {
             let bytes: Vec<u8> = address.split('.').map(|byte| byte.parse().ok()).collect::<Option<_>>()?;
-            (Ipv4Addr::from(<[u8; 4]>::try_from(bytes).ok()?), length)
+            (IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?), 32u32.checked_sub(length)?)
         }
     };
-    let host_bits = u32::MAX.checked_shr(length).unwrap_or(0);
-    (length <= 32).then(|| (u32::from(address) & !host_bits, u32::from(address) | host_bits))
+    let host_bits = u128::MAX.checked_shr(128 - host_length).unwrap_or(0);
+    family.has(address).then(|| (to_number(address) & !host_bits, to_number(address) | host_bits))
 }
 
 #[cfg(test)]
@@ -228,15 +231,20 @@ mod tests {
             ("10.0.0.0/24", "9.0.0.0/8 11.0.0.0/8", "10.0.0.0-10.0.0.255"),
             ("010.0.0.9/24", "", "10.0.0.0-10.0.0.255"),
             ("::ffff:10.0.0.1/128", "", "10.0.0.1-10.0.0.1"),
-            ("::/0", "", ""),
+            ("::/0", "", "::-ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"),
             ("10.0.0.0/33", "", ""),
+            ("fd00::/129", "", ""),
+            ("fd00::/120", "fd00::4/126", "fd00::-fd00::3 fd00::8-fd00::ff"),
+            ("fd00::/120", "10.0.0.0/8", ""),
             ("10.0.0.0/8", "nonsense", ""),
         ] {
             let except = Some(except.split_whitespace().map(str::to_owned).collect());
-            let ranges = block_ranges(&IPBlock { cidr: cidr.into(), except });
-            let text =
-                |(first, last): &Range| format!("{}-{}", Ipv4Addr::from(*first), Ipv4Addr::from(*last));
-            assert_eq!(Vec::from_iter(ranges.iter().map(text)).join(" "), expect, "{cidr}");
+            let block = IPBlock { cidr: cidr.into(), except };
+            let ranges = IpFamily::ALL.into_iter().flat_map(|family| {
+                let text = move |(first, last)| format!("{}-{}", family.address(first), family.address(last));
+                block_ranges(&block, family).into_iter().map(text)
+            });
+            assert_eq!(Vec::from_iter(ranges).join(" "), expect, "{cidr}");
         }
     }
 }

@@ -26,7 +26,7 @@ pub struct Chain {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Set {
     /// The type of the keys, and ` : verdict` for a map. It is the same for each name.
-    pub data_type: &'static str,
+    pub data_type: String,
     /// Each key with its verdict, which is empty in a set.
     pub elements: BTreeMap<String, String>,
 }

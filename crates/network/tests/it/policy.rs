@@ -38,7 +38,7 @@ fn start(api: &Api, change: impl FnOnce(&mut Config)) -> Node {
     let names =
         network::cni::Names { bridge: "crt0".into(), table: "corten-test".into(), all_bridges: "crt*" };
     let mut config = Config::new("here", &names);
-    config.cluster_cidr = "10.244.0.0/16".parse().ok();
+    config.cluster_cidrs = vec!["10.244.0.0/16".parse().unwrap()];
     config.dns_address = "10.96.0.10".parse().ok();
     config.admit_timeout = Duration::from_secs(120);
     change(&mut config);
@@ -264,7 +264,8 @@ fn a_pod_is_admitted_only_with_its_own_rules() {
         // A new pod gets the address of `pod0`, whose status still has it.
         let new = pod("new", "secret", None);
         let meta = metadata(&new);
-        let mut admission = std::pin::pin!(node.handle.admit(&meta, Ipv4Addr::new(10, 244, 3, 2)));
+        let addresses = [Ipv4Addr::new(10, 244, 3, 2).into()];
+        let mut admission = std::pin::pin!(node.handle.admit(&meta, &addresses));
         assert!(timeout(QUIET, &mut admission).await.is_err(), "admitted before the enforcer knows the pod");
         api.set("pods", &new);
         admission.await.unwrap();
@@ -282,8 +283,9 @@ fn without_policies_a_pod_waits_for_nothing() {
         let node = start(&api, |_| {});
         assert!(!node.handle.has_policies().await);
         let meta = metadata(&pod("new", "new", None));
-        let admission =
-            futures::FutureExt::now_or_never(node.handle.admit(&meta, Ipv4Addr::new(10, 244, 3, 9)));
+        let admission = futures::FutureExt::now_or_never(
+            node.handle.admit(&meta, &[Ipv4Addr::new(10, 244, 3, 9).into()]),
+        );
         assert_eq!(admission, Some(Ok(())));
         node.status.results().wait_for(|all| all.get(&Part::NetworkPolicy) == Some(&None)).await.unwrap();
         assert_eq!(nftables::generation().unwrap(), before);
@@ -302,8 +304,10 @@ fn rules_outlast_a_restart_and_other_programs() {
 
         let (away, before) = (api.away().await, nftables::generation().unwrap());
         let node = start(&api, |config| (config.check_interval, config.admit_timeout) = (QUIET, QUIET));
-        let refusal =
-            node.handle.admit(&metadata(&pod("new", "new", None)), Ipv4Addr::new(10, 244, 3, 9)).await;
+        let refusal = node
+            .handle
+            .admit(&metadata(&pod("new", "new", None)), &[Ipv4Addr::new(10, 244, 3, 9).into()])
+            .await;
         assert!(refusal.unwrap_err().contains("waits for its NetworkPolicy rules"));
         assert_eq!(nftables::generation().unwrap(), before);
         drop(away);

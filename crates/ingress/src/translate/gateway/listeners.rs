@@ -32,15 +32,20 @@ pub struct ListenerState<'a> {
 impl<'a> Planner<'a> {
     /// Call it from the oldest Gateway on. `of_class` is what is wrong with its class.
     pub(super) fn gateway(&mut self, gateway: &'a Gateway, of_class: Option<Problem>) -> GatewayState<'a> {
-        let (spec, address) = (&gateway.spec, self.context.address.to_string());
+        let (spec, own) =
+            (&gateway.spec, Vec::from_iter(self.context.addresses.iter().map(ToString::to_string)));
         let has_parameters = !spec.infrastructure["parametersRef"].is_null();
         let not_accepted = of_class.or_else(|| {
             has_parameters
                 .then(|| Problem::new("InvalidParameters", "infrastructure.parametersRef is not supported"))
         });
-        let is_other = |wanted: &Value| wanted["value"].as_str().is_some_and(|value| value != address);
+        let is_other =
+            |wanted: &Value| wanted["value"].as_str().is_some_and(|value| !own.iter().any(|it| it == value));
         let not_programmed = spec.addresses.iter().any(is_other).then(|| {
-            Problem::new("AddressNotUsable", format!("every Gateway has the server's address, {address}"))
+            Problem::new(
+                "AddressNotUsable",
+                format!("every Gateway has the server's address, {}", own.join(" and ")),
+            )
         });
         let may_serve = not_accepted.is_none() && not_programmed.is_none();
         let listeners =
@@ -168,11 +173,11 @@ impl<'a> Planner<'a> {
         let is_served = listeners.iter().any(|listener| listener.is_served);
         let idle = Problem::new("Invalid", "no listener is served");
         conditions.check("Programmed", state.not_programmed.as_ref().or((!is_served).then_some(&idle)));
-        let address =
-            is_served.then(|| json!({"type": "IPAddress", "value": self.context.address.to_string()}));
+        let addresses = self.context.addresses.iter().filter(|_| is_served);
+        let addresses = addresses.map(|address| json!({"type": "IPAddress", "value": address.to_string()}));
         let listeners = list(listeners.iter().map(|listener| self.listener_status(gateway, listener)));
         let status =
-            json!({"conditions": conditions.finish(), "addresses": list(address), "listeners": listeners});
+            json!({"conditions": conditions.finish(), "addresses": list(addresses), "listeners": listeners});
         self.set_status(GATEWAY, &gateway.metadata, &gateway.status, status);
     }
 

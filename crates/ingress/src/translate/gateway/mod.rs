@@ -54,7 +54,7 @@ const FEATURES: [&str; 19] = [
 pub struct Context<'a> {
     pub references: &'a References,
     /// The server's.
-    pub address: IpAddr,
+    pub addresses: &'a [IpAddr],
     /// The Ingresses' HTTP and HTTPS port.
     pub ingress_ports: [u16; 2],
     pub shared_hosts: &'a [String],

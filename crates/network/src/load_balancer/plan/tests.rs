@@ -3,7 +3,8 @@ use tree::{Value, json};
 use super::*;
 
 fn node(name: &str, address: &str, ready: &str) -> Arc<Node> {
-    let status = json!({"addresses": [{"type": "InternalIP", "address": address}],
+    let addresses = Vec::from_iter(address.split(' ').map(|it| json!({"type": "InternalIP", "address": it})));
+    let status = json!({"addresses": addresses,
         "conditions": [{"type": "Ready", "status": ready}]});
     Arc::new(tree::from_value(json!({"metadata": {"name": name}, "status": status})).unwrap())
 }
@@ -85,7 +86,7 @@ fn a_local_service_lists_the_nodes_of_its_endpoints() {
     snapshot.slices.push(Arc::new(tree::from_value(slice).unwrap()));
     assert_eq!(settle(Some(&pool("")), &mut snapshot), ["192.0.2.2"]);
     let decisions = plan(Some(&pool("192.0.2.50")), &snapshot);
-    assert_eq!(decisions[0].1, Decision::PoolAddress([192, 0, 2, 50].into(), vec!["b".into()]));
+    assert_eq!(decisions[0].1, Decision::PoolAddresses(vec![([192, 0, 2, 50].into(), vec!["b".into()])]));
 }
 
 #[test]
@@ -102,6 +103,32 @@ fn pool_addresses_are_unique_and_stay() {
     assert_eq!(settle(Some(&pool), &mut snapshot), expect);
     snapshot.services[0] = service("oldest", 0, json!({}));
     assert_eq!(settle(Some(&pool), &mut snapshot)[..3], ["192.0.2.5", "192.0.2.4", "PoolExhausted"]);
+}
+
+#[test]
+fn a_service_gets_addresses_in_its_families() {
+    let (dual, none) = ("192.0.2.1 2001:db8::1", "UnsupportedFamily");
+    for (of_node, entries, expect) in [
+        (dual, "", ["2001:db8::1", dual, "2001:db8::1 192.0.2.1"]),
+        ("192.0.2.1", "", [none, "192.0.2.1", none]),
+        (dual, "192.0.2.8/31", [none, "192.0.2.8", none]),
+        (
+            dual,
+            "192.0.2.8/31,2001:db8::/64",
+            ["2001:db8::2", "192.0.2.8 2001:db8::3", "2001:db8::4 192.0.2.9"],
+        ),
+    ] {
+        let spec = |port: u16, policy: &str, families: Value| json!({"ports": [{"port": port}], "ipFamilyPolicy": policy, "ipFamilies": families});
+        let services = vec![
+            service("single", 1, spec(1, "SingleStack", json!(["IPv6"]))),
+            service("prefer", 2, spec(2, "PreferDualStack", json!(["IPv4", "IPv6"]))),
+            service("require", 3, spec(3, "RequireDualStack", json!(["IPv6", "IPv4"]))),
+        ];
+        let mut snapshot =
+            Snapshot { services, nodes: vec![node("a", of_node, "True")], ..Snapshot::default() };
+        let pool = Pool::parse(&Vec::from_iter(entries.split(',').map(str::to_owned)), &[]).unwrap();
+        assert_eq!(settle(Some(&pool), &mut snapshot), expect, "{of_node}; {entries}");
+    }
 }
 
 #[test]

@@ -2,16 +2,17 @@
 //! on any syntax that it does not know.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
+use crate::ip_family::{IpFamily, to_number};
 use crate::policy::table::Table;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Packet {
-    pub source: Ipv4Addr,
+    pub source: IpAddr,
     /// After DNAT.
-    pub destination: Ipv4Addr,
-    pub original_destination: Ipv4Addr,
+    pub destination: IpAddr,
+    pub original_destination: IpAddr,
     pub protocol: u8,
     pub port: u16,
     pub input: &'static str,
@@ -67,9 +68,12 @@ fn run(table: &Table, chain: &str, packet: &Packet, counters: &mut BTreeSet<Stri
 
 /// What the rule does, if it matches.
 fn action<'a>(table: &'a Table, mut rule: &'a str, packet: &Packet) -> Option<&'a str> {
-    // The packet is IPv4, and new to conntrack.
-    if ["meta nfproto ipv6 ", "ct state ", "ct direction reply "].iter().any(|start| rule.starts_with(start))
-    {
+    // The packet is new to conntrack, and not ICMP.
+    if ["icmpv6 ", "ct state ", "ct direction reply "].iter().any(|start| rule.starts_with(start)) {
+        return None;
+    }
+    let other_family = if packet.source.is_ipv4() { "ip6" } else { "ip" };
+    if rule.split(' ').any(|word| word == other_family) {
         return None;
     }
     while let Some((mut key, mut rest)) = field(rule, packet) {
@@ -103,11 +107,13 @@ fn action<'a>(table: &'a Table, mut rule: &'a str, packet: &Packet) -> Option<&'
 
 /// The value of the field that `text` begins with, and the rest of `text`.
 fn field<'a>(text: &'a str, packet: &Packet) -> Option<(String, &'a str)> {
-    let mark = u8::from(packet.has_mark);
-    let fields: [(&str, &dyn ToString); 8] = [
-        ("ip saddr ", &packet.source),
-        ("ip daddr ", &packet.destination),
-        ("ct original ip daddr ", &packet.original_destination),
+    let (mark, family) = (u8::from(packet.has_mark), IpFamily::of(packet.source));
+    let ip = family.keyword();
+    let fields: [(&str, &dyn ToString); 9] = [
+        (&format!("{ip} saddr "), &packet.source),
+        (&format!("{ip} daddr "), &packet.destination),
+        (&format!("ct original {ip} daddr "), &packet.original_destination),
+        ("meta nfproto ", &family.name().to_lowercase()),
         ("meta l4proto ", &packet.protocol),
         ("th dport ", &packet.port),
         ("iifname ", &packet.input),
@@ -117,6 +123,6 @@ fn field<'a>(text: &'a str, packet: &Packet) -> Option<(String, &'a str)> {
     fields.into_iter().find_map(|(name, value)| text.strip_prefix(name).map(|rest| (value.to_string(), rest)))
 }
 
-fn number(text: &str) -> u32 {
-    text.parse().unwrap_or_else(|_| text.parse::<Ipv4Addr>().unwrap().into())
+fn number(text: &str) -> u128 {
+    text.parse().unwrap_or_else(|_| to_number(text.parse().unwrap()))
 }

@@ -220,9 +220,9 @@ fn send(tables: &[Table; 2], source: Ipv4Addr, destination: Ipv4Addr, protocol: 
         let interface = |end: Option<usize>| if end == Some(node) { BRIDGE } else { "eth0" };
         let (input, output) = (interface(from), interface(to));
         let mut packet = Packet {
-            source,
-            destination,
-            original_destination: destination,
+            source: source.into(),
+            destination: destination.into(),
+            original_destination: destination.into(),
             protocol,
             port,
             input,

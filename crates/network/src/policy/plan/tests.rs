@@ -1,3 +1,4 @@
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use client::Key;
@@ -9,11 +10,15 @@ use super::*;
 use crate::policy::endpoints::Claim;
 
 pub const BRIDGE: &str = "crt0";
-pub const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
+pub const DNS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10));
 
 pub fn config(node: &str) -> Config {
     let names = crate::cni::Names { bridge: BRIDGE.into(), table: "test".into(), all_bridges: "crt*" };
-    Config { cluster_cidr: "10.244.0.0/16".parse().ok(), dns_address: Some(DNS), ..Config::new(node, &names) }
+    Config {
+        cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
+        dns_address: Some(DNS),
+        ..Config::new(node, &names)
+    }
 }
 
 /// The nodes are `node0`, which has the control plane, and `node1`.
@@ -43,7 +48,7 @@ fn policy(name: &str) -> Value {
 }
 
 fn packet(from: u8, to: u8) -> Packet {
-    let [source, destination] = [from, to].map(|host| Ipv4Addr::new(10, 244, 0, host));
+    let [source, destination] = [from, to].map(|host| IpAddr::from([10, 244, 0, host]));
     let (original_destination, input, output) = (destination, BRIDGE, BRIDGE);
     Packet {
         source,
@@ -78,7 +83,7 @@ fn an_address_has_the_identity_of_its_current_owner() {
     new["status"] = json!({});
     let pods = [pod("server", "server", 2), pod("client", "client", 3), new, pod("open", "other", 4)];
     let mut cluster = snapshot(&[], &pods, &[policy("p")]);
-    let address = Ipv4Addr::new(10, 244, 0, 3);
+    let address = IpAddr::from([10, 244, 0, 3]);
     cluster.claims.insert(address, Claim { pod: Key::new("x", "new"), uid: Some("new".into()) });
     assert!(!passes(&cluster, 3, 2) && passes(&cluster, 3, 4));
     // A claim for a pod that the informer lacks leaves the address without an owner.
@@ -92,6 +97,44 @@ fn the_node_reaches_its_pods_unless_it_acts_as_the_ingress() {
     assert_eq!(filter(&table, "output", &packet(1, 2)), Ok(()));
     let marked = Packet { has_mark: true, ..packet(1, 2) };
     assert_eq!(filter(&table, "output", &marked), Err(["ingress/x/p".to_owned()].into()));
+}
+
+#[test]
+fn a_dual_stack_pod_has_its_policies_in_both_families() {
+    let ipv6 = |host: u8| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, host.into()]);
+    let pods = [("server", 2), ("client", 3), ("other", 4), ("listed", 5)].map(|(app, host)| {
+        let mut pod = pod(app, app, host);
+        pod["status"]["podIPs"] = json!([{"ip": pod["status"]["podIP"]}, {"ip": ipv6(host)}]);
+        pod["spec"]["containers"] = json!([{"ports": [{"name": "http", "containerPort": 80}]}]);
+        pod
+    });
+    let mut policy = policy("p");
+    let rule = &mut policy["spec"]["ingress"][0];
+    rule["ports"] = json!([{"port": "http"}]);
+    rule["from"]
+        .as_array_mut()
+        .unwrap()
+        .push(json!({"ipBlock": {"cidr": "fd00::4/127", "except": ["fd00::4/128"]}}));
+    let cluster = snapshot(&[], &pods, &[policy]);
+    let mut dual = config("node0");
+    dual.cluster_cidrs.push("fd00::/56".parse().unwrap());
+    let (single, dual) = (plan(&config("node0"), &cluster).table, plan(&dual, &cluster).table);
+    // 9 belongs to no pod.
+    for (from, to, port, expect) in [
+        (3, 2, 80, [true, true]),
+        (3, 2, 81, [false, false]),
+        (4, 2, 80, [false, false]),
+        (5, 2, 80, [false, true]),
+        (2, 2, 81, [true, true]),
+        (2, 4, 81, [true, true]),
+        (9, 4, 80, [false, false]),
+    ] {
+        let first = Packet { port, ..packet(from, to) };
+        let second = Packet { source: ipv6(from), destination: ipv6(to), ..first };
+        let passes = [first, second].map(|packet| filter(&dual, "forward", &packet).is_ok());
+        assert_eq!(passes, expect, "{from} to {to}:{port}");
+        assert!(filter(&single, "forward", &second).is_err());
+    }
 }
 
 #[test]
