@@ -12,6 +12,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::content_v1::{self, content_client::ContentClient};
 use crate::events_v1::{self, events_client::EventsClient};
+use crate::kind::{RuntimeKind, corrected_code, streaming_url};
 use crate::v1;
 use crate::v1::image_service_client::ImageServiceClient;
 use crate::v1::runtime_service_client::RuntimeServiceClient;
@@ -220,7 +221,8 @@ impl Client {
                 }
             }
         }
-        Error::Call { call, code: status.code(), message: status.message().to_owned() }
+        let code = corrected_code(call, status.code(), status.message());
+        Error::Call { call, code, message: status.message().to_owned() }
     }
 
     fn runtime(&self) -> RuntimeServiceClient<Channel> {
@@ -235,6 +237,11 @@ impl Client {
     pub async fn version(&self) -> Result<v1::VersionResponse, Error> {
         let request = v1::VersionRequest { version: "0.1.0".into() };
         self.call("Version", Duration::from_secs(10), self.runtime().version(request)).await
+    }
+
+    /// Which runtime this is.
+    pub async fn kind(&self) -> Result<RuntimeKind, Error> {
+        Ok(RuntimeKind::of(&self.version().await?.runtime_name))
     }
 
     /// The runtime's conditions (`RuntimeReady`, `NetworkReady`) and handlers.
@@ -358,8 +365,10 @@ impl Client {
     /// Removes a container, by force if it is running. Idempotent.
     pub async fn remove_container(&self, id: &str) -> Result<(), Error> {
         let request = v1::RemoveContainerRequest { container_id: id.to_owned() };
-        self.call("RemoveContainer", self.timeout, self.runtime().remove_container(request)).await?;
-        Ok(())
+        match self.call("RemoveContainer", self.timeout, self.runtime().remove_container(request)).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// All containers that match `filter`.
@@ -429,17 +438,19 @@ impl Client {
 
     /// Prepares an exec session, and returns its streaming URL.
     pub async fn exec(&self, request: v1::ExecRequest) -> Result<String, Error> {
-        Ok(self.call("Exec", self.timeout, self.runtime().exec(request)).await?.url)
+        Ok(streaming_url(self.call("Exec", self.timeout, self.runtime().exec(request)).await?.url))
     }
 
     /// Prepares an attach session, and returns its streaming URL.
     pub async fn attach(&self, request: v1::AttachRequest) -> Result<String, Error> {
-        Ok(self.call("Attach", self.timeout, self.runtime().attach(request)).await?.url)
+        Ok(streaming_url(self.call("Attach", self.timeout, self.runtime().attach(request)).await?.url))
     }
 
     /// Prepares a port-forward session, and returns its streaming URL.
     pub async fn port_forward(&self, request: v1::PortForwardRequest) -> Result<String, Error> {
-        Ok(self.call("PortForward", self.timeout, self.runtime().port_forward(request)).await?.url)
+        Ok(streaming_url(
+            self.call("PortForward", self.timeout, self.runtime().port_forward(request)).await?.url,
+        ))
     }
 
     /// Resource usage of all containers.

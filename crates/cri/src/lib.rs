@@ -1,7 +1,7 @@
 //! A client for the Container Runtime Interface (CRI) v1, and a supervisor for a managed containerd.
 //!
 //! Start reading at [`Client`], the typed calls. [`containerd`] generates containerd's configuration and
-//! supervises its process.
+//! supervises its process. [`RuntimeKind`] tells containerd, CRI-O and cri-dockerd apart.
 //!
 //! This crate knows no Kubernetes objects: pods, probes and volumes belong to the kubelet. It does not build
 //! images (the `oci` crate does), and does not run containers itself.
@@ -9,8 +9,11 @@
 pub mod containerd;
 
 mod client;
+mod image_tool;
+mod kind;
 
 pub use client::{Client, DEFAULT_TIMEOUT, Download, Error, Events, Exits};
+pub use kind::RuntimeKind;
 pub use tonic::Code;
 
 /// The CRI messages, generated from `proto/api.proto`.

@@ -28,7 +28,10 @@ impl Runtime {
             )
         };
         let name = client.version().await.with_context(remedy)?.runtime_name;
-        ensure!(name == "containerd", "{name} is not supported: images can be imported into containerd only");
+        ensure!(
+            name == "containerd",
+            "{name} is not supported by corten kubeadm: use containerd, or corten up --container-runtime-endpoint"
+        );
         let config = client.info().await?.get("config").and_then(|text| serde_json::from_str(text).ok());
         let nft =
             components::find_nft().context("kube-proxy's image needs the program nft: install nftables")?;

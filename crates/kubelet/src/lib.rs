@@ -31,6 +31,8 @@ mod pods;
 mod probe;
 mod runtime;
 mod runtime_health;
+#[cfg(test)]
+mod runtime_tests;
 mod server;
 mod shutdown;
 #[cfg(test)]

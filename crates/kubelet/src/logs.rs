@@ -1,5 +1,7 @@
-//! Reads, filters and formats container logs in the CRI format (`TIME STREAM TAG TEXT`).
+//! Reads, filters and formats container logs in the CRI format (`TIME STREAM TAG TEXT`), and in Docker's
+//! `json-file` format.
 
+use std::borrow::Cow;
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -18,23 +20,42 @@ pub struct Options {
     pub stream: Option<String>,
 }
 
-/// One line of a log file. `text` has its newline unless it is only part of a longer line.
+/// One line of a log file. `text` has no newline; if `partial`, the next record continues it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Line<'a> {
     pub time: &'a str,
     pub stream: &'a str,
-    pub text: &'a [u8],
+    pub text: Cow<'a, [u8]>,
     pub partial: bool,
+}
+
+/// A line of Docker's `json-file` log driver. `log` lacks its newline if the next record continues it.
+#[derive(serde::Deserialize)]
+struct DockerRecord<'a> {
+    #[serde(default)]
+    log: String,
+    stream: &'a str,
+    time: &'a str,
+}
+
+fn parse_docker(line: &[u8]) -> Option<Line<'_>> {
+    let DockerRecord { log, stream, time } = serde_json::from_slice(line).ok()?;
+    let mut text = log.into_bytes();
+    let partial = text.pop_if(|last| *last == b'\n').is_none();
+    Some(Line { time, stream, text: text.into(), partial })
 }
 
 /// Parses a line without its newline. Returns `None` if it is not a valid log line.
 pub fn parse(line: &[u8]) -> Option<Line<'_>> {
+    if line.starts_with(b"{") {
+        return parse_docker(line);
+    }
     let mut parts = line.splitn(4, |b| *b == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
     let stream = std::str::from_utf8(parts.next()?).ok().filter(|s| matches!(*s, "stdout" | "stderr"))?;
     let tags = parts.next()?;
     let partial = tags.split(|b| *b == b':').next() == Some(b"P");
-    Some(Line { time, stream, text: parts.next().unwrap_or_default(), partial })
+    Some(Line { time, stream, text: parts.next().unwrap_or_default().into(), partial })
 }
 
 /// Incrementally converts log file content to the output for a client.
@@ -92,7 +113,7 @@ impl Formatter {
             write_time(line.time, out);
             out.push(b' ');
         }
-        out.extend_from_slice(line.text);
+        out.extend_from_slice(&line.text);
         if !line.partial {
             out.push(b'\n');
         }
@@ -129,6 +150,8 @@ fn tail_offset(file: &mut (impl Read + Seek), length: u64, mut lines: usize) -> 
     const BLOCK: u64 = 64 << 10;
     /// Enough bytes of a record to include its tags.
     const HEAD: u64 = 128;
+    /// Docker splits lines at 16 KiB, and escaping makes a record at most six times as long.
+    const MAX_DOCKER_RECORD: u64 = 128 << 10;
     if lines == 0 {
         return Ok(length);
     }
@@ -144,7 +167,15 @@ fn tail_offset(file: &mut (impl Read + Seek), length: u64, mut lines: usize) -> 
         file.read_exact(&mut block)?;
         let starts = (1..=step as usize).rev().filter(|at| block[at - 1] == b'\n');
         for start in starts.chain((position == 0).then_some(0)) {
-            let head = block[start..].split(|byte| *byte == b'\n').next().unwrap_or_default();
+            let (mut record, mut whole) = (&block[start..], Vec::new());
+            // Docker's records have no tags: the end of the text tells.
+            if record.starts_with(b"{") && behind > position + block.len() as u64 {
+                file.seek(SeekFrom::Start(position + start as u64))?;
+                let size = (behind - position - start as u64).min(MAX_DOCKER_RECORD);
+                file.by_ref().take(size).read_to_end(&mut whole)?;
+                record = &whole;
+            }
+            let head = record.split(|byte| *byte == b'\n').next().unwrap_or_default();
             if records >= 2 && !parse(head).is_some_and(|line| line.partial) {
                 lines -= 1;
                 if lines == 0 {
@@ -227,6 +258,42 @@ mod tests {
             ),
         ] {
             assert_eq!(text(options.clone()), expect, "{options:?}");
+        }
+    }
+
+    /// Written by Docker 28.5.2, except for the last lines: one with `log-opts` labels, and a damaged one.
+    const DOCKER_LOG: &str = r#"{"log":"\u003ca\u003e é\n","stream":"stdout","time":"2027-01-04T16:18:24.68307693Z"}
+{"log":"err\n","stream":"stderr","time":"2027-01-04T16:18:24.68326552Z"}
+{"log":"la","stream":"stdout","time":"2027-01-04T16:18:24.687090715Z"}
+{"log":"st\n","stream":"stdout","attrs":{"a":"b"},"time":"2027-01-04T16:18:24.691146364Z"}
+{"log":"cut
+"#;
+
+    #[test]
+    fn dockers_lines_are_read() {
+        let since = Some("2027-01-04T16:18:24.685Z".parse().expect("a time"));
+        for (options, expect) in [
+            (Options::default(), "<a> é\nerr\nlast\n"),
+            (Options { stream: Some("stderr".into()), ..Options::default() }, "err\n"),
+            (
+                Options { since, timestamps: true, ..Options::default() },
+                "2027-01-04T16:18:24.687090715Z last\n",
+            ),
+        ] {
+            let got = Formatter::new(options).push(DOCKER_LOG.as_bytes());
+            assert_eq!(String::from_utf8_lossy(&got), expect);
+        }
+    }
+
+    #[test]
+    fn a_line_that_docker_has_split_counts_once() {
+        let record =
+            |text: &str| format!("{}\n", serde_json::json!({"log": text, "stream": "stdout", "time": "t"}));
+        let line = record(&"x".repeat(16 << 10)).repeat(2) + &record("end\n");
+        let log = line.repeat(9);
+        for lines in 1..=9 {
+            let from = tail_offset(&mut io::Cursor::new(&log), log.len() as u64, lines).expect("a tail");
+            assert_eq!(from as usize, (9 - lines) * line.len());
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use cri::v1;
@@ -22,6 +22,7 @@ const MAX_LINES_FROM_LOG: usize = 80;
 /// Reads pod state from the runtime, and caches statuses that cannot change any more.
 pub struct Runtime {
     pub client: cri::Client,
+    name: OnceLock<String>,
     root_dir: PathBuf,
     pod_logs_dir: PathBuf,
     known: Mutex<BTreeMap<String, StatusCache>>,
@@ -49,7 +50,23 @@ pub struct Overview {
 impl Runtime {
     pub fn new(client: cri::Client, config: &Config) -> Runtime {
         let (root_dir, pod_logs_dir) = (config.root_dir.clone(), config.pod_logs_dir.clone());
-        Runtime { client, root_dir, pod_logs_dir, known: Mutex::default(), unlisted: Mutex::default() }
+        Runtime {
+            client,
+            name: OnceLock::new(),
+            root_dir,
+            pod_logs_dir,
+            known: Mutex::default(),
+            unlisted: Mutex::default(),
+        }
+    }
+
+    /// The runtime's name, which is the scheme of container IDs. It is known once a pod has been observed.
+    pub fn name(&self) -> &str {
+        self.name.get().map_or("", String::as_str)
+    }
+
+    pub fn kind(&self) -> cri::RuntimeKind {
+        cri::RuntimeKind::of(self.name())
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, StatusCache>> {
@@ -58,6 +75,10 @@ impl Runtime {
 
     /// Reads all sandboxes and containers of one pod.
     pub async fn observe(&self, uid: &str) -> Result<PodRuntimeState, cri::Error> {
+        if self.name.get().is_none() {
+            let name = self.client.version().await?.runtime_name;
+            self.name.get_or_init(|| name);
+        }
         let selector = BTreeMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
         let sandboxes = v1::PodSandboxFilter { label_selector: selector.clone(), ..Default::default() };
         let containers = v1::ContainerFilter { label_selector: selector, ..Default::default() };

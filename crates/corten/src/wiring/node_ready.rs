@@ -67,7 +67,10 @@ pub async fn wait(
     });
 
     let why = || match &*state.borrow() {
-        State::NotReady(message) => message.clone(),
+        State::NotReady(message) => match super::runtime::cni_remedy(&problems) {
+            Some(remedy) => format!("{message}; {remedy}"),
+            None => message.clone(),
+        },
         _ => "the kubelet has not reported yet".to_owned(),
     };
     let what = format!("node {name} to be Ready");

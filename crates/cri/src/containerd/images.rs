@@ -11,10 +11,11 @@ use tokio::process::Command;
 use tokio::sync::OnceCell;
 
 use super::{Config, Error, archive, snapshotter};
-use crate::Client;
 use crate::client::CONTAINERD_NAMESPACE;
+use crate::image_tool::{ImageTool, loaded};
+use crate::{Client, RuntimeKind};
 
-/// Manages a containerd's images through `ctr`.
+/// Manages a runtime's images: containerd's through `ctr`, the others' through `docker` or `podman`.
 #[derive(Debug, Clone)]
 pub struct Images {
     ctr: PathBuf,
@@ -30,7 +31,7 @@ impl Images {
         Images { ctr: config.ctr.clone(), snapshotter, ..Images::at(&config.socket) }
     }
 
-    /// Creates a handle for a containerd that another process supervises.
+    /// Creates a handle for a runtime that another process supervises.
     pub fn at(socket: &Path) -> Images {
         Images {
             ctr: "ctr".into(),
@@ -52,9 +53,10 @@ impl Images {
         // `ctr` would hang on a socket that has no listener.
         let client = Client::lazy(&format!("unix://{}", self.socket.display()))?;
         let runtime = client.version().await?.runtime_name;
-        if runtime != "containerd" {
+        let kind = RuntimeKind::of(&runtime);
+        if kind == RuntimeKind::Other {
             return Err(fail(format!(
-                "archives can be imported into containerd only, and this is {runtime}"
+                "archives can be imported into containerd, CRI-O and Docker, and this is {runtime}; use its own tool"
             )));
         }
         let file = std::fs::File::open(path).map_err(|source| Error::Io {
@@ -62,17 +64,20 @@ impl Images {
             path: path.to_owned(),
             source,
         })?;
-        let mut command = self.command();
-        command.args(["images", "import"]);
-        if let Some(name) = self.snapshotter(&client).await? {
-            command.args(["--snapshotter", &name]);
-        }
-        if *self.has_local_flag.get_or_try_init(|| self.find_local_flag()).await? {
-            command.arg("--local");
-        }
+        let tool = ImageTool::of(kind);
+        let mut command = match tool {
+            Some(tool) => {
+                tool.check_store(&client).await?;
+                tool.command(&["load", "--quiet"])
+            }
+            None => self.import_command(&client).await?,
+        };
         let (reader, writer) = std::io::pipe().map_err(|error| fail(error.to_string()))?;
-        let child = command.arg("-").stdin(reader).spawn().map_err(|error| self.not_started(error))?;
-        // The command holds the pipe open, and writes must fail once `ctr` has exited.
+        let child = command.stdin(reader).spawn().map_err(|error| match tool {
+            Some(tool) => tool.not_started(error),
+            None => self.not_started(error),
+        })?;
+        // The command holds the pipe open, and writes must fail once the program has exited.
         drop(command);
         let feed = linux::run_blocking(move || archive::decompress(file, writer, read));
         let (fed, output) = tokio::join!(feed, child.wait_with_output());
@@ -83,7 +88,8 @@ impl Images {
         if !output.status.success() {
             return Err(fail(complaint(&String::from_utf8_lossy(&output.stderr)).to_owned()));
         }
-        let names = imported(&String::from_utf8_lossy(&output.stdout));
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let names = if tool.is_some() { loaded(&printed) } else { imported(&printed) };
         if names.is_empty() {
             return Err(fail("it contains no named image".to_owned()));
         }
@@ -94,8 +100,36 @@ impl Images {
         Ok(names)
     }
 
-    /// Removes one full name of an image. The CRI's `RemoveImage` would remove all the others too.
+    /// `ctr` with the arguments for importing its standard input.
+    async fn import_command(&self, client: &Client) -> Result<Command, Error> {
+        let mut command = self.command();
+        command.args(["images", "import"]);
+        if let Some(name) = self.snapshotter(client).await? {
+            command.args(["--snapshotter", &name]);
+        }
+        if *self.has_local_flag.get_or_try_init(|| self.find_local_flag()).await? {
+            command.arg("--local");
+        }
+        command.arg("-");
+        Ok(command)
+    }
+
+    /// Removes one full name of an image that has several. Given a name, containerd's `RemoveImage` would remove
+    /// all the others too, and cri-dockerd's would do nothing.
     pub async fn untag(&self, client: &Client, name: &str) -> Result<(), Error> {
+        match client.kind().await? {
+            RuntimeKind::Containerd => {}
+            RuntimeKind::CriO => return Ok(client.remove_image(name).await?),
+            RuntimeKind::Docker => {
+                ImageTool::Docker.check_store(client).await?;
+                return ImageTool::Docker.run(&["image", "rm", "--", name]).await.map(drop);
+            }
+            RuntimeKind::Other => {
+                return Err(Error::Failed(
+                    "this runtime cannot remove a single name; give the image's ID".into(),
+                ));
+            }
+        }
         let output = self.command().args(["images", "rm", name]).output().await;
         let output = output.map_err(|error| self.not_started(error))?;
         if !output.status.success() {

@@ -188,6 +188,8 @@ mod tests {
             [Some("1-2"), None, None]
         );
 
+        assert_eq!(tree.container_candidates("/p", "7"), ["/p/7", "/p/crio-7"]);
+
         let tree = tree.with_driver(CgroupDriver::Systemd);
         let slice = "kubepods-besteffort-pod1_2.slice";
         assert_eq!(tree.pod(&pod), format!("/kubepods.slice/kubepods-besteffort.slice/{slice}"));

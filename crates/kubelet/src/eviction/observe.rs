@@ -134,7 +134,14 @@ async fn written(context: &Context, handle: &Handle, until: Instant) -> StorageU
     let status = handle.status();
     let containers: Vec<_> = spec::running(&status).collect();
     for (container, id) in containers {
-        let logs = size::of(&log_dir.join(&container.name), until).await;
+        let own_dir = log_dir.join(&container.name);
+        let mut logs = size::of(&own_dir, until).await;
+        // cri-dockerd puts only a link there.
+        if context.runtime.kind() == cri::RuntimeKind::Docker
+            && let Ok(file) = std::fs::read_link(own_dir.join(format!("{}.log", container.restart_count)))
+        {
+            logs = logs.plus(size::of(&file, until).await);
+        }
         let layer = layers.get(id).copied().unwrap_or_default();
         out.containers.insert(container.name.clone(), ContainerStorageUsage { layer, logs });
     }

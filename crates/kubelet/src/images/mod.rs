@@ -94,9 +94,6 @@ impl Images {
             })?;
             let grants: Vec<Grant> =
                 credentials(&image, secrets).into_iter().map(|(_, grant)| grant).collect();
-            let is_of = |found: &v1::Image, reference: &str| {
-                found.id == reference || found.repo_digests.iter().any(|name| name == reference)
-            };
             let has_run = found
                 .as_ref()
                 .is_some_and(|found| observed.containers.iter().any(|c| is_of(found, &c.image_ref)));
@@ -260,6 +257,13 @@ impl Images {
     }
 }
 
+/// Whether a container status' `image_ref` refers to an image. cri-dockerd puts `docker://` or
+/// `docker-pullable://` before it.
+fn is_of(image: &v1::Image, reference: &str) -> bool {
+    let reference = reference.split_once("://").map_or(reference, |(_, rest)| rest);
+    image.id == reference || image.repo_digests.iter().any(|name| name == reference)
+}
+
 /// Formats a gRPC error as Go does.
 pub fn describe(error: &cri::Error) -> String {
     match error {
@@ -324,6 +328,21 @@ pub fn with_default_tag(image: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_runtimes_image_reference_is_recognized() {
+        let image = v1::Image {
+            id: "sha256:5a".into(),
+            repo_digests: vec!["a.test/b@sha256:95".into()],
+            ..Default::default()
+        };
+        for reference in
+            ["sha256:5a", "a.test/b@sha256:95", "docker://sha256:5a", "docker-pullable://a.test/b@sha256:95"]
+        {
+            assert!(is_of(&image, reference), "{reference}");
+        }
+        assert!(!is_of(&image, "docker://sha256:95"));
+    }
 
     #[test]
     fn references() {

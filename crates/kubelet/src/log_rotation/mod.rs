@@ -33,6 +33,10 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
 }
 
 async fn once(context: &Context, pods: &Pods) {
+    // The log is a link to a file of Docker's, which rotates it by its own `log-opts` and cannot reopen it.
+    if context.runtime.kind() == cri::RuntimeKind::Docker {
+        return;
+    }
     let mut plain = Vec::new();
     for id in due(context, pods) {
         match rotate(context, &id).await {

@@ -51,7 +51,7 @@ impl Identity {
             system_uuid: linux::sysinfo::system_uuid().unwrap_or_default(),
             kernel_version: system.as_ref().map(|s| s.release.clone()).unwrap_or_default(),
             os_image: system.map(|s| s.os_image).unwrap_or_default(),
-            container_runtime_version: "containerd://Unknown".into(),
+            container_runtime_version: "unknown://Unknown".into(),
             kubelet_version: context.config.version.clone(),
             kube_proxy_version: String::new(),
             swap: swap.map(|bytes| NodeSwapStatus { capacity: i64::try_from(bytes).ok() }),

@@ -11,6 +11,8 @@ use super::{security, spec};
 pub struct Node<'a> {
     /// Whether the runtime supports `supplementalGroupsPolicy: Strict`.
     pub strict_groups: bool,
+    /// Whether the runtime is cri-dockerd.
+    pub is_docker: bool,
     /// The sysctls allowed in addition to the safe ones: names, or prefixes that end in `*`.
     pub unsafe_sysctls: &'a [String],
 }
@@ -43,7 +45,7 @@ pub fn of(pod: &Pod, node: &Node) -> Option<Refusal> {
     }
     if security::has_strict_groups(pod) && !node.strict_groups {
         let message = "supplementalGroupsPolicy is Strict, but this node's runtime would add the image's groups: \
-                       use containerd 2.0 or later, or the policy Merge";
+                       use CRI-O or containerd 2.0 or later, or the policy Merge";
         return refusal(Outcome::Fails, "SupplementalGroupsPolicyNotSupported", message);
     }
     if let Some(why) = security::sysctls(pod).keys().find_map(|name| forbidden(pod, name, node)) {
@@ -60,6 +62,11 @@ pub fn of(pod: &Pod, node: &Node) -> Option<Refusal> {
          pod would be root on the node: remove the field if that is acceptable, or select a node with \
          another kubelet";
         return refusal(Outcome::Waits, "FailedCreatePodSandBox", message);
+    }
+    if node.is_docker && pod_spec.volumes.iter().flatten().any(|volume| volume.image.is_some()) {
+        let message = "the pod has an image volume, but cri-dockerd cannot mount one: select a node with \
+         containerd 2.1 or CRI-O";
+        return refusal(Outcome::Waits, "FailedMount", message);
     }
     None
 }
@@ -110,6 +117,14 @@ mod tests {
         ] {
             let node = Node { strict_groups, ..Node::default() };
             assert_eq!(judge(pod_spec.clone(), &node), expect, "{pod_spec}");
+        }
+    }
+
+    #[test]
+    fn docker_mounts_no_image() {
+        let pod_spec = json!({"volumes": [{"name": "v", "image": {"reference": "a"}}]});
+        for (is_docker, expect) in [(false, ""), (true, "Waits FailedMount")] {
+            assert_eq!(judge(pod_spec.clone(), &Node { is_docker, ..Node::default() }), expect);
         }
     }
 

@@ -175,7 +175,18 @@ fn apparmor(pod: &Pod, container: &Container) -> Result<Option<v1::SecurityProfi
     Ok(Some(v1::SecurityProfile { profile_type: type_ as i32, localhost_ref }))
 }
 
+/// A profile in the form of the deprecated field, which is the only one that cri-dockerd reads.
+fn apparmor_name(profile: &v1::SecurityProfile) -> String {
+    use v1::security_profile::ProfileType;
+    match profile.profile_type() {
+        ProfileType::RuntimeDefault => "runtime/default".into(),
+        ProfileType::Unconfined => "unconfined".into(),
+        ProfileType::Localhost => format!("localhost/{}", profile.localhost_ref),
+    }
+}
+
 /// Builds the CRI security context of a container.
+#[allow(deprecated, reason = "upstream's kubelet sets both AppArmor fields too")]
 pub fn container(
     pod: &Pod,
     container: &Container,
@@ -190,6 +201,7 @@ pub fn container(
     let mut masked: Vec<&str> = MASKED.to_vec();
     masked.extend(node.masked.iter().map(String::as_str));
     let user = context.run_as_user.or(image.uid);
+    let apparmor = apparmor(pod, container)?;
     Ok(v1::LinuxContainerSecurityContext {
         capabilities: context.capabilities.as_ref().map(|c| v1::Capability {
             add_capabilities: c.add.clone().unwrap_or_default(),
@@ -209,7 +221,8 @@ pub fn container(
         masked_paths: paths(&masked),
         readonly_paths: paths(&READ_ONLY),
         seccomp: Some(seccomp(context.seccomp_profile.as_ref(), node)?),
-        apparmor: apparmor(pod, container)?,
+        apparmor_profile: apparmor.as_ref().map(apparmor_name).unwrap_or_default(),
+        apparmor,
         ..v1::LinuxContainerSecurityContext::default()
     })
 }
@@ -248,6 +261,23 @@ mod tests {
                 if expect.is_empty() { got.is_empty() } else { got.contains(expect) },
                 "{pod_context} {own}: {got}"
             );
+        }
+    }
+
+    #[test]
+    #[allow(deprecated, reason = "the field is what is tested")]
+    fn cri_dockerd_gets_the_apparmor_profile_by_name() {
+        for (profile, expect) in [
+            (json!(null), ""),
+            (json!({"type": "RuntimeDefault"}), "runtime/default"),
+            (json!({"type": "Unconfined"}), "unconfined"),
+            (json!({"type": "Localhost", "localhostProfile": "web"}), "localhost/web"),
+        ] {
+            let c = json!({"name": "c", "securityContext": {"appArmorProfile": profile}});
+            let c: Container = tree::from_value(c).expect("a container");
+            let got =
+                container(&Pod::default(), &c, &ImageUser::default(), &Node::default()).expect("a context");
+            assert_eq!(got.apparmor_profile, expect);
         }
     }
 

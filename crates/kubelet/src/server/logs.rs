@@ -67,7 +67,11 @@ pub async fn respond(
     let file = match opened {
         Ok(file) => file,
         Err(error) => {
-            return text(StatusCode::BAD_REQUEST, format!("failed to open log file {path:?}: {error}"));
+            let mut message = format!("failed to open log file {path:?}: {error}");
+            if shared.context.runtime.kind() == cri::RuntimeKind::Docker {
+                message.push_str("; Docker writes log files only with the log-driver json-file");
+            }
+            return text(StatusCode::BAD_REQUEST, message);
         }
     };
     let file = match part(file, &options) {

@@ -265,6 +265,9 @@ fn passed_on(headers: &HeaderMap) -> HeaderMap {
 /// Sends one request to the runtime's streaming server, on a new connection.
 async fn ask(address: &str, method: Method, headers: HeaderMap) -> Result<Response<Incoming>, String> {
     let uri: http::Uri = address.parse().map_err(|_| format!("{address:?} is not a valid URL"))?;
+    if uri.scheme_str() == Some("https") {
+        return Err("streaming over TLS is not supported: turn it off in the container runtime".into());
+    }
     let host = uri.authority().ok_or_else(|| format!("{address:?} has no host"))?.to_string();
     let path = uri.path_and_query().map_or("/", |p| p.as_str()).to_owned();
     let stream = TcpStream::connect(&host).await.map_err(|e| e.to_string())?;

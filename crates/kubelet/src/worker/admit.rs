@@ -95,7 +95,11 @@ impl Worker {
         let context = &self.context;
         let strict_groups = security::has_strict_groups(pod)
             && context.runtime.has_strict_groups().await.map_err(|e| describe(&e))?;
-        let node = refusal::Node { strict_groups, unsafe_sysctls: &context.config.allowed_unsafe_sysctls };
+        let node = refusal::Node {
+            strict_groups,
+            is_docker: context.runtime.kind() == cri::RuntimeKind::Docker,
+            unsafe_sysctls: &context.config.allowed_unsafe_sysctls,
+        };
         Ok(refusal::of(pod, &node))
     }
 

@@ -249,7 +249,7 @@ impl Worker {
             reasons: &self.reasons,
             probed: &probed,
             host_ips: &self.context.pod_host_ips(),
-            runtime: "containerd",
+            runtime: self.context.runtime.name(),
             terminal,
             verdict: self.verdict.as_ref(),
             resizing: self.resizing.as_ref().unwrap_or(&ResizeState::default()),

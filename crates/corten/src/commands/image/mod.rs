@@ -170,12 +170,7 @@ impl Node {
                 self.check_unused(&image, tag).await?;
             }
             if let Some(tag) = tag.filter(|_| image.repo_tags.len() > 1) {
-                if self.client.version().await?.runtime_name == "containerd" {
-                    self.images.untag(&self.client, tag).await?;
-                } else {
-                    // CRI-O removes only the name that it is given.
-                    self.client.remove_image(tag).await?;
-                }
+                self.images.untag(&self.client, tag).await?;
                 return Ok(vec![tag.to_owned()]);
             }
             self.client.remove_image(&image.id).await?;

@@ -16,8 +16,8 @@ use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::{Directory, preflight};
 use crate::wiring::node::Parts;
 
-/// For a runtime that does not report it: the default of both CRI-O and containerd.
-const DEFAULT_CONF_DIR: &str = "/etc/cni/net.d";
+/// For a runtime that does not report it: the default of containerd, CRI-O and cri-dockerd.
+pub const DEFAULT_CONF_DIR: &str = "/etc/cni/net.d";
 /// The file name prefix that all clusters share.
 const PREFIX: &str = "10-corten";
 const CONFIGURATION: &str = "CNI configuration";
@@ -139,7 +139,7 @@ fn read_record(directory: &Directory) -> Result<Option<Record>> {
 }
 
 /// The network configurations in a directory, in the order in which a runtime takes them.
-fn configurations(folder: &Path) -> Vec<PathBuf> {
+pub fn configurations(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let mut files: Vec<PathBuf> =
         entries.map(|entry| entry.path()).filter(|path| is_configuration(path) && !path.is_dir()).collect();

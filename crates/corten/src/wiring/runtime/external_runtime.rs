@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use cri::RuntimeKind;
 use cri::containerd::Images;
 
 use super::config::{drop_in_files, given};
-use super::{archives, cni_file, registries, trial_sandbox};
+use super::{archives, cni_directories, cni_file, registries, trial_sandbox};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::NodeOptions;
@@ -78,14 +79,15 @@ pub async fn prepare(
     Ok(())
 }
 
-/// containerd's CRI configuration; null with other runtimes. It may hold passwords.
-async fn configuration(client: &cri::Client) -> Result<tree::Value, cri::Error> {
+/// The runtime, and the configuration that it reports. That may hold passwords.
+async fn configuration(client: &cri::Client) -> Result<(RuntimeKind, tree::Value), cri::Error> {
     let info = client.info().await?;
-    Ok(info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
+    let configuration = info.get("config").and_then(|text| serde_json::from_str(text).ok());
+    Ok((client.kind().await?, configuration.unwrap_or_default()))
 }
 
 /// Waits until the runtime responds, and returns its [`configuration`].
-async fn connect(client: &cri::Client) -> Result<tree::Value> {
+async fn connect(client: &cri::Client) -> Result<(RuntimeKind, tree::Value)> {
     loop {
         match configuration(client).await {
             Ok(configuration) => return Ok(configuration),
@@ -103,7 +105,7 @@ async fn connect(client: &cri::Client) -> Result<tree::Value> {
 async fn set_up(
     directory: &Directory,
     client: &cri::Client,
-    configuration: tree::Value,
+    (kind, configuration): (RuntimeKind, tree::Value),
     has_bridge: bool,
     parts: &Parts,
 ) -> Result<()> {
@@ -111,7 +113,10 @@ async fn set_up(
         true => cni_file::maintain(directory, &configuration, parts)?,
         false => cni_file::remove(directory)?,
     }
+    if has_bridge && kind != RuntimeKind::Containerd {
+        cni_directories::check(directory, client, kind, parts);
+    }
     archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
-    trial_sandbox::check(directory, client, None, parts).await;
+    trial_sandbox::check(directory, client, kind, None, parts).await;
     Ok(())
 }

@@ -2,10 +2,12 @@
 //! with.
 
 mod archives;
+mod cni_directories;
 mod cni_file;
 mod config;
 mod external_runtime;
 mod registries;
+mod remedies;
 mod trial_sandbox;
 
 use std::path::Path;
@@ -14,6 +16,7 @@ use anyhow::{Context, Result};
 use cri::containerd::{Containerd, Images};
 use network::cni;
 
+pub use cni_directories::remedy as cni_remedy;
 pub use cni_file::remove as remove_cni_file;
 pub use config::{pause_image, teardown_configs};
 pub use registries::forget_mirrors;
@@ -135,7 +138,7 @@ pub async fn import_images(directory: &Directory, settings: &Settings, runtime: 
     let is_default =
         config.sandbox_image == PAUSE && config.snapshotter == "overlayfs" && config.drop_ins.is_empty();
     if !is_default {
-        trial_sandbox::check(directory, client, Some(config), parts).await;
+        trial_sandbox::check(directory, client, cri::RuntimeKind::Containerd, Some(config), parts).await;
     }
     Ok(())
 }

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cri::containerd::Config;
-use cri::v1;
+use cri::{RuntimeKind, v1};
 use kubelet::config::CgroupDriver;
 use tokio::sync::oneshot;
 
+use super::remedies;
 use crate::cluster::Directory;
 use crate::cluster::problems::{Problem, Problems};
 use crate::wiring::node::Parts;
@@ -20,12 +21,20 @@ const LABEL: &str = "corten.dev/trial";
 /// How long a start waits for the first result. A pull from a registry that cannot be reached takes longer to
 /// fail.
 const FIRST_RESULT_WITHIN: Duration = Duration::from_secs(40);
+/// The words by which containerd, cri-dockerd and CRI-O say that the sandbox image could not be pulled.
+const IMAGE_ERRORS: [&str; 3] = ["sandbox image", "pulling image", "initializing source"];
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
 /// Returns with the first result reported. After a failure it goes on trying, and clears the problem once it
 /// works. `own` is the configuration of the cluster's own containerd.
-pub async fn check(directory: &Directory, client: &cri::Client, own: Option<&Config>, parts: &Parts) {
+pub async fn check(
+    directory: &Directory,
+    client: &cri::Client,
+    kind: RuntimeKind,
+    own: Option<&Config>,
+    parts: &Parts,
+) {
     let (directory, client, own) = (directory.clone(), client.clone(), own.cloned());
     let problems = Problems::of(&directory);
     let (sender, first_result) = oneshot::channel::<()>();
@@ -39,14 +48,18 @@ pub async fn check(directory: &Directory, client: &cri::Client, own: Option<&Con
                     if let Some(_waiting) = sender.take() {
                         let message =
                             "the first one has not started yet; its image may still be being pulled";
-                        problems.report(&Problem::warning(SUBJECT, message, image_remedy(own.as_ref())));
+                        problems.report(&Problem::warning(
+                            SUBJECT,
+                            message,
+                            image_remedy(kind, own.as_ref()),
+                        ));
                     }
                     trial.await
                 }
             };
             match outcome {
                 Ok(()) => return problems.clear(SUBJECT),
-                Err(error) => problems.report(&problem(&error, own.as_ref())),
+                Err(error) => problems.report(&problem(&error, kind, own.as_ref())),
             }
             drop(sender.take());
             tokio::time::sleep(pause).await;
@@ -101,25 +114,25 @@ async fn remove(client: &cri::Client, labels: &BTreeMap<String, String>) -> Resu
     Ok(())
 }
 
-fn problem(error: &cri::Error, own: Option<&Config>) -> Problem {
+fn problem(error: &cri::Error, kind: RuntimeKind, own: Option<&Config>) -> Problem {
     let message = format!("none can start: {error}");
     let remedy = match own {
-        _ if message.contains("sandbox image") || message.contains("pulling image") => image_remedy(own),
+        _ if IMAGE_ERRORS.iter().any(|words| message.contains(words)) => image_remedy(kind, own),
         Some(config) => format!(
             "check --snapshotter (now {}), --pause-image and the drop-ins in {}; containerd's log is {}",
             config.snapshotter,
             config.drop_in_dir().display(),
             config.log.display()
         ),
-        None => "see the runtime's log (journalctl -u containerd) and correct its configuration".to_owned(),
+        None => format!("see {} and correct its configuration", remedies::log(kind)),
     };
     Problem::error(SUBJECT, message, remedy)
 }
 
-fn image_remedy(own: Option<&Config>) -> String {
+fn image_remedy(kind: RuntimeKind, own: Option<&Config>) -> String {
     let setting = match own {
         Some(_) => "--pause-image",
-        None => "the runtime's configuration (sandbox_image in /etc/containerd/config.toml)",
+        None => remedies::pause_image_setting(kind),
     };
     format!(
         "import the sandbox image with `corten image import`, or name one that can be pulled in {setting}"
