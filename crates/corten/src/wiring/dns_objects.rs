@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context, Result};
 use api::core::v1::{ConfigMap, Service};
 use api::discovery::v1::EndpointSlice;
+use api::intstr::IntOrString;
 use api::meta::v1::{DeleteOptions, ObjectMeta, Preconditions};
 use client::{Client, Event, EventType, Informer, Kind, ListParams, Recorder};
 use network::dns;
@@ -23,13 +24,11 @@ pub async fn publish(admin: &Client, service: &Service, slice: &EndpointSlice) -
         // Looked up first: creating it again would fail on its cluster IP rather than on its name.
         match find(admin, service).await? {
             None => drop(admin.create(service).await?),
-            // Earlier versions gave it CoreDNS's name.
-            Some(mut present) if name_label(&present) == Some("CoreDNS") && !has_selector(&present) => {
-                let labels = service.metadata.labels.iter().flatten().map(|(k, v)| (k.clone(), v.clone()));
-                present.metadata.labels.get_or_insert_default().extend(labels);
-                admin.update(&present).await?;
+            Some(present) => {
+                if let Some(upgraded) = upgrade(&present, service) {
+                    admin.update(&upgraded).await?;
+                }
             }
-            Some(_) => {}
         }
         anyhow::Ok(())
     };
@@ -58,6 +57,21 @@ pub async fn withdraw(admin: &Client, address: IpAddr) -> Result<()> {
         delete_unchanged(admin, &service).await.context("deleting the Service kube-system/kube-dns")?;
     }
     delete_unchanged(admin, &slice).await.context("deleting the EndpointSlice of kube-system/kube-dns")
+}
+
+/// Corrects a Service of an earlier version, which had CoreDNS's name, and a server's port as its target port.
+fn upgrade(present: &Service, wanted: &Service) -> Option<Service> {
+    if has_selector(present) {
+        return None;
+    }
+    let mut service = present.clone();
+    if name_label(present) == Some("CoreDNS") {
+        service.metadata.labels.get_or_insert_default().extend(wanted.metadata.labels.clone()?);
+    }
+    for port in service.spec.as_mut()?.ports.iter_mut().flatten().filter(|port| port.port == 53) {
+        port.target_port = Some(IntOrString::Int(port.port));
+    }
+    (service != *present).then_some(service)
 }
 
 fn has_selector(service: &Service) -> bool {
@@ -130,4 +144,27 @@ pub fn warn_of_unsupported(
             .get_or_insert_with(|| Recorder::start(admin.clone(), "corten-dns", "", clock.clone(), shutdown.clone()))
             .event(&**event.object(), EventType::Warning, "UnsupportedConfiguration", message);
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_versions_service_is_corrected() {
+        let service = |name: &str, target: i32, selector: tree::Value| -> Service {
+            tree::from_value(tree::json!({"metadata": {"labels": {"kubernetes.io/name": name}},
+                "spec": {"selector": selector, "ports": [{"port": 53, "targetPort": target}]}}))
+            .unwrap()
+        };
+        let wanted = service("CortenDNS", 53, tree::Value::Null);
+        for (present, is_corrected) in [
+            (wanted.clone(), false),
+            (service("CortenDNS", 41631, tree::Value::Null), true),
+            (service("CoreDNS", 53, tree::Value::Null), true),
+            (service("CoreDNS", 1053, tree::json!({"k8s-app": "kube-dns"})), false),
+        ] {
+            assert_eq!(upgrade(&present, &wanted), is_corrected.then(|| wanted.clone()), "{present:?}");
+        }
+    }
 }

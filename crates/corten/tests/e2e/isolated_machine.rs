@@ -13,11 +13,11 @@ use super::cluster::{CORTEN, CommandOutput, can_run_cluster, eventually, run};
 const BOOT: &str = r#"
 mount -t proc proc /proc
 mount -t tmpfs tmpfs /run
-for path in /etc /usr/libexec; do
+for path in /etc /opt /usr/libexec; do
   mkdir -p "upper$path" "work$path"
   mount -t overlay overlay -o "lowerdir=$path,upperdir=$PWD/upper$path,workdir=$PWD/work$path" "$path"
 done
-for path in /etc/kubernetes /etc/cni /var/lib /var/log; do
+for path in /etc/kubernetes /etc/cni /opt/cni /var/lib /var/log; do
   mkdir -p "own$path" "$path"
   mount --bind "own$path" "$path"
 done

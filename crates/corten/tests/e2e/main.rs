@@ -38,4 +38,5 @@ mod servers;
 mod service;
 mod shutdown;
 mod streaming;
+mod third_party_network;
 mod volumes;

@@ -38,7 +38,9 @@ pub fn service_objects(cluster_ip: IpAddr, server: SocketAddr) -> (Service, Endp
                         name: Some((*name).into()),
                         protocol: Some((*protocol).into()),
                         port: 53,
-                        target_port: Some(IntOrString::Int(server.port().into())),
+                        // The slice has the server's port. CoreDNS's manifest names no target port, and would
+                        // inherit this one if it is applied over the Service.
+                        target_port: Some(IntOrString::Int(53)),
                         ..ServicePort::default()
                     })
                     .collect(),
