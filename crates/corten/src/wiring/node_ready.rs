@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use super::node::Parts;
 use super::progress::Progress;
+use super::runtime::CNI_DIRECTORIES;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems};
@@ -67,8 +68,8 @@ pub async fn wait(
     });
 
     let why = || match &*state.borrow() {
-        State::NotReady(message) => match super::runtime::cni_remedy(&problems) {
-            Some(remedy) => format!("{message}; {remedy}"),
+        State::NotReady(message) => match problems.list().iter().find(|it| it.subject == CNI_DIRECTORIES) {
+            Some(problem) => format!("{message}; {}", problem.remedy),
             None => message.clone(),
         },
         _ => "the kubelet has not reported yet".to_owned(),
@@ -81,6 +82,8 @@ pub async fn wait(
         progress.say(&format!("but node {name} has {pressure}"));
     }
     if is_ready {
+        // Its own check may notice only after the start has listed the problems.
+        problems.clear(CNI_DIRECTORIES);
         done.cancel();
         return Ok(true);
     }

@@ -11,7 +11,7 @@ use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::{Directory, preflight};
 use crate::wiring::node::Parts;
 
-const SUBJECT: &str = "CNI directories of the runtime";
+pub const SUBJECT: &str = "CNI directories of the runtime";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// cri-dockerd reads its directory every five seconds.
 const CHECKS_BEFORE_REPORT: u32 = 12;
@@ -35,11 +35,6 @@ pub fn check(directory: &Directory, client: &cri::Client, runtime: RuntimeKind, 
             tokio::time::sleep(INTERVAL).await;
         }
     }));
-}
-
-/// The remedy, while the problem is reported. The node is not Ready meanwhile, so a start does not get to list it.
-pub fn remedy(problems: &Problems) -> Option<String> {
-    problems.list().into_iter().find(|problem| problem.subject == SUBJECT).map(|problem| problem.remedy)
 }
 
 fn problem(runtime: RuntimeKind, why: &str, plugins: Option<&Path>) -> Problem {

@@ -16,7 +16,7 @@ use anyhow::{Context, Result};
 use cri::containerd::{Containerd, Images};
 use network::cni;
 
-pub use cni_directories::remedy as cni_remedy;
+pub use cni_directories::SUBJECT as CNI_DIRECTORIES;
 pub use cni_file::remove as remove_cni_file;
 pub use config::{pause_image, teardown_configs};
 pub use registries::forget_mirrors;

@@ -23,6 +23,9 @@ const LABEL: &str = "corten.dev/trial";
 const FIRST_RESULT_WITHIN: Duration = Duration::from_secs(40);
 /// The words by which containerd, cri-dockerd and CRI-O say that the sandbox image could not be pulled.
 const IMAGE_ERRORS: [&str; 3] = ["sandbox image", "pulling image", "initializing source"];
+/// CRI-O and Docker stop a sandbox with SIGTERM. A pause program that has not set its handler yet ignores it, and
+/// is killed only ten seconds later.
+const PAUSE_START_TIME: Duration = Duration::from_millis(300);
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
@@ -41,7 +44,7 @@ pub async fn check(
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(async move {
         let (mut sender, mut pause) = (Some(sender), FIRST_RETRY);
         loop {
-            let mut trial = std::pin::pin!(run(&directory, &client, own.as_ref()));
+            let mut trial = std::pin::pin!(run(&directory, &client, kind, own.as_ref()));
             let outcome = match tokio::time::timeout(FIRST_RESULT_WITHIN, trial.as_mut()).await {
                 Ok(outcome) => outcome,
                 Err(_) => {
@@ -70,7 +73,12 @@ pub async fn check(
     let _ = first_result.await;
 }
 
-async fn run(directory: &Directory, client: &cri::Client, own: Option<&Config>) -> Result<(), cri::Error> {
+async fn run(
+    directory: &Directory,
+    client: &cri::Client,
+    kind: RuntimeKind,
+    own: Option<&Config>,
+) -> Result<(), cri::Error> {
     let labels = BTreeMap::from([(LABEL.to_owned(), directory.id())]);
     // A sandbox left by a crash would hold the name.
     remove(client, &labels).await?;
@@ -101,6 +109,9 @@ async fn run(directory: &Directory, client: &cri::Client, own: Option<&Config>) 
         ..Default::default()
     };
     let started = client.run_pod_sandbox(config, "").await;
+    if kind != RuntimeKind::Containerd {
+        tokio::time::sleep(PAUSE_START_TIME).await;
+    }
     let removed = remove(client, &labels).await;
     started.and(removed)
 }
