@@ -15,7 +15,7 @@ mod ip_family;
 mod iptables;
 pub mod load_balancer;
 pub mod policy;
-mod program;
+pub mod program;
 pub mod routes;
 pub mod status;
 pub mod virtual_ip;

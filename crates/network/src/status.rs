@@ -10,6 +10,7 @@ use tokio::sync::watch;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     ServiceRules,
+    ProxyMode,
     LoopbackNodePorts,
     UdpFlows,
     Bridge,
@@ -29,6 +30,7 @@ impl Part {
     pub fn name(self) -> &'static str {
         match self {
             Part::ServiceRules => "Service rules",
+            Part::ProxyMode => "proxy mode",
             Part::LoopbackNodePorts => "node ports on loopback",
             Part::UdpFlows => "conntrack",
             Part::Bridge => "pod bridge",

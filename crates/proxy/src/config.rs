@@ -6,12 +6,18 @@ use std::time::Duration;
 pub struct Config {
     /// Our Node's name: decides which endpoints are local.
     pub node_name: String,
-    /// The name of our nftables tables. Each cluster on a machine needs a different one.
+    pub mode: Mode,
+    /// Use [`Mode::Iptables`] if the mode is [`Mode::Nftables`] and the kernel lacks it.
+    pub falls_back_to_iptables: bool,
+    pub ipvs: IpvsConfig,
+    /// The name of our nftables tables, from which the other modes' names derive. Each cluster on a machine
+    /// needs a different one. With `kube-proxy`, the names are upstream's.
     pub table: String,
     /// If false, another proxy handles all Services except the one of
     /// [`Handle::override_slice`](super::Handle::override_slice), whose endpoint only this node knows.
     pub all_services: bool,
     pub ipv4: bool,
+    /// IPv6 is also served if one of the CIDRs is IPv6, or from the first IPv6 Service on.
     pub ipv6: bool,
     /// The cluster's pod CIDRs. Traffic to a cluster IP from other sources is masqueraded, because it may
     /// leave this node and must return through it. If empty, that is disabled.
@@ -27,7 +33,8 @@ pub struct Config {
     /// The bit of the packet mark that requests masquerading: 0 to 31. Upstream's default is 14.
     pub masquerade_bit: u8,
     pub node_ports: NodePortAddresses,
-    /// Serve node ports on 127.0.0.1 too. Needs [`Config::bridge`], and reaches endpoints on this node.
+    /// Serve node ports on 127.0.0.1 too. With [`Config::bridge`], they reach only endpoints on this node. The
+    /// nftables mode needs the bridge, and the IPVS mode cannot do it.
     pub loopback_node_ports: bool,
     /// The bridge of our pods, when there is one.
     pub bridge: Option<String>,
@@ -39,6 +46,64 @@ pub struct Config {
     pub sync_period: Duration,
     /// The pause after a transaction, during which changes are batched.
     pub min_sync_period: Duration,
+}
+
+/// How Services are implemented.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    #[default]
+    Nftables,
+    Iptables,
+    Ipvs,
+    Userspace,
+}
+
+impl Mode {
+    pub const ALL: [Mode; 4] = [Mode::Nftables, Mode::Iptables, Mode::Ipvs, Mode::Userspace];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Mode::Nftables => "nftables",
+            Mode::Iptables => "iptables",
+            Mode::Ipvs => "ipvs",
+            Mode::Userspace => "userspace",
+        }
+    }
+}
+
+/// The settings of [`Mode::Ipvs`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IpvsConfig {
+    /// One of [`IpvsConfig::SCHEDULERS`].
+    pub scheduler: String,
+    /// Bind external and load balancer IPs to this machine, as upstream does. That cuts it off from another node
+    /// whose IP a Service lists. If false, iptables rules balance the addresses that the machine does not have.
+    pub binds_external_addresses: bool,
+    /// If set, every virtual server outside these CIDRs counts as ours, as upstream. Otherwise only those that
+    /// we created do.
+    pub exclude_cidrs: Option<Vec<IpNet>>,
+    /// Do not answer ARP requests for the bound addresses.
+    pub strict_arp: bool,
+    /// For idle TCP connections, TCP connections after a FIN, and UDP flows. Zero leaves one unchanged.
+    pub timeouts: [Duration; 3],
+}
+
+impl IpvsConfig {
+    /// The kernel's schedulers.
+    pub const SCHEDULERS: [&str; 14] =
+        ["rr", "wrr", "lc", "wlc", "lblc", "lblcr", "sh", "dh", "sed", "nq", "mh", "fo", "ovf", "twos"];
+}
+
+impl Default for IpvsConfig {
+    fn default() -> Self {
+        IpvsConfig {
+            scheduler: "rr".to_owned(),
+            binds_external_addresses: false,
+            exclude_cidrs: None,
+            strict_arp: false,
+            timeouts: [Duration::ZERO; 3],
+        }
+    }
 }
 
 /// The addresses of this machine on which node ports are served.
@@ -58,6 +123,9 @@ impl Config {
     pub fn new(node_name: &str) -> Self {
         Config {
             node_name: node_name.to_owned(),
+            mode: Mode::Nftables,
+            falls_back_to_iptables: false,
+            ipvs: IpvsConfig::default(),
             table: "corten".to_owned(),
             all_services: true,
             ipv4: true,

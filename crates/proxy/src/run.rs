@@ -1,20 +1,20 @@
-//! The proxy's sync loop: watches the API, and keeps the kernel's tables in the desired state.
+//! The proxy's sync loop: watches the API, and keeps the kernel in the desired state.
 
+use super::dataplane::{Check, Dataplane, SyncKind};
 use super::health::{Health, Progress, eligible};
 use super::health_checks::{self, HealthChecks};
-use super::services::{ServicePort, observe};
+use super::model::{ServiceKey, ServicePort, observe, service_of};
 use super::stale_flows::StaleFlows;
-use super::tables::{Check, Tables};
-use super::{Config, Node, NodePortAddresses, plan};
+use super::{Config, Mode, Node, NodePortAddresses, Protocol};
 use api::core::v1::{Node as ApiNode, Service};
 use api::discovery::v1::EndpointSlice;
 use apimachinery::clock::Entropy;
 use client::{Event, Informer, ListParams, SharedInformers};
 use exposition::Samples;
+use linux::conntrack;
 use linux::netlink::Netlink;
-use linux::nftables::{self, Family};
-use linux::{conntrack, sysctl};
 use network::status::{Failure, Part, Status};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,6 +23,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+/// The index of EndpointSlices by [`service_of`].
+const BY_SERVICE: &str = "proxy-service";
 const SWEEP_AFTER: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const NEVER: Duration = Duration::from_secs(86_400 * 365);
@@ -47,6 +49,10 @@ pub struct Handle {
 #[derive(Default)]
 struct State {
     changed: Notify,
+    /// The Services that the next sync must read.
+    dirty: Mutex<BTreeSet<ServiceKey>>,
+    /// The mode in use.
+    mode: watch::Sender<Mode>,
     progress: Mutex<Progress>,
     sync_period: Duration,
     own: Mutex<Option<Arc<EndpointSlice>>>,
@@ -62,6 +68,10 @@ struct State {
 }
 
 impl State {
+    fn dirty(&self) -> MutexGuard<'_, BTreeSet<ServiceKey>> {
+        self.dirty.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(|e| e.into_inner())
     }
@@ -71,6 +81,11 @@ impl Handle {
     pub fn health(&self) -> Health {
         let eligible = self.state.node_eligible.load(Ordering::Relaxed);
         self.state.progress().health(self.state.sync_period, eligible, Instant::now())
+    }
+
+    /// The mode in use, which is not the configured one after a fallback.
+    pub fn mode(&self) -> Mode {
+        *self.state.mode.borrow()
     }
 
     /// Whether the first sync has reached the kernel.
@@ -91,8 +106,9 @@ impl Handle {
     /// Overrides the cluster's EndpointSlice of the same name, once that exists. This is for node-local
     /// endpoints, such as the node's DNS server.
     pub fn override_slice(&self, slice: EndpointSlice) {
-        *self.state.own.lock().unwrap_or_else(|e| e.into_inner()) = Some(Arc::new(slice));
-        self.note_change();
+        let service = service_of(&slice);
+        let old = self.state.own.lock().unwrap_or_else(|e| e.into_inner()).replace(Arc::new(slice));
+        self.note_change(service.into_iter().chain(old.and_then(|old| service_of(&old))));
     }
 
     /// Waits until the kernel has rules for the Service of the slice that was given to
@@ -102,11 +118,9 @@ impl Handle {
         let _ = self.state.serves_own.subscribe().wait_for(|is_served| *is_served).await;
     }
 
-    /// The namespace and name of that Service.
-    fn own_service(&self) -> Option<(String, String)> {
-        let own = self.state.own.lock().unwrap_or_else(|e| e.into_inner()).clone()?;
-        let name = own.metadata.labels.as_ref()?.get("kubernetes.io/service-name")?;
-        Some((own.metadata.namespace.clone()?, name.clone()))
+    /// `NAMESPACE/NAME` of that Service.
+    fn own_service(&self) -> Option<String> {
+        service_of(self.state.own.lock().unwrap_or_else(|e| e.into_inner()).as_ref()?)
     }
 
     /// The cluster's slices, with this node's override applied.
@@ -139,7 +153,8 @@ impl Handle {
         out
     }
 
-    fn note_change(&self) {
+    fn note_change(&self, services: impl IntoIterator<Item = String>) {
+        self.state.dirty().extend(services.into_iter().map(ServiceKey::from));
         self.state.progress().change(Instant::now());
         self.state.changed.notify_one();
     }
@@ -153,6 +168,7 @@ impl Proxy {
             ..ListParams::default()
         };
         let state = Arc::new(State { sync_period: config.sync_period, ..State::default() });
+        state.mode.send_replace(config.mode);
         let proxy = Proxy {
             services: informers.get(),
             slices: informers.get(),
@@ -163,9 +179,14 @@ impl Proxy {
             status: Status::default(),
         };
         let handle = proxy.handle.clone();
-        proxy.services.add_handler(move |_| handle.note_change());
+        proxy.services.add_handler(move |event| handle.note_change([service_key(event.object())]));
+        proxy.slices.store().add_index(BY_SERVICE, |slice| Vec::from_iter(service_of(slice)));
         let handle = proxy.handle.clone();
-        proxy.slices.add_handler(move |_| handle.note_change());
+        proxy.slices.add_handler(move |event| {
+            // A slice's label can change.
+            let old = if let Event::Updated { old, .. } = event { service_of(old) } else { None };
+            handle.note_change(old.into_iter().chain(service_of(event.object())));
+        });
         let (handle, mut known) = (proxy.handle.clone(), None);
         proxy.node.add_handler(move |event| {
             let usable = !matches!(event, Event::Deleted(_)) && eligible(event.object());
@@ -174,7 +195,7 @@ impl Proxy {
             let facts = Some(facts(event.object()));
             if facts != known {
                 known = facts;
-                handle.note_change();
+                handle.note_change([]);
             }
         });
         proxy
@@ -190,7 +211,7 @@ impl Proxy {
     }
 
     /// Runs until `shutdown`, and leaves the rules in place then: connections outlive the proxy.
-    /// [`cleanup`] removes them.
+    /// [`cleanup`](super::cleanup) removes them.
     pub async fn run(self, shutdown: CancellationToken) {
         self.informers.start(&shutdown);
         let node = self.node.clone();
@@ -209,15 +230,16 @@ impl Proxy {
     }
 
     async fn follow(&self, shutdown: &CancellationToken) {
-        let mut tables = Tables::new();
-        let mut flows = UdpFlows::default();
+        let mut dataplane = Dataplane::new(self.config.clone());
+        let mut failures = Failures::default();
+        self.handle.note_change(self.services.store().list().iter().map(|service| service_key(service)));
         let mut check_at = Instant::now() + self.config.sync_period;
         let mut sweep_at = Instant::now() + NEVER;
         loop {
-            let synced = self.sync(&mut tables, &mut flows).await;
+            let synced = self.sync(&mut dataplane, &mut failures).await;
             let now = Instant::now();
             let retry_at = if synced { now + NEVER } else { now + RETRY_AFTER };
-            if tables.has_retired() {
+            if dataplane.has_retired() {
                 sweep_at = sweep_at.min(now + SWEEP_AFTER);
             }
             // Changes during this pause are batched into one transaction.
@@ -232,15 +254,15 @@ impl Proxy {
                     biased;
                     () = shutdown.cancelled() => return,
                     () = sleep_until(sweep_at) => {
-                        let swept = tables.sweep(SWEEP_AFTER / 2).await;
-                        sweep_at = Instant::now() + if tables.has_retired() { SWEEP_AFTER } else { NEVER };
+                        let swept = dataplane.sweep(SWEEP_AFTER / 2).await;
+                        sweep_at = Instant::now() + if dataplane.has_retired() { SWEEP_AFTER } else { NEVER };
                         if let Err(error) = swept {
                             warn("unused chains could not be deleted", &error);
                             break;
                         }
                     }
                     () = sleep_until(check_at), if synced => {
-                        let damaged = self.check(&mut tables).await;
+                        let damaged = self.check(&mut dataplane).await;
                         // Measured from the end of the check, so that a slow check leaves time for changes.
                         check_at = Instant::now() + self.config.sync_period;
                         if damaged {
@@ -255,13 +277,15 @@ impl Proxy {
         }
     }
 
-    /// Checks for changes by other programs. Returns `true` if our tables must be restored.
-    async fn check(&self, tables: &mut Tables) -> bool {
-        match tables.check().await {
-            Ok(Check::Unchanged | Check::Intact) => self.open_loopback(),
+    /// Checks for changes by other programs. Returns `true` if our rules must be replaced.
+    async fn check(&self, dataplane: &mut Dataplane) -> bool {
+        match dataplane.check().await {
+            Ok(Check::Unchanged | Check::Intact) => self.open_loopback(dataplane),
+            Ok(Check::Outdated) => return true,
             Ok(Check::Damaged) => {
                 self.handle.state.repairs.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(table = %self.config.table, "another program changed the proxy's nftables rules; restoring them");
+                let mode = self.handle.mode().name();
+                tracing::warn!(table = %self.config.table, "another program changed the proxy's {mode} rules; restoring them");
                 return true;
             }
             Err(error) => warn("the rules could not be checked", &error),
@@ -269,107 +293,140 @@ impl Proxy {
         false
     }
 
-    /// One sync: read, plan, apply. Returns `false` if it must be retried.
-    async fn sync(&self, tables: &mut Tables, flows: &mut UdpFlows) -> bool {
-        let state = &self.handle.state;
-        state.progress().begin(Instant::now());
+    /// Reads our Node, and the Services that have changed.
+    fn observe(&self, dataplane: &mut Dataplane) {
+        let dirty = std::mem::take(&mut *self.handle.state.dirty());
         let own = self.handle.own_service();
-        let slices = self.handle.with_own(self.slices.store().list());
-        let mut ports = observe(&self.services.store().list(), &slices, &self.config.node_name);
-        let is_own = |port: &ServicePort| {
-            own.as_ref()
-                .is_some_and(|(namespace, name)| port.namespace == *namespace && port.service == *name)
-        };
-        ports.retain(|port| self.config.all_services || is_own(port));
-        let node = self.node.store().get("", &self.config.node_name);
-        let node = node.map(|n| facts(&n)).unwrap_or_default();
-        match tables.sync(plan(&self.config, &node, &ports)).await {
-            Ok(changed) => {
-                // Only after the guard chain is in place.
-                self.open_loopback();
-                state.transactions.fetch_add(u64::from(changed), Ordering::Relaxed);
-                state.service_ports.store(ports.len() as u64, Ordering::Relaxed);
-                let endpoints: usize = ports.iter().map(|p| p.endpoints.len()).sum();
-                state.endpoints.store(endpoints as u64, Ordering::Relaxed);
-                state.progress().applied(Instant::now());
-                let told = self.tell_health_checks(&node, &ports).await;
-                let serves_own = ports.iter().any(|port| is_own(port) && !port.endpoints.is_empty());
-                flows.follow(ports, tables.take_replaced(), &self.status).await;
-                self.status.report(Part::ServiceRules, None);
-                state.serves_own.send_replace(serves_own);
-                told.inspect_err(|error| {
-                    warn("the addresses for health checks could not be read; trying again", error)
-                })
-                .is_ok()
-            }
-            Err(error) => {
-                state.failures.fetch_add(1, Ordering::Relaxed);
-                let failure = Failure::error(
-                    format!("Services and outbound traffic from pods do not work: {}", error.chain()),
-                    "`corten check` shows what nft or the kernel lacks; after an update of the kernel, reboot",
-                );
-                self.status.report(Part::ServiceRules, Some(failure));
-                false
-            }
+        for key in dirty {
+            let is_served = self.config.all_services || own.as_deref() == Some(&*key);
+            let service =
+                key.split_once('/').and_then(|(namespace, name)| self.services.store().get(namespace, name));
+            let slices = self.handle.with_own(self.slices.store().by_index(BY_SERVICE, &key));
+            let ports = observe(service.filter(|_| is_served).as_slice(), &slices, &self.config.node_name);
+            dataplane.services.set(key, ports);
         }
+        let node = self.node.store().get("", &self.config.node_name);
+        dataplane.set_node(node.map(|node| facts(&node)).unwrap_or_default());
     }
 
-    async fn tell_health_checks(&self, node: &Node, ports: &[ServicePort]) -> linux::Result<()> {
+    /// One sync: read, plan, apply. Returns `false` if it must be retried.
+    async fn sync(&self, dataplane: &mut Dataplane, failures: &mut Failures) -> bool {
+        let state = &self.handle.state;
+        state.progress().begin(Instant::now());
+        self.observe(dataplane);
+        let kind = match dataplane.sync().await {
+            Ok(kind) => kind,
+            Err(error) => {
+                state.failures.fetch_add(1, Ordering::Relaxed);
+                self.status.report(Part::ServiceRules, Some(sync_failure(self.config.mode, &error)));
+                return false;
+            }
+        };
+        self.open_loopback(dataplane);
+        state.mode.send_replace(dataplane.config().mode);
+        state.transactions.fetch_add(u64::from(kind != SyncKind::Nothing), Ordering::Relaxed);
+        let (ports, endpoints) = dataplane.services.counts();
+        state.service_ports.store(ports as u64, Ordering::Relaxed);
+        state.endpoints.store(endpoints as u64, Ordering::Relaxed);
+        state.progress().applied(Instant::now());
+
+        let (change, is_replaced) = (dataplane.services.change(), kind == SyncKind::Replacement);
+        let has_health_checks = change.old.iter().chain(&change.new).any(|port| port.health_check_port != 0);
+        if is_replaced || has_health_checks || failures.health_checks {
+            let told = self.tell_health_checks(dataplane).await;
+            let told = told.inspect_err(|error| {
+                warn("the addresses for health checks could not be read; trying again", error)
+            });
+            failures.health_checks = told.is_err();
+        }
+        let is_unknown = is_replaced || failures.udp_flows;
+        let new = if is_unknown { dataplane.services.ports().collect() } else { change.new };
+        if let Some(stale) = StaleFlows::plan(&udp_ports(&change.old), &udp_ports(&new), is_unknown) {
+            failures.udp_flows = !self.forget_flows(stale).await;
+        }
+        dataplane.services.commit();
+
+        self.status.report(Part::ProxyMode, dataplane.fallback_reason.as_deref().map(fallback_warning));
+        self.status.report(Part::ServiceRules, None);
+        let own = self.handle.own_service().unwrap_or_default();
+        state
+            .serves_own
+            .send_replace(dataplane.services.get(&own).iter().any(|port| !port.endpoints.is_empty()));
+        !failures.health_checks
+    }
+
+    async fn tell_health_checks(&self, dataplane: &Dataplane) -> linux::Result<()> {
+        let ports =
+            Vec::from_iter(dataplane.services.ports().filter(|port| port.health_check_port != 0).cloned());
         let mut machine: Vec<IpAddr> = Vec::new();
-        if matches!(self.config.node_ports, NodePortAddresses::Within(_))
-            && ports.iter().any(|port| port.health_check_port != 0)
-        {
+        if matches!(self.config.node_ports, NodePortAddresses::Within(_)) && !ports.is_empty() {
             machine = own_addresses().await?;
         }
-        self.handle.state.health_checks.send_replace(health_checks::plan(
-            &self.config,
-            node,
-            &machine,
-            ports,
-        ));
+        let checks = health_checks::plan(dataplane.config(), dataplane.node(), &machine, &ports);
+        self.handle.state.health_checks.send_replace(checks);
         Ok(())
     }
 
-    /// Sets `route_localnet` on our bridge, which lets packets from 127.0.0.1 leave through it. The guard
-    /// chain keeps other hosts and pods from exploiting that.
-    fn open_loopback(&self) {
-        let Some(bridge) = self.config.bridge.as_deref().filter(|_| self.config.loopback_node_ports) else {
-            return;
-        };
-        let name = format!("net/ipv4/conf/{bridge}/route_localnet");
-        let opened = if sysctl::exists(&name) { sysctl::ensure(&name, "1") } else { Ok(false) };
-        let failure = opened.err().map(|error| {
+    fn open_loopback(&self, dataplane: &Dataplane) {
+        let failure = dataplane.open_loopback().err().map(|error| {
             let message = format!("node ports do not work on 127.0.0.1: {}", error.chain());
             Failure::warning(message, "use the node IP, or mount /proc/sys writable")
         });
         self.status.report(Part::LoopbackNodePorts, failure);
     }
-}
 
-/// The Service ports against which the kernel's UDP conntrack entries were last checked.
-#[derive(Default)]
-struct UdpFlows {
-    ports: Vec<ServicePort>,
-    /// After a failure, the next sync checks the flows of every Service. No sync is triggered for it, because
-    /// the kernel may lack `nf_conntrack_netlink`.
-    has_failed: bool,
-}
-
-impl UdpFlows {
-    async fn follow(&mut self, ports: Vec<ServicePort>, replaced: bool, status: &Status) {
-        let old = std::mem::replace(&mut self.ports, ports);
-        let Some(stale) = StaleFlows::plan(&old, &self.ports, replaced || self.has_failed) else { return };
+    /// Returns whether it succeeded.
+    async fn forget_flows(&self, stale: StaleFlows) -> bool {
         let forgotten = match own_addresses().await {
             Ok(machine) => conntrack::forget_udp(move |flow| stale.contains(flow, &machine)).await,
             Err(error) => Err(error),
         };
-        self.has_failed = forgotten.is_err();
-        let failure = forgotten.err().map(|error| {
+        let failure = forgotten.as_ref().err().map(|error| {
             let message = format!("UDP clients may keep using deleted endpoints: {}", error.chain());
             Failure::warning(message, "sudo modprobe nf_conntrack_netlink")
         });
-        status.report(Part::UdpFlows, failure);
+        self.status.report(Part::UdpFlows, failure);
+        forgotten.is_ok()
     }
+}
+
+/// The steps that failed in the last sync. The next one does them for every Service.
+#[derive(Default)]
+struct Failures {
+    health_checks: bool,
+    /// No sync is triggered for it, because the kernel may lack `nf_conntrack_netlink`.
+    udp_flows: bool,
+}
+
+fn service_key(service: &Service) -> String {
+    let key = client::key_of(service);
+    format!("{}/{}", key.namespace, key.name)
+}
+
+fn udp_ports(ports: &[&ServicePort]) -> Vec<ServicePort> {
+    ports.iter().copied().filter(|port| port.protocol == Protocol::Udp).cloned().collect()
+}
+
+fn sync_failure(mode: Mode, error: &linux::Error) -> Failure {
+    let remedy = match mode {
+        Mode::Nftables => {
+            "`corten check` shows what nft or the kernel lacks; after an update of the kernel, reboot"
+        }
+        Mode::Iptables | Mode::Userspace => {
+            "install iptables and the kernel's modules for it, or choose another --proxy-mode"
+        }
+        Mode::Ipvs => {
+            "install iptables and the kernel modules ip_vs, ip_set and dummy, or choose another --proxy-mode"
+        }
+    };
+    Failure::error(format!("Services and outbound traffic from pods do not work: {}", error.chain()), remedy)
+}
+
+fn fallback_warning(reason: &str) -> Failure {
+    Failure::warning(
+        format!("using iptables, because nftables does not work ({reason})"),
+        "--proxy-mode iptables makes this the setting; the built-in NetworkPolicy enforcer needs nftables",
+    )
 }
 
 async fn own_addresses() -> linux::Result<Vec<IpAddr>> {
@@ -397,12 +454,6 @@ fn facts(node: &ApiNode) -> Node {
 
 fn warn(what: &str, error: &linux::Error) {
     tracing::warn!(error = %error.chain(), "{what}");
-}
-
-/// Removes all rules of the proxy with this configuration. Connections through them break.
-pub async fn cleanup(config: &Config) -> linux::Result<()> {
-    nftables::delete_table(Family::Ip, &config.table).await?;
-    nftables::delete_table(Family::Ip6, &config.table).await
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use linux::conntrack::Flow;
 
-use super::services::{Policy, Protocol, ServicePort, key};
+use crate::model::{Policy, Protocol, ServicePort, key};
 
 /// Service frontends by address and port. A node port has the unspecified address of its family.
 pub(super) struct StaleFlows(BTreeMap<SocketAddr, Frontend>);

@@ -1,7 +1,9 @@
 //! Objects for tests, as the API server would hand them out.
 
+use crate::{Endpoint, ServicePort};
 use api::core::v1::Service;
 use api::discovery::v1::EndpointSlice;
+use std::net::IpAddr;
 use std::sync::Arc;
 use tree::{Value, json};
 
@@ -30,4 +32,25 @@ pub fn slice(
         "endpoints": endpoints,
     });
     Arc::new(tree::from_value(object).unwrap())
+}
+
+/// TCP port 80 of `n/NAME`, without endpoints.
+pub fn port(name: &str, cluster_ip: IpAddr) -> ServicePort {
+    let spec = json!({"clusterIP": cluster_ip.to_string(), "ports": [{"port": 80}]});
+    crate::observe(&[service("n", name, spec)], &[], "here").remove(0)
+}
+
+/// A ready endpoint on port 8080.
+pub fn endpoint(address: IpAddr, local: bool) -> Endpoint {
+    let (for_zones, for_nodes) = Default::default();
+    Endpoint { address, port: 8080, local, ready: true, draining: false, for_zones, for_nodes }
+}
+
+/// Without root a test is skipped with a message, but fails under `CI`.
+pub fn root_or_skip(what: &str) -> bool {
+    if !linux::is_root() {
+        assert!(std::env::var_os("CI").is_none(), "{what}: this test needs root");
+        eprintln!("skipped: {what} needs root");
+    }
+    linux::is_root()
 }

@@ -7,6 +7,7 @@ mod cluster;
 mod guest;
 mod kubeadm;
 mod policy;
+mod proxy;
 mod removal;
 mod service;
 mod shutdown;
@@ -28,6 +29,7 @@ const STEPS: &[Step] = &[
     ("status", "`status` and `logs` work under the service", service::status_and_logs),
     ("limits", "memory and CPU limits are enforced with the systemd driver", service::limits),
     ("sctp", "NetworkPolicy filters SCTP", policy::sctp),
+    ("proxy", "every proxy mode passes the table of behaviours, with IPVS and SCTP", proxy::behaviours),
     ("restart", "a restart, a crash and a package upgrade restart no container", service::restart),
     ("stop", "`corten stop` keeps containers", service::stop),
     ("reboot", "preStop runs, and systemd neither waits for a container nor kills one", shutdown::reboot),

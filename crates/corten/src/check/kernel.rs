@@ -19,21 +19,26 @@ const fn required(module: &'static str, option: &'static str) -> Feature {
     Feature { module, option, is_required: true }
 }
 
+/// Without it, the proxy falls back to iptables, and NetworkPolicy is not enforced.
+const fn of_nftables(module: &'static str, option: &'static str) -> Feature {
+    Feature { module, option, is_required: false }
+}
+
 const FEATURES: [Feature; 14] = [
     // Without it, images are copied for each container.
     Feature { module: "overlay", option: "OVERLAY_FS", is_required: false },
     required("bridge", "BRIDGE"),
     required("br_netfilter", "BRIDGE_NETFILTER"),
     required("veth", "VETH"),
-    required("nf_tables", "NF_TABLES"),
+    of_nftables("nf_tables", "NF_TABLES"),
     required("nf_conntrack", "NF_CONNTRACK"),
     required("nf_nat", "NF_NAT"),
-    required("nft_ct", "NFT_CT"),
-    required("nft_nat", "NFT_NAT"),
-    required("nft_masq", "NFT_MASQ"),
-    required("nft_numgen", "NFT_NUMGEN"),
-    required("nft_fib_ipv4", "NFT_FIB_IPV4"),
-    required("nft_reject_ipv4", "NFT_REJECT_IPV4"),
+    of_nftables("nft_ct", "NFT_CT"),
+    of_nftables("nft_nat", "NFT_NAT"),
+    of_nftables("nft_masq", "NFT_MASQ"),
+    of_nftables("nft_numgen", "NFT_NUMGEN"),
+    of_nftables("nft_fib_ipv4", "NFT_FIB_IPV4"),
+    of_nftables("nft_reject_ipv4", "NFT_REJECT_IPV4"),
     // Without it, UDP clients keep sending to endpoints that are gone.
     Feature { module: "nf_conntrack_netlink", option: "NF_CT_NETLINK", is_required: false },
 ];

@@ -47,10 +47,6 @@ const KUBELET: &[FieldDefault] = &[
 
 const PROXY: &[FieldDefault] = &[
     ("bindAddressHardFail", "false", ""),
-    ("iptables.localhostNodePorts", "true", "the nftables mode serves no node ports on localhost"),
-    ("iptables.masqueradeBit", "14", ""),
-    ("iptables.minSyncPeriod", r#""1s""#, ""),
-    ("iptables.syncPeriod", r#""30s""#, ""),
     ("ipvs.syncPeriod", r#""30s""#, ""),
     ("windowsRunAsService", "false", ""),
     ("winkernel.enableDSR", "false", ""),

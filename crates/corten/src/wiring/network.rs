@@ -140,7 +140,7 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
     proxy::Config {
         table: names.table,
         all_services,
-        loopback_node_ports: all_services,
+        loopback_node_ports: all_services && settings.has_own_pod_network(),
         cluster_cidrs: prefix(settings.ranges.pods).into_iter().collect(),
         service_cidrs: prefix(settings.ranges.services).into_iter().filter(|_| all_services).collect(),
         bridge: settings.has_own_pod_network().then_some(names.bridge),

@@ -141,7 +141,7 @@ fn in_a_network_of_its_own() {
         let always = ["up", "--detach", "--node-name", "box", "--resolv-conf", resolv_conf.to_str().unwrap()];
         corten(&[&always[..], more].concat()).ok()
     };
-    let started = up(&[]).has(&["error: Service rules", "running after"]);
+    let started = up(&["--proxy-mode", "nftables"]).has(&["error: Service rules", "running after"]);
     assert!(!started.out.contains("ready after"), "{started}");
     corten(&["status"]).has(&["error: Service rules"]);
     check().fails().has(&[

@@ -29,6 +29,7 @@ mod network;
 mod network_policy;
 mod operation;
 mod ports;
+mod proxy_modes;
 mod recovery;
 mod registry;
 mod runtime;

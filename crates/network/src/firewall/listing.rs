@@ -40,6 +40,10 @@ impl Table {
 /// The tables that have [`Table::filters`], with their rules.
 pub async fn firewalls() -> linux::Result<Vec<Table>> {
     let mut tables = Vec::new();
+    // A kernel without nftables has none.
+    if linux::nftables::generation().is_err() && linux::is_root() {
+        return Ok(tables);
+    }
     // List without rules first, because our own table may have thousands.
     for table in parse(&program::output("nft", &["list", "chains"], "").await?) {
         if table.filters().next().is_some() {

@@ -83,8 +83,8 @@ pub async fn cleanup(table: &str) -> linux::Result<()> {
         Ok(all) if all.contains(&(Family::Inet.name().to_owned(), table.to_owned())) => {
             nftables::delete_table(Family::Inet, table).await
         }
-        // Without nft, no table was created.
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        // Without nft, or without nftables in the kernel, no table was created.
+        Err(error) if error.kind() != io::ErrorKind::NotFound && nftables::generation().is_ok() => Err(error),
         _ => Ok(()),
     }
 }

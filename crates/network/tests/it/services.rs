@@ -235,8 +235,7 @@ fn damage_is_noticed_and_repaired() {
         nftables::apply("delete table ip corten-test").await.unwrap();
         let fewer = plan(&config(&world), &node(&world), &[]);
         assert!(tables.sync(fewer).await.unwrap());
-        // The program that did that may have changed the firewall too.
-        assert_eq!(tables.check().await.unwrap(), Check::Intact);
+        assert_eq!(tables.check().await.unwrap(), Check::Unchanged);
         proxy::cleanup(&config(&world)).await.unwrap();
         let left = nftables::list_tables().await.unwrap();
         assert_eq!(left, BTreeSet::from([("ip".to_owned(), "other".to_owned())]));

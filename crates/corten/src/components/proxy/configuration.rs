@@ -4,12 +4,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use proxy::Conntrack;
+use proxy::{Conntrack, Mode};
 use serde::Deserialize;
 use tree::Value;
 
+use super::modes::{IpvsSection, ModeFlags, RulesSection, parse_mode};
 use crate::flags::component_config::{ClientConnection, decode, is_set};
 use crate::flags::duration;
+use crate::flags::warnings::warn;
 use crate::text::read;
 
 /// Upstream's fields that are not supported.
@@ -31,12 +33,11 @@ pub struct ProxySettings {
     pub hostname_override: Option<String>,
     pub cluster_cidrs: Option<Vec<String>>,
     pub node_port_addresses: Option<Vec<String>>,
-    pub mode: Option<String>,
+    pub mode: Option<Mode>,
     pub masquerade_all: Option<bool>,
     pub healthz: Option<SocketAddr>,
     pub metrics: Option<SocketAddr>,
-    pub sync_period: Option<std::time::Duration>,
-    pub min_sync_period: Option<std::time::Duration>,
+    pub of_mode: ModeFlags,
     pub conntrack: Conntrack,
     pub oom_score_adj: Option<i32>,
 }
@@ -51,8 +52,8 @@ struct File {
     metrics_bind_address: String,
     enable_profiling: bool,
     mode: String,
-    nftables: Nftables,
-    iptables: Option<Value>,
+    nftables: Option<RulesSection>,
+    iptables: Option<RulesSection>,
     ipvs: Option<Value>,
     detect_local_mode: String,
     #[serde(rename = "clusterCIDR")]
@@ -61,15 +62,6 @@ struct File {
     config_sync_period: String,
     conntrack: Option<ConntrackFile>,
     oom_score_adj: Option<i32>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct Nftables {
-    masquerade_all: bool,
-    masquerade_bit: Option<u8>,
-    sync_period: String,
-    min_sync_period: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -84,8 +76,9 @@ struct ConntrackFile {
     udp_stream_timeout: Option<String>,
 }
 
-pub fn load(path: &Path) -> Result<ProxySettings> {
-    parse(&read(path)?, path.parent().unwrap_or(Path::new("")))
+/// `mode` is that of the flag, which decides which sections apply.
+pub fn load(path: &Path, mode: Option<Mode>) -> Result<ProxySettings> {
+    parse(&read(path)?, path.parent().unwrap_or(Path::new("")), mode)
         .with_context(|| format!("reading the proxy's configuration {}", path.display()))
 }
 
@@ -104,7 +97,7 @@ fn address(text: String, port: u16) -> Result<Option<SocketAddr>> {
     given(text).map(|text| bind_address(&text, port)).transpose()
 }
 
-fn period(text: String) -> Result<Option<std::time::Duration>> {
+pub fn period(text: String) -> Result<Option<std::time::Duration>> {
     let Some(text) = given(text) else { return Ok(None) };
     let time = duration(&text).map_err(|error| anyhow::anyhow!("{text:?}: {error}"))?;
     Ok((!time.is_zero()).then_some(time))
@@ -123,21 +116,29 @@ fn conntrack(file: ConntrackFile) -> Result<Conntrack> {
     })
 }
 
-fn parse(text: &str, directory: &Path) -> Result<ProxySettings> {
+fn parse(text: &str, directory: &Path, mode: Option<Mode>) -> Result<ProxySettings> {
     let file: File = decode(text, "kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", UNSUPPORTED)?;
-    // As upstream, these sections are ignored if the mode is nftables. Without a mode, the user expects them
-    // to apply.
-    for (name, section) in [("ipvs", &file.ipvs), ("iptables", &file.iptables)] {
-        if file.mode != "nftables" && section.as_ref().is_some_and(is_set) {
-            bail!("{name} is not supported");
-        }
+    let (iptables, nftables) = (file.iptables.unwrap_or_default(), file.nftables.unwrap_or_default());
+    if nftables.localhost_node_ports.is_some() {
+        bail!("nftables has no field localhostNodePorts");
     }
+    let of_file = given(file.mode).as_deref().map(parse_mode).transpose().context("mode")?;
+    // Upstream's default mode is iptables, so a file that customizes that section expects it.
+    let mode = mode.or(of_file).or(iptables.is_customized().then_some(Mode::Iptables));
+    if mode.is_none() && iptables.localhost_node_ports == Some(true) {
+        warn("iptables.localhostNodePorts has no effect: the default mode is nftables; set mode: iptables");
+    }
+    if mode.is_none() && file.ipvs.as_ref().is_some_and(is_set) {
+        warn("the section ipvs has no effect: the default mode is nftables; set mode: ipvs");
+    }
+    // As upstream, the sections of other modes are ignored.
+    let in_use = mode.unwrap_or_default();
+    let rules = if in_use == Mode::Nftables { nftables } else { iptables };
+    let ipvs = file.ipvs.filter(|_| in_use == Mode::Ipvs).map(tree::from_value::<IpvsSection>);
+    let ipvs = ipvs.transpose().context("ipvs")?.unwrap_or_default();
     file.client_connection.check()?;
     if file.enable_profiling {
         bail!("enableProfiling is not supported");
-    }
-    if file.nftables.masquerade_bit.is_some_and(|bit| bit != 14) {
-        bail!("nftables.masqueradeBit: only 14 is supported");
     }
     if !matches!(file.detect_local_mode.as_str(), "" | "ClusterCIDR") {
         bail!("detectLocalMode {:?}: only ClusterCIDR is supported", file.detect_local_mode);
@@ -153,12 +154,11 @@ fn parse(text: &str, directory: &Path) -> Result<ProxySettings> {
         hostname_override: given(file.hostname_override),
         cluster_cidrs: given(file.cluster_cidr).map(|text| text.split(',').map(str::to_owned).collect()),
         node_port_addresses: file.node_port_addresses,
-        mode: given(file.mode),
-        masquerade_all: Some(file.nftables.masquerade_all),
+        mode,
+        masquerade_all: Some(rules.masquerade_all),
         healthz: address(file.healthz_bind_address, 10256).context("healthzBindAddress")?,
         metrics: address(file.metrics_bind_address, 10249).context("metricsBindAddress")?,
-        sync_period: period(file.nftables.sync_period).context("nftables.syncPeriod")?,
-        min_sync_period: period(file.nftables.min_sync_period).context("nftables.minSyncPeriod")?,
+        of_mode: ModeFlags::of_file(in_use, rules, ipvs)?,
         conntrack: conntrack(file.conntrack.unwrap_or_default()).context("conntrack")?,
         oom_score_adj: file.oom_score_adj,
     })
@@ -171,7 +171,7 @@ mod tests {
     fn check(body: &str, expect: Result<fn(&ProxySettings) -> bool, &str>) {
         let text =
             format!("apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\n{body}");
-        match (parse(&text, Path::new("/d")), expect) {
+        match (parse(&text, Path::new("/d"), None), expect) {
             (Ok(said), Ok(is)) => assert!(is(&said), "{body}: {said:?}"),
             (Err(error), Err(words)) => assert!(format!("{error:#}").contains(words), "{body}: {error:#}"),
             (got, _) => panic!("{body}: {got:?}"),
@@ -181,7 +181,8 @@ mod tests {
     #[test]
     fn every_field_at_its_default() {
         let said =
-            parse(include_str!("../../../tests/golden/upstream-defaults/proxy.yaml"), Path::new("")).unwrap();
+            parse(include_str!("../../../tests/golden/upstream-defaults/proxy.yaml"), Path::new(""), None)
+                .unwrap();
         assert_eq!((said.mode, said.conntrack.max_per_core), (None, Some(32768)));
         check("bindAddressHardFail: true", Err("bindAddressHardFail is not supported"));
     }
@@ -201,7 +202,7 @@ mod tests {
              minSyncPeriod: 0s, syncPeriod: 0s}\nnodePortAddresses: null\noomScoreAdj: null\nportRange: ''\n\
              showHiddenMetricsForVersion: ''\nwinkernel: {enableDSR: false, networkName: ''}\n",
             Ok(|said| {
-                said.mode.as_deref() == Some("nftables")
+                said.mode == Some(Mode::Nftables)
                     && said.cluster_cidrs.as_deref() == Some(&["10.244.0.0/16".to_owned()])
                     && said.healthz.is_none()
                     && said.kubeconfig.as_deref() == Some(Path::new("/var/lib/kube-proxy/kubeconfig.conf"))
@@ -210,22 +211,15 @@ mod tests {
         check("clientConnection: {kubeconfig: k}", Ok(|s| s.kubeconfig == Some("/d/k".into())));
         check("metricsBindAddress: 0.0.0.0:1", Ok(|s| s.metrics == Some(([0, 0, 0, 0], 1).into())));
         check("healthzBindAddress: 127.0.0.1", Ok(|s| s.healthz == Some(([127, 0, 0, 1], 10256).into())));
-        check("nftables: {syncPeriod: 0m}", Ok(|s| s.sync_period.is_none()));
-        check("nftables: {minSyncPeriod: 2s}", Ok(|s| s.min_sync_period.is_some_and(|p| p.as_secs() == 2)));
         check(
             "nodePortAddresses: [primary]",
             Ok(|s| s.node_port_addresses == Some(vec!["primary".to_owned()])),
         );
-        check("iptables: {masqueradeAll: true}", Err("iptables is not supported"));
         check("conntrack: {maxPerCore: 7}", Ok(|s| s.conntrack.max_per_core == Some(7)));
         check("conntrack: {min: null, udpTimeout: 0s}", Ok(|s| s.conntrack == Conntrack::default()));
         check("conntrack: {udpTimeout: 1m0s}", Ok(|s| s.conntrack.udp_timeout.as_secs() == 60));
         check("conntrack: {udpTimeout: soon}", Err("conntrack: \"soon\""));
         check("oomScoreAdj: -999", Ok(|s| s.oom_score_adj == Some(-999)));
-        check(
-            "mode: nftables\niptables: {minSyncPeriod: 1s}\nipvs: {scheduler: rr}",
-            Ok(|s| s.min_sync_period.is_none()),
-        );
         check("detectLocalMode: NodeCIDR", Err("only ClusterCIDR"));
         check("metricsBindAdress: ''", Err("metricsBindAdress"));
     }

@@ -27,7 +27,7 @@ pub fn health_handler(proxy: Handle, clock: Arc<dyn Clock>) -> Handler {
 pub fn metrics_handler(proxy: Handle) -> Handler {
     Arc::new(move |path: &str| match path {
         "/healthz" => Some(Reply::text("ok")),
-        "/proxyMode" => Some(Reply::text("nftables")),
+        "/proxyMode" => Some(Reply::text(proxy.mode().name())),
         "/metrics" => Some(Reply::metrics(proxy.metrics())),
         _ => None,
     })

@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, bail};
-use proxy::{Config, Conntrack};
+use proxy::{Config, Conntrack, Mode};
 
 use super::Flags;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::components::component_args::{Component, Preset};
 use crate::flags::warnings::warn;
+use clap::ValueEnum as _;
 
 pub const COMPONENT: Component = Component {
     name: "kube-proxy",
@@ -35,12 +36,14 @@ pub struct ProxySetup {
 /// Applies the arguments to the `config` that `up` would use.
 pub fn setup(settings: &Settings, mut config: Config) -> Result<ProxySetup> {
     let (arguments, pods) = (&settings.node.kube_proxy_arg, settings.ranges.pods.to_string());
-    let presets = [
+    let mut presets = vec![
         Preset::new("cluster-cidr", &pods),
         Preset::new("hostname-override", &settings.node_name),
         // Required, but not read.
         Preset::new("kubeconfig", "none"),
     ];
+    let mode = settings.node.proxy_mode.and_then(|mode| mode.to_possible_value());
+    presets.extend(mode.map(|mode| Preset::from_setting("--proxy-mode", "proxy-mode", mode.get_name())));
     let flags = COMPONENT.parse::<Flags>(&presets, arguments)?.0;
     flags.common.absent.warn_of_ignored();
     let file = flags.file()?;
@@ -61,13 +64,26 @@ pub fn setup(settings: &Settings, mut config: Config) -> Result<ProxySetup> {
     }
     let merged = flags.over(file)?;
     super::apply(&merged, &mut config)?;
+    if 1 << config.masquerade_bit == network::policy::INGRESS_MARK {
+        bail!(
+            "the masquerade bit {} marks the built-in Ingress's connections: choose another",
+            config.masquerade_bit
+        );
+    }
+    // Such connections reach their endpoint from the node itself, to which policies do not apply.
+    if matches!(config.mode, Mode::Ipvs | Mode::Userspace) && settings.is_enabled(Feature::NetworkPolicy) {
+        warn(format!(
+            "in the mode {}, connections through a Service can bypass NetworkPolicy; use nftables or iptables, or \
+             --disable network-policy",
+            config.mode.name()
+        ));
+    }
     Ok(ProxySetup { config, conntrack: merged.conntrack, health: merged.healthz, metrics: merged.metrics })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::components::component_args::last_value;
     use crate::components::component_args::tests::{assert_no_flag_is_ignored, settings, words};
 
     fn setup_with(arguments: Vec<String>) -> Result<ProxySetup> {
@@ -78,13 +94,15 @@ mod tests {
 
     #[test]
     fn only_what_is_given_changes() {
+        let default = Config { falls_back_to_iptables: true, ..Config::new("a") };
         let plain = setup_with(Vec::new()).unwrap();
-        assert_eq!((plain.config, plain.conntrack), (Config::new("a"), Conntrack::default()));
+        assert_eq!((plain.config, plain.conntrack), (default.clone(), Conntrack::default()));
         assert_eq!((plain.health, plain.metrics), (None, None));
         let given = setup_with(words("metrics-bind-address=0.0.0.0 masquerade-all")).unwrap();
         assert_eq!(given.metrics, Some(([0, 0, 0, 0], 10249).into()));
-        assert_eq!(given.config, Config { masquerade_all: true, ..Config::new("a") });
-        assert!(setup_with(words("proxy-mode=ipvs")).is_err());
+        assert_eq!(given.config, Config { masquerade_all: true, ..default });
+        assert_eq!(setup_with(words("proxy-mode=ipvs")).unwrap().config.mode, Mode::Ipvs);
+        assert!(setup_with(words("iptables-masquerade-bit=12")).is_err());
     }
 
     #[test]
@@ -100,11 +118,11 @@ mod tests {
             "metrics-bind-address=127.0.0.1:7",
             "feature-gates=HPAScaleToZero=true",
             "proxy-mode=nftables",
+            "ipvs-scheduler=lc",
+            "ipvs-exclude-cidrs=10.0.0.0/8",
         ];
         assert_no_flag_is_ignored::<Flags>(&COMPONENT, &samples, |arguments| {
-            // It takes one value only, which is the default.
-            let mode = last_value(&arguments, "proxy-mode").map(str::to_owned);
-            Ok(format!("{:?} {mode:?}", setup_with(arguments)?))
+            Ok(format!("{:?}", setup_with(arguments)?))
         });
     }
 }

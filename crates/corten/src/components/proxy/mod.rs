@@ -4,21 +4,23 @@ mod configuration;
 pub mod health;
 pub mod health_check_ports;
 pub mod in_process;
+mod modes;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use clap::Args;
 use client::SharedInformers;
 use component_base::endpoints;
 use linux::netlink::IpNet;
-use proxy::{Config, NodePortAddresses, Proxy};
+use proxy::{Config, Mode, NodePortAddresses, Proxy};
 
 use super::{CommonFlags, client_of, execute, node_name, oom_score};
 use crate::flags::feature_gates::FeatureGateFlags;
 use configuration::{ProxySettings, bind_address, load};
+use modes::{ModeFlags, parse_mode};
 
 #[derive(Args)]
 pub struct Flags {
@@ -38,12 +40,15 @@ pub struct Flags {
     /// The pod CIDRs of the cluster
     #[arg(long, value_name = "RANGES", value_delimiter = ',', action = clap::ArgAction::Set)]
     cluster_cidr: Option<Vec<String>>,
-    /// Serve node ports on the local addresses in these CIDRs; primary means the node IPs [default: primary]
+    /// Serve node ports on the local addresses in these CIDRs; primary means the node IPs [default: primary in
+    /// the mode nftables, and otherwise all]
     #[arg(long, value_name = "RANGES", value_delimiter = ',')]
     nodeport_addresses: Option<Vec<String>>,
-    /// The proxy mode; only nftables is supported
-    #[arg(long, value_name = "MODE")]
-    proxy_mode: Option<String>,
+    /// nftables, iptables, ipvs or userspace [default: nftables, or iptables where the kernel lacks that]
+    #[arg(long, value_name = "MODE", value_parser = parse_mode)]
+    proxy_mode: Option<Mode>,
+    #[command(flatten)]
+    of_mode: ModeFlags,
     /// Masquerade all traffic to cluster IPs [default: false]
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     masquerade_all: Option<bool>,
@@ -59,7 +64,7 @@ pub struct Flags {
     /// The oom_score_adj of this process, from -1000 to 1000
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     oom_score_adj: Option<i32>,
-    /// Remove the proxy's rules and exit
+    /// Remove the proxy's rules of every mode and exit
     #[arg(long)]
     cleanup: bool,
 }
@@ -76,7 +81,7 @@ fn node_ports(given: &[String]) -> Result<NodePortAddresses> {
 impl Flags {
     /// The settings from `--config`.
     fn file(&self) -> Result<ProxySettings> {
-        Ok(self.config.as_deref().map(load).transpose()?.unwrap_or_default())
+        Ok(self.config.as_deref().map(|path| load(path, self.proxy_mode)).transpose()?.unwrap_or_default())
     }
 
     /// The file's settings, overridden by the flags.
@@ -89,6 +94,7 @@ impl Flags {
             cluster_cidrs: self.cluster_cidr.or(file.cluster_cidrs),
             node_port_addresses: self.nodeport_addresses.or(file.node_port_addresses),
             mode: self.proxy_mode.or(file.mode),
+            of_mode: self.of_mode.over(file.of_mode),
             masquerade_all: self.masquerade_all.or(file.masquerade_all),
             healthz: self.healthz_bind_address.or(file.healthz),
             metrics: self.metrics_bind_address.or(file.metrics),
@@ -100,32 +106,46 @@ impl Flags {
 
 /// Applies the settings that affect the rules to `config`.
 fn apply(said: &ProxySettings, config: &mut Config) -> Result<()> {
-    if let Some(mode) = said.mode.as_ref().filter(|mode| *mode != "nftables") {
-        bail!("--proxy-mode {mode}: only nftables is supported");
-    }
-    if let Some(addresses) = &said.node_port_addresses {
+    (config.mode, config.falls_back_to_iptables) = (said.mode.unwrap_or_default(), said.mode.is_none());
+    // In the other modes, upstream takes an empty list for all addresses.
+    if let Some(addresses) =
+        said.node_port_addresses.as_ref().filter(|it| config.mode == Mode::Nftables || !it.is_empty())
+    {
         config.node_ports = node_ports(addresses)?;
     }
     config.masquerade_all = said.masquerade_all.unwrap_or(config.masquerade_all);
-    config.sync_period = said.sync_period.unwrap_or(config.sync_period);
-    config.min_sync_period = said.min_sync_period.unwrap_or(config.min_sync_period);
-    Ok(())
+    said.of_mode.apply(config)
+}
+
+/// The configuration of a proxy that takes the place of upstream's.
+fn standalone_config(said: &ProxySettings) -> Result<Config> {
+    let parse =
+        |range: &String| range.trim().parse::<IpNet>().with_context(|| format!("--cluster-cidr {range}"));
+    let is_nftables = said.mode.unwrap_or_default() == Mode::Nftables;
+    let mut config = Config {
+        table: "kube-proxy".to_owned(),
+        cluster_cidrs: said.cluster_cidrs.iter().flatten().map(parse).collect::<Result<_>>()?,
+        masquerade_pods: false,
+        node_ports: if is_nftables { NodePortAddresses::Primary } else { NodePortAddresses::All },
+        ..Config::new(&node_name(said.hostname_override.as_deref())?)
+    };
+    (config.ipvs.binds_external_addresses, config.ipvs.exclude_cidrs) = (true, Some(Vec::new()));
+    apply(said, &mut config)?;
+    config.loopback_node_ports &= match &config.node_ports {
+        NodePortAddresses::All => true,
+        NodePortAddresses::Primary => false,
+        NodePortAddresses::Within(cidrs) => {
+            cidrs.iter().any(|cidr| cidr.contains(&IpAddr::from([127, 0, 0, 1])))
+        }
+    };
+    Ok(config)
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, shutdown| async move {
         let (cleanup, file) = (flags.cleanup, flags.file()?);
         let said = flags.over(file)?;
-        let parse =
-            |range: &String| range.parse::<IpNet>().with_context(|| format!("--cluster-cidr {range}"));
-        let mut config = Config {
-            table: "kube-proxy".to_owned(),
-            cluster_cidrs: said.cluster_cidrs.iter().flatten().map(parse).collect::<Result<_>>()?,
-            masquerade_pods: false,
-            node_ports: NodePortAddresses::Primary,
-            ..Config::new(&node_name(said.hostname_override.as_deref())?)
-        };
-        apply(&said, &mut config)?;
+        let config = standalone_config(&said)?;
         if cleanup {
             return proxy::cleanup(&config).await.context("removing the rules");
         }
@@ -150,13 +170,78 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 
 #[cfg(test)]
 mod tests {
+    use clap::FromArgMatches as _;
+
     use super::*;
 
+    fn config_of(arguments: &str) -> Result<Config> {
+        let command = Flags::augment_args(clap::Command::new("kube-proxy").no_binary_name(true));
+        let flags = Flags::from_arg_matches(&command.try_get_matches_from(arguments.split(' '))?)?;
+        let file = flags.file()?;
+        standalone_config(&flags.over(file)?)
+    }
+
     #[test]
-    fn the_flags_of_installers() {
-        use clap::Parser as _;
-        let talos = "corten kube-proxy --cluster-cidr=10.244.0.0/16 --conntrack-max-per-core=0 --kubeconfig=k --proxy-mode=nftables";
-        assert!(crate::Cli::try_parse_from(talos.split(' ').chain(["--oom-score-adj=-998"])).is_ok());
+    fn the_defaults_of_installers() {
+        let file = |name: &str| {
+            format!(
+                "--config={}/tests/golden/installers/proxy/{name}.yaml --hostname-override=n",
+                env!("CARGO_MANIFEST_DIR")
+            )
+        };
+        let talos = "--cluster-cidr=10.244.0.0/16 --conntrack-max-per-core=0 --hostname-override=n \
+                     --kubeconfig=/etc/kubernetes/kubeconfig --proxy-mode=nftables --oom-score-adj=-998";
+        for (arguments, mode, node_ports) in [
+            (file("kubeadm"), Mode::Nftables, NodePortAddresses::Primary),
+            (file("kubespray"), Mode::Ipvs, NodePortAddresses::All),
+            (file("kind"), Mode::Iptables, NodePortAddresses::All),
+            (file("minikube"), Mode::Nftables, NodePortAddresses::Primary),
+            (file("k0s"), Mode::Iptables, NodePortAddresses::All),
+            (talos.to_owned(), Mode::Nftables, NodePortAddresses::Primary),
+        ] {
+            let config = config_of(&arguments).unwrap_or_else(|error| panic!("{arguments}: {error:#}"));
+            assert_eq!((config.mode, config.node_ports), (mode, node_ports), "{arguments}");
+        }
+    }
+
+    #[test]
+    fn each_mode_reads_its_own_section() {
+        let check = |body: &str, flags: &str, expect: Result<fn(&Config) -> bool, &str>| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let header = "apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration";
+            std::fs::write(&file, format!("{header}\n{body}")).unwrap();
+            match (config_of(format!("--config={} {flags}", file.path().display()).trim()), expect) {
+                (Ok(config), Ok(is)) => assert!(is(&config), "{body} {flags}: {config:?}"),
+                (Err(error), Err(words)) => {
+                    assert!(format!("{error:#}").contains(words), "{body}: {error:#}")
+                }
+                (got, _) => panic!("{body} {flags}: {got:?}"),
+            }
+        };
+        let all = "nftables: {minSyncPeriod: 2s, syncPeriod: 0m}\niptables: {minSyncPeriod: 3s, masqueradeBit: 9}\n\
+                   ipvs: {minSyncPeriod: 4s, scheduler: lc, excludeCIDRs: [10.0.0.0/8], udpTimeout: 7s}";
+        check(
+            all,
+            "--proxy-mode=nftables",
+            Ok(|c| (c.min_sync_period.as_secs(), c.sync_period.as_secs()) == (2, 30)),
+        );
+        check(all, "", Ok(|c| c.mode == Mode::Iptables && c.min_sync_period.as_secs() == 3));
+        check(all, "--proxy-mode=ipvs", Ok(|c| (c.min_sync_period.as_secs(), c.masquerade_bit) == (4, 9)));
+        check(
+            all,
+            "--proxy-mode=ipvs",
+            Ok(|c| c.ipvs.scheduler == "lc" && c.ipvs.timeouts[2].as_secs() == 7),
+        );
+        check(all, "--proxy-mode=ipvs --ipvs-scheduler=mh", Ok(|c| c.ipvs.scheduler == "mh"));
+        check("", "", Ok(|c| c.falls_back_to_iptables && !c.loopback_node_ports));
+        check("mode: userspace", "", Ok(|c| !c.falls_back_to_iptables && c.loopback_node_ports));
+        check("mode: iptables\niptables: {localhostNodePorts: false}", "", Ok(|c| !c.loopback_node_ports));
+        check("mode: iptables\nnodePortAddresses: [10.0.0.0/8]", "", Ok(|c| !c.loopback_node_ports));
+        check("clusterCIDR: 10.0.0.0/8,fd00::/56", "", Ok(|c| c.cluster_cidrs.len() == 2));
+        check("mode: kernelspace", "", Err("give nftables, iptables, ipvs or userspace"));
+        check("mode: ipvs\nipvs: {scheduler: fast}", "", Err("is not one of rr, wrr"));
+        check("mode: ipvs\nipvs: {strictArp: true}", "", Err("strictArp"));
+        check("nftables: {masqueradeBit: 32}", "", Err("from 0 to 31"));
     }
 
     #[test]

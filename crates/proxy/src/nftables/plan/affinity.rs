@@ -7,8 +7,8 @@
 //! used.
 
 use super::chain;
+use crate::Protocol;
 use crate::ruleset::{Set, Table};
-use crate::services::{Endpoint, Protocol};
 use linux::nftables::Family;
 use std::net::SocketAddr;
 
@@ -19,20 +19,19 @@ pub fn spread(
     service: &str,
     protocol: Protocol,
     seconds: u32,
-    endpoints: &[&Endpoint],
+    endpoints: &[SocketAddr],
     table: &mut Table,
 ) -> Vec<String> {
     let ip = family.name();
     let addresses = if family == Family::Ip { "ipv4_addr" } else { "ipv6_addr" };
     let (mut rules, mut targets) = (Vec::new(), Vec::new());
     for (number, endpoint) in endpoints.iter().enumerate() {
-        let name = format!("{service}/{}/{}", endpoint.address.to_string().replace(':', "."), endpoint.port);
+        let name = format!("{service}/{}/{}", endpoint.ip().to_string().replace(':', "."), endpoint.port());
         // A set's timeout cannot be changed, so it is part of the name.
         let (to, clients) = (format!("endpoint/{name}"), format!("clients-{seconds}/{name}"));
         let declaration = format!("type {addresses}; flags dynamic,timeout; timeout {seconds}s").into();
         table.sets.insert(clients.clone(), Set { declaration, dynamic: true, ..Set::default() });
-        let address = SocketAddr::new(endpoint.address, endpoint.port);
-        let translate = format!("meta l4proto {protocol} dnat to {address}");
+        let translate = format!("meta l4proto {protocol} dnat to {endpoint}");
         chain(table, &to, vec![format!("update @{clients} {{ {ip} saddr }}"), translate]);
         rules.push(format!("{ip} saddr @{clients} goto {to}"));
         targets.push(format!("{number} : goto {to}"));

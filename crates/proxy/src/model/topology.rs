@@ -2,7 +2,7 @@
 //! (KEP-2433, KEP-4444, KEP-3015). The controller interprets a Service's settings; the proxy uses only the
 //! hints.
 
-use crate::services::Endpoint;
+use super::Endpoint;
 
 /// Of the endpoints that the `Cluster` policy may use: those hinted for this node, or else for its zone, or
 /// else all. The result is empty only if `usable` is.

@@ -15,6 +15,36 @@ pub struct Ruleset {
     pub tables: BTreeMap<TableName, Table>,
 }
 
+impl Ruleset {
+    /// Makes the changes that lead from `old` to `new`, which are plans for a part of the Services.
+    pub fn patch(&mut self, old: &Ruleset, new: Ruleset) {
+        for ((table, old), new) in
+            self.tables.values_mut().zip(old.tables.values()).zip(new.tables.into_values())
+        {
+            for name in old.sets.keys().filter(|name| !new.sets.contains_key(*name)) {
+                table.sets.remove(name);
+            }
+            for (name, set) in new.sets {
+                let Some(before) = old.sets.get(&name) else {
+                    table.sets.insert(name, set);
+                    continue;
+                };
+                let elements = &mut table.sets.entry(name).or_default().elements;
+                for key in before.elements.keys().filter(|key| !set.elements.contains_key(*key)) {
+                    elements.remove(key);
+                }
+                elements.extend(
+                    set.elements.into_iter().filter(|(key, it)| before.elements.get(key) != Some(it)),
+                );
+            }
+            for name in old.chains.keys() {
+                table.chains.remove(name);
+            }
+            table.chains.extend(new.chains);
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     pub chains: BTreeMap<String, Chain>,

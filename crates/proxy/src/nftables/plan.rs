@@ -13,34 +13,27 @@
 //! balance over the endpoints of that traffic policy. `external` precedes them for traffic to node ports,
 //! external IPs and load balancer IPs, and `firewall` precedes that for `loadBalancerSourceRanges`. Adding or
 //! removing an endpoint changes the one rule of its Service's `cluster` or `local` chain. With session
-//! affinity each endpoint also has a chain and a set of clients ([`affinity`]). Topology hints narrow the
-//! `cluster` chain ([`topology`]).
+//! affinity each endpoint also has a chain and a set of clients ([`affinity`]).
 
 use super::ruleset::{Chain, Ruleset, Set, Table};
-use super::services::{Endpoint, Policy, Protocol, ServicePort};
-use super::{Config, NodePortAddresses};
+use crate::Config;
+use crate::model::{FrontendKind, Node, Policy, Protocol, Route, Scope, ServicePort, routes};
 use linux::netlink::IpNet;
 use linux::nftables::Family;
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-
-/// The properties of our own Node that the rules depend on.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Node {
-    pub pod_cidrs: Vec<IpNet>,
-    pub addresses: Vec<IpAddr>,
-    /// Its label `topology.kubernetes.io/zone`; empty without one.
-    pub zone: String,
-}
+use std::net::SocketAddr;
 
 /// Every chain and every element, from scratch. Pure.
 pub fn plan(config: &Config, node: &Node, ports: &[ServicePort]) -> Ruleset {
+    plan_routes(&Vec::from_iter(Scope::all(config, node).into_iter().map(|it| (it, routes(it, ports)))))
+}
+
+/// A table for each family.
+pub fn plan_routes(families: &[(Scope<'_>, Vec<Route<'_>>)]) -> Ruleset {
     let mut ruleset = Ruleset::default();
-    for (on, family) in [(config.ipv4, Family::Ip), (config.ipv6, Family::Ip6)] {
-        if on {
-            let planner = Planner { config, node, family };
-            ruleset.tables.insert((family, config.table.clone()), planner.table(ports));
-        }
+    for (scope, routes) in families {
+        let family = if scope.ipv4 { Family::Ip } else { Family::Ip6 };
+        let planner = Planner { config: scope.config, scope: *scope, family };
+        ruleset.tables.insert((family, scope.config.table.clone()), planner.table(routes));
     }
     ruleset
 }
@@ -54,7 +47,7 @@ const HAIRPIN: &str = "hairpin";
 
 struct Planner<'a> {
     config: &'a Config,
-    node: &'a Node,
+    scope: Scope<'a>,
     family: Family,
 }
 
@@ -64,26 +57,17 @@ impl Planner<'_> {
         self.family.name()
     }
 
-    fn ours(&self, address: &IpAddr) -> bool {
-        address.is_ipv4() == (self.family == Family::Ip)
-    }
-
     /// The CIDRs of this family as an nft set, `{ a, b }`; `None` if there are none.
     fn ranges(&self, prefixes: &[IpNet]) -> Option<String> {
-        let list: Vec<String> =
-            prefixes.iter().filter(|p| self.ours(&p.addr())).map(|p| p.trunc().to_string()).collect();
+        let list = Vec::from_iter(self.scope.select(prefixes).iter().map(IpNet::to_string));
         (!list.is_empty()).then(|| format!("{{ {} }}", list.join(", ")))
     }
 
     fn set_masquerade_mark(&self) -> String {
-        format!("meta mark set meta mark | {:#x}", self.mark())
+        format!("meta mark set meta mark | {:#x}", self.scope.masquerade_mark())
     }
 
-    fn mark(&self) -> u32 {
-        1u32 << self.config.masquerade_bit.min(31)
-    }
-
-    fn table(&self, ports: &[ServicePort]) -> Table {
+    fn table(&self, routes: &[Route<'_>]) -> Table {
         let v4 = self.family == Family::Ip;
         let mut table = Table::default();
         let (by_address, address, pair) = if v4 {
@@ -112,9 +96,7 @@ impl Planner<'_> {
             table.sets.insert(name.to_owned(), Set { declaration, is_map, ..Set::default() });
         }
         self.fixed_chains(&mut table);
-        for port in ports.iter().filter(|p| self.ours(&p.cluster_ip)) {
-            self.service(port, &mut table);
-        }
+        routes.iter().for_each(|route| self.service(route, &mut table));
         table
     }
 
@@ -187,189 +169,142 @@ impl Planner<'_> {
         }
         chain(table, "unallocated", rules);
 
-        let mark = self.mark();
+        let mark = self.scope.masquerade_mark();
         let mut rules = vec![
             format!("{ip} saddr . {ip} daddr @{HAIRPIN} masquerade fully-random"),
             format!(
                 "meta mark & {mark:#x} == {mark:#x} meta mark set meta mark ^ {mark:#x} masquerade fully-random"
             ),
         ];
-        if self.config.masquerade_pods
-            && let Some(here) = self.ranges(&self.node.pod_cidrs)
+        if let Some((sources, exempt)) = self.scope.outbound_masquerade()
+            && let Some((sources, exempt)) = self.ranges(&sources).zip(self.ranges(&exempt))
         {
-            let multicast = if self.family == Family::Ip { "224.0.0.0/4" } else { "ff00::/8" };
-            // The node's pod CIDR may be outside the configured cluster CIDRs.
-            let mut inside: BTreeSet<IpNet> =
-                self.config.cluster_cidrs.iter().chain(&self.node.pod_cidrs).map(IpNet::trunc).collect();
-            let all: Vec<IpNet> = inside.iter().copied().collect();
-            inside.retain(|p| {
-                !all.iter().any(|q| q != p && q.prefix_len() <= p.prefix_len() && q.contains(&p.addr()))
-            });
-            inside.extend(multicast.parse::<IpNet>());
-            if let Some(inside) = self.ranges(&inside.into_iter().collect::<Vec<_>>()) {
-                rules.push(format!(
-                    "{ip} saddr {here} {ip} daddr != {inside} oifname != \"lo\" masquerade fully-random"
-                ));
-            }
+            rules.push(format!(
+                "{ip} saddr {sources} {ip} daddr != {exempt} oifname != \"lo\" masquerade fully-random"
+            ));
         }
         chain(table, "masquerading", rules);
     }
 
-    fn loopback(&self) -> bool {
-        self.config.loopback_node_ports && self.config.bridge.is_some() && self.family == Family::Ip
-    }
-
     /// The rule that skips traffic from other clusters' pods to the Service CIDR.
     fn foreign_rule(&self) -> Option<String> {
-        let (pattern, own) = (self.config.foreign_interfaces.as_deref()?, self.config.bridge.as_deref()?);
+        let (pattern, own) = self.scope.foreign_interfaces()?;
         let services = self.ranges(&self.config.service_cidrs)?;
         Some(format!("iifname \"{pattern}\" iifname != \"{own}\" {} daddr {services} return", self.ip()))
     }
 
     /// The match for destinations on which node ports are served; `None` if there are none.
     fn node_port_match(&self) -> Option<String> {
-        let ip = self.ip();
-        let loopback = if self.family == Family::Ip { "127.0.0.0/8" } else { "::1/128" };
-        let mut ranges: Vec<IpNet> = match &self.config.node_ports {
-            NodePortAddresses::All if self.loopback() => return Some("fib daddr type local".to_owned()),
-            NodePortAddresses::All => return Some(format!("fib daddr type local {ip} daddr != {loopback}")),
-            NodePortAddresses::Primary => self.node.addresses.iter().copied().map(IpNet::from).collect(),
-            NodePortAddresses::Within(ranges) => ranges.clone(),
-        };
-        if self.loopback() {
-            ranges.extend(loopback.parse::<IpNet>());
-        }
-        let ranges = self.ranges(&ranges)?;
-        let except = if self.loopback() { String::new() } else { format!(" {ip} daddr != {loopback}") };
-        Some(format!("fib daddr type local {ip} daddr {ranges}{except}"))
+        let (ip, scope) = (self.ip(), self.scope.node_ports()?);
+        let within =
+            scope.within.and_then(|cidrs| self.ranges(&cidrs)).map(|cidrs| format!(" {ip} daddr {cidrs}"));
+        let except = scope.except.map(|cidr| format!(" {ip} daddr != {cidr}"));
+        Some(format!("fib daddr type local{}{}", within.unwrap_or_default(), except.unwrap_or_default()))
     }
 
-    fn service(&self, port: &ServicePort, table: &mut Table) {
-        let ip = self.ip();
-        let suffix = format!("{}/{}/{}/{}", port.namespace, port.service, port.protocol, port.port);
-        let cluster = if port.uses_cluster() { port.usable(Policy::Cluster) } else { Vec::new() };
-        let cluster = topology::preferred(cluster, &self.config.node_name, &self.node.zone);
-        let local = if port.uses_local() { port.usable(Policy::Local) } else { Vec::new() };
-        // Traffic is rejected if there is no endpoint anywhere, and dropped if there is only no local one.
-        let anywhere = !port.usable(Policy::Cluster).is_empty();
-        for (kind, endpoints) in [("cluster", &cluster), ("local", &local)] {
-            if !endpoints.is_empty() {
-                let rules = match port.affinity {
+    fn service(&self, route: &Route<'_>, table: &mut Table) {
+        let (ip, port, suffix) = (self.ip(), route.port, route.name());
+        for (kind, targets) in [("cluster", &route.cluster), ("local", &route.local)] {
+            if !targets.is_empty() {
+                let rules = match route.affinity {
                     Some(seconds) => {
-                        affinity::spread(self.family, &suffix, port.protocol, seconds, endpoints, table)
+                        affinity::spread(self.family, &suffix, port.protocol, seconds, targets, table)
                     }
-                    None => vec![self.spread(port.protocol, endpoints)],
+                    None => vec![self.spread(port.protocol, targets)],
                 };
                 chain(table, &format!("{kind}/{suffix}"), rules);
             }
         }
-        for endpoint in cluster.iter().chain(&local).filter(|e| e.local && self.is_pod(&e.address)) {
-            element(table, HAIRPIN, format!("{0} . {0}", endpoint.address), String::new());
+        for address in &route.hairpin {
+            element(table, HAIRPIN, format!("{address} . {address}"), String::new());
         }
-
-        let usable = |policy| if policy == Policy::Local { &local } else { &cluster };
-        let target = |policy| match policy {
-            Policy::Cluster => format!("goto cluster/{suffix}"),
-            Policy::Local => format!("goto local/{suffix}"),
-        };
-        let refusal = if anywhere { "drop" } else { "goto refuse" };
-        let key = |address: &IpAddr| format!("{address} . {} . {}", port.protocol, port.port);
-
         element(table, CLUSTER_IPS, port.cluster_ip.to_string(), String::new());
-        if usable(port.internal).is_empty() {
-            element(table, NO_ENDPOINT_IPS, key(&port.cluster_ip), refusal.to_owned());
-        } else {
-            element(table, SERVICE_IPS, key(&port.cluster_ip), target(port.internal));
+        if route.has_endpoints && port.externally_accessible() {
+            chain(table, &format!("external/{suffix}"), self.external(route, &suffix));
         }
-        if !port.externally_accessible() {
-            return;
+        let sources = self.ranges(&port.load_balancer_sources);
+        if let Some(sources) =
+            sources.as_ref().filter(|_| route.has_endpoints && !port.load_balancer_ips.is_empty())
+        {
+            let rules = vec![format!("{ip} saddr != {sources} drop"), format!("goto external/{suffix}")];
+            chain(table, &format!("firewall/{suffix}"), rules);
         }
+        for frontend in &route.frontends {
+            let key = format!("{} . {}", port.protocol, frontend.port);
+            let (key, served, unserved) = match frontend.address {
+                Some(address) => (format!("{address} . {key}"), SERVICE_IPS, NO_ENDPOINT_IPS),
+                None => (key, SERVICE_NODE_PORTS, NO_ENDPOINT_NODE_PORTS),
+            };
+            let has_targets = !route.targets(frontend.policy).is_empty();
+            if !has_targets {
+                let verdict = if route.has_endpoints { "drop" } else { "goto refuse" };
+                element(table, unserved, key.clone(), verdict.to_owned());
+            }
+            let verdict = match frontend.kind {
+                FrontendKind::ClusterIp if has_targets => balance(frontend.policy, &suffix),
+                FrontendKind::ClusterIp => continue,
+                _ if !route.has_endpoints => continue,
+                FrontendKind::LoadBalancerIp if sources.is_some() => format!("goto firewall/{suffix}"),
+                _ => format!("goto external/{suffix}"),
+            };
+            element(table, served, key, verdict);
+        }
+    }
 
-        let unreachable = usable(port.external).is_empty();
-        let node_port_key = format!("{} . {}", port.protocol, port.node_port);
-        if unreachable {
-            for address in port.external_ips.iter().chain(&port.load_balancer_ips) {
-                element(table, NO_ENDPOINT_IPS, key(address), refusal.to_owned());
-            }
-            if port.node_port != 0 {
-                element(table, NO_ENDPOINT_NODE_PORTS, node_port_key.clone(), refusal.to_owned());
-            }
-        }
-        if !anywhere {
-            return;
-        }
-        let external = format!("external/{suffix}");
-        let mut rules = Vec::new();
-        if port.external == Policy::Cluster {
+    /// The rules for traffic to node ports, external IPs and load balancer IPs.
+    fn external(&self, route: &Route<'_>, suffix: &str) -> Vec<String> {
+        let (policy, mut rules) = (route.port.external, Vec::new());
+        if policy == Policy::Cluster {
             // The endpoint may be on another node, and its reply must return through this one.
             rules.push(self.set_masquerade_mark());
         } else {
             // The policy does not apply within the cluster, as if the traffic had gone through the load
             // balancer.
+            let cluster = balance(Policy::Cluster, suffix);
             if let Some(pods) = self.ranges(&self.config.cluster_cidrs) {
-                rules.push(format!("{ip} saddr {pods} {}", target(Policy::Cluster)));
+                rules.push(format!("{} saddr {pods} {cluster}", self.ip()));
             }
             rules.push(format!("fib saddr type local {}", self.set_masquerade_mark()));
-            rules.push(format!("fib saddr type local {}", target(Policy::Cluster)));
+            rules.push(format!("fib saddr type local {cluster}"));
         }
-        if !unreachable {
-            rules.push(target(port.external));
+        if !route.targets(policy).is_empty() {
+            rules.push(balance(policy, suffix));
         }
-        chain(table, &external, rules);
-        for address in &port.external_ips {
-            element(table, SERVICE_IPS, key(address), format!("goto {external}"));
-        }
-        let guarded = match self.ranges(&port.load_balancer_sources) {
-            Some(sources) if !port.load_balancer_ips.is_empty() => {
-                let firewall = format!("firewall/{suffix}");
-                let rules = vec![format!("{ip} saddr != {sources} drop"), format!("goto {external}")];
-                chain(table, &firewall, rules);
-                firewall
-            }
-            _ => external.clone(),
-        };
-        for address in &port.load_balancer_ips {
-            element(table, SERVICE_IPS, key(address), format!("goto {guarded}"));
-        }
-        if port.node_port != 0 {
-            element(table, SERVICE_NODE_PORTS, node_port_key, format!("goto {external}"));
-        }
+        rules
     }
 
-    fn is_pod(&self, address: &IpAddr) -> bool {
-        let mut ranges = self.config.cluster_cidrs.iter().chain(&self.node.pod_cidrs).peekable();
-        ranges.peek().is_none() || ranges.any(|r| r.contains(address))
-    }
-
-    /// One rule that translates to a random one of `endpoints`.
-    fn spread(&self, protocol: Protocol, endpoints: &[&Endpoint]) -> String {
+    /// One rule that translates to a random one of `targets`.
+    fn spread(&self, protocol: Protocol, targets: &[SocketAddr]) -> String {
         let ip = self.ip();
-        if let [one] = endpoints {
-            let target = std::net::SocketAddr::new(one.address, one.port);
+        if let [target] = targets {
             return format!("meta l4proto {protocol} dnat to {target}");
         }
-        let targets: Vec<String> =
-            endpoints.iter().enumerate().map(|(i, e)| format!("{i} : {} . {}", e.address, e.port)).collect();
+        let entries = targets
+            .iter()
+            .enumerate()
+            .map(|(i, target)| format!("{i} : {} . {}", target.ip(), target.port()));
         format!(
             "meta l4proto {protocol} dnat {ip} addr . port to numgen random mod {} map {{ {} }}",
-            endpoints.len(),
-            targets.join(", ")
+            targets.len(),
+            Vec::from_iter(entries).join(", ")
         )
     }
+}
+
+fn balance(policy: Policy, suffix: &str) -> String {
+    format!("goto {}/{suffix}", if policy == Policy::Local { "local" } else { "cluster" })
 }
 
 fn chain(table: &mut Table, name: &str, rules: Vec<String>) {
     table.chains.insert(name.to_owned(), Chain { hook: None, rules });
 }
 
-/// The first to claim a key keeps it: two Services may carry the same external address and port.
 fn element(table: &mut Table, set: &str, key: String, verdict: String) {
     if let Some(set) = table.sets.get_mut(set) {
-        set.elements.entry(key).or_insert(verdict);
+        set.elements.insert(key, verdict);
     }
 }
 
 mod affinity;
 #[cfg(test)]
 mod tests;
-mod topology;

@@ -1,8 +1,8 @@
 use super::*;
-use crate::observe;
 use crate::ruleset::{self, diff, replace};
 use crate::stale_flows::StaleFlows;
 use crate::testing::{service, slice};
+use crate::{NodePortAddresses, observe};
 use linux::conntrack::Flow;
 use tree::{Value, json};
 

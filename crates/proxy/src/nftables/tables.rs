@@ -1,6 +1,7 @@
 //! Tracks the ruleset that was applied to the kernel, and applies changes to it.
 
 use super::ruleset::{self, Ruleset, TableName};
+use crate::Check;
 use linux::nftables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,19 +16,7 @@ pub struct Tables {
     retired: BTreeMap<(TableName, String), Instant>,
     /// The kernel's generation when our tables were last known to be as applied.
     generation: Option<u32>,
-    /// See [`Tables::take_replaced`].
-    replaced: bool,
-}
-
-/// What [`Tables::check`] found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Check {
-    /// No table on this machine has changed.
-    Unchanged,
-    /// Other tables have changed, but not ours.
-    Intact,
-    /// Our tables differ from what was applied.
-    Damaged,
+    has_worked: bool,
 }
 
 /// Replaces everything, but clients keep their affinity.
@@ -52,35 +41,43 @@ impl Tables {
     /// If the kernel rejects an incremental change (another program has modified a table), everything is
     /// replaced instead.
     pub async fn sync(&mut self, wanted: Ruleset) -> linux::Result<bool> {
-        let change = match &self.applied {
-            Some(applied) => ruleset::diff(applied, &wanted),
-            None => replacement(&wanted).await,
-        };
+        if let Some(applied) = &self.applied {
+            match self.apply(ruleset::diff(applied, &wanted), &wanted).await {
+                Ok(has_changed) => {
+                    self.applied = Some(wanted);
+                    return Ok(has_changed);
+                }
+                Err(error) => {
+                    tracing::warn!(error = %error.chain(), "the rules could not be changed; replacing all of them");
+                }
+            }
+        }
+        self.retired.clear();
+        self.apply(replacement(&wanted).await, &wanted).await?;
+        (self.applied, self.has_worked) = (Some(wanted), true);
+        Ok(true)
+    }
+
+    /// Applies the difference of two plans for a part of the Services. After an error, call [`Tables::sync`].
+    pub async fn update(&mut self, old: &Ruleset, new: Ruleset) -> linux::Result<bool> {
+        let has_changed = self.apply(ruleset::diff(old, &new), &new).await?;
+        if let Some(applied) = &mut self.applied {
+            applied.patch(old, new);
+        }
+        Ok(has_changed)
+    }
+
+    async fn apply(&mut self, change: ruleset::Transaction, wanted: &Ruleset) -> linux::Result<bool> {
         if change.text.is_empty() {
             return Ok(false);
         }
         let before = nftables::generation().ok();
         let undisturbed = self.applied.is_none() || self.generation == before;
-        let retired = match nftables::apply(&change.text).await {
-            Ok(()) => {
-                let mut retired =
-                    if self.applied.is_some() { std::mem::take(&mut self.retired) } else { BTreeMap::new() };
-                retired.retain(|(table, chain), _| {
-                    wanted.tables.get(table).is_some_and(|t| !t.chains.contains_key(chain))
-                });
-                retired.extend(change.retired.into_iter().map(|chain| (chain, Instant::now())));
-                retired
-            }
-            Err(error) if self.applied.is_some() => {
-                tracing::warn!(error = %error.chain(), "the rules could not be changed; replacing all of them");
-                self.applied = None;
-                nftables::apply(&replacement(&wanted).await.text).await?;
-                BTreeMap::new()
-            }
-            Err(error) => return Err(error),
-        };
-        self.retired = retired;
-        self.replaced |= self.applied.replace(wanted).is_none();
+        nftables::apply(&change.text).await.inspect_err(|_| self.applied = None)?;
+        self.retired.retain(|(table, chain), _| {
+            wanted.tables.get(table).is_some_and(|t| !t.chains.contains_key(chain))
+        });
+        self.retired.extend(change.retired.into_iter().map(|chain| (chain, Instant::now())));
         self.generation = match (before, nftables::generation().ok()) {
             (Some(before), Some(after)) if undisturbed && after == before.wrapping_add(1) => Some(after),
             // Another program's transaction came in between, so the next check must read the tables.
@@ -109,10 +106,9 @@ impl Tables {
         Ok(Check::Intact)
     }
 
-    /// Whether everything was replaced since the last call. The kernel's state before a replacement is
-    /// unknown.
-    pub fn take_replaced(&mut self) -> bool {
-        std::mem::take(&mut self.replaced)
+    /// Whether the kernel has ever accepted the rules.
+    pub fn has_worked(&self) -> bool {
+        self.has_worked
     }
 
     pub fn has_retired(&self) -> bool {

@@ -21,6 +21,19 @@ pub enum Protocol {
 }
 
 impl Protocol {
+    /// The IP protocol number.
+    pub fn number(self) -> u8 {
+        match self {
+            Protocol::Tcp => 6,
+            Protocol::Udp => 17,
+            Protocol::Sctp => 132,
+        }
+    }
+
+    pub fn from_number(number: u16) -> Option<Self> {
+        [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|it| u16::from(it.number()) == number)
+    }
+
     fn parse(name: Option<&str>) -> Option<Self> {
         match name {
             None | Some("TCP") => Some(Protocol::Tcp),
@@ -42,7 +55,7 @@ impl fmt::Display for Protocol {
 }
 
 /// A traffic policy: whether endpoints on other nodes may be used.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Policy {
     #[default]
     Cluster,
@@ -144,7 +157,13 @@ pub fn observe(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], node: &
     ports
 }
 
-pub(super) fn key(p: &ServicePort) -> (&str, &str, bool, Protocol, u16) {
+/// `NAMESPACE/NAME` of the slice's Service.
+pub fn service_of(slice: &EndpointSlice) -> Option<String> {
+    let name = slice.metadata.labels.as_ref()?.get(LABEL_SERVICE_NAME)?;
+    Some(format!("{}/{name}", slice.metadata.namespace.as_deref()?))
+}
+
+pub fn key(p: &ServicePort) -> (&str, &str, bool, Protocol, u16) {
     (&p.namespace, &p.service, p.cluster_ip.is_ipv6(), p.protocol, p.port)
 }
 
@@ -236,9 +255,9 @@ fn affinity(spec: &ServiceSpec) -> Option<u32> {
     (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| seconds.unwrap_or(10_800).max(1))
 }
 
-/// Names are inserted into nft syntax, so they must not contain any character that could end a token.
+/// Names are inserted into the syntax of nft and iptables, so they must not contain any character that could end a token.
 fn is_plain(name: &str) -> bool {
-    !name.is_empty()
+    name.starts_with(|first: char| first != '-')
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.')
 }
 
@@ -281,6 +300,9 @@ fn endpoints(
             let Some(address) = endpoint.addresses.first().and_then(|a| a.parse::<IpAddr>().ok()) else {
                 continue;
             };
+            if address.is_ipv4() != cluster_ip.is_ipv4() {
+                continue;
+            }
             for &number in &numbers {
                 let new = condition(endpoint, address, number, node);
                 // While a slice is being split the same endpoint may be in two: ready in either is ready.

@@ -1,0 +1,24 @@
+//! What every mode must do, as pure functions of Services, EndpointSlices and our Node.
+
+mod cache;
+mod route;
+mod scope;
+mod services;
+mod topology;
+
+pub use cache::{Cache, ServiceKey};
+pub use route::{Frontend, FrontendKind, Route, routes};
+pub use scope::Scope;
+pub use services::{Endpoint, Policy, Protocol, ServicePort, key, observe, service_of};
+
+use linux::netlink::IpNet;
+use std::net::IpAddr;
+
+/// The properties of our own Node that the rules depend on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Node {
+    pub pod_cidrs: Vec<IpNet>,
+    pub addresses: Vec<IpAddr>,
+    /// Its label `topology.kubernetes.io/zone`; empty without one.
+    pub zone: String,
+}
