@@ -33,6 +33,8 @@ pub struct Node {
     pub seccomp_root: std::path::PathBuf,
     /// Upstream's `--seccomp-default`.
     pub seccomp_default: bool,
+    /// Whether the runtime would ignore AppArmor profiles: see [`ignores_apparmor`].
+    pub ignores_apparmor: bool,
     /// Additional masked paths on this machine: the CPUs' thermal throttle counters.
     pub masked: Vec<String>,
 }
@@ -175,6 +177,13 @@ fn apparmor(pod: &Pod, container: &Container) -> Result<Option<v1::SecurityProfi
     Ok(Some(v1::SecurityProfile { profile_type: type_ as i32, localhost_ref }))
 }
 
+/// On a node without AppArmor, containerd rejects a profile, but CRI-O and Docker run the container unconfined.
+pub fn ignores_apparmor(runtime: cri::RuntimeKind) -> bool {
+    runtime != cri::RuntimeKind::Containerd
+        && !std::fs::read("/sys/module/apparmor/parameters/enabled")
+            .is_ok_and(|value| value.starts_with(b"Y"))
+}
+
 /// A profile in the form of the deprecated field, which is the only one that cri-dockerd reads.
 fn apparmor_name(profile: &v1::SecurityProfile) -> String {
     use v1::security_profile::ProfileType;
@@ -202,6 +211,12 @@ pub fn container(
     masked.extend(node.masked.iter().map(String::as_str));
     let user = context.run_as_user.or(image.uid);
     let apparmor = apparmor(pod, container)?;
+    let confines = |profile: &v1::SecurityProfile| {
+        profile.profile_type() != v1::security_profile::ProfileType::Unconfined
+    };
+    if node.ignores_apparmor && apparmor.as_ref().is_some_and(confines) {
+        return Err("the container has an AppArmor profile, but AppArmor is not enabled on this node".into());
+    }
     Ok(v1::LinuxContainerSecurityContext {
         capabilities: context.capabilities.as_ref().map(|c| v1::Capability {
             add_capabilities: c.add.clone().unwrap_or_default(),
@@ -266,7 +281,7 @@ mod tests {
 
     #[test]
     #[allow(deprecated, reason = "the field is what is tested")]
-    fn cri_dockerd_gets_the_apparmor_profile_by_name() {
+    fn no_runtime_drops_an_apparmor_profile() {
         for (profile, expect) in [
             (json!(null), ""),
             (json!({"type": "RuntimeDefault"}), "runtime/default"),
@@ -278,6 +293,9 @@ mod tests {
             let got =
                 container(&Pod::default(), &c, &ImageUser::default(), &Node::default()).expect("a context");
             assert_eq!(got.apparmor_profile, expect);
+            let node = Node { ignores_apparmor: true, ..Node::default() };
+            let runs = container(&Pod::default(), &c, &ImageUser::default(), &node).is_ok();
+            assert_eq!(runs, matches!(expect, "" | "unconfined"), "{expect}");
         }
     }
 

@@ -362,6 +362,7 @@ impl Worker {
                 node: security::Node {
                     seccomp_root: context.config.root_dir.join("seccomp"),
                     seccomp_default: context.config.seccomp_default,
+                    ignores_apparmor: security::ignores_apparmor(context.runtime.kind()),
                     masked: context.throttle_counters.clone(),
                 },
                 target,
