@@ -49,7 +49,11 @@ conntrack: {maxPerCore: 0}
 
 /// Starts `corten up`, and returns the arguments of `kubeadm`.
 fn start_server(server: &IsolatedMachine, flags: &str) -> String {
-    server.sh(&format!("corten up --detach --cluster-cidr 10.50.0.0/16 --service-cluster-ip-range 10.96.0.0/16 {flags}")).ok();
+    server
+        .sh(&format!(
+            "corten up --detach --cluster-cidr 10.50.0.0/16 --service-cluster-ip-range 10.96.0.0/16 {flags}"
+        ))
+        .ok();
     server.sh("ln -s /var/lib/corten/admin.conf /etc/kubernetes/admin.conf").ok();
     server.sh("corten token create --kubeadm").ok().out.trim().trim_start_matches("kubeadm ").to_owned()
 }
@@ -63,6 +67,32 @@ fn until_worker_works(server: &IsolatedMachine, worker: &IsolatedMachine) {
     let pod =
         "kubectl get pods -n kube-system -l k8s-app=kube-proxy --field-selector spec.nodeName=node-2 -o name";
     eventually("logs work", || server.sh(&format!("kubectl logs -n kube-system $({pod})")).done());
+}
+
+fn stop_kubelet(machine: &IsolatedMachine, pid: &str) {
+    machine.sh(&format!("kill {pid}")).ok();
+    eventually("the kubelet has stopped", || {
+        machine.sh(&format!("test ! -e /proc/{}/exe", pid.trim())).done()
+    });
+}
+
+/// Flags replace the sample's names, addresses and files, and what it demands of the machine.
+fn start_with_sample(worker: &IsolatedMachine, installer: &str) {
+    let sample = format!("{}/tests/golden/installers/kubelet-{installer}.yaml", env!("CARGO_MANIFEST_DIR"));
+    std::fs::copy(sample, worker.path("sample.yaml")).unwrap();
+    let start = format!(
+        "flags='{MACHINE_FLAGS}'
+        $(sed -n 's/^#//p' sample.yaml) $flags --config=sample.yaml --protect-kernel-defaults=false --fail-swap-on=false \
+          --kubeconfig=/etc/kubernetes/kubelet.conf --client-ca-file=/etc/kubernetes/pki/ca.crt --root-dir=/var/lib/kubelet \
+          --cert-dir=/var/lib/kubelet/pki --hostname-override=node-2 --node-ip=192.168.77.2 --address=0.0.0.0 \
+          --container-runtime-endpoint=unix:///run/containerd/containerd.sock --manifest-url=http://a:b@127.0.0.1:8080/pods \
+          > /var/log/kubelet.log 2>&1 < /dev/null &
+        echo $!"
+    );
+    let pid = worker.sh(&start).ok().out;
+    let health = "curl -sS --max-time 3 http://127.0.0.1:10248/healthz";
+    eventually(&format!("the kubelet of {installer} runs"), || worker.sh(health).is("ok"));
+    stop_kubelet(worker, &pid);
 }
 
 fn import(machine: &IsolatedMachine, program: &Path, names: &[String]) {
@@ -94,9 +124,7 @@ fn a_kubeadm_node_joins_up_and_takes_the_settings_of_installers() {
     step("the kubelet starts again with more settings");
     std::fs::write(worker.path("more.yaml"), MORE_CONFIG).unwrap();
     std::fs::write(worker.path("pods.yaml"), POD_LIST).unwrap();
-    worker.sh("kill $(cat /run/kubeadm-kubelet.pid)").ok();
-    let is_free = "! curl -s --max-time 3 http://127.0.0.1:10248/healthz";
-    eventually("the kubelet has stopped", || worker.sh(is_free).done());
+    stop_kubelet(&worker, "$(cat /run/kubeadm-kubelet.pid)");
     server.sh("kubectl delete node node-2").ok();
     let start = "mkdir www; cp pods.yaml www/pods; echo /:a:b > httpd.conf
         busybox httpd -p 127.0.0.1:8080 -h www -c $PWD/httpd.conf > /dev/null 2>&1
@@ -133,6 +161,12 @@ fn a_kubeadm_node_joins_up_and_takes_the_settings_of_installers() {
     let log = worker.sh("cat /var/log/kubelet.log").ok().has(&[r#""msg":"renewed a certificate""#]).out;
     for line in log.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
         assert!(serde_json::from_str::<serde_json::Value>(line).is_ok_and(|it| it["ts"].is_f64()), "{line}");
+    }
+
+    step("the kubelet starts with each installer's defaults");
+    stop_kubelet(&worker, &pid);
+    for installer in ["kubeadm", "kubespray", "kind", "minikube", "k0s", "talos"] {
+        start_with_sample(&worker, installer);
     }
 }
 
