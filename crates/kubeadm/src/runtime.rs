@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use cri::containerd::Images;
-use oci::components::{self, LOCAL_REPOSITORY, PAUSE_IMAGES};
+use oci::components::{self, LOCAL_REPOSITORY, PAUSE_IMAGES, UPSTREAM_REPOSITORY};
 use serde_json::Value;
 
 use crate::config::Cluster;
@@ -28,7 +28,10 @@ impl Runtime {
             )
         };
         let name = client.version().await.with_context(remedy)?.runtime_name;
-        ensure!(name == "containerd", "{name} is not supported: images can be imported into containerd only");
+        ensure!(
+            name == "containerd",
+            "{name} is not supported by corten kubeadm: use containerd, or corten up --container-runtime-endpoint"
+        );
         let config = client.info().await?.get("config").and_then(|text| serde_json::from_str(text).ok());
         let nft =
             components::find_nft().context("kube-proxy's image needs the program nft: install nftables")?;
@@ -47,9 +50,18 @@ impl Runtime {
     }
 
     /// Imports this program as the image of all components, and a pause image if the runtime has none.
-    pub async fn import_images(&self, host: &Host, cluster: &Cluster) -> Result<()> {
-        let names =
+    pub async fn import_images(&self, host: &Host, cluster: &Cluster, is_worker: bool) -> Result<()> {
+        let mut names =
             components::names(LOCAL_REPOSITORY, &cluster.kubernetes_version, &cluster.etcd.local.image_tag);
+        // A worker needs no registry in upstream's cluster either.
+        let proxy = cluster.image("kube-proxy");
+        if is_worker
+            && cluster.image_repository == UPSTREAM_REPOSITORY
+            && self.client.image_status(&proxy).await?.is_none()
+        {
+            println!("[images] {proxy} is Corten's kube-proxy on this machine");
+            names.push(proxy);
+        }
         let mut images = vec![components::image(&host.program, &self.nft, &names)?];
         // containerd 2 does not report its pause image: those of its releases are the candidates.
         let configured = self.config["sandboxImage"].as_str().filter(|name| !name.is_empty());

@@ -100,6 +100,9 @@ fn node_findings(own: &str, nodes: &[Node]) -> Vec<Finding> {
 }
 
 async fn services(directory: &Directory, settings: &Settings) -> Vec<Finding> {
+    if !settings.has_own_pod_network() {
+        return vec![Finding::skipped("Services", "with --pod-network none, try them from a pod")];
+    }
     // With any other route, a packet that no rule translates would leave the machine.
     let (ranges, bridge) = (settings.ranges, network::cni::names(&directory.root).bridge);
     let table = routing::table();
@@ -107,11 +110,11 @@ async fn services(directory: &Directory, settings: &Settings) -> Vec<Finding> {
     if !is_routed_here(ranges.dns_address()) || !is_routed_here(ranges.api_server_address()) {
         let message = format!(
             "the host does not route {} to the bridge {bridge}, so they were not tried",
-            ranges.services
+            ranges.services.primary
         );
         let remedy = format!(
             "see `ip route show root {}`; the cluster restores a missing route within half a minute",
-            ranges.services
+            ranges.services.primary
         );
         return vec![Finding::warning("Services", message, remedy)];
     }

@@ -147,7 +147,7 @@ async fn begin(
         renewed,
         shutdown.clone(),
     ));
-    let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, settings.secure_port));
+    let address = SocketAddr::new(settings.ranges.wildcard_address(), settings.secure_port);
     let serving = api_server::start(server.clone(), address, certificates, &agreement, auditor);
     let serving = opened.during(serving).await?;
     progress.say(&format!("API server on port {}", settings.secure_port));
@@ -283,9 +283,8 @@ impl Cluster {
         let shutdown = &parts.shutdown;
         let node = async {
             let is_ready =
-                node_ready::wait(client.clone(), directory, &settings.node_name, world, progress, parts)
-                    .await?;
-            node_metadata::reconcile(directory, settings, client, parts).await?;
+                node_ready::wait(client.clone(), directory, settings, world, progress, parts).await?;
+            node_metadata::reconcile(directory, settings, client.clone(), parts).await?;
             network::settled(directory).await;
             Ok(is_ready)
         };
@@ -297,6 +296,7 @@ impl Cluster {
         };
         match ready {
             Ok(is_ready) => {
+                super::network_mode::follow(directory, settings, client, world, parts);
                 if is_ready {
                     progress.say(&format!("node {} is Ready", settings.node_name));
                 }
@@ -362,9 +362,10 @@ fn wanted(settings: &Settings) -> Result<CertificateSpec> {
         IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(std::net::Ipv6Addr::LOCALHOST),
         settings.ranges.api_server_address(),
-        settings.advertise_address,
     ];
+    addresses.extend(settings.node_ips().iter());
     addresses.extend(more_addresses);
+    addresses.extend(settings.node.node_external_ip);
     addresses.extend(settings.control_plane.vip.map(IpAddr::V4));
     addresses.sort();
     addresses.dedup();
@@ -384,6 +385,6 @@ fn wanted(settings: &Settings) -> Result<CertificateSpec> {
         api_server_names: names,
         api_server_addresses: addresses,
         node_name: settings.node_name.clone(),
-        node_addresses: vec![settings.advertise_address, IpAddr::V4(Ipv4Addr::LOCALHOST)],
+        node_addresses: settings.node_ips().iter().chain([IpAddr::V4(Ipv4Addr::LOCALHOST)]).collect(),
     })
 }

@@ -23,6 +23,7 @@ pub fn config(directory: &Directory, settings: &Settings, endpoint: &str) -> Res
     let mut config = requested(directory, settings, &mut warnings)?;
     warnings.iter().for_each(|warning| Problems::of(directory).report(warning));
     config.container_runtime_endpoint = endpoint.to_owned();
+    config.external_ips = settings.node.node_external_ip.into_iter().collect();
     // With any other label the Node could not register; `node_metadata` sets those.
     config.node_labels.retain(|label, _| node_metadata::is_allowed_for_kubelet(label));
     Ok(config)
@@ -123,7 +124,7 @@ fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
     config.tls_cert_file = directory.pki().join("kubelet.crt");
     config.tls_private_key_file = directory.pki().join("kubelet.key");
     config.client_ca_file = Some(directory.authority());
-    config.node_ips = vec![settings.advertise_address];
+    config.node_ips = settings.node_ips().iter().collect();
     // Imported images cannot be pulled again, and the runtime may have other users.
     config.image_gc.only_pulled = true;
     // The disk is shared with other software, and often nearly full. With upstream's percentages, every image

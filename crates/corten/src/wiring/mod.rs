@@ -15,6 +15,7 @@ mod leases;
 mod manifests;
 mod metrics;
 pub mod network;
+pub mod network_mode;
 mod network_policy;
 pub mod node;
 mod node_approver;

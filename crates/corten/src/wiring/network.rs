@@ -16,7 +16,7 @@ use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::cluster::problems::{Problem, Problems};
-use crate::cluster::ranges::{Range, Ranges};
+use crate::cluster::ranges::{Cidrs, Ranges};
 use crate::components::proxy::health_check_ports;
 use crate::world::World;
 
@@ -68,6 +68,9 @@ fn pending(results: &Results) -> Vec<Part> {
 
 /// Adds the firewall rules for pod traffic, and maintains them in the background.
 pub async fn open_firewall(directory: &Directory, settings: &Settings, parts: &Parts) {
+    if !settings.has_own_pod_network() {
+        return;
+    }
     let passage = firewall::reconcile(firewall_config(directory, settings.ranges), status(directory)).await;
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
 }
@@ -100,11 +103,15 @@ pub async fn start(
         super::args::serve_proxy_endpoints(directory, &setup, proxy.handle(), world, &parts.shutdown).await;
     }
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
-    let routes =
-        routes::run(routes_config(settings), informers.clone(), status.clone(), parts.shutdown.clone());
-    parts.tracker.spawn(routes);
-    let (gateway_sender, gateway) = tokio::sync::watch::channel(None);
-    let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateway, metrics };
+    if settings.has_own_pod_network() {
+        let routes =
+            routes::run(routes_config(settings), informers.clone(), status.clone(), parts.shutdown.clone());
+        parts.tracker.spawn(routes);
+    } else {
+        status.report(Part::NodeRoutes, None);
+    }
+    let (gateway_sender, gateways) = tokio::sync::watch::channel(Vec::new());
+    let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateways, metrics };
     traffic::start(directory, settings, node, world, parts)?;
     let network = PodNetwork {
         directory: directory.clone(),
@@ -121,8 +128,8 @@ pub async fn start(
     Ok(())
 }
 
-pub fn prefix(range: Range) -> Option<IpNet> {
-    range.to_string().parse().ok()
+pub fn prefix(cidrs: Cidrs) -> Vec<IpNet> {
+    cidrs.networks()
 }
 
 pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config {
@@ -133,10 +140,11 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
     proxy::Config {
         table: names.table,
         all_services,
-        loopback_node_ports: all_services,
+        loopback_node_ports: all_services && settings.has_own_pod_network(),
         cluster_cidrs: prefix(settings.ranges.pods).into_iter().collect(),
-        service_cidrs: prefix(settings.ranges.services).filter(|_| all_services).into_iter().collect(),
-        bridge: Some(names.bridge),
+        service_cidrs: prefix(settings.ranges.services).into_iter().filter(|_| all_services).collect(),
+        bridge: settings.has_own_pod_network().then_some(names.bridge),
+        masquerade_pods: settings.has_own_pod_network(),
         foreign_interfaces: Some(names.all_bridges.to_owned()),
         ..proxy::Config::new(&settings.node_name)
     }
@@ -145,7 +153,7 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
 pub fn firewall_config(directory: &Directory, ranges: Ranges) -> firewall::Config {
     firewall::Config {
         bridge: cni::names(&directory.root).bridge,
-        cluster_cidrs: prefix(ranges.pods).into_iter().collect(),
+        cluster_cidrs: ranges.pods.networks(),
         own_services: vec![ranges.api_server_address(), ranges.dns_address()],
     }
 }
@@ -177,7 +185,9 @@ pub async fn remove(directory: &Directory, settings: &Settings) -> Result<()> {
     let rules = proxy::cleanup(&proxy_config(directory, settings)).await;
     let pod_network = cni::cleanup(&cni_config(directory, settings)).await;
     let firewall = firewall::cleanup(&firewall_config(directory, settings.ranges)).await;
-    let routes = routes::cleanup(&routes_config(settings)).await;
+    // Another plugin's routes look like ours.
+    let routes =
+        if settings.has_own_pod_network() { routes::cleanup(&routes_config(settings)).await } else { Ok(()) };
     let policies = super::network_policy::remove(directory).await;
     rules.context("removing the cluster's network rules")?;
     policies?;

@@ -12,11 +12,16 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::dns_objects;
-use super::network::{HOST_RESOLV_CONF, cni_config, prefix};
+use super::network::{HOST_RESOLV_CONF, cni_config};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::world::World;
+
+/// The node IP may be public, and must not become an open resolver. A CNI plugin may use any of these for pods.
+const PRIVATE_NETWORKS: [&str; 5] =
+    ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
+const ADDRESS_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub struct PodNetwork {
     pub directory: Directory,
@@ -32,11 +37,11 @@ pub struct PodNetwork {
 }
 
 impl PodNetwork {
-    /// Runs until the shutdown. `addresses` gets the bridge's address.
+    /// Runs until the shutdown. `addresses` gets the bridge's addresses, that of the primary family first.
     ///
     /// # Errors
     /// If the first pod CIDR cannot be set up, or the DNS cannot listen.
-    pub async fn run(self, addresses: watch::Sender<Option<IpAddr>>) -> Result<()> {
+    pub async fn run(self, addresses: watch::Sender<Vec<IpAddr>>) -> Result<()> {
         // The DNS stops when the sender is dropped.
         let gateway = addresses.subscribe();
         let bridge =
@@ -64,19 +69,49 @@ impl PodNetwork {
     }
 
     /// Maintains the bridge. Tells the kubelet which pods have lost their network, and sends the bridge's
-    /// address to `gateway`.
-    async fn keep_bridge(&self, gateway: watch::Sender<Option<IpAddr>>) -> Result<()> {
+    /// addresses to `gateway`.
+    async fn keep_bridge(&self, gateway: watch::Sender<Vec<IpAddr>>) -> Result<()> {
+        if !self.settings.has_own_pod_network() {
+            return self.go_without_bridge(gateway).await;
+        }
         let nodes = self.informers.get::<Node>();
         self.informers.start(&self.shutdown);
         let tell = |laid: cni::BridgeState| {
             self.sandboxes.cut_off(laid.cut_off);
-            gateway.send_replace(laid.gateways.first().copied());
+            gateway.send_replace(laid.gateways);
         };
         let mtu = cni::narrow_mtu(self.settings.ranges.dns_address().is_ipv4()).await?;
         let config = cni::Config { mtu, ..cni_config(&self.directory, &self.settings) };
         cni::reconcile_bridge(config, &self.settings.node_name, &nodes, &self.status, tell)
             .await
             .context("creating the pod bridge")
+    }
+
+    /// Under `--pod-network none`, pods reach the node at its own IP.
+    async fn go_without_bridge(&self, gateway: watch::Sender<Vec<IpAddr>>) -> Result<()> {
+        self.informers.start(&self.shutdown);
+        // Only their IP families matter.
+        let config = cni_config(&self.directory, &self.settings);
+        let config = cni::Config { pod_cidrs: config.service_cidrs.clone(), ..config };
+        for (part, failure) in cni::prepare_kernel(&config).await.context("enabling IP forwarding")?.failures
+        {
+            // Not every plugin uses a bridge.
+            self.status.report(part, Some(Failure { is_error: false, ..failure }));
+        }
+        self.status.report(Part::Bridge, None);
+        let address = self.settings.advertise_address;
+        while linux::tcp::is_foreign(address) {
+            let message = format!(
+                "with --pod-network none it listens on the node IP {address}, which no interface has"
+            );
+            self.status.report(
+                Part::Dns,
+                Some(Failure::error(message, "give --node-ip an address of this machine")),
+            );
+            tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
+        }
+        gateway.send_replace(vec![address]);
+        std::future::pending().await
     }
 
     /// Only a joined node can run without its API server.
@@ -96,7 +131,7 @@ impl PodNetwork {
     /// Runs a DNS server at the bridge's address, and replaces it when that changes.
     async fn keep_dns(
         &self,
-        mut gateway: watch::Receiver<Option<IpAddr>>,
+        mut gateway: watch::Receiver<Vec<IpAddr>>,
         custom: &Informer<ConfigMap>,
     ) -> Result<()> {
         let mut server = self.former_dns(custom).await;
@@ -105,8 +140,9 @@ impl PodNetwork {
             let over = self.shutdown.child_token();
             let moved = async {
                 let _over = over.drop_guard_ref();
-                let other = gateway.wait_for(|now| now.is_some() && *now != at.map(|at| at.ip()));
-                other.await.ok().and_then(|now| *now)
+                let other =
+                    gateway.wait_for(|now| now.first().is_some_and(|now| Some(*now) != at.map(|at| at.ip())));
+                other.await.ok().and_then(|now| now.first().copied())
             };
             let serve = async {
                 if let Some((server, at)) = server.zip(at) {
@@ -126,8 +162,12 @@ impl PodNetwork {
         let own = vec![gateway, ranges.dns_address()];
         let path = self.settings.node.resolv_conf.clone().unwrap_or_else(|| HOST_RESOLV_CONF.into());
         config.resolv_conf = Some(dns::ResolvConf { path, own });
-        config.reverse = [ranges.pods, ranges.services].into_iter().filter_map(prefix).collect();
+        config.reverse = ranges.networks();
         config.checkpoint = self.dns_memory();
+        if !self.settings.has_own_pod_network() {
+            let private = PRIVATE_NETWORKS.iter().filter_map(|cidr| cidr.parse().ok());
+            config.clients = private.chain(config.reverse.clone()).chain([gateway.into()]).collect();
+        }
         let server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
         server.follow_custom(custom, vec![ranges.dns_address()]);
         // Started here, or they would stop with this server.

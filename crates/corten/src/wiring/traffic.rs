@@ -1,7 +1,7 @@
 //! Starts what lets traffic in: the load balancer, the virtual IP, and the controller for Ingress and Gateway API.
 
 use std::io::Write as _;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -15,10 +15,11 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::sync::watch;
 
-use super::network::{prefix, status};
+use super::network::status;
 use super::node::{Admin, Parts};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::dual_stack::family_name;
 use crate::cluster::options::Feature;
 use crate::cluster::problems::{Problem, Problems};
 use crate::logging::RotatingLog;
@@ -33,8 +34,8 @@ pub struct Node<'a> {
     pub informers: &'a SharedInformers,
     /// Only on the machine of the control plane.
     pub admin: Option<&'a Admin>,
-    /// The address of the pod bridge.
-    pub gateway: watch::Receiver<Option<IpAddr>>,
+    /// The addresses of the pod bridge.
+    pub gateways: watch::Receiver<Vec<IpAddr>>,
     pub metrics: MetricsSources,
 }
 
@@ -76,7 +77,7 @@ pub fn start(
 
     hold_virtual_ip(directory, settings, leads, parts);
 
-    let config = ingress_config(directory, settings, node.gateway, leads.clone(), world)?;
+    let config = ingress_config(directory, settings, node.gateways, leads.clone(), world)?;
     let ingress =
         controller::Controller::build(config, admin, node.informers, world.entropy.clone(), shutdown);
     let routing = ingress.routing();
@@ -134,10 +135,11 @@ fn warn_of_idle_settings(directory: &Directory, settings: &Settings) {
 /// Finds the errors in the settings that [`start`] reads.
 pub fn validate(settings: &Settings) -> Result<()> {
     if let Some(vip) = settings.control_plane.vip {
-        let in_cluster = [settings.ranges.pods, settings.ranges.services]
-            .into_iter()
-            .filter_map(prefix)
-            .any(|range| range.contains(&IpAddr::V4(vip)));
+        let in_cluster = settings.ranges.networks().iter().any(|range| range.contains(&IpAddr::V4(vip)));
+        ensure!(
+            settings.ranges.is_primarily_ipv4(),
+            "--vip is not supported if the cluster's first CIDR is IPv6"
+        );
         let is_special =
             vip.is_loopback() || vip.is_unspecified() || vip.is_multicast() || vip.is_broadcast();
         ensure!(
@@ -145,7 +147,14 @@ pub fn validate(settings: &Settings) -> Result<()> {
             "--vip {vip}: give a free address on the servers' network, which no node, pod or Service has"
         );
     }
-    pool(settings)?;
+    let pool = pool(settings)?;
+    for is_ipv4 in [true, false] {
+        let family = family_name(is_ipv4);
+        ensure!(
+            !pool.has_family(is_ipv4) || settings.ranges.services.of_family(is_ipv4).is_some(),
+            "--load-balancer-pool has {family} addresses, and the cluster has no {family} CIDR"
+        );
+    }
     ports(settings)?;
     acme_config(settings)?;
     for host in
@@ -161,7 +170,7 @@ pub fn validate(settings: &Settings) -> Result<()> {
 }
 
 fn pool(settings: &Settings) -> Result<Pool> {
-    let ranges = [settings.ranges.pods, settings.ranges.services].into_iter().filter_map(prefix);
+    let ranges = settings.ranges.networks().into_iter();
     let reserved = Vec::from_iter(ranges.chain(settings.control_plane.vip.map(|vip| IpAddr::V4(vip).into())));
     Pool::parse(&settings.control_plane.load_balancer_pool, &reserved)
         .map_err(|error| anyhow!("--load-balancer-pool {error}"))
@@ -207,7 +216,7 @@ fn acme_config(settings: &Settings) -> Result<Option<acme::Config>> {
 fn ingress_config(
     directory: &Directory,
     settings: &Settings,
-    gateway: watch::Receiver<Option<IpAddr>>,
+    gateways: watch::Receiver<Vec<IpAddr>>,
     leads: watch::Receiver<bool>,
     world: &World,
 ) -> Result<controller::Config> {
@@ -220,9 +229,9 @@ fn ingress_config(
             Some(false) => controller::Mode::Disabled,
             None => controller::Mode::AwaitingOptIn,
         },
-        address: options.vip.map_or(settings.advertise_address, IpAddr::V4),
+        addresses: options.vip.map_or_else(|| settings.node_ips().iter().collect(), |vip| vec![vip.into()]),
         leads,
-        bind_address: Ipv4Addr::UNSPECIFIED.into(),
+        bind_address: settings.ranges.wildcard_address(),
         http_port,
         shared_hosts: options.ingress_shared_hosts.clone(),
         acme: acme_config(settings)?,
@@ -231,7 +240,7 @@ fn ingress_config(
             limits: Limits::for_open_files(open_files),
             https_port,
             mark: Some(network::policy::INGRESS_MARK),
-            source_address: gateway,
+            source_addresses: gateways,
             access_log: options
                 .ingress_access_log
                 .filter(|is_on| *is_on)

@@ -4,6 +4,7 @@ pub mod access;
 pub mod credentials;
 pub mod gc;
 pub mod origins;
+mod pull_limit;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,8 +31,7 @@ pub struct Images {
     clock: Arc<dyn Clock>,
     events: Events,
     state: Mutex<State>,
-    /// Held during a pull if pulls are serialized.
-    turn: Option<tokio::sync::Mutex<()>>,
+    pull_limit: pull_limit::PullLimit,
     pub uses: Uses,
     access: Access,
     /// Whether only pulled images may be garbage-collected.
@@ -49,7 +49,6 @@ struct State {
 impl Images {
     pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events, config: &Config) -> Images {
         let state = State { backoff: Backoff::for_containers(), errors: BTreeMap::new() };
-        let turn = config.serialize_image_pulls.then(|| tokio::sync::Mutex::new(()));
         let access = Access::new(&config.root_dir, config.image_verification.clone());
         let only_pulled = config.image_gc.only_pulled;
         Images {
@@ -57,7 +56,7 @@ impl Images {
             clock,
             events,
             state: Mutex::new(state),
-            turn,
+            pull_limit: pull_limit::PullLimit::new(config),
             uses: Uses::default(),
             access,
             only_pulled,
@@ -95,9 +94,6 @@ impl Images {
             })?;
             let grants: Vec<Grant> =
                 credentials(&image, secrets).into_iter().map(|(_, grant)| grant).collect();
-            let is_of = |found: &v1::Image, reference: &str| {
-                found.id == reference || found.repo_digests.iter().any(|name| name == reference)
-            };
             let has_run = found
                 .as_ref()
                 .is_some_and(|found| observed.containers.iter().any(|c| is_of(found, &c.image_ref)));
@@ -168,10 +164,7 @@ impl Images {
         }
         self.events.container(pod, &container.name, false, "Pulling", &format!("Pulling image {asked:?}"));
         let asked_at = tokio::time::Instant::now();
-        let turn = match &self.turn {
-            Some(turn) => Some(turn.lock().await),
-            None => None,
-        };
+        let turn = self.pull_limit.acquire().await;
         let mut credentials: Vec<(Option<v1::AuthConfig>, Option<Grant>)> =
             credentials(image, secrets).into_iter().map(|(auth, grant)| (Some(auth), Some(grant))).collect();
         let (before, pulling) = if credentials.is_empty() {
@@ -264,6 +257,13 @@ impl Images {
     }
 }
 
+/// Whether a container status' `image_ref` refers to an image. cri-dockerd puts `docker://` or
+/// `docker-pullable://` before it.
+fn is_of(image: &v1::Image, reference: &str) -> bool {
+    let reference = reference.split_once("://").map_or(reference, |(_, rest)| rest);
+    image.id == reference || image.repo_digests.iter().any(|name| name == reference)
+}
+
 /// Formats a gRPC error as Go does.
 pub fn describe(error: &cri::Error) -> String {
     match error {
@@ -328,6 +328,21 @@ pub fn with_default_tag(image: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_runtimes_image_reference_is_recognized() {
+        let image = v1::Image {
+            id: "sha256:5a".into(),
+            repo_digests: vec!["a.test/b@sha256:95".into()],
+            ..Default::default()
+        };
+        for reference in
+            ["sha256:5a", "a.test/b@sha256:95", "docker://sha256:5a", "docker-pullable://a.test/b@sha256:95"]
+        {
+            assert!(is_of(&image, reference), "{reference}");
+        }
+        assert!(!is_of(&image, "docker://sha256:95"));
+    }
 
     #[test]
     fn references() {

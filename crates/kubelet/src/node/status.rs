@@ -51,7 +51,7 @@ impl Identity {
             system_uuid: linux::sysinfo::system_uuid().unwrap_or_default(),
             kernel_version: system.as_ref().map(|s| s.release.clone()).unwrap_or_default(),
             os_image: system.map(|s| s.os_image).unwrap_or_default(),
-            container_runtime_version: "containerd://Unknown".into(),
+            container_runtime_version: "unknown://Unknown".into(),
             kubelet_version: context.config.version.clone(),
             kube_proxy_version: String::new(),
             swap: swap.map(|bytes| NodeSwapStatus { capacity: i64::try_from(bytes).ok() }),
@@ -120,7 +120,9 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
     allocatable.insert("ephemeral-storage".into(), Quantity(disk.to_string()));
     let address = |type_: &str, address: &str| NodeAddress { type_: type_.into(), address: address.into() };
     let mut addresses: Vec<_> = context.host_ips.iter().map(|ip| address("InternalIP", ip)).collect();
+    addresses.extend(config.external_ips.iter().map(|ip| address("ExternalIP", &ip.to_string())));
     addresses.push(address("Hostname", &config.hostname));
+    let addresses = super::cloud::addresses(config, old.addresses.as_deref().unwrap_or_default(), addresses);
 
     let now = context.clock.now();
     let previous = old.conditions.as_deref().unwrap_or_default();

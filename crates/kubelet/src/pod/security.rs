@@ -33,6 +33,8 @@ pub struct Node {
     pub seccomp_root: std::path::PathBuf,
     /// Upstream's `--seccomp-default`.
     pub seccomp_default: bool,
+    /// Whether the runtime would ignore AppArmor profiles: see [`ignores_apparmor`].
+    pub ignores_apparmor: bool,
     /// Additional masked paths on this machine: the CPUs' thermal throttle counters.
     pub masked: Vec<String>,
 }
@@ -175,7 +177,25 @@ fn apparmor(pod: &Pod, container: &Container) -> Result<Option<v1::SecurityProfi
     Ok(Some(v1::SecurityProfile { profile_type: type_ as i32, localhost_ref }))
 }
 
+/// On a node without AppArmor, containerd rejects a profile, but CRI-O and Docker run the container unconfined.
+pub fn ignores_apparmor(runtime: cri::RuntimeKind) -> bool {
+    runtime != cri::RuntimeKind::Containerd
+        && !std::fs::read("/sys/module/apparmor/parameters/enabled")
+            .is_ok_and(|value| value.starts_with(b"Y"))
+}
+
+/// A profile in the form of the deprecated field, which is the only one that cri-dockerd reads.
+fn apparmor_name(profile: &v1::SecurityProfile) -> String {
+    use v1::security_profile::ProfileType;
+    match profile.profile_type() {
+        ProfileType::RuntimeDefault => "runtime/default".into(),
+        ProfileType::Unconfined => "unconfined".into(),
+        ProfileType::Localhost => format!("localhost/{}", profile.localhost_ref),
+    }
+}
+
 /// Builds the CRI security context of a container.
+#[allow(deprecated, reason = "upstream's kubelet sets both AppArmor fields too")]
 pub fn container(
     pod: &Pod,
     container: &Container,
@@ -190,6 +210,13 @@ pub fn container(
     let mut masked: Vec<&str> = MASKED.to_vec();
     masked.extend(node.masked.iter().map(String::as_str));
     let user = context.run_as_user.or(image.uid);
+    let apparmor = apparmor(pod, container)?;
+    let confines = |profile: &v1::SecurityProfile| {
+        profile.profile_type() != v1::security_profile::ProfileType::Unconfined
+    };
+    if node.ignores_apparmor && apparmor.as_ref().is_some_and(confines) {
+        return Err("the container has an AppArmor profile, but AppArmor is not enabled on this node".into());
+    }
     Ok(v1::LinuxContainerSecurityContext {
         capabilities: context.capabilities.as_ref().map(|c| v1::Capability {
             add_capabilities: c.add.clone().unwrap_or_default(),
@@ -209,7 +236,8 @@ pub fn container(
         masked_paths: paths(&masked),
         readonly_paths: paths(&READ_ONLY),
         seccomp: Some(seccomp(context.seccomp_profile.as_ref(), node)?),
-        apparmor: apparmor(pod, container)?,
+        apparmor_profile: apparmor.as_ref().map(apparmor_name).unwrap_or_default(),
+        apparmor,
         ..v1::LinuxContainerSecurityContext::default()
     })
 }
@@ -248,6 +276,26 @@ mod tests {
                 if expect.is_empty() { got.is_empty() } else { got.contains(expect) },
                 "{pod_context} {own}: {got}"
             );
+        }
+    }
+
+    #[test]
+    #[allow(deprecated, reason = "the field is what is tested")]
+    fn no_runtime_drops_an_apparmor_profile() {
+        for (profile, expect) in [
+            (json!(null), ""),
+            (json!({"type": "RuntimeDefault"}), "runtime/default"),
+            (json!({"type": "Unconfined"}), "unconfined"),
+            (json!({"type": "Localhost", "localhostProfile": "web"}), "localhost/web"),
+        ] {
+            let c = json!({"name": "c", "securityContext": {"appArmorProfile": profile}});
+            let c: Container = tree::from_value(c).expect("a container");
+            let got =
+                container(&Pod::default(), &c, &ImageUser::default(), &Node::default()).expect("a context");
+            assert_eq!(got.apparmor_profile, expect);
+            let node = Node { ignores_apparmor: true, ..Node::default() };
+            let runs = container(&Pod::default(), &c, &ImageUser::default(), &node).is_ok();
+            assert_eq!(runs, matches!(expect, "" | "unconfined"), "{expect}");
         }
     }
 

@@ -127,8 +127,9 @@ impl Worker {
         }
         self.context.wait_for_network(pod, &ips).await?;
         if spec::host_network(pod) {
-            ips = self.context.host_ips.clone();
+            ips = self.context.pod_host_ips();
         }
+        let ips = status::sorted_ips(&ips, &self.context.host_ips);
         let sources = self.sources(pod).await?;
         let site = SandboxContext { sandbox_id, sandbox, ips, sources };
 
@@ -361,6 +362,7 @@ impl Worker {
                 node: security::Node {
                     seccomp_root: context.config.root_dir.join("seccomp"),
                     seccomp_default: context.config.seccomp_default,
+                    ignores_apparmor: security::ignores_apparmor(context.runtime.kind()),
                     masked: context.throttle_counters.clone(),
                 },
                 target,
