@@ -43,6 +43,7 @@ pub struct Selection {
     namespaces: Vec<String>,
     limit: usize,
     continue_token: String,
+    skip_controlled: bool,
 }
 
 pub async fn why(dashboard: &Dashboard, api: &Api, selection: Selection) -> Result<Response> {
@@ -79,8 +80,9 @@ fn history_error(error: history::Error) -> Error {
 }
 
 pub async fn history(api: &Api, selection: Selection) -> Result<Response> {
-    let Selection { target, namespaces, limit, continue_token } = selection;
-    let mut query = history::Query { namespaces, limit, continue_token, ..history::Query::default() };
+    let Selection { target, namespaces, limit, continue_token, skip_controlled } = selection;
+    let mut query =
+        history::Query { namespaces, limit, continue_token, skip_controlled, ..history::Query::default() };
     if let Some(Target { resource, namespace, name }) = target {
         (query.group, query.resource, query.name) = (resource.group, resource.plural, name);
         query.namespaces = Vec::from_iter(resource.namespaced.then_some(namespace));

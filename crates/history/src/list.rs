@@ -20,6 +20,8 @@ pub struct Query {
     /// 0 is the server's default of 100. A page of large objects may be shorter.
     pub limit: usize,
     pub continue_token: String,
+    /// Leaves out objects that a controller owns, such as a Deployment's pods. They still count towards `limit`.
+    pub skip_controlled: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -107,13 +109,24 @@ struct Response {
 /// [`Error::Forbidden`] only if the query names a resource and its scope.
 pub async fn list(client: &Client, query: &Query) -> Result<Page, Error> {
     let mut page = fetch(client, query, "").await?;
-    for change in page.items.iter_mut().filter(|change| change.error.is_none()) {
-        let (before, after) = change.states()?;
-        (change.changed, change.diff) = (changed(&before, &after), diff(&before, &after));
-        change.undoable = (&*change.api_version, &*change.resource) != ("v1", "secrets");
-        (change.before, change.after) = (None, None);
+    for mut change in std::mem::take(&mut page.items) {
+        if change.error.is_none() {
+            let (before, after) = change.states()?;
+            if query.skip_controlled && (is_controlled(&before) || is_controlled(&after)) {
+                continue;
+            }
+            (change.changed, change.diff) = (changed(&before, &after), diff(&before, &after));
+            change.undoable = (&*change.api_version, &*change.resource) != ("v1", "secrets");
+            (change.before, change.after) = (None, None);
+        }
+        page.items.push(change);
     }
     Ok(page)
+}
+
+fn is_controlled(object: &Value) -> bool {
+    let owners = object["metadata"]["ownerReferences"].as_array();
+    owners.is_some_and(|owners| owners.iter().any(|owner| owner["controller"] == true))
 }
 
 /// A page with states instead of diffs. A `revision` selects the changes that made and replaced it.

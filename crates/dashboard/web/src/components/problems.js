@@ -19,6 +19,12 @@ import { CopyButton, ObjectLink } from "./widgets.js";
 
 /** More than these would be no overview. */
 const MAX_SHOWN = 100;
+const MAX_OPEN = 2;
+
+/** @param {string} text */
+function sentence(text) {
+  return text.charAt(0).toUpperCase() + text.slice(1);
+}
 
 /** @param {{problem: Problem, open: boolean}} props */
 function ProblemItem({ problem: { object, severity, summary, chain = [], details = [], logs = [], fix }, open }) {
@@ -26,8 +32,8 @@ function ProblemItem({ problem: { object, severity, summary, chain = [], details
     <summary>
       <span class="problem-icon"><${Icon} name="alert" /></span>
       <span class="problem-title">
-        <span><${ObjectLink} reference=${object} /> <span class="muted">${object.namespace}</span></span>
-        <span>${summary}</span>
+        <span><${ObjectLink} reference=${object} /> <span class="muted">${object.namespace && `in ${object.namespace}`}</span></span>
+        <span>${sentence(summary)}</span>
       </span>
       <${Icon} name="down" />
     </summary>
@@ -46,7 +52,7 @@ function ProblemItem({ problem: { object, severity, summary, chain = [], details
       ${
         fix &&
         html`<div class="fix">
-        <p><strong>Fix</strong> ${fix.text}</p>
+        <p><strong>Fix</strong> ${sentence(fix.text)}</p>
         ${
           fix.command &&
           html`<div class="command"><code>${fix.command}</code><${CopyButton} text=${fix.command} /></div>`
@@ -63,7 +69,9 @@ export function Problems({ report: { problems, unknown = [] } }) {
   return html`<div class="problems">
     ${problems
       .slice(0, MAX_SHOWN)
-      .map((problem, index) => html`<${ProblemItem} key=${keyOf(problem)} problem=${problem} open=${index === 0} />`)}
+      .map(
+        (problem, index) => html`<${ProblemItem} key=${keyOf(problem)} problem=${problem} open=${index < MAX_OPEN} />`,
+      )}
     ${
       problems.length > MAX_SHOWN &&
       html`<p class="footnote">And ${problems.length - MAX_SHOWN} more. Select a namespace to see them.</p>`

@@ -17,6 +17,7 @@ import { Status } from "./widgets.js";
 /** As in the style sheet. */
 const ROW_HEIGHT = 40;
 const EXTRA_ROWS = 8;
+const PHONE_WIDTH = 600;
 /** Columns are as wide as the text of this many rows needs. */
 const SAMPLE_ROWS = 200;
 
@@ -71,6 +72,9 @@ function fieldsOf(resource, columns, { wide, showsNamespace }) {
   const namespace = (/** @type {Row} */ row) => row.namespace;
   const labels = (/** @type {Row} */ row) => row.labels.join(" ");
   if (showsNamespace) fields.splice(1, 0, { name: "Namespace", sort: "Namespace", text: namespace, show: namespace });
+  // A phone has space for two columns.
+  const status = fields.findIndex((field) => field.name === "Status");
+  if (status > 1 && innerWidth < PHONE_WIDTH) fields.splice(1, 0, ...fields.splice(status, 1));
   if (wide) fields.push({ name: "Labels", sort: "", text: labels, show: labels });
   return fields;
 }

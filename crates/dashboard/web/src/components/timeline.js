@@ -19,6 +19,7 @@ import { Age, Diff, ObjectLink } from "./widgets.js";
  */
 
 const PAGE = 50;
+const SEARCH_DEPTH = 40;
 
 /** @param {{target: Target, to?: string, close: () => void}} props */
 function UndoDialog({ target, to, close }) {
@@ -92,34 +93,36 @@ function ChangeItem({ change, latest, ofOneObject }) {
   </details>`;
 }
 
+/** @typedef {{target?: Target, namespaces?: string[], skipControlled?: boolean}} Selection */
+
 /**
- * @param {{target?: Target, namespaces?: string[]}} selection
+ * @param {Selection} selection
  * @param {number} count
  * @returns {Promise<{changes: Change[], hasMore: boolean, warnings: string[]}>}
  */
 async function loadChanges(selection, count) {
   const changes = [];
   const warnings = [];
-  let continueToken = "";
+  let [continueToken, read] = ["", 0];
+  // Skipped changes can be nearly all, so the search for others has an end.
   do {
-    const page = await request("/ui/history", { body: { ...selection, limit: count - changes.length, continueToken } });
+    const page = await request("/ui/history", { body: { ...selection, limit: PAGE, continueToken } });
     changes.push(...page.items);
     warnings.push(...(page.warnings ?? []));
-    continueToken = page.continue ?? "";
-  } while (continueToken && changes.length < count);
-  return { changes, hasMore: Boolean(continueToken), warnings: [...new Set(warnings)] };
+    continueToken = page.continue;
+    read += PAGE;
+  } while (continueToken && changes.length < count && read < SEARCH_DEPTH * count);
+  const hasMore = Boolean(continueToken) || changes.length > count;
+  return { changes: changes.slice(0, count), hasMore, warnings: [...new Set(warnings)] };
 }
 
-/**
- * @param {{target?: Target, namespaces?: string[], refresh: unknown, limit?: number}} props without `limit`, older
- *   changes can be loaded
- */
-export function Timeline({ target, namespaces, refresh, limit }) {
+/** @param {Selection & {refresh: unknown, limit?: number}} props without `limit`, older changes can be loaded */
+export function Timeline({ refresh, limit, ...selection }) {
   const [count, setCount] = useState(limit ?? PAGE);
-  const load = () => loadChanges({ target, namespaces }, count);
-  const result = useLoad(load, [String(namespaces)], { refresh: `${refresh} ${count}` });
+  const load = () => loadChanges(selection, count);
+  const result = useLoad(load, [JSON.stringify(selection)], { refresh: `${refresh} ${count}` });
   return loaded(result, ({ changes, hasMore, warnings }) => {
-    if (!changes.length && !warnings.length)
+    if (!changes.length && !warnings.length && !hasMore)
       return html`<${Empty} icon="clock" title="No changes">Nothing has changed within the retention period.<//>`;
     const keyOf = (/** @type {Change} */ change) =>
       [change.apiVersion, change.kind, change.namespace, change.name].join("/");
@@ -128,7 +131,7 @@ export function Timeline({ target, namespaces, refresh, limit }) {
       <div class="outcomes"><${Messages} warnings=${warnings} /></div>
       ${changes.map(
         (change) => html`<${ChangeItem} key=${`${change.revision} ${change.time} ${keyOf(change)}`} change=${change}
-        latest=${latest.get(keyOf(change))} ofOneObject=${Boolean(target)} />`,
+        latest=${latest.get(keyOf(change))} ofOneObject=${Boolean(selection.target)} />`,
       )}
       ${
         hasMore &&

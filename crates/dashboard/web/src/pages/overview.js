@@ -108,7 +108,7 @@ export function OverviewPage() {
         ${
           cluster.value.hasHistory &&
           html`<${Card} title="Recent changes" aside=${html`<a href=${link(["-", "changes"])}>All changes</a>`}>
-          <${Timeline} namespaces=${namespaces} limit=${6} refresh=${tick} />
+          <${Timeline} namespaces=${namespaces} skipControlled limit=${5} refresh=${tick} />
         <//>`
         }
       </div>

@@ -104,6 +104,12 @@ await step("undo", async () => {
   assert.equal(field("deployment/shop", MODE), "healthy");
   await follows("Overview");
   await sees("No problems found");
+  await follows("All changes");
+  await sees("updated by corten-dashboard");
+  assert.equal(await page.locator(".change").getByText("ReplicaSet").count(), 0);
+  await button("Include objects that controllers own").click();
+  await sees("ReplicaSet", ".change");
+  await follows("Overview");
   await page.getByRole("img", { name: /^Memory: \d/ }).waitFor();
 });
 
