@@ -117,6 +117,19 @@ impl Host {
         run(corten.arg("--data-dir").arg(&self.dir).args(args), "")
     }
 
+    /// Runs a script in the machine's network namespace.
+    pub fn sh(&self, script: &str) -> CommandOutput {
+        run(
+            Command::new("nsenter").args([
+                &format!("--net=/run/netns/{}", self.namespace),
+                "sh",
+                "-ec",
+                script,
+            ]),
+            "",
+        )
+    }
+
     /// Starts a new cluster.
     #[track_caller]
     pub fn found(&self, flags: &[&str]) {

@@ -15,6 +15,7 @@ mod history;
 mod host;
 mod images;
 mod ingress;
+mod ipv6;
 mod isolated_machine;
 mod join_token;
 mod joined_node;
