@@ -26,7 +26,7 @@ pub fn arrange(given: NodeIps, ranges: Ranges, detect: impl Fn(bool) -> Option<I
     let is_ipv4 = ranges.is_primarily_ipv4();
     let primary = of_family(is_ipv4).with_context(|| {
         let family = family_name(is_ipv4);
-        format!("the node needs an {family} address, because the cluster's first CIDR is {family}: give one")
+        format!("the node needs an {family} address, because the cluster's first CIDR is {family}: give one as its IP")
     })?;
     Ok(NodeIps { primary, secondary: ranges.pods.secondary.and_then(|_| of_family(!is_ipv4)) })
 }

@@ -194,6 +194,10 @@ fn plan_family(
         )?,
     };
     let pods = match pods {
+        // Node IPAM divides a CIDR into at most 65,536 parts.
+        Some(range) if !is_ipv4 && !(48..=64).contains(&range.prefix) => {
+            bail!("--cluster-cidr {range}: each node gets a /64, so the prefix must be between 48 and 64")
+        }
         Some(range) => range,
         None => choose((200..=244).rev().collect(), 56, Some(services)).context(
             "the machine has routes to every CIDR that is tried for pods; choose one with --cluster-cidr",
@@ -268,6 +272,9 @@ mod tests {
         check(pods, "fd00:43::/112,10.43.0.0/16", &[], "--cluster-cidr has IPv4,IPv6 and");
         check(pods, "10.43.0.0/16,fd00:42::/112", &[], "the CIDRs for pods (fd00:42::/56) and Services");
         check("", "fd00:43::/125", &[], "--service-cluster-ip-range fd00:43::/125 is too small");
+        for pods in ["fd00:42::/47", "fd00:42::/65"] {
+            check(pods, "", &[], &format!("--cluster-cidr {pods}: each node gets a /64"));
+        }
         for text in ["fd00::1/64", "fd00::/129", "fe80::/64", "ff02::/64", "::ffff:10.0.0.0/112", "fd00::"] {
             assert!(text.parse::<Cidrs>().is_err(), "{text}");
         }

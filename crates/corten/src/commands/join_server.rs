@@ -86,13 +86,6 @@ pub fn prepare(
         asked => asked?,
     };
     let cluster = &response.settings;
-    let is_ipv4 = cluster.ranges.is_primarily_ipv4();
-    if cluster.ranges.has_ipv6() && address.is_ipv4() != is_ipv4 {
-        let family = crate::cluster::dual_stack::family_name(is_ipv4);
-        bail!(
-            "the servers reach each other over {family}: give --node-ip, with this machine's {family} address first"
-        );
-    }
     (flags.node_name, flags.node_ip) = (Some(name), given_address.or(Some(address.into())));
     (flags.cluster_cidr, flags.service_cluster_ip_range) =
         (Some(cluster.ranges.pods), Some(cluster.ranges.services));

@@ -140,6 +140,13 @@ impl Admission {
                 self.settings.advertise_address
             ));
         }
+        let is_ipv4 = self.settings.ranges.is_primarily_ipv4();
+        if self.settings.ranges.has_ipv6() && address.is_ipv4() != is_ipv4 {
+            let family = crate::cluster::dual_stack::family_name(is_ipv4);
+            return conflict(format!(
+                "the servers reach each other over {family}: give --node-ip, with this machine's {family} address first"
+            ));
+        }
         let url = format!("https://{}", SocketAddr::new(*address, peer_address(&self.settings).port()));
         if *name == self.settings.node_name || *address == self.settings.advertise_address {
             return conflict(format!(

@@ -1,6 +1,6 @@
 //! The controllers inside `up`: `--kube-controller-manager-arg`.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use super::Flags;
 use crate::cluster::directory::Settings;
@@ -48,15 +48,6 @@ pub fn config(settings: &Settings) -> Result<controllers::Config> {
         warn("--controllers has no *, so only the controllers that it names run");
     }
     let mut config = flags.config("")?;
-    if let Some(pods) = settings.ranges.pods.of_family(false) {
-        let size = config.node_cidr_mask_sizes[1];
-        ensure!(
-            pods.prefix <= size && size - pods.prefix <= 16,
-            "--cluster-cidr {pods}: each node gets a /{size}, so the prefix must be between {} and {size}; \
-             --kube-controller-manager-arg node-cidr-mask-size-ipv6=N sets another size",
-            size.saturating_sub(16)
-        );
-    }
     if settings.replication.is_none() {
         // With one API server, no other one still admits objects into a namespace that is being deleted.
         config.namespace_deletion_delay = std::time::Duration::ZERO;
