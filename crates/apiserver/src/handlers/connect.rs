@@ -44,7 +44,7 @@ pub(super) async fn connect(call: &Call<'_>, request: Request<Body>) -> Result<R
     let (host, port) = kubelet_at(call, &node)?;
     let route = Route { to: Address { host, port }, path_and_query };
     if subresource == "log" {
-        return log(call, &route, request).await;
+        return log(call, &node, &route, request).await;
     }
     stream(call, &node, route, request).await
 }
@@ -104,7 +104,7 @@ async fn stream(
     route: Route,
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
-    let kubelet = &call.server.kubelets;
+    let kubelet = &call.server.kubelet_of(node);
     let subresource = &*call.info.subresource;
     let headers = request.headers();
     let tunnelled = subresource == "portforward"
@@ -137,13 +137,19 @@ async fn stream(
 }
 
 /// Streams a container's log, over WebSocket if requested.
-async fn log(call: &Call<'_>, route: &Route, mut request: Request<Body>) -> Result<Response<Body>, Status> {
+async fn log(
+    call: &Call<'_>,
+    node: &Value,
+    route: &Route,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, Status> {
     let is_websocket = websocket::is_request(request.headers());
     let upgrade = is_websocket.then(|| Upgrade::of(request.extensions_mut()));
     // No header is forwarded in either direction: a node must not see cookies, or serve a page under this
     // server's origin.
     let request = Request::new(crate::body::body(""));
-    let (kubelets, unverified) = (&call.server.kubelets, call.query.flag("insecureSkipTLSVerifyBackend"));
+    let (kubelets, unverified) =
+        (&call.server.kubelet_of(node), call.query.flag("insecureSkipTLSVerifyBackend"));
     let unverified = unverified.then(|| kubelets.unverified());
     let mut answer = unverified.as_ref().unwrap_or(kubelets).forward(route, request).await?;
     if !answer.status().is_success() {

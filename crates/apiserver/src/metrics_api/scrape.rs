@@ -104,7 +104,7 @@ async fn summary(server: &ApiServer, node: &Value) -> Option<Arc<Summary>> {
     }
     let settings = &server.settings;
     let at = location::of_node(node, &settings.kubelet_address_types, settings.kubelet_port);
-    let scrape = scrape(last.clone(), name.to_owned(), server.kubelets.clone(), at);
+    let scrape = scrape(last.clone(), name.to_owned(), server.kubelet_of(node), at);
     flights.share(name.to_owned(), scrape).await
 }
 

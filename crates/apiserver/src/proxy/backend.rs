@@ -1,6 +1,6 @@
 //! Forwards a request to a node or a pod, and relays the response.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use apimachinery::{field::quote, status::Status};
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use streaming::{SpdyConnection, splice, websocket};
 
+use super::node_tunnel::{PING_TIMEOUT, Tunnel};
 use crate::body::Body;
 use crate::connection::{self, Address, EgressRoute, trust::Trust, wire::Stream};
 use crate::response;
@@ -17,6 +18,8 @@ use crate::upgrade::Upgrade;
 
 /// Size limit for a kubelet's error response.
 const MAX_ERROR_BYTES: usize = 64 << 10;
+/// How long a tunnel is tried alone. It may be dead, and not yet known to be.
+const TUNNEL_HEAD_START: Duration = Duration::from_secs(2);
 
 /// A request's destination: the backend's address, and the path and query there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +38,8 @@ pub struct Backend {
     kubelet: bool,
     /// If not empty, these addresses are dialed, and the host name is not resolved.
     checked: Vec<IpAddr>,
+    /// Preferred to dialing.
+    tunnel: Option<Tunnel>,
 }
 
 impl Backend {
@@ -44,7 +49,12 @@ impl Backend {
         let mut tls = Arc::unwrap_or_clone(tls);
         // A resumed session keeps its original certificates, which may have been rotated or never verified.
         tls.resumption = rustls::client::Resumption::disabled();
-        Self { way, tls: Some(Arc::new(tls)), kubelet: true, checked: Vec::new() }
+        Self { way, tls: Some(Arc::new(tls)), kubelet: true, checked: Vec::new(), tunnel: None }
+    }
+
+    /// A copy for one node, with its tunnel if it has one.
+    pub(crate) fn with_tunnel(&self, tunnel: Option<Tunnel>) -> Self {
+        Self { tunnel, ..self.clone() }
     }
 
     /// A copy that skips certificate verification, so that logs can be read from a node whose certificate has
@@ -64,7 +74,7 @@ impl Backend {
     pub fn proxy(way: EgressRoute, tls: bool) -> Result<Self, Status> {
         let config = || Trust { skip_verification: true, ..Trust::default() }.config(&[]).map(Arc::new);
         let tls = tls.then(config).transpose().map_err(Status::internal)?;
-        Ok(Self { way, tls, kubelet: false, checked: Vec::new() })
+        Ok(Self { way, tls, kubelet: false, checked: Vec::new(), tunnel: None })
     }
 
     /// Pins the addresses that were checked, since a second lookup may return others (CVE-2020-8562).
@@ -183,6 +193,29 @@ impl Backend {
     }
 
     async fn connect(&self, to: &Address) -> Result<Stream, String> {
+        let Some(tunnel) = &self.tunnel else { return self.dial(to).await };
+        let late_dial = async {
+            tokio::time::sleep(TUNNEL_HEAD_START).await;
+            // A refusal says nothing about the tunnel, which may only be slow.
+            let refused = match self.dial(to).await {
+                Ok(stream) => return Ok(stream),
+                Err(refused) => refused,
+            };
+            tokio::time::sleep(PING_TIMEOUT).await;
+            Err(refused)
+        };
+        let error = tokio::select! {
+            biased;
+            opened = tunnel.connect() => match opened {
+                Ok(stream) => return Ok(stream),
+                Err(error) => error,
+            },
+            dialed = late_dial => return dialed.map_err(|why| format!("{why}; the node's tunnel is silent")),
+        };
+        self.dial(to).await.map_err(|why| format!("{why}; through the node's tunnel: {error}"))
+    }
+
+    async fn dial(&self, to: &Address) -> Result<Stream, String> {
         let Some((last, others)) = self.checked.split_last() else { return self.way.connect(to).await };
         let at = |ip: &IpAddr| Address { host: ip.to_string(), port: to.port };
         for ip in others {

@@ -59,6 +59,9 @@ pub fn handle(
     server.admission.write_metrics(&mut out);
     server.flow.write_metrics(&mut out);
     server.aggregator.write_metrics(server.storage.store(), &mut out);
+    if let Some(tunnels) = &server.tunnels {
+        tunnels.write_metrics(&mut out);
+    }
     features(server, &mut out);
     build(&mut out);
     process::write(&mut out);

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use crate::allocator::{Allocators, Cidr};
 use crate::apiservices::peers::{GATE, Peers};
 use crate::body::Body;
-use crate::connection::{Address, egress::Egress};
+use crate::connection::{Address, EgressRoute, egress::Egress};
 use crate::encryption::Encryption;
 use crate::proxy::Backend;
 use crate::request::{Peer, UserInfo};
@@ -116,6 +116,8 @@ pub struct Config {
     pub whole: bool,
     /// Admits further servers to a cluster of `corten up`.
     pub join_handler: Option<JoinHandler>,
+    /// Accept tunnels from nodes, unless [`Config::egress`] names a proxy for the cluster.
+    pub node_tunnels: bool,
     /// `--audit-policy-file` and the audit backends.
     pub auditor: Option<Arc<audit::Auditor>>,
     /// `--encryption-provider-config`. It must have been started on the same store as the server.
@@ -165,6 +167,7 @@ impl Config {
             egress: Egress::default(),
             whole: false,
             join_handler: None,
+            node_tunnels: false,
             auditor: None,
             encryption: None,
             flags: BTreeMap::new(),
@@ -210,6 +213,8 @@ impl ApiServer {
             issuer: config.issuer,
             allocators,
             kubelets: Backend::new(config.egress.cluster.clone(), config.kubelet_tls),
+            tunnels: (config.node_tunnels && matches!(config.egress.cluster, EgressRoute::Direct))
+                .then(Arc::default),
             shutdown,
             ending: crate::state::shutdown::GracefulShutdown::new(
                 config.watch_grace,

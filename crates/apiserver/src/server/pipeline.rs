@@ -12,7 +12,7 @@ use tree::Value;
 use super::{metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metrics};
 use crate::authentication::{self, AuthenticationResult, Remark};
 use crate::body::Body;
-use crate::proxy::backend;
+use crate::proxy::{backend, node_tunnel};
 use crate::request::{Peer, Query, RequestInfo, UserInfo};
 use crate::state::{ApiServer, JoinHandler};
 use crate::{
@@ -249,6 +249,14 @@ impl ApiServer {
                 self.prepare_for_forwarding(request.headers_mut(), arrived);
             }
             return handlers::resource(self, &resource, user, info, query, request, arrived.deadline).await;
+        }
+        if let Some(tunnels) = self.tunnels.as_ref().filter(|_| info.path == node_tunnel::PATH) {
+            return tunnels.accept(
+                user,
+                self.settings.advertise.map(Into::into),
+                request,
+                self.shutdown.clone(),
+            );
         }
         let _turn = if info.path.starts_with("/openapi/") { Some(self.openapi.turn().await) } else { None };
         let special = boxed_future(|| health::handle(self, info, query))

@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 use crate::allocator::{Allocators, Cidr};
 use crate::apiservices::peers::Peers;
 use crate::connection::{Address, egress::Egress};
-use crate::proxy::Backend;
+use crate::proxy::{Backend, node_tunnel::Tunnels};
 use crate::runtime_config::ServedResources;
 use crate::storage::Storage;
 use crate::{admission, audit, authentication, authorization};
@@ -52,6 +52,8 @@ pub struct ApiServer {
     pub issuer: Option<Arc<authentication::service_account::Issuer>>,
     pub allocators: Arc<Allocators>,
     pub kubelets: Backend,
+    /// `None` if this server takes no tunnels.
+    pub(crate) tunnels: Option<Arc<Tunnels>>,
     /// Cancelled on shutdown, which ends all watches.
     pub shutdown: CancellationToken,
     pub(crate) ending: Arc<shutdown::GracefulShutdown>,
@@ -87,6 +89,14 @@ pub struct ApiServer {
     /// Calls webhooks.
     pub webhooks: crate::webhook::Client,
     pub(crate) conversions: conversion_webhook::Conversions,
+}
+
+impl ApiServer {
+    /// The transport to the kubelet of this Node.
+    pub(crate) fn kubelet_of(&self, node: &tree::Value) -> Backend {
+        let name = node["metadata"]["name"].as_str().unwrap_or_default();
+        self.kubelets.with_tunnel(self.tunnels.as_ref().and_then(|tunnels| tunnels.of(name)))
+    }
 }
 
 /// The plain values of `server::Config`.

@@ -122,6 +122,7 @@ async fn begin(
             config.encryption = encryption;
             config.whole = true;
             config.join_handler = Some(admission.handler());
+            config.node_tunnels = true;
             config.metrics_api = settings.is_enabled(Feature::Metrics);
             config.aggregator.identity = Some(identities.front_proxy_client.clone());
         })
@@ -193,6 +194,7 @@ async fn begin(
             "local-path-provisioner",
         ),
         admin: Some(node::Admin { client: admin.clone(), leads }),
+        servers: None,
     };
     let cluster = Cluster { server: Some(serving), store: Some(opened), parts: parts.clone(), failed };
     start_node(directory, settings, clients, runtime, &world, &node_parts, progress).await?;

@@ -55,9 +55,11 @@ struct State {
 struct Failover(Arc<State>);
 
 /// Returns the transport, and starts learning and probing the servers. `access` has the URL of the join.
+/// `listed` gets the URLs of the servers that run.
 pub fn start(
     directory: &Directory,
     access: Access,
+    listed: watch::Sender<Vec<String>>,
     world: &World,
     parts: &Parts,
 ) -> Result<Arc<dyn Transport>> {
@@ -76,6 +78,7 @@ pub fn start(
     slices.add_handler(move |event| {
         if !matches!(event, Event::Deleted(_)) {
             known.send_modify(|known| known.learn(urls(event.object())));
+            listed.send_replace(urls(event.object()));
         }
     });
     let (directory, shutdown) = (directory.clone(), parts.shutdown.clone());

@@ -21,6 +21,8 @@ const CA_READERS: &str = "corten:root-ca-reader";
 const DNS_READERS: &str = "corten:dns-custom-reader";
 /// The role that tells each node which load balancer addresses it announces.
 const LEASE_READERS: &str = "corten:load-balancer-lease-reader";
+/// The role that lets each node open its tunnels.
+const TUNNEL_OPENERS: &str = "corten:node-tunnel";
 
 /// Runs until shutdown. The client is an administrator's.
 pub async fn run(
@@ -39,9 +41,11 @@ pub async fn run(
     node_approver::run(directory, settings, client, world, shutdown).await;
 }
 
-/// Lets nodes renew their client certificates and their copy of the CA, run the Service proxy, and provision
-/// volumes.
+/// Lets nodes renew their client certificates and their copy of the CA, open tunnels, run the Service
+/// proxy, and provision volumes.
 async fn grant_node_roles(client: &Client) -> Result<()> {
+    let rule = json!({"nonResourceURLs": [apiserver::proxy::node_tunnel::PATH], "verbs": ["get"]});
+    grant_to_nodes(client, "", TUNNEL_OPENERS, rule).await?;
     let read = ["get", "list", "watch"];
     let role = json!({"metadata": {"name": PROVISIONERS}, "rules": [
         {"apiGroups": [""], "resources": ["persistentvolumes"],

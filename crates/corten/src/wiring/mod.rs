@@ -27,4 +27,5 @@ mod store;
 pub mod teardown;
 pub mod traffic;
 mod transport;
+mod tunnel;
 pub mod volumes;

@@ -48,6 +48,8 @@ pub struct Clients {
     pub volumes: Client,
     /// Only a server has it.
     pub admin: Option<Admin>,
+    /// Only a worker has it.
+    pub servers: Option<super::tunnel::Servers>,
 }
 
 /// For the parts of a server's node that write cluster-wide objects.
@@ -76,8 +78,9 @@ impl Clients {
             progress.say(&advice);
         }
         serving.offer(Some(&invited.kubelet))?;
-        let way =
-            super::failover::start(directory, access_as_joined(directory, settings, world)?, world, parts)?;
+        let access = access_as_joined(directory, settings, world)?;
+        let (sender, listed) = tokio::sync::watch::channel(Vec::new());
+        let way = super::failover::start(directory, access.clone(), sender, world, parts)?;
         let client = |agent: &str| Client::new(way.clone(), agent);
         for certificate in [own, serving] {
             parts.tracker.spawn(certificate.rotate(client("kubelet"), parts.shutdown.clone()));
@@ -89,6 +92,7 @@ impl Clients {
             proxy: client("kube-proxy"),
             volumes: client("local-path-provisioner"),
             admin: None,
+            servers: Some(super::tunnel::Servers { access, listed }),
         })
     }
 }
@@ -133,6 +137,7 @@ pub async fn start(
         let [_, serving] = own_certificates(directory, settings, world);
         (config.tls_cert_file, config.tls_private_key_file) = (serving.current(), serving.current());
     }
+    let address = (config.address, config.port).into();
     let kubelet = Kubelet::build(config, clients.kubelet, world.clock.clone(), world.entropy.clone())
         .await
         .context("starting the kubelet")?;
@@ -140,6 +145,9 @@ pub async fn start(
     let admin = clients.admin.as_ref().map(|admin| &admin.client);
     super::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, parts);
     parts.tracker.spawn(kubelet.run(parts.shutdown.clone()));
+    if let Some(servers) = clients.servers {
+        super::tunnel::start(directory, servers, address, parts);
+    }
     volumes::provision(directory, settings, clients.volumes, world, parts);
 
     let reserve = reserve::allocate(directory.clone());

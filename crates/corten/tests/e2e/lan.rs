@@ -178,6 +178,11 @@ impl Host {
 
     /// Runs kubectl as the administrator, against this server.
     pub fn kubectl(&self, args: &[&str], input: &str) -> CommandOutput {
+        run(&mut self.kubectl_command(&[&["--request-timeout=10s"], args].concat()), input)
+    }
+
+    /// The same without a timeout, for streams.
+    pub fn kubectl_command(&self, args: &[&str]) -> Command {
         let mut kubectl = Command::new("kubectl");
         kubectl
             .env_clear()
@@ -186,7 +191,13 @@ impl Host {
         kubectl
             .env("KUBECONFIG", self.dir.join("admin.conf"))
             .arg(format!("--server=https://{}:6443", self.address));
-        run(kubectl.arg("--request-timeout=10s").args(args), input)
+        kubectl.args(args);
+        kubectl
+    }
+
+    /// Runs a program in this machine's network namespace.
+    pub fn run(&self, command: &[&str], input: &str) -> CommandOutput {
+        run(Command::new("nsenter").arg(format!("--net=/run/netns/{}", self.namespace)).args(command), input)
     }
 
     /// The servers as `corten status` shows them here: `a:voter b:learner c:down`.

@@ -41,4 +41,5 @@ mod service;
 mod shutdown;
 mod streaming;
 mod third_party_network;
+mod tunnel;
 mod volumes;

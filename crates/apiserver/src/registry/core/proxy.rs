@@ -33,7 +33,7 @@ pub async fn backend(
                 location::of_node(&node, &settings.kubelet_address_types, settings.kubelet_port)?;
             checked = check_host(&host, port).await?;
             if target.port.is_empty() || target.port == port.to_string() {
-                return Ok((server.kubelets.clone().pinned_to(checked), Address { tls: true, host, port }));
+                return Ok((server.kubelet_of(&node).pinned_to(checked), Address { tls: true, host, port }));
             }
             target.node(&host)?
         }
