@@ -15,12 +15,6 @@ const NO_CHAINS: &str = "the kubelet creates no iptables chains";
 const PROTOBUF: &str = r#""application/vnd.kubernetes.protobuf""#;
 const JSON_ONLY: &str = "requests are sent as JSON";
 
-const LOGGING: &[FieldDefault] = &[
-    ("logging.format", r#""text""#, ""),
-    ("logging.flushFrequency", r#""5s""#, ""),
-    ("logging.flushFrequency", "5000000000", ""),
-];
-
 const CLIENT: &[FieldDefault] = &[("clientConnection.contentType", PROTOBUF, JSON_ONLY)];
 
 const KUBELET: &[FieldDefault] = &[
@@ -60,7 +54,7 @@ const SCHEDULER: &[FieldDefault] =
 pub fn remove(kind: &str, configuration: &mut Value) {
     let tables: &[&[FieldDefault]] = match kind {
         "KubeletConfiguration" => &[KUBELET],
-        "KubeProxyConfiguration" => &[PROXY, LOGGING, CLIENT],
+        "KubeProxyConfiguration" => &[PROXY, CLIENT],
         "KubeSchedulerConfiguration" => &[SCHEDULER, CLIENT],
         _ => &[],
     };
@@ -99,7 +93,6 @@ mod tests {
             ("ipvs: {syncPeriod: 0m30s}", r#"{"ipvs":{}}"#),
             ("ipvs: {syncPeriod: 31s}", r#"{"ipvs":{"syncPeriod":"31s"}}"#),
             ("ipvs: 7", r#"{"ipvs":7}"#),
-            ("logging: {format: json, flushFrequency: 5s}", r#"{"logging":{"format":"json"}}"#),
         ] {
             let mut value = apimachinery::codec::yaml::settings(given).unwrap();
             remove("KubeProxyConfiguration", &mut value);

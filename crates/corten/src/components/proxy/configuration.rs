@@ -11,6 +11,7 @@ use tree::Value;
 use super::modes::{IpvsSection, ModeFlags, RulesSection, parse_mode};
 use crate::flags::component_config::{ClientConnection, decode, is_set};
 use crate::flags::duration;
+use crate::flags::logging_config::LoggingConfig;
 use crate::flags::warnings::warn;
 use crate::text::read;
 
@@ -18,8 +19,6 @@ use crate::text::read;
 const UNSUPPORTED: &[&str] = &[
     "bindAddressHardFail",
     "detectLocal",
-    "featureGates",
-    "logging",
     "portRange",
     "showHiddenMetricsForVersion",
     "windowsRunAsService",
@@ -51,6 +50,7 @@ struct File {
     healthz_bind_address: String,
     metrics_bind_address: String,
     enable_profiling: bool,
+    logging: Option<LoggingConfig>,
     mode: String,
     nftables: Option<RulesSection>,
     iptables: Option<RulesSection>,
@@ -137,6 +137,7 @@ fn parse(text: &str, directory: &Path, mode: Option<Mode>) -> Result<ProxySettin
     let ipvs = file.ipvs.filter(|_| in_use == Mode::Ipvs).map(tree::from_value::<IpvsSection>);
     let ipvs = ipvs.transpose().context("ipvs")?.unwrap_or_default();
     file.client_connection.check()?;
+    file.logging.unwrap_or_default().check()?;
     if file.enable_profiling {
         bail!("enableProfiling is not supported");
     }

@@ -9,6 +9,7 @@ use super::Flags;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
 use crate::components::component_args::{Component, Preset};
+use crate::flags::logging_config::LoggingConfig;
 use crate::flags::warnings::warn;
 use clap::ValueEnum as _;
 
@@ -47,6 +48,7 @@ pub fn setup(settings: &Settings, mut config: Config) -> Result<ProxySetup> {
     let flags = COMPONENT.parse::<Flags>(&presets, arguments)?.0;
     flags.common.absent.warn_of_ignored();
     let file = flags.file()?;
+    flags.config.iter().for_each(|file| LoggingConfig::of_file(file).warn_of_shared_log());
     if file.hostname_override.as_ref().is_some_and(|name| *name != settings.node_name) {
         bail!("hostnameOverride cannot be set for kube-proxy: use --node-name");
     }

@@ -142,7 +142,7 @@ fn standalone_config(said: &ProxySettings) -> Result<Config> {
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
-    execute(&flags.common.clone(), |world, shutdown| async move {
+    execute(&flags.common.over_file(flags.config.as_deref()), |world, shutdown| async move {
         let (cleanup, file) = (flags.cleanup, flags.file()?);
         let said = flags.over(file)?;
         let config = standalone_config(&said)?;
