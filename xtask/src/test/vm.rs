@@ -12,6 +12,7 @@ mod removal;
 mod service;
 mod shutdown;
 mod upgrade;
+mod wireguard;
 
 use std::path::{Path, PathBuf};
 
@@ -36,6 +37,7 @@ const STEPS: &[Step] = &[
     ("power-cut", "the cluster comes back with all that it acknowledged", shutdown::power_cut),
     ("cgroupfs", "limits, restart and reboot with the cgroupfs driver", service::cgroupfs),
     ("uninstall", "`uninstall` keeps volumes, and with --purge leaves nothing", removal::uninstall),
+    ("wireguard", "pods reach a node behind NAT, also after keys are rotated", wireguard::behind_nat),
     ("upgrade", "pods, objects and a volume of the previous release stay", upgrade::from_previous_release),
     ("down", "no new cluster follows `down --purge`", removal::down),
     ("remove", "removing the package removes the service and keeps volumes", removal::remove_package),

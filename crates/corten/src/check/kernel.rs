@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use super::Finding;
+use crate::cluster::options::PodNetworkMode;
 
 struct Feature {
     module: &'static str,
@@ -54,20 +55,27 @@ enum Support {
     Unknown,
 }
 
-pub fn examine() -> Vec<Finding> {
+/// `mode` is `None` before the first start.
+pub fn examine(mode: Option<PodNetworkMode>) -> Vec<Finding> {
+    // `auto` needs VXLAN only for nodes behind a router, and then reports it.
+    let tunnel = match mode {
+        Some(PodNetworkMode::Vxlan) => Some(required("vxlan", "VXLAN")),
+        Some(PodNetworkMode::Wireguard) => Some(required("wireguard", "WIREGUARD")),
+        _ => None,
+    };
     let release = linux::sysctl::read("kernel/osrelease").unwrap_or_default();
     let (index, config) = (LazyCell::new(|| module_index(&release)), LazyCell::new(|| config(&release)));
     // In a container, the host's modules are not visible.
     let markers = ["/.dockerenv", "/run/.containerenv", "/run/systemd/container"];
     let in_container = markers.iter().any(|marker| Path::new(marker).exists());
-    let observed = FEATURES.each_ref().map(|feature| {
+    let observed = FEATURES.iter().chain(&tunnel).map(|feature| {
         let is_loaded = Path::new("/sys/module").join(feature.module).exists();
         if is_loaded || index.as_deref().is_some_and(|index| lists(index, feature)) {
             return (feature, Support::Available);
         }
         (feature, support_of_unlisted(feature, config.as_deref(), index.is_some(), in_container))
     });
-    findings(&release, &observed)
+    findings(&release, &Vec::from_iter(observed))
 }
 
 /// The files of the modules that are installed or built in.

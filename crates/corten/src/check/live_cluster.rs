@@ -140,7 +140,8 @@ async fn dns(settings: &Settings) -> Finding {
 }
 
 async fn kubernetes_service(settings: &Settings) -> Finding {
-    if settings.server.is_some() || address::is_missing(settings) {
+    let is_behind_nat = settings.node.node_external_ip.is_some_and(linux::tcp::is_foreign);
+    if settings.server.is_some() || address::is_missing(settings) || is_behind_nat {
         return Finding::skipped(KUBERNETES, "it points to an address that this machine does not have");
     }
     let service = SocketAddr::new(settings.ranges.api_server_address(), 443);

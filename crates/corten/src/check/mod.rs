@@ -11,6 +11,7 @@ mod kernel;
 mod live_cluster;
 mod name_servers;
 mod network;
+mod pod_network;
 mod programs;
 
 use crate::cluster::directory::Settings;
@@ -147,10 +148,11 @@ async fn examine_host(target: Target<'_>) -> Vec<Finding> {
     let files = async {
         let routes = routing::table();
         [
-            kernel::examine(),
+            kernel::examine(target.settings.map(Settings::pod_network)),
             Finding::problems_or_ok(wiring::cgroups::problems(), "cgroups", "all controllers are available"),
             disk::examine(target.directory),
             network::examine(target, &routes),
+            pod_network::examine(target).await,
             vec![name_servers::examine(target.settings)],
         ]
         .concat()

@@ -16,8 +16,8 @@ use super::{Directory, routing};
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// The name prefixes of interfaces that lead to containers and virtual machines.
-const VIRTUAL_INTERFACE_PREFIXES: [&str; 8] =
-    ["lo", "docker", "cni", "crt", "br-", "veth", "virbr", "flannel"];
+const VIRTUAL_INTERFACE_PREFIXES: [&str; 10] =
+    ["lo", "docker", "cni", "crt", "cvx", "cwg", "br-", "veth", "virbr", "flannel"];
 
 struct LocalAddress {
     interface: String,

@@ -124,7 +124,13 @@ mod tests {
     fn a_node_at_another_address_is_told_what_to_do() {
         let ranges = super::super::ranges::plan(None, None, &[]).unwrap();
         let address = "192.0.2.2".parse().unwrap();
-        let told = InvitedNode { name: "b".into(), address, ranges, cluster_domain: "c.local".into(), pod_network: None };
+        let told = InvitedNode {
+            name: "b".into(),
+            address,
+            ranges,
+            cluster_domain: "c.local".into(),
+            pod_network: None,
+        };
         assert_eq!(told.outdated(address), None);
         let advice = told.outdated("192.0.2.3".parse().unwrap()).unwrap();
         assert!(advice.contains("corten invite b 192.0.2.3 > node.conf"), "{advice}");

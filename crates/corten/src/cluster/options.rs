@@ -44,8 +44,12 @@ pub enum CgroupDriver {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum PodNetworkMode {
+    Auto,
     #[value(alias = "host-gw")]
     Routes,
+    Vxlan,
+    #[value(alias = "wireguard-native")]
+    Wireguard,
     None,
 }
 
@@ -168,8 +172,8 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "PORT")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer_port: Option<u16>,
-    /// How pods reach those of other nodes; none leaves their network to a CNI plugin that you install
-    /// [default: routes]
+    /// How pods reach those of other nodes. auto uses direct routes on the same link and VXLAN beyond it; none
+    /// leaves it to a CNI plugin that you install [default: auto; routes in a cluster of an earlier release]
     #[arg(long, value_name = "MODE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_network: Option<PodNetworkMode>,

@@ -393,7 +393,8 @@ mod tests {
         std::fs::write(directory.pki().join("ca.crt"), &own.pair.certificate).unwrap();
 
         let (address, cluster_domain) = (settings.node_ips(), settings.cluster_domain.clone());
-        let told = invitation::InvitedNode { name: name.into(), address, ranges, cluster_domain, pod_network: None };
+        let told =
+            invitation::InvitedNode { name: name.into(), address, ranges, cluster_domain, pod_network: None };
         let pair = inviting.sign(&Subject::client(name, &[]), now()).unwrap();
         let file = temporary.path().join("b.conf");
         std::fs::write(

@@ -217,7 +217,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         node: Default::default(),
         control_plane: Default::default(),
         created_with: Feature::OPT_IN_AFTER_UPGRADE.into(),
-        default_pod_network: Some(flags.cluster_pod_network.unwrap_or(PodNetworkMode::Routes)),
+        default_pod_network: Some(flags.cluster_pod_network.unwrap_or(PodNetworkMode::Auto)),
         next_pod_network: None,
         config: None,
         keys_from_file: Vec::new(),

@@ -14,7 +14,7 @@ use super::pod_network::PodNetwork;
 use super::traffic;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
-use crate::cluster::options::Feature;
+use crate::cluster::options::{Feature, PodNetworkMode};
 use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::ranges::{Cidrs, Ranges};
 use crate::components::proxy::health_check_ports;
@@ -103,10 +103,19 @@ pub async fn start(
         super::args::serve_proxy_endpoints(directory, &setup, proxy.handle(), world, &parts.shutdown).await;
     }
     parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
-    if settings.has_own_pod_network() {
-        let routes =
-            routes::run(routes_config(settings), informers.clone(), status.clone(), parts.shutdown.clone());
-        parts.tracker.spawn(routes);
+    if let Some(config) = routes_config(directory, settings) {
+        // On a server, the proxy may not write to the Node.
+        let client =
+            admin.as_ref().map_or(&client, |admin| &admin.client).with_user_agent("corten-wireguard");
+        let keys =
+            routes::KeyEnvironment { client, clock: world.clock.clone(), entropy: world.entropy.clone() };
+        parts.tracker.spawn(routes::run(
+            config,
+            informers.clone(),
+            keys,
+            status.clone(),
+            parts.shutdown.clone(),
+        ));
     } else {
         status.report(Part::NodeRoutes, None);
     }
@@ -158,11 +167,22 @@ pub fn firewall_config(directory: &Directory, ranges: Ranges) -> firewall::Confi
     }
 }
 
-pub fn routes_config(settings: &Settings) -> routes::Config {
-    routes::Config {
+/// `None` under `--pod-network none`, where another plugin's routes look like ours.
+pub fn routes_config(directory: &Directory, settings: &Settings) -> Option<routes::Config> {
+    let mode = match settings.pod_network() {
+        PodNetworkMode::Auto => routes::Mode::Auto,
+        PodNetworkMode::Routes => routes::Mode::Routes,
+        PodNetworkMode::Vxlan => routes::Mode::Vxlan,
+        PodNetworkMode::Wireguard => routes::Mode::WireGuard,
+        PodNetworkMode::None => return None,
+    };
+    Some(routes::Config {
         node_name: settings.node_name.clone(),
-        cluster_cidrs: prefix(settings.ranges.pods).into_iter().collect(),
-    }
+        node_ip: settings.advertise_address,
+        cluster_cidrs: prefix(settings.ranges.pods),
+        mode,
+        bridge: cni::names(&directory.root).bridge,
+    })
 }
 
 pub fn cni_config(directory: &Directory, settings: &Settings) -> cni::Config {
@@ -185,9 +205,10 @@ pub async fn remove(directory: &Directory, settings: &Settings) -> Result<()> {
     let rules = proxy::cleanup(&proxy_config(directory, settings)).await;
     let pod_network = cni::cleanup(&cni_config(directory, settings)).await;
     let firewall = firewall::cleanup(&firewall_config(directory, settings.ranges)).await;
-    // Another plugin's routes look like ours.
-    let routes =
-        if settings.has_own_pod_network() { routes::cleanup(&routes_config(settings)).await } else { Ok(()) };
+    let routes = match routes_config(directory, settings) {
+        Some(config) => routes::cleanup(&config).await,
+        None => Ok(()),
+    };
     let policies = super::network_policy::remove(directory).await;
     rules.context("removing the cluster's network rules")?;
     policies?;

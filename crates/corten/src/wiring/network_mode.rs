@@ -125,6 +125,7 @@ mod tests {
         let worker = Settings { server: Some("https://192.0.2.9:6443".into()), ..server.clone() };
         for (settings, published, restarts, problems, next_start) in [
             (&worker, PodNetworkMode::Routes, false, 0, PodNetworkMode::Routes),
+            (&worker, PodNetworkMode::Wireguard, true, 0, PodNetworkMode::Wireguard),
             (&worker, PodNetworkMode::None, false, 1, PodNetworkMode::None),
             (&server, PodNetworkMode::None, false, 1, PodNetworkMode::Routes),
         ] {

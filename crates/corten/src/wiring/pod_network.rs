@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::dns_objects;
-use super::network::{HOST_RESOLV_CONF, cni_config};
+use super::network::{HOST_RESOLV_CONF, cni_config, routes_config};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
@@ -71,16 +71,16 @@ impl PodNetwork {
     /// Maintains the bridge. Tells the kubelet which pods have lost their network, and sends the bridge's
     /// addresses to `gateway`.
     async fn keep_bridge(&self, gateway: watch::Sender<Vec<IpAddr>>) -> Result<()> {
-        if !self.settings.has_own_pod_network() {
+        let Some(routes) = routes_config(&self.directory, &self.settings) else {
             return self.go_without_bridge(gateway).await;
-        }
+        };
         let nodes = self.informers.get::<Node>();
         self.informers.start(&self.shutdown);
         let tell = |laid: cni::BridgeState| {
             self.sandboxes.cut_off(laid.cut_off);
             gateway.send_replace(laid.gateways);
         };
-        let mtu = cni::narrow_mtu(self.settings.ranges.dns_address().is_ipv4()).await?;
+        let mtu = Some(network::routes::pod_mtu(&routes).await?).filter(|mtu| *mtu < 1500);
         let config = cni::Config { mtu, ..cni_config(&self.directory, &self.settings) };
         cni::reconcile_bridge(config, &self.settings.node_name, &nodes, &self.status, tell)
             .await

@@ -73,6 +73,16 @@ impl Lan {
         Some(lan)
     }
 
+    /// Moves a machine to a network of its own, to which the switch routes.
+    pub fn move_behind_router(&mut self, index: usize) {
+        let host = &mut self.hosts[index];
+        host.address = "10.203.61.2".to_owned();
+        ip(&format!("link set p{} nomaster", host.name));
+        ip(&format!("addr add 10.203.61.1/24 dev p{}", host.name));
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
+        host.sh("ip addr flush eth0; ip addr add 10.203.61.2/24 dev eth0; ip route replace default via 10.203.61.1").ok();
+    }
+
     /// Cuts a machine off from the other machines, or connects it again. The test still reaches it.
     pub fn partition(&self, host: &Host, is_cut: bool) {
         let verb = if is_cut { "add" } else { "del" };

@@ -29,6 +29,7 @@ mod mixed_nodes;
 mod network;
 mod network_policy;
 mod operation;
+mod pod_network;
 mod ports;
 mod proxy_modes;
 mod recovery;

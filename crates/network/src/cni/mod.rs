@@ -136,12 +136,6 @@ pub fn conflist(config: &Config) -> Result<Value, Error> {
     }))
 }
 
-/// The MTU of the machine's primary link, if it is below 1500, for [`Config::mtu`]. Many such links silently
-/// drop larger packets.
-pub async fn narrow_mtu(ipv4: bool) -> Result<Option<u32>, Error> {
-    Ok(Netlink::connect()?.primary_link(ipv4).await?.map(|link| link.mtu).filter(|mtu| *mtu < 1500))
-}
-
 /// Creates everything that pods need. It is idempotent, works in the calling thread's network namespace, and
 /// needs a tokio runtime.
 pub async fn setup(config: &Config) -> Result<Setup, Error> {

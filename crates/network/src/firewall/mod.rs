@@ -12,6 +12,9 @@ mod listing;
 mod native_nft;
 mod other_tables;
 mod plan;
+mod tunnel_port;
+
+pub(crate) use tunnel_port::open_udp_port;
 
 use std::net::IpAddr;
 use std::time::Duration;

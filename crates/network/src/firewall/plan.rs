@@ -26,6 +26,12 @@ pub fn plan(config: &Config, family: IpFamily, listing: &str) -> String {
     table.change("INPUT", bridge, &input) + &table.change("FORWARD", bridge, &forward)
 }
 
+/// The lines that make `port` the one that is open for a tunnel's interface.
+pub fn udp_port(interface: &str, port: Option<u16>, listing: &str) -> String {
+    let rule = port.map(|port| format!("-p udp -m udp --dport {port}"));
+    Table::read(listing).change("INPUT", interface, rule.as_slice())
+}
+
 /// The lines that delete all rules of a bridge.
 pub fn removal(bridge: &str, listing: &str) -> String {
     let table = Table::read(listing);

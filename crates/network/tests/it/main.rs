@@ -8,4 +8,5 @@ mod names;
 mod node;
 mod policy;
 mod services;
+mod tunnels;
 mod world;

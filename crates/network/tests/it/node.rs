@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tree::json;
 
+use crate::tunnels;
 use crate::world::{Answers, Api, World, ask, root_or_skip, service, slice};
 
 #[test]
@@ -48,12 +49,10 @@ fn a_lost_route_comes_back() {
             "status": {"addresses": [{"type": "InternalIP", "address": "10.244.3.9"}]},
         });
         api.set("nodes", &there);
-        let entropy = Arc::new(linux::time::SystemEntropy::new());
-        let informers = client::SharedInformers::new(api.client(), entropy);
-        let cluster_cidrs = vec!["10.244.0.0/16".parse().unwrap()];
-        let config = routes::Config { node_name: "here".into(), cluster_cidrs };
+        let config = tunnels::config("here", [10, 244, 3, 1].into(), routes::Mode::Routes);
         let shutdown = CancellationToken::new();
-        let running = tokio::spawn(routes::run(config, informers, Status::default(), shutdown.clone()));
+        let stop = shutdown.clone();
+        let running = tokio::spawn(async move { tunnels::run(config, &api, stop).await });
         let netlink = Netlink::connect().unwrap();
         let bridge = netlink.expect_link(&world.network.bridge).await.unwrap().index;
         let range: IpNet = "10.244.4.0/24".parse().unwrap();
@@ -291,9 +290,10 @@ fn pods_send_no_longer_packets_than_the_machine() {
             .ensure_route(Route { destination, gateway: None, index, source: None, metric: 0 })
             .await
             .unwrap();
-        for (mtu, expect) in [("9000", None), ("1400", Some(1400))] {
+        for (mtu, expect) in [("9000", 1500), ("1400", 1400)] {
             std::process::Command::new("ip").args(["link", "set", "narrow", "mtu", mtu]).status().unwrap();
-            assert_eq!(cni::narrow_mtu(true).await.unwrap(), expect);
+            let config = tunnels::config("here", [192, 0, 2, 1].into(), routes::Mode::Routes);
+            assert_eq!(routes::pod_mtu(&config).await.unwrap(), expect);
         }
     };
     World::new(0).host.run_async(run).unwrap();
