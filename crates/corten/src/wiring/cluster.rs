@@ -124,6 +124,7 @@ async fn begin(
             config.history = history;
             config.whole = true;
             config.join_handler = Some(admission.handler());
+            config.node_tunnels = true;
             config.metrics_api = settings.is_enabled(Feature::Metrics);
             config.aggregator.identity = Some(identities.front_proxy_client.clone());
         })
@@ -196,6 +197,7 @@ async fn begin(
             "local-path-provisioner",
         ),
         admin: Some(node::Admin { client: admin.clone(), leads, scheduler }),
+        servers: None,
     };
     let cluster = Cluster { server: Some(serving), store: Some(opened), parts: parts.clone(), failed };
     start_node(directory, settings, clients, runtime, &world, &node_parts, progress).await?;

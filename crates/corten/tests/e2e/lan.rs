@@ -73,6 +73,16 @@ impl Lan {
         Some(lan)
     }
 
+    /// Moves a machine to a network of its own, to which the switch routes.
+    pub fn move_behind_router(&mut self, index: usize) {
+        let host = &mut self.hosts[index];
+        host.address = "10.203.61.2".to_owned();
+        ip(&format!("link set p{} nomaster", host.name));
+        ip(&format!("addr add 10.203.61.1/24 dev p{}", host.name));
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
+        host.sh("ip addr flush eth0; ip addr add 10.203.61.2/24 dev eth0; ip route replace default via 10.203.61.1").ok();
+    }
+
     /// Cuts a machine off from the other machines, or connects it again. The test still reaches it.
     pub fn partition(&self, host: &Host, is_cut: bool) {
         let verb = if is_cut { "add" } else { "del" };
@@ -115,6 +125,19 @@ impl Host {
         let mut corten = Command::new("nsenter");
         corten.args([&format!("--net=/run/netns/{}", self.namespace), program]).args(command);
         run(corten.arg("--data-dir").arg(&self.dir).args(args), "")
+    }
+
+    /// Runs a script in the machine's network namespace.
+    pub fn sh(&self, script: &str) -> CommandOutput {
+        run(
+            Command::new("nsenter").args([
+                &format!("--net=/run/netns/{}", self.namespace),
+                "sh",
+                "-ec",
+                script,
+            ]),
+            "",
+        )
     }
 
     /// Starts a new cluster.
@@ -165,6 +188,11 @@ impl Host {
 
     /// Runs kubectl as the administrator, against this server.
     pub fn kubectl(&self, args: &[&str], input: &str) -> CommandOutput {
+        run(&mut self.kubectl_command(&[&["--request-timeout=10s"], args].concat()), input)
+    }
+
+    /// The same without a timeout, for streams.
+    pub fn kubectl_command(&self, args: &[&str]) -> Command {
         let mut kubectl = Command::new("kubectl");
         kubectl
             .env_clear()
@@ -173,7 +201,13 @@ impl Host {
         kubectl
             .env("KUBECONFIG", self.dir.join("admin.conf"))
             .arg(format!("--server=https://{}:6443", self.address));
-        run(kubectl.arg("--request-timeout=10s").args(args), input)
+        kubectl.args(args);
+        kubectl
+    }
+
+    /// Runs a program in this machine's network namespace.
+    pub fn run(&self, command: &[&str], input: &str) -> CommandOutput {
+        run(Command::new("nsenter").arg(format!("--net=/run/netns/{}", self.namespace)).args(command), input)
     }
 
     /// The servers as `corten status` shows them here: `a:voter b:learner c:down`.
