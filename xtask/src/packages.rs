@@ -69,6 +69,7 @@ pub const PACKAGING: &[Package] = &[
     package("dpkg", &["dpkg-deb"], "builds the .deb"),
     package("rpm", &["rpm", "rpmbuild"], "builds the .rpm"),
     package("nftables", &["nft"], "goes into kube-proxy's image"),
+    package("iptables", &["iptables"], "goes into kube-proxy's image"),
     package("binutils", &["readelf"], "finds the glibc version that the program needs"),
 ];
 

@@ -33,7 +33,7 @@ pub fn find_nft() -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// An image with `corten`, a link for each component and etcd tool, and `nft`.
+/// An image with `corten`, a link for each component and etcd tool, `nft`, and the `iptables` that is beside it, if any.
 ///
 /// # Errors
 /// If a program or one of its libraries cannot be read.
@@ -44,6 +44,28 @@ pub fn image(corten: &Path, nft: &Path, names: &[String]) -> Result<Image, Error
         // nft looks protocol names up.
         .file("/etc/protocols", *b"ip 0\nicmp 1\ntcp 6\nudp 17\nipv6-icmp 58\nsctp 132\n", 0o644)
         .directory("/tmp", 0o1777);
+    let image = with_iptables(image, &nft.with_file_name("iptables"))?;
     let links = KUBERNETES.into_iter().chain(["etcd", "etcdctl", "etcdutl"]);
     Ok(links.fold(image, |image, name| image.symlink(&format!("/usr/local/bin/{name}"), "corten")))
+}
+
+/// Adds the machine's variant of iptables, legacy or nft, with the extensions that it loads at run time.
+fn with_iptables(mut image: Image, iptables: &Path) -> Result<Image, Error> {
+    let multiarch = format!("/usr/lib/{}-linux-gnu/xtables", std::env::consts::ARCH);
+    let directories = [&multiarch, "/usr/lib64/xtables", "/usr/lib/xtables"];
+    let Some(extensions) = directories.iter().find_map(|directory| std::fs::read_dir(directory).ok()) else {
+        return Ok(image);
+    };
+    if !iptables.is_file() {
+        return Ok(image);
+    }
+    // One program has all these names.
+    image = image.program(iptables, "/usr/sbin/iptables")?;
+    for name in ["iptables-save", "iptables-restore", "ip6tables", "ip6tables-save", "ip6tables-restore"] {
+        image = image.symlink(&format!("/usr/sbin/{name}"), "iptables");
+    }
+    for file in extensions.flatten().map(|entry| entry.path()).filter(|file| file.is_file()) {
+        image = image.copy(&file, &file.to_string_lossy(), 0o644)?;
+    }
+    Ok(image)
 }

@@ -17,6 +17,10 @@ kind: KubeletConfiguration
 cgroupDriver: cgroupfs
 evictionHard: {nodefs.available: 100Mi}
 imageGCHighThresholdPercent: 100
+---
+apiVersion: kubeproxy.config.k8s.io/v1alpha1
+kind: KubeProxyConfiguration
+mode: iptables
 ";
 
 /// What the kubelet's systemd unit does for upstream's kubeadm.
