@@ -4,6 +4,7 @@
 mod cluster;
 pub mod etcd;
 mod kubectl;
+mod proxy;
 mod server;
 mod servers;
 pub mod testbed;
@@ -53,13 +54,14 @@ pub fn build() -> Result<()> {
     execute(&mut command("cargo", &["build", "--release", "-p", "corten", "-p", "testkit"]))
 }
 
-/// Runs the named benchmarks, or all; after `etcd`, `kubectl`, `servers` or `traffic`, that module's.
+/// Runs the named benchmarks, or all; after `etcd`, `kubectl`, `proxy`, `servers` or `traffic`, that module's.
 /// `--no-build` uses the programs in
 /// `target/release` as they are, and `--dist` uses the one that [`crate::dist`] has built.
 pub fn run(words: &[String]) -> Result<()> {
     match words {
         [first, rest @ ..] if first == "etcd" => return etcd::run(rest),
         [first, rest @ ..] if first == "kubectl" => return kubectl::run(rest),
+        [first, rest @ ..] if first == "proxy" => return proxy::run(rest),
         [first, rest @ ..] if first == "servers" => return servers::run(rest),
         [first, rest @ ..] if first == "traffic" => return traffic::run(rest),
         _ => {}

@@ -31,6 +31,7 @@ cargo xtask dist [--counted]                       the profile-guided release bu
 cargo xtask bench [--no-build] [--dist] [MEASURE...] benchmark startup, requests, watches and pods
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    benchmark Corten's etcd against upstream's
 cargo xtask bench kubectl [--program FILE]               benchmark kubectl beside upstream's
+cargo xtask bench proxy [--upstream FILE] [MODE...]      benchmark kube-proxy with 10,000 Services
 cargo xtask bench servers [--upstream DIR --etcd FILE]   benchmark three servers and their failover
 cargo xtask bench traffic [--traefik FILE] [MEASURE...]  benchmark the Ingress and NetworkPolicy
 cargo xtask check [--no-clippy]                    format, clippy, shellcheck, licences, house rules

@@ -20,7 +20,7 @@ pub const BINDING: &str = "target/release/binding";
 /// unrealistic.
 const PODS: [&str; 2] = ["--cluster-cidr", "10.192.0.0/12"];
 /// Clock ticks per second, on every Linux that Rust runs on.
-const TICKS: f64 = 100.0;
+pub const TICKS: f64 = 100.0;
 
 pub struct Testbed {
     program: PathBuf,

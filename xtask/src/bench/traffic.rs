@@ -56,7 +56,7 @@ fn kubectl(bed: &Testbed, args: &[&str]) -> Result<String> {
 }
 
 /// `verb` is `create`, `replace` or `delete`.
-fn send(bed: &Testbed, verb: &str, objects: impl IntoIterator<Item = Value>) -> Result<()> {
+pub(super) fn send(bed: &Testbed, verb: &str, objects: impl IntoIterator<Item = Value>) -> Result<()> {
     let file = bed.path("objects.json");
     std::fs::write(
         &file,
