@@ -112,7 +112,7 @@ impl Dataplane {
         }
         self.is_current = false;
         if let Err(error) = self.replace().await {
-            self.fall_back().await.ok_or(error)?;
+            self.fall_back(error).await?;
         }
         self.is_current = true;
         // Only now, so that Services keep working while the mode changes.
@@ -127,21 +127,22 @@ impl Dataplane {
     }
 
     /// Switches to iptables if nftables has never worked, refuses even the simplest rules, and iptables works.
-    async fn fall_back(&mut self) -> Option<()> {
-        let Backend::Nftables(tables) = &self.backend else { return None };
-        if !self.config.falls_back_to_iptables || tables.has_worked() {
-            return None;
+    /// Otherwise it returns `error`, which is that of the configured mode.
+    async fn fall_back(&mut self, error: linux::Error) -> linux::Result<()> {
+        let is_untried = matches!(&self.backend, Backend::Nftables(tables) if !tables.has_worked());
+        if !self.config.falls_back_to_iptables || !is_untried {
+            return Err(error);
         }
-        let reason = nftables::probe().await.err()?;
+        let Err(reason) = nftables::probe().await else { return Err(error) };
+        let reason = reason.chain().lines().next().unwrap_or_default().to_owned();
         (self.config.mode, self.backend) = (Mode::Iptables, Backend::Iptables);
         if let Err(error) = self.replace().await {
-            tracing::debug!(error = %error.chain(), "iptables does not work either");
-            let _ = iptables::cleanup(&self.config).await;
             (self.config.mode, self.backend) = (Mode::Nftables, Backend::Nftables(Tables::new()));
-            return None;
+            let cause = std::io::Error::other(error.chain());
+            return Err(linux::Error::new(format!("{reason}; and with iptables"), cause));
         }
-        self.fallback_reason = reason.chain().lines().next().map(str::to_owned);
-        Some(())
+        self.fallback_reason = Some(reason);
+        Ok(())
     }
 
     async fn replace(&mut self) -> linux::Result<()> {

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::kubeconfigs;
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
-use crate::cluster::options::CgroupDriver;
+use crate::cluster::options::{CgroupDriver, Feature};
 use crate::cluster::problems::{Problem, Problems};
 use crate::components::apiserver::in_process as apiserver_args;
 use crate::components::component_args::Component;
@@ -126,6 +126,15 @@ pub fn cgroup_driver(settings: &Settings) -> Option<CgroupDriver> {
 pub async fn proxy(directory: &Directory, settings: &Settings, default: proxy::Config) -> Result<ProxySetup> {
     let setup = configure(directory, &proxy_args::COMPONENT, || proxy_args::setup(settings, default))?;
     setup.conntrack.apply().await.context("--kube-proxy-arg: setting up conntrack")?;
+    let mode = setup.config.mode;
+    // Such connections reach their endpoint from the node itself, to which policies do not apply.
+    if matches!(mode, proxy::Mode::Ipvs | proxy::Mode::Userspace) && settings.is_enabled(Feature::NetworkPolicy) {
+        Problems::of(directory).report(&Problem::warning(
+            format!("proxy mode {}", mode.name()),
+            "connections through a Service can bypass NetworkPolicy",
+            "use --proxy-mode nftables or iptables, or --disable network-policy",
+        ));
+    }
     Ok(setup)
 }
 

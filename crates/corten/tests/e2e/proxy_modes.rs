@@ -38,6 +38,11 @@ fn walk_through() {
         |script: &str| run(Command::new("sh").args(["-ec", &format!("PATH=$PATH:/usr/sbin; {script}")]), "");
     let rules = || shell("nft list tables; iptables-save").ok().out;
     let expect = |mode: &str| {
+        eventually("the host reaches the built-in Services", || {
+            let found = c.corten(&["check"], &[]);
+            let works = ["ok: Service kube-dns", "ok: Service kubernetes"].iter().all(|line| found.out.contains(line));
+            works.then_some(()).ok_or(found)
+        });
         eventually(mode, || shell("curl -sSm 5 --noproxy '*' 127.0.0.1:10249/proxyMode").is(mode));
         eventually("a pod reaches itself by its Service's name", || {
             c.sh("default", "web", "timeout 5 wget -qO- web.default.svc.cluster.local.").is("hello")

@@ -8,8 +8,9 @@ use std::time::Duration;
 use api::core::v1::ObjectReference;
 use client::{Client, EventType, Recorder};
 use component_base::endpoints::{self, Handler, Reply};
+use nix::sys::socket::{setsockopt, sockopt};
 use proxy::{Handle, HealthCheck, HealthChecks};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -57,7 +58,7 @@ async fn keep_open(
         open.retain(|address, _| missing.remove(address).is_some());
         let known = std::mem::take(&mut failed);
         for (address, check) in missing {
-            match TcpListener::bind(address).await {
+            match listen(address) {
                 Ok(listener) => {
                     let pages = pages(address, wanted.clone(), healthy.clone());
                     open.insert(address, endpoints::serve_plain(listener, pages));
@@ -76,6 +77,17 @@ async fn keep_open(
             () = tokio::time::sleep(RETRY_AFTER), if !failed.is_empty() => {}
         }
     }
+}
+
+/// Each IP family has its own count of endpoints, so an IPv6 socket must leave the IPv4 port free.
+fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if address.is_ipv6() {
+        setsockopt(&socket, sockopt::Ipv6V6Only, &true)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(1024)
 }
 
 /// The same response for every path, formatted as upstream's.
@@ -120,6 +132,13 @@ pub(super) mod tests {
 
     async fn get(address: SocketAddr) -> String {
         ask(TcpStream::connect(address).await.unwrap(), "GET /any").await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn both_families_listen_on_one_port() {
+        let ipv4 = listen(([0, 0, 0, 0], 0).into()).unwrap();
+        let ipv6 = listen(([0u16; 8], ipv4.local_addr().unwrap().port()).into());
+        assert_ne!(ipv6.err().map(|error| error.kind()), Some(std::io::ErrorKind::AddrInUse));
     }
 
     #[tokio::test]

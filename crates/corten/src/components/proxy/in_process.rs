@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, bail};
-use proxy::{Config, Conntrack, Mode};
+use proxy::{Config, Conntrack};
 
 use super::Flags;
 use crate::cluster::directory::Settings;
@@ -72,14 +72,6 @@ pub fn setup(settings: &Settings, mut config: Config) -> Result<ProxySetup> {
             config.masquerade_bit
         );
     }
-    // Such connections reach their endpoint from the node itself, to which policies do not apply.
-    if matches!(config.mode, Mode::Ipvs | Mode::Userspace) && settings.is_enabled(Feature::NetworkPolicy) {
-        warn(format!(
-            "in the mode {}, connections through a Service can bypass NetworkPolicy; use nftables or iptables, or \
-             --disable network-policy",
-            config.mode.name()
-        ));
-    }
     Ok(ProxySetup { config, conntrack: merged.conntrack, health: merged.healthz, metrics: merged.metrics })
 }
 
@@ -103,7 +95,7 @@ mod tests {
         let given = setup_with(words("metrics-bind-address=0.0.0.0 masquerade-all")).unwrap();
         assert_eq!(given.metrics, Some(([0, 0, 0, 0], 10249).into()));
         assert_eq!(given.config, Config { masquerade_all: true, ..default });
-        assert_eq!(setup_with(words("proxy-mode=ipvs")).unwrap().config.mode, Mode::Ipvs);
+        assert_eq!(setup_with(words("proxy-mode=ipvs")).unwrap().config.mode, proxy::Mode::Ipvs);
         assert!(setup_with(words("iptables-masquerade-bit=12")).is_err());
     }
 
