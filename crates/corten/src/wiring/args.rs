@@ -128,7 +128,9 @@ pub async fn proxy(directory: &Directory, settings: &Settings, default: proxy::C
     setup.conntrack.apply().await.context("--kube-proxy-arg: setting up conntrack")?;
     let mode = setup.config.mode;
     // Such connections reach their endpoint from the node itself, to which policies do not apply.
-    if matches!(mode, proxy::Mode::Ipvs | proxy::Mode::Userspace) && settings.is_enabled(Feature::NetworkPolicy) {
+    if matches!(mode, proxy::Mode::Ipvs | proxy::Mode::Userspace)
+        && settings.is_enabled(Feature::NetworkPolicy)
+    {
         Problems::of(directory).report(&Problem::warning(
             format!("proxy mode {}", mode.name()),
             "connections through a Service can bypass NetworkPolicy",

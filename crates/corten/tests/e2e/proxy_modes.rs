@@ -40,7 +40,9 @@ fn walk_through() {
     let expect = |mode: &str| {
         eventually("the host reaches the built-in Services", || {
             let found = c.corten(&["check"], &[]);
-            let works = ["ok: Service kube-dns", "ok: Service kubernetes"].iter().all(|line| found.out.contains(line));
+            let works = ["ok: Service kube-dns", "ok: Service kubernetes"]
+                .iter()
+                .all(|line| found.out.contains(line));
             works.then_some(()).ok_or(found)
         });
         eventually(mode, || shell("curl -sSm 5 --noproxy '*' 127.0.0.1:10249/proxyMode").is(mode));
