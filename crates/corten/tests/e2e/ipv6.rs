@@ -177,6 +177,7 @@ fn check_cluster(lan: &Lan, cluster_cidr: &str, node_ips: [&[&str]; 2], pool: &[
         .has(&["web.default.svc.cluster.local"]);
     let version = "curl -fsS --cacert /var/run/secrets/kubernetes.io/serviceaccount/ca.crt https://kubernetes.default/version";
     in_pod(a, "near", version).ok();
+    a.corten(&["check"], &[]).has(&["ok: Service kube-dns", "ok: Service kubernetes"]);
 
     step("a NetworkPolicy holds in each family");
     apply(POLICY);
