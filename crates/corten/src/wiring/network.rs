@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::{Client, SharedInformers};
-use linux::netlink::IpNet;
 use network::status::{Failure, Part, Results, Status};
 use network::{cni, firewall, routes};
 
@@ -16,7 +15,7 @@ use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::{Feature, PodNetworkMode};
 use crate::cluster::problems::{Problem, Problems};
-use crate::cluster::ranges::{Cidrs, Ranges};
+use crate::cluster::ranges::Ranges;
 use crate::components::proxy::health_check_ports;
 use crate::world::World;
 
@@ -137,10 +136,6 @@ pub async fn start(
     Ok(())
 }
 
-pub fn prefix(cidrs: Cidrs) -> Vec<IpNet> {
-    cidrs.networks()
-}
-
 pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config {
     let names = cni::names(&directory.root);
     // With the proxy disabled, the rules still masquerade pods, protect loopback and route to the built-in
@@ -150,8 +145,8 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
         table: names.table,
         all_services,
         loopback_node_ports: all_services && settings.has_own_pod_network(),
-        cluster_cidrs: prefix(settings.ranges.pods).into_iter().collect(),
-        service_cidrs: prefix(settings.ranges.services).into_iter().filter(|_| all_services).collect(),
+        cluster_cidrs: settings.ranges.pods.networks(),
+        service_cidrs: settings.ranges.services.networks().into_iter().filter(|_| all_services).collect(),
         bridge: settings.has_own_pod_network().then_some(names.bridge),
         masquerade_pods: settings.has_own_pod_network(),
         foreign_interfaces: Some(names.all_bridges.to_owned()),
@@ -179,7 +174,7 @@ pub fn routes_config(directory: &Directory, settings: &Settings) -> Option<route
     Some(routes::Config {
         node_name: settings.node_name.clone(),
         node_ip: settings.advertise_address,
-        cluster_cidrs: prefix(settings.ranges.pods),
+        cluster_cidrs: settings.ranges.pods.networks(),
         mode,
         bridge: cni::names(&directory.root).bridge,
     })
@@ -192,7 +187,7 @@ pub fn cni_config(directory: &Directory, settings: &Settings) -> cni::Config {
         bridge: names.bridge,
         // They come from the Node.
         pod_cidrs: Vec::new(),
-        service_cidrs: prefix(settings.ranges.services).into_iter().collect(),
+        service_cidrs: settings.ranges.services.networks(),
         conf_dir: directory.cni(),
         state_dir: directory.root.join("ipam"),
         mtu: None,
