@@ -33,6 +33,7 @@ cargo xtask bench [--no-build] [--dist] [MEASURE...] benchmark startup, requests
 cargo xtask bench dashboard [--program FILE]             benchmark the dashboard in a browser
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    benchmark Corten's etcd against upstream's
 cargo xtask bench kubectl [--program FILE]               benchmark kubectl beside upstream's
+cargo xtask bench proxy [--upstream FILE] [MODE...]      benchmark kube-proxy with 10,000 Services
 cargo xtask bench servers [--upstream DIR --etcd FILE]   benchmark three servers and their failover
 cargo xtask bench traffic [--traefik FILE] [MEASURE...]  benchmark the Ingress and NetworkPolicy
 cargo xtask check [--no-clippy]                    format, clippy, shellcheck, licences, house rules
