@@ -33,7 +33,19 @@ pub fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
     let warnings = &mut Vec::new();
     super::kubelet::requested(directory, settings, warnings)?;
     let default = proxy::Config::new(&settings.node_name);
-    proxy_args::COMPONENT.configure(warnings, || proxy_args::setup(settings, default))?;
+    let mode =
+        proxy_args::COMPONENT.configure(warnings, || proxy_args::setup(settings, default))?.config.mode;
+    // Such connections reach their endpoint from the node itself, to which policies do not apply.
+    if matches!(mode, proxy::Mode::Ipvs | proxy::Mode::Userspace)
+        && settings.is_enabled(Feature::KubeProxy)
+        && settings.is_enabled(Feature::NetworkPolicy)
+    {
+        bail!(
+            "in the proxy mode {}, connections through a Service would bypass NetworkPolicy: add --disable \
+             network-policy, or use the mode nftables or iptables",
+            mode.name()
+        );
+    }
     let options = &settings.control_plane;
     subject_alternative_names(&options.tls_san)?;
     options.service_node_port_range.as_deref().map_or(Ok(()), apiserver_args::check_node_ports)?;
@@ -126,17 +138,6 @@ pub fn cgroup_driver(settings: &Settings) -> Option<CgroupDriver> {
 pub async fn proxy(directory: &Directory, settings: &Settings, default: proxy::Config) -> Result<ProxySetup> {
     let setup = configure(directory, &proxy_args::COMPONENT, || proxy_args::setup(settings, default))?;
     setup.conntrack.apply().await.context("--kube-proxy-arg: setting up conntrack")?;
-    let mode = setup.config.mode;
-    // Such connections reach their endpoint from the node itself, to which policies do not apply.
-    if matches!(mode, proxy::Mode::Ipvs | proxy::Mode::Userspace)
-        && settings.is_enabled(Feature::NetworkPolicy)
-    {
-        Problems::of(directory).report(&Problem::warning(
-            format!("proxy mode {}", mode.name()),
-            "connections through a Service can bypass NetworkPolicy",
-            "use --proxy-mode nftables or iptables, or --disable network-policy",
-        ));
-    }
     Ok(setup)
 }
 

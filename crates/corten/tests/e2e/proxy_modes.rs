@@ -1,4 +1,5 @@
-//! One cluster through the proxy's modes: the fallback to iptables, a change of mode, and `down`.
+//! One cluster through the proxy's modes: the fallback to iptables, a change of mode, and `down`. Then the
+//! standalone proxy, with installers' configurations.
 //!
 //! What each mode does with packets is tested in the crate `proxy`.
 
@@ -7,7 +8,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use super::cluster::{
-    CORTEN, Cluster, IMAGE, can_run_cluster, etcd_servers, eventually, find, ip, run, step, stop,
+    BackgroundProcess, CORTEN, Cluster, IMAGE, can_run_cluster, etcd_servers, eventually, find, ip, run,
+    step, stop,
 };
 
 /// As on a kernel without nftables, it takes no rules.
@@ -77,7 +79,10 @@ fn walk_through() {
 
     step("--proxy-mode userspace");
     stop(&c.dir);
-    c.corten(&["up"], &["--detach", "--proxy-mode", "userspace"]).ok().has(&["NetworkPolicy"]);
+    c.corten(&["up"], &["--detach", "--proxy-mode", "userspace"])
+        .fails()
+        .has(&["would bypass NetworkPolicy"]);
+    c.corten(&["up"], &["--detach", "--proxy-mode", "userspace", "--disable", "network-policy"]).ok();
     expect("userspace");
     eventually("the table is gone", || {
         (!rules().contains("table ip corten")).then_some(()).ok_or_else(rules)
@@ -86,4 +91,34 @@ fn walk_through() {
     step("down leaves no rule");
     c.corten(&["down"], &[]).ok();
     assert!(!rules().contains("CRT"), "{}", rules());
+
+    step("corten kube-proxy starts with each installer's defaults");
+    c.corten(&["up"], &["--detach", "--disable", "kube-proxy"]).ok();
+    let address = c.field("default", "service/kubernetes", "{.spec.clusterIP}").ok().out;
+    let node = c.field("default", "nodes", "{.items[0].metadata.name}").ok().out;
+    let samples = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/installers/proxy");
+    let file = |name: &str| format!("--config={samples}/{name}.yaml");
+    let talos = "--cluster-cidr=10.244.0.0/16 --conntrack-max-per-core=0 --proxy-mode=nftables";
+    for (flags, mode) in [
+        (file("kubeadm"), "nftables"),
+        (file("kind"), "iptables"),
+        (file("minikube"), "nftables"),
+        (file("k0s"), "iptables"),
+        (talos.to_owned(), "nftables"),
+        // It asks for IPVS, and for settings of the whole machine.
+        (
+            file("kubespray") + " --proxy-mode=iptables --conntrack-max-per-core=0 --oom-score-adj=0",
+            "iptables",
+        ),
+    ] {
+        let mut proxy = Command::new(CORTEN);
+        proxy.arg("kube-proxy").args(flags.split(' ')).arg("--kubeconfig").arg(c.kubeconfig());
+        let proxy = BackgroundProcess::start(proxy.args(["--hostname-override", &node]));
+        let serves = format!("curl -ksSm 5 --noproxy '*' 127.0.0.1:10249/proxyMode https://{address}/livez");
+        eventually(&flags, || {
+            shell(&serves).is(&format!("{mode}ok")).map_err(|found| format!("{found}\n{:?}", proxy.ended()))
+        });
+        drop(proxy);
+        run(Command::new(CORTEN).args(["kube-proxy", "--cleanup"]), "").ok();
+    }
 }

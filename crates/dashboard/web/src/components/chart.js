@@ -12,8 +12,9 @@ const [WIDTH, HEIGHT] = [600, 100];
  * @param {number} capacity
  */
 function scaleTop(highest, capacity) {
-  const fraction = [1 / 32, 1 / 16, 1 / 8, 1 / 4, 1 / 2, 1].find((part) => highest * 1.25 <= part * capacity);
-  return fraction ? fraction * capacity : (highest <= capacity ? capacity : highest * 1.25) || 1;
+  if (!capacity || highest > capacity) return highest * 1.25 || 1;
+  const halvings = Math.floor(Math.log2(capacity / (highest * 1.25 || capacity)));
+  return capacity / 2 ** Math.max(0, halvings);
 }
 
 /** @param {{title: string, points: Point[], capacity: number, format: (value: number) => string}} props */

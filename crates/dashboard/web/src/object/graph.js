@@ -17,7 +17,7 @@ const NEIGHBOURS = `pods replicasets.apps deployments.apps statefulsets.apps dae
   horizontalpodautoscalers.autoscaling`.split(/\s+/);
 const LIST_LIMIT = 500;
 const MAX_PER_COLUMN = 10;
-const BOX = { width: 176, height: 56, across: 216, down: 72 };
+const BOX = { width: 172, height: 56, across: 210, down: 72 };
 
 /**
  * @param {Target} target
