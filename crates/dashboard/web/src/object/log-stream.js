@@ -83,7 +83,7 @@ function read(source, previous, buffer, changed) {
     };
     socket.onclose = () => {
       add(partial ? [partial] : []);
-      if (!previous) timer = setTimeout(connect, (retryMs = Math.min(2 * retryMs, MAX_RETRY_MS)));
+      if (!previous || failure) timer = setTimeout(connect, (retryMs = Math.min(2 * retryMs, MAX_RETRY_MS)));
     };
   };
   connect();
