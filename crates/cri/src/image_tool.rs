@@ -32,8 +32,21 @@ impl ImageTool {
         }
     }
 
+    /// Podman gets a mount namespace of its own. On exit it unmounts a store that seems unused, and version
+    /// 4.3 does not see CRI-O's containers, which would lose their root filesystems on the host.
+    fn launcher(self, program: &str) -> Command {
+        match linux::program::find(program) {
+            Some(path) if self == ImageTool::Podman => {
+                let mut command = linux::program::command("unshare");
+                command.args(["--mount", "--propagation", "private"]).arg(path);
+                command
+            }
+            _ => linux::program::command(program),
+        }
+    }
+
     pub fn command(self, args: &[&str]) -> Command {
-        let mut command = linux::program::command(Path::new(self.program()));
+        let mut command = self.launcher(self.program());
         command
             .args(args)
             .stdin(Stdio::null())
@@ -44,8 +57,12 @@ impl ImageTool {
     }
 
     pub fn not_started(self, source: std::io::Error) -> Error {
-        let (program, binary) = (self.program(), PathBuf::from(self.program()));
-        let package = if self == ImageTool::Docker { "docker.io" } else { "podman" };
+        let (program, package) = match self {
+            ImageTool::Docker => ("docker", "docker.io"),
+            ImageTool::Podman if linux::program::find("podman").is_some() => ("unshare", "util-linux"),
+            ImageTool::Podman => ("podman", "podman"),
+        };
+        let binary = PathBuf::from(program);
         match source.kind() {
             ErrorKind::NotFound => Error::NotInstalled { program, binary, package },
             _ => Error::Io { doing: "starting", path: binary, source },
@@ -121,6 +138,18 @@ mod tests {
         ];
         for (output, expect) in table {
             assert_eq!(loaded(output), expect, "{output}");
+        }
+    }
+
+    #[tokio::test]
+    async fn podman_cannot_unmount_the_hosts_filesystems() {
+        const NAMESPACE: &str = "/proc/thread-self/ns/mnt";
+        let ours = std::fs::read_link(NAMESPACE).unwrap();
+        for (tool, shared) in [(ImageTool::Podman, false), (ImageTool::Docker, true)] {
+            let output = tool.launcher("readlink").arg(NAMESPACE).output().await.unwrap();
+            assert!(output.status.success(), "{output:?}");
+            let theirs = String::from_utf8(output.stdout).unwrap();
+            assert_eq!(Path::new(theirs.trim()) == ours, shared, "{tool:?}");
         }
     }
 
