@@ -99,9 +99,12 @@ fn compare(
                 execute(Command::new(corten).args(["kube-proxy", "--cleanup"]))?;
                 let (first, change, memory) =
                     (found.first_sync_seconds, found.change_seconds * 1000.0, found.memory_mib);
-                rows.push(format!(
+                let row = format!(
                     "| {count} | {mode} | {name} | {first:.2} s | {change:.0} ms | {memory:.0} MiB |"
-                ));
+                );
+                // At once too, because a later measurement can take very long.
+                println!("    {row}");
+                rows.push(row);
             }
         }
     }
