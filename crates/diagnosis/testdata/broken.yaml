@@ -1,4 +1,4 @@
-# Objects that are broken in many ways, for the namespace `shop`. record.py applies them.
+# Objects that are broken in many ways, for the namespace `shop`. The script `record` applies them.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: crash}

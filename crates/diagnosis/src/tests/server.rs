@@ -1,4 +1,4 @@
-//! An API server that serves a recorded state; see testdata/record.py.
+//! An API server that serves a recorded state; see testdata/record.
 
 use std::sync::{Arc, Mutex};
 
