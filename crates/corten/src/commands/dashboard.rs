@@ -133,8 +133,11 @@ fn host_name() -> Result<String> {
 }
 
 fn team(flags: &Flags, world: &World) -> Result<Audience> {
-    let read =
-        |file: &PathBuf| std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()));
+    // Some editors begin a file with a byte order mark.
+    let read = |file: &PathBuf| {
+        let text = std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()));
+        text.map(|text| text.trim_start_matches('\u{feff}').to_owned())
+    };
     let pair = match (&flags.tls_cert_file, &flags.tls_private_key_file) {
         (Some(certificate), Some(key)) => CertKeyPair { certificate: read(certificate)?, key: read(key)? },
         _ => self_signed(flags, world)?,
