@@ -63,6 +63,7 @@ export async function openPage(link, options = {}) {
     "request",
     (request) => request.url().startsWith(`${origin}/`) || faults.push(`a request to ${request.url()}`),
   );
+  page.on("requestfailed", (request) => console.log(`    ${request.failure().errorText}: ${request.url()}`));
   await page.goto(link);
   return page;
 }
