@@ -2,15 +2,12 @@
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::empty_body;
 use futures::{SinkExt as _, StreamExt as _};
 use http::{StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -25,8 +22,6 @@ use crate::sessions::Session;
 /// A browser cannot set headers on a WebSocket, so the session's key comes as a protocol with this prefix.
 const SESSION_PROTOCOL: &str = "session.";
 const STREAM_PROTOCOL: &str = "stream";
-/// RFC 6455, section 1.3.
-const HANDSHAKE_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 fn protocols(request: &Request) -> impl Iterator<Item = &str> {
     request::header(request.headers(), header::SEC_WEBSOCKET_PROTOCOL).split(',').map(str::trim)
@@ -71,8 +66,7 @@ where
     if key.is_empty() || !request.headers().contains_key(header::UPGRADE) {
         return Err(Error::bad_request("this is a WebSocket endpoint"));
     }
-    let proof =
-        STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{key}{HANDSHAKE_GUID}").as_bytes()));
+    let proof = streaming::websocket::answer_to(key.as_bytes());
     let (sender, messages) = mpsc::channel(2);
     let sender = Sender(sender);
     let work = produce(sender.clone());

@@ -143,7 +143,7 @@ pub fn is_accepted(request: &HeaderMap, response: &HeaderMap) -> bool {
 
 /// Computes `Sec-WebSocket-Accept` (RFC 6455, section 4.2.2). SHA-1 has no security role here; it only shows
 /// that the server understood the handshake.
-fn answer_to(key: &[u8]) -> String {
+pub fn answer_to(key: &[u8]) -> String {
     let mut hash = ring::digest::Context::new(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY);
     hash.update(key);
     hash.update(b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11");
