@@ -4,7 +4,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
     let files = protox::compile(["proto/api.proto", "proto/content.proto", "proto/events.proto"], ["proto"])?;
     tonic_prost_build::configure()
-        .build_server(false)
+        .generate_default_stubs(true)
         .build_transport(false)
         .btree_map(".runtime.v1")
         .skip_debug([".runtime.v1.AuthConfig", ".runtime.v1.PullImageRequest"])

@@ -21,6 +21,8 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("http-plumbing", ""),
     ("oci", ""),
     ("systemd", ""),
+    ("unix-grpc", ""),
+    ("plugin-api", ""),
     ("apimachinery", "go-compat tree"),
     ("linux", "apimachinery"),
     ("streaming", "apimachinery tree"),
@@ -37,6 +39,8 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("diagnosis", "api apimachinery client kinds network scheduler tree"),
     ("dashboard", "apimachinery client diagnosis history kubectl streaming tree"),
     ("cri", "linux"),
+    ("image-store", "cri http-plumbing linux tls"),
+    ("runtime", "apimachinery cri image-store linux oci streaming systemd tree unix-grpc"),
     ("network", "api apimachinery client exposition linux tree"),
     ("ingress", "api apimachinery client exposition go-compat tls tree"),
     ("proxy", "api apimachinery client exposition kinds linux network tree"),
@@ -49,7 +53,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("scheduler", "api apimachinery client kinds tree"),
     (
         "kubelet",
-        "api apimachinery client component-base cri exposition go-compat http-plumbing kinds linux streaming systemd tls tree",
+        "api apimachinery client component-base cri exposition go-compat http-plumbing kinds linux plugin-api streaming systemd tls tree unix-grpc",
     ),
 ];
 

@@ -8,11 +8,12 @@ use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use tokio::net::UnixStream;
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 use crate::content_v1::{self, content_client::ContentClient};
 use crate::events_v1::{self, events_client::EventsClient};
 use crate::kind::{RuntimeKind, corrected_code, streaming_url};
+use crate::transport::Transport;
 use crate::v1;
 use crate::v1::image_service_client::ImageServiceClient;
 use crate::v1::runtime_service_client::RuntimeServiceClient;
@@ -81,10 +82,10 @@ impl Error {
 pub struct Client {
     path: PathBuf,
     timeout: Duration,
-    runtime: RuntimeServiceClient<Channel>,
-    image: ImageServiceClient<Channel>,
-    events: EventsClient<Channel>,
-    content: ContentClient<Channel>,
+    runtime: RuntimeServiceClient<Transport>,
+    image: ImageServiceClient<Transport>,
+    events: EventsClient<Transport>,
+    content: ContentClient<Transport>,
 }
 
 /// The progress of a layer or manifest that containerd is downloading, in bytes.
@@ -156,7 +157,16 @@ impl Client {
         let channel = Endpoint::from_static("http://localhost")
             .connect_timeout(Duration::from_secs(5))
             .connect_with_connector_lazy(connector);
-        Ok(Client {
+        Ok(Client::over(path, Transport::Socket(channel)))
+    }
+
+    /// Creates a client for a runtime in this process. `socket` is where that runtime serves other programs.
+    pub fn in_process(socket: PathBuf, handler: crate::Handler) -> Client {
+        Client::over(socket, Transport::InProcess(handler))
+    }
+
+    fn over(path: PathBuf, channel: Transport) -> Client {
+        Client {
             path,
             timeout: DEFAULT_TIMEOUT,
             runtime: RuntimeServiceClient::new(channel.clone())
@@ -167,7 +177,7 @@ impl Client {
             image: ImageServiceClient::new(channel)
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE),
-        })
+        }
     }
 
     /// Creates a client for `endpoint`, and checks the connection with a version request.
@@ -225,11 +235,11 @@ impl Client {
         Error::Call { call, code, message: status.message().to_owned() }
     }
 
-    fn runtime(&self) -> RuntimeServiceClient<Channel> {
+    fn runtime(&self) -> RuntimeServiceClient<Transport> {
         self.runtime.clone()
     }
 
-    fn image(&self) -> ImageServiceClient<Channel> {
+    fn image(&self) -> ImageServiceClient<Transport> {
         self.image.clone()
     }
 

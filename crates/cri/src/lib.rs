@@ -11,10 +11,12 @@ pub mod containerd;
 mod client;
 mod image_tool;
 mod kind;
+mod transport;
 
 pub use client::{Client, DEFAULT_TIMEOUT, Download, Error, Events, Exits};
 pub use kind::RuntimeKind;
 pub use tonic::Code;
+pub use transport::Handler;
 
 /// The CRI messages, generated from `proto/api.proto`.
 #[allow(missing_docs, clippy::all, reason = "generated code")]

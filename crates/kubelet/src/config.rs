@@ -36,6 +36,8 @@ pub struct Config {
     pub system_log_dir: Option<PathBuf>,
     /// `unix:///…` (`containerRuntimeEndpoint`).
     pub container_runtime_endpoint: String,
+    /// A runtime in this process, which is called instead of the endpoint.
+    pub in_process_runtime: Option<cri::Client>,
     /// The timeout of runtime calls, except for pulls and streams.
     pub runtime_request_timeout: Duration,
     pub cluster_dns: Vec<IpAddr>,
@@ -126,6 +128,14 @@ pub enum Authorization {
 }
 
 impl Config {
+    pub(crate) fn runtime(&self) -> Result<cri::Client, cri::Error> {
+        let client = match &self.in_process_runtime {
+            Some(client) => client.clone(),
+            None => cri::Client::lazy(&self.container_runtime_endpoint)?,
+        };
+        Ok(client.with_timeout(self.runtime_request_timeout))
+    }
+
     /// Upstream's defaults, including its directory layout, for a node with this name.
     pub fn new(node_name: &str) -> Config {
         Config {
@@ -137,6 +147,7 @@ impl Config {
             log_rotation: LogRotation::default(),
             system_log_dir: Some("/var/log".into()),
             container_runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
+            in_process_runtime: None,
             runtime_request_timeout: cri::DEFAULT_TIMEOUT,
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".into(),

@@ -62,6 +62,12 @@ pub struct Context {
     pub events: Events,
     pub terminations: Terminations,
     pub cgroups: CgroupManager,
+    pub cpus: crate::cm::cpus::CpuManager,
+    pub csi: crate::csi::Csi,
+    pub devices: crate::devices::Devices,
+    pub metrics: crate::metrics::Metrics,
+    /// Makes the node status be computed now.
+    pub node_changed: tokio::sync::Notify,
     pub services: Informer<Service>,
     pub node: crate::node::NodeCache,
     pub machine: Machine,

@@ -119,8 +119,7 @@ impl Kubelet {
             None => None,
         };
 
-        let cri = cri::Client::lazy(&config.container_runtime_endpoint)?
-            .with_timeout(config.runtime_request_timeout);
+        let cri = config.runtime()?;
         let stop = CancellationToken::new();
         let recorder =
             Recorder::start(client.clone(), "kubelet", &config.node_name, clock.clone(), stop.clone());
@@ -139,6 +138,11 @@ impl Kubelet {
             events,
             terminations: Default::default(),
             cgroups,
+            cpus: crate::cm::cpus::CpuManager::new(&config).map_err(Error::Machine)?,
+            csi: crate::csi::Csi::new(&config),
+            devices: crate::devices::Devices::new(&config),
+            metrics: Default::default(),
+            node_changed: Default::default(),
             machine,
             throttle_counters: node::throttle_counters(std::path::Path::new("/sys/devices/system/cpu")),
             allocatable,
@@ -193,6 +197,9 @@ impl Kubelet {
         let services = context.services.clone();
         let until = stop.clone();
         tasks.spawn(async move { services.run(until).await });
+        tasks.spawn(crate::plugins::run(context.clone(), stop.clone()));
+        tasks.spawn(crate::csi::run(context.clone(), pods.clone(), stop.clone()));
+        tasks.spawn(crate::devices::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(pleg::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(crate::log_rotation::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(server.run(context.clone(), pods.clone(), stop.clone()));

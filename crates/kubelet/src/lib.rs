@@ -6,12 +6,12 @@
 //! this one and upstream's, restarts no container.
 //!
 //! [`local_path`] provisions PersistentVolumes from directories of the node.
-//!
-//! Not supported yet: CSI, preemption for critical pods, device plugins, and user namespaces.
 
 mod cm;
 pub mod config;
 mod context;
+mod csi;
+mod devices;
 mod events;
 pub mod eviction;
 mod housekeeping;
@@ -22,10 +22,12 @@ mod lifecycle;
 pub mod local_path;
 mod log_rotation;
 pub mod logs;
+mod metrics;
 mod network_hooks;
 mod node;
 mod objects;
 mod pleg;
+mod plugins;
 pub mod pod;
 mod pods;
 mod probe;

@@ -9,6 +9,7 @@
 
 pub mod allocations;
 pub mod cgroups;
+pub mod cpus;
 mod driver;
 pub mod process_cgroups;
 pub mod qos;

@@ -143,6 +143,7 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
             // A change of readiness or pressure is reported at once.
             changed = readiness.changed() => if changed.is_err() { return },
             _ = pressure.changed() => {}
+            () = context.node_changed.notified() => {}
             _ = shutting_down.changed() => {}
             () = tokio::time::sleep(context.config.node_status_update_frequency) => {}
         }

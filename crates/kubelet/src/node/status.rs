@@ -126,7 +126,8 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
 
     let now = context.clock.now();
     let previous = old.conditions.as_deref().unwrap_or_default();
-    NodeStatus {
+    let mut status = NodeStatus {
+        volumes_in_use: context.csi.volumes_in_use(),
         capacity: Some(capacity),
         allocatable: Some(allocatable),
         addresses: Some(addresses),
@@ -145,7 +146,9 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
             restart_all::FEATURE.to_owned(),
         ]),
         ..NodeStatus::default()
-    }
+    };
+    context.devices.add_to_node_status(&mut status);
+    status
 }
 
 /// The reasons why the node is not ready; empty if it is ready.

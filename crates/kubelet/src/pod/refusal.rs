@@ -51,12 +51,6 @@ pub fn of(pod: &Pod, node: &Node) -> Option<Refusal> {
     if let Some(why) = security::sysctls(pod).keys().find_map(|name| forbidden(pod, name, node)) {
         return refusal(Outcome::Fails, "SysctlForbidden", &format!("forbidden sysctl: {why}"));
     }
-    let claims = pod_spec.resource_claims.iter().flatten().next().is_some();
-    if claims || spec::status(pod).extended_resource_claim_status.is_some() {
-        let message = "the pod has resource claims, but this kubelet does not support dynamic resource allocation: \
-         remove the claims, or select a node with another kubelet";
-        return refusal(Outcome::Waits, "FailedPrepareDynamicResources", message);
-    }
     if pod_spec.host_users == Some(false) {
         let message = "spec.hostUsers is false, but this kubelet does not support user namespaces, so root in the \
          pod would be root on the node: remove the field if that is acceptable, or select a node with \
@@ -112,8 +106,6 @@ mod tests {
             (groups("Merge"), false, ""),
             (groups("Strict"), true, ""),
             (groups("Strict"), false, "Fails SupplementalGroupsPolicyNotSupported"),
-            (json!({"resourceClaims": []}), false, ""),
-            (json!({"resourceClaims": [{"name": "gpu"}]}), false, "Waits FailedPrepareDynamicResources"),
         ] {
             let node = Node { strict_groups, ..Node::default() };
             assert_eq!(judge(pod_spec.clone(), &node), expect, "{pod_spec}");

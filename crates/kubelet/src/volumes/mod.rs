@@ -14,6 +14,7 @@ pub(crate) mod pinned_path;
 pub mod remove;
 pub mod setup;
 pub mod size;
+pub mod stats;
 pub mod subpath;
 pub mod tokens;
 pub mod usage;

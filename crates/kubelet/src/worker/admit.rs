@@ -57,6 +57,9 @@ impl Worker {
                 }
             }
         }
+        if standing != AdmissionState::Exempt {
+            self.admit_devices(pod, observed).await?;
+        }
         self.admitted = true;
         Ok(())
     }

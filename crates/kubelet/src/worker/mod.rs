@@ -6,6 +6,7 @@
 
 mod admit;
 mod claims;
+mod devices;
 mod evict;
 mod readiness;
 mod resize;
@@ -197,6 +198,7 @@ impl Worker {
             if self.stage == Stage::Running && (desired.is_ending() || self.verdict.is_some()) {
                 self.stage = Stage::Terminating;
             }
+            let started = Instant::now();
             let step = match self.stage {
                 Stage::Running => match &desired.shutdown {
                     Some(order) => self.suspend(&desired, order).await,
@@ -205,6 +207,7 @@ impl Worker {
                 Stage::Terminating => self.terminate(&desired).await,
                 Stage::Terminated => self.finish(&desired).await,
             };
+            self.context.metrics.observe_sync(spec::uid(&desired.pod), started.elapsed());
             failures = if matches!(step, Step::Failed) { failures.saturating_add(1) } else { 0 };
             let wait = match step {
                 Step::Failed if failures <= QUICK_RETRIES => RETRY,
@@ -257,11 +260,13 @@ impl Worker {
         });
         let mut shown = status::to_publish(pod, &old, &new, observed);
         self.mark_disruption(&mut shown);
+        self.show_devices(pod, &mut shown);
         if spec::is_terminal(shown.phase.as_deref()) {
             // Release the resources before the scheduler sees the status and binds the next pod.
             self.context.allocations.release(spec::uid(pod));
         }
         self.context.terminations.count(&old, &shown);
+        self.context.metrics.observe_status(pod, &old, &shown, self.context.clock.now());
         *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = shown.clone();
         self.writer.write(shown);
         new

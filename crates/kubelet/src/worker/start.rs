@@ -101,6 +101,7 @@ impl Worker {
             return Ok(done);
         }
 
+        self.prepare_devices(pod).await?;
         let sandbox = self.sandbox_config(pod, plan.create_sandbox.unwrap_or_else(|| attempt(observed)))?;
         let (mut sandbox_id, mut ips) =
             (plan.sandbox_id.clone().unwrap_or_default(), observed.ips().to_vec());
@@ -368,6 +369,7 @@ impl Worker {
                 target,
             },
         )?;
+        self.add_devices(pod, container, &mut config).await?;
         for name in ["cpu", "memory"] {
             if !context.cgroups.has_controller(name) && resources::limit_in(pod, container, name) > 0 {
                 let message =

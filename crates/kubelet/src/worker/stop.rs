@@ -255,15 +255,11 @@ impl Worker {
     /// Removes the volumes and the cgroup of a pod whose containers have exited.
     async fn clean(&mut self, pod: &Pod) -> Result<(), String> {
         let uid = spec::uid(pod);
-        self.volumes.clear();
-        self.claims.clear();
         self.context.tokens.forget(uid);
         self.context.objects.unregister(pod);
         self.context.allocations.release(uid);
-        let dir = self.context.pod_dir(uid);
-        for part in ["volume-subpaths", "volumes"] {
-            self.teardown(dir.join(part)).await?;
-        }
+        let (devices, volumes) = (self.release_devices(pod).await, self.release_volumes(pod).await);
+        devices.and(volumes)?;
         self.context.cgroups.remove(&self.context.cgroups.tree().pod(pod)).await
     }
 

@@ -162,6 +162,17 @@ impl Worker {
         .await
     }
 
+    /// Removes the volumes of a pod whose containers have exited. Called until it succeeds.
+    pub(super) async fn release_volumes(&mut self, pod: &Pod) -> Result<(), String> {
+        self.volumes.clear();
+        self.claims.clear();
+        let dir = self.context.pod_dir(spec::uid(pod));
+        for part in ["volume-subpaths", "volumes"] {
+            self.teardown(dir.join(part)).await?;
+        }
+        Ok(())
+    }
+
     /// See [`setup::teardown`].
     pub(super) async fn teardown(&self, dir: PathBuf) -> Result<(), String> {
         self.on_disk(move || setup::teardown(&dir)).await

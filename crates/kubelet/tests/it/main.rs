@@ -2,8 +2,10 @@
 
 mod api;
 mod faults;
+mod metrics;
 mod node;
 mod reservations;
+mod resources;
 mod stop_pods;
 mod volumes;
 

@@ -1,0 +1,1 @@
+//! CSI volumes, with a driver of our own.

@@ -1,0 +1,1 @@
+//! Device plugins and DRA drivers of our own.

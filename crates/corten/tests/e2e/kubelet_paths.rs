@@ -1,0 +1,1 @@
+//! Upstream's paths below `/var/lib/kubelet`, and mount propagation.

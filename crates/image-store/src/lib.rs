@@ -1,0 +1,1 @@
+//! Images for the built-in container runtime: pulls, imports, and root file systems.

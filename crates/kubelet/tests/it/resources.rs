@@ -1,0 +1,1 @@
+//! Huge pages, exclusive CPUs, preemption and credential providers.

@@ -1,0 +1,1 @@
+//! The APIs for devices: device plugins, DRA drivers and pod resources.

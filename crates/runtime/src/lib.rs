@@ -1,0 +1,3 @@
+//! The built-in container runtime.
+
+pub mod network;

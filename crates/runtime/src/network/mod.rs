@@ -1,0 +1,1 @@
+//! Connects pods to the network.
