@@ -26,6 +26,10 @@ pub struct Amounts {
     pub available: u64,
 }
 
+/// The volumes that are measured, with their last results.
+#[derive(Default)]
+pub(crate) struct StatsCache {}
+
 /// Returns within a bounded time, even if a driver or a disk hangs.
 pub(crate) async fn read(_context: &std::sync::Arc<Context>) -> Vec<VolumeStats> {
     Vec::new()
