@@ -64,6 +64,7 @@ pub struct Context {
     pub cgroups: CgroupManager,
     pub cpus: crate::cm::cpus::CpuManager,
     pub csi: crate::csi::Csi,
+    pub volume_stats: crate::volumes::stats::StatsCache,
     pub devices: crate::devices::Devices,
     pub metrics: crate::metrics::Metrics,
     /// Makes the node status be computed now.

@@ -1,6 +1,6 @@
 //! Records Events about pods, containers and the node, with upstream's reasons.
 
-use api::core::v1::{ObjectReference, Pod};
+use api::core::v1::{ObjectReference, PersistentVolumeClaim, Pod};
 use client::{EventType, Recorder};
 
 use crate::pod::spec;
@@ -39,6 +39,11 @@ impl Events {
         let mut about = client::reference(pod);
         about.field_path = Some(spec::field_path(pod, container));
         self.record(about, warning, reason, message);
+    }
+
+    /// Records an event about a PersistentVolumeClaim.
+    pub fn claim(&self, claim: &PersistentVolumeClaim, warning: bool, reason: &str, message: &str) {
+        self.record(client::reference(claim), warning, reason, message);
     }
 
     /// Records an event about the node.

@@ -140,6 +140,7 @@ impl Kubelet {
             cgroups,
             cpus: crate::cm::cpus::CpuManager::new(&config).map_err(Error::Machine)?,
             csi: crate::csi::Csi::new(&config),
+            volume_stats: Default::default(),
             devices: crate::devices::Devices::new(&config),
             metrics: Default::default(),
             node_changed: Default::default(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use api::core::v1::Node;
 use apimachinery::clock::Entropy;
-use client::{Client, Informer, ListParams};
+use client::{Client, Event, Informer, ListParams};
 use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
@@ -62,6 +62,11 @@ impl NodeCache {
     /// Watches until `shutdown`.
     pub async fn follow(&self, shutdown: CancellationToken) {
         self.informer.run(shutdown).await;
+    }
+
+    /// See [`Informer::add_handler`].
+    pub fn add_handler(&self, handler: impl FnMut(&Event<Node>) + Send + 'static) {
+        self.informer.add_handler(handler);
     }
 
     /// The Node as last seen by the watch.
