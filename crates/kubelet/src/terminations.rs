@@ -1,14 +1,20 @@
 //! Counts container terminations for `kubelet_terminated_containers_total`.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
-
 use api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};
-use exposition::Samples;
 
-/// Counters by the labels of their series.
-#[derive(Default)]
-pub struct Terminations(Mutex<BTreeMap<String, u64>>);
+use crate::metrics::family::Counter;
+
+pub struct Terminations(Counter<3>);
+
+impl Default for Terminations {
+    fn default() -> Terminations {
+        Terminations(Counter::new(
+            "kubelet_terminated_containers_total",
+            "Cumulative number of container terminations.",
+            ["container_type", "exit_code", "reason"],
+        ))
+    }
+}
 
 fn end(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     status.state.as_ref()?.terminated.as_ref()
@@ -27,27 +33,14 @@ impl Terminations {
                 if old.iter().flatten().any(|before| before.name == status.name && end(before).is_some()) {
                     continue;
                 }
-                let (code, reason) =
-                    (ended.exit_code.to_string(), ended.reason.as_deref().unwrap_or_default());
-                let of = exposition::labels(&[
-                    ("container_type", sort),
-                    ("exit_code", code.as_str()),
-                    ("reason", reason),
-                ]);
-                *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(of).or_default() += 1;
+                let reason = ended.reason.as_deref().unwrap_or_default();
+                self.0.add([sort, &ended.exit_code.to_string(), reason], 1);
             }
         }
     }
 
     pub fn write(&self, page: &mut String) {
-        let mut family = Samples::counter(
-            page,
-            "kubelet_terminated_containers_total",
-            "Cumulative number of container terminations.",
-        );
-        for (of, count) in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter() {
-            family.series(of, count);
-        }
+        self.0.write(page);
     }
 }
 

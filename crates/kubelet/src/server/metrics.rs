@@ -29,6 +29,7 @@ pub async fn respond(shared: &ServerState) -> Response<Body> {
     Samples::gauge(&mut out, "kubelet_node_name", "1, with the node's name as a label.")
         .sample(&[("node", &shared.context.config.node_name)], 1);
     shared.context.terminations.write(&mut out);
+    shared.context.metrics.write(&mut out);
     out += &shared.context.more_metrics.read().await;
     full(StatusCode::OK, TEXT, out)
 }
