@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
@@ -76,12 +77,19 @@ impl Error {
     }
 }
 
+/// Is told of each call that has ended, for metrics.
+pub trait Observer: std::fmt::Debug + Send + Sync {
+    /// `call` is the name of the gRPC method.
+    fn observe(&self, call: &'static str, duration: Duration, is_error: bool);
+}
+
 /// A client for the runtime service and the image service of one runtime. It is cheap to clone. Both services
 /// share one connection, which is opened at the first call and reopened after a failure.
 #[derive(Debug, Clone)]
 pub struct Client {
     path: PathBuf,
     timeout: Duration,
+    observer: Option<Arc<dyn Observer>>,
     runtime: RuntimeServiceClient<Transport>,
     image: ImageServiceClient<Transport>,
     events: EventsClient<Transport>,
@@ -169,6 +177,7 @@ impl Client {
         Client {
             path,
             timeout: DEFAULT_TIMEOUT,
+            observer: None,
             runtime: RuntimeServiceClient::new(channel.clone())
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE),
@@ -193,6 +202,16 @@ impl Client {
         Client { timeout, ..self }
     }
 
+    pub fn with_observer(self, observer: Arc<dyn Observer>) -> Client {
+        Client { observer: Some(observer), ..self }
+    }
+
+    fn observe(&self, call: &'static str, started: Instant, is_error: bool) {
+        if let Some(observer) = &self.observer {
+            observer.observe(call, started.elapsed(), is_error);
+        }
+    }
+
     /// The path of the socket.
     pub fn path(&self) -> &Path {
         &self.path
@@ -204,7 +223,10 @@ impl Client {
         timeout: Duration,
         rpc: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, Error> {
-        match tokio::time::timeout(timeout, rpc).await {
+        let started = Instant::now();
+        let result = tokio::time::timeout(timeout, rpc).await;
+        self.observe(call, started, !matches!(result, Ok(Ok(_))));
+        match result {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => Err(self.explain(call, status).await),
             Err(_) => Err(Error::Timeout { call, seconds: timeout.as_secs() }),
@@ -525,7 +547,10 @@ impl Client {
         sandbox_config: Option<v1::PodSandboxConfig>,
     ) -> Result<String, Error> {
         let request = v1::PullImageRequest { image: Some(spec(image)), auth, sandbox_config };
-        match self.image().pull_image(request).await {
+        let started = Instant::now();
+        let result = self.image().pull_image(request).await;
+        self.observe("PullImage", started, result.is_err());
+        match result {
             Ok(answer) => Ok(answer.into_inner().image_ref),
             Err(status) => Err(self.explain("PullImage", status).await),
         }

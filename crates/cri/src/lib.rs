@@ -13,7 +13,7 @@ mod image_tool;
 mod kind;
 mod transport;
 
-pub use client::{Client, DEFAULT_TIMEOUT, Download, Error, Events, Exits};
+pub use client::{Client, DEFAULT_TIMEOUT, Download, Error, Events, Exits, Observer};
 pub use kind::RuntimeKind;
 pub use tonic::Code;
 pub use transport::Handler;
