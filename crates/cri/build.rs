@@ -2,7 +2,8 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
-    let files = protox::compile(["proto/api.proto", "proto/content.proto", "proto/events.proto"], ["proto"])?;
+    let sources = ["api", "content", "events", "image_tools"].map(|name| format!("proto/{name}.proto"));
+    let files = protox::compile(sources, ["proto"])?;
     tonic_prost_build::configure()
         .generate_default_stubs(true)
         .build_transport(false)

@@ -1,18 +1,22 @@
 //! The CRI client: thin, typed gRPC calls, each with a timeout.
 
+mod image_tools;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use tokio::net::UnixStream;
+use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::content_v1::{self, content_client::ContentClient};
 use crate::events_v1::{self, events_client::EventsClient};
+use crate::image_tools::image_tools_client::ImageToolsClient;
 use crate::kind::{RuntimeKind, corrected_code, streaming_url};
 use crate::transport::Transport;
 use crate::v1;
@@ -94,6 +98,7 @@ pub struct Client {
     image: ImageServiceClient<Transport>,
     events: EventsClient<Transport>,
     content: ContentClient<Transport>,
+    image_tools: ImageToolsClient<Transport>,
 }
 
 /// The progress of a layer or manifest that containerd is downloading, in bytes.
@@ -183,6 +188,7 @@ impl Client {
                 .max_encoding_message_size(MAX_MESSAGE),
             events: EventsClient::new(channel.clone()),
             content: ContentClient::new(channel.clone()),
+            image_tools: ImageToolsClient::new(channel.clone()),
             image: ImageServiceClient::new(channel)
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE),
@@ -558,6 +564,9 @@ impl Client {
 
     /// The unfinished downloads of all pulls, by name; an error with runtimes other than containerd.
     pub async fn downloads(&self) -> Result<BTreeMap<String, Download>, Error> {
+        if self.kind().await? == RuntimeKind::Corten {
+            return self.own_downloads().await;
+        }
         let mut request = tonic::Request::new(content_v1::ListStatusesRequest::default());
         let namespace = tonic::metadata::MetadataValue::from_static(CONTAINERD_NAMESPACE);
         request.metadata_mut().insert("containerd-namespace", namespace);
@@ -585,6 +594,10 @@ impl Client {
     /// keeps its files in the page cache for half a minute. After a power loss they would stay empty
     /// permanently.
     pub async fn sync_images(&self) {
+        // Its images are durable before they are listed.
+        if matches!(self.kind().await, Ok(RuntimeKind::Corten)) {
+            return;
+        }
         let info = self
             .image_fs_info()
             .await

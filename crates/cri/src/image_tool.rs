@@ -21,7 +21,7 @@ impl ImageTool {
         match runtime {
             RuntimeKind::Docker => Some(ImageTool::Docker),
             RuntimeKind::CriO => Some(ImageTool::Podman),
-            RuntimeKind::Containerd | RuntimeKind::Other => None,
+            RuntimeKind::Corten | RuntimeKind::Containerd | RuntimeKind::Other => None,
         }
     }
 

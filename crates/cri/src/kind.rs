@@ -5,6 +5,8 @@ use tonic::Code;
 /// A runtime, as told by the name in its `Version` response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuntimeKind {
+    /// The built-in runtime.
+    Corten,
     Containerd,
     CriO,
     /// Docker Engine or Mirantis Container Runtime, behind cri-dockerd.
@@ -15,6 +17,7 @@ pub enum RuntimeKind {
 impl RuntimeKind {
     pub fn of(runtime_name: &str) -> RuntimeKind {
         match runtime_name {
+            "corten" => RuntimeKind::Corten,
             "containerd" => RuntimeKind::Containerd,
             "cri-o" => RuntimeKind::CriO,
             "docker" => RuntimeKind::Docker,

@@ -24,6 +24,12 @@ pub mod v1 {
     tonic::include_proto!("runtime.v1");
 }
 
+/// The image calls of Corten's own runtime, generated from `proto/image_tools.proto`.
+#[allow(missing_docs, clippy::all, reason = "generated code")]
+pub mod image_tools {
+    tonic::include_proto!("corten.runtime.v1");
+}
+
 /// containerd's content store, generated from `proto/content.proto`.
 #[allow(missing_docs, clippy::all, reason = "generated code")]
 pub(crate) mod content_v1 {

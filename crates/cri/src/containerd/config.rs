@@ -85,7 +85,7 @@ impl std::fmt::Debug for Credentials {
 pub struct Runtime {
     /// Handler name, as RuntimeClass objects use it.
     pub name: String,
-    /// `runc`, `crun` or a path.
+    /// `runc`, `crun` or a path; or the type of a shim, such as `io.containerd.runsc.v1`.
     pub binary: String,
 }
 
@@ -211,6 +211,10 @@ impl Config {
             set(&containerd, "default_runtime_name", first.name.as_str().into());
         }
         for Runtime { name, binary } in &self.runtimes {
+            if binary.starts_with("io.containerd.") {
+                set(&[&RUNTIMES[..], &[name]].concat(), "runtime_type", binary.as_str().into());
+                continue;
+            }
             set(&[&RUNTIMES[..], &[name]].concat(), "runtime_type", "io.containerd.runc.v2".into());
             set(&[&RUNTIMES[..], &[name, "options"]].concat(), "BinaryName", binary.as_str().into());
         }

@@ -93,6 +93,11 @@ impl DropIn {
         value_at(&self.table, &["proxy_plugins", name]).is_some()
     }
 
+    /// Whether the file configures the runtime handler with this name.
+    pub fn has_runtime(&self, name: &str) -> bool {
+        value_at(&self.table, &[&RUNTIMES[..], &[name]].concat()).is_some()
+    }
+
     /// Merges this drop-in into `file`. Tables are merged, plugin lists are extended, and all other values
     /// are replaced.
     pub(super) fn merge_into(&self, file: &mut Table) {

@@ -64,6 +64,14 @@ impl Images {
             path: path.to_owned(),
             source,
         })?;
+        if kind == RuntimeKind::Corten {
+            let imported =
+                client.import_archive(file, read).await.map_err(|error| fail(error.to_string()))?;
+            return imported.map_err(|error| match error {
+                crate::Error::Call { message, .. } => fail(message),
+                other => other.into(),
+            });
+        }
         let tool = ImageTool::of(kind);
         let mut command = match tool {
             Some(tool) => {
@@ -100,6 +108,16 @@ impl Images {
         Ok(names)
     }
 
+    /// Writes one of containerd's images, for this machine's platform, to the archive `file`.
+    pub async fn export(&self, names: &[String], file: &Path) -> Result<(), Error> {
+        let output = self.command().args(["images", "export"]).arg(file).args(names).output().await;
+        let output = output.map_err(|error| self.not_started(error))?;
+        if !output.status.success() {
+            return Err(Error::Failed(complaint(&String::from_utf8_lossy(&output.stderr)).to_owned()));
+        }
+        Ok(())
+    }
+
     /// `ctr` with the arguments for importing its standard input.
     async fn import_command(&self, client: &Client) -> Result<Command, Error> {
         let mut command = self.command();
@@ -119,6 +137,7 @@ impl Images {
     pub async fn untag(&self, client: &Client, name: &str) -> Result<(), Error> {
         match client.kind().await? {
             RuntimeKind::Containerd => {}
+            RuntimeKind::Corten => return Ok(client.untag(name).await?),
             RuntimeKind::CriO => return Ok(client.remove_image(name).await?),
             RuntimeKind::Docker => {
                 ImageTool::Docker.check_store(client).await?;

@@ -7,7 +7,7 @@ pub fn log(runtime: RuntimeKind) -> &'static str {
         RuntimeKind::Containerd => "the runtime's log (journalctl -u containerd)",
         RuntimeKind::CriO => "the runtime's log (journalctl -u crio)",
         RuntimeKind::Docker => "the runtime's log (journalctl -u cri-docker -u docker)",
-        RuntimeKind::Other => "the runtime's log",
+        RuntimeKind::Corten | RuntimeKind::Other => "the runtime's log",
     }
 }
 
@@ -18,7 +18,7 @@ pub fn pause_image_setting(runtime: RuntimeKind) -> &'static str {
         }
         RuntimeKind::CriO => "CRI-O's configuration (pause_image in /etc/crio/crio.conf.d)",
         RuntimeKind::Docker => "cri-dockerd's --pod-infra-container-image",
-        RuntimeKind::Other => "the runtime's configuration",
+        RuntimeKind::Corten | RuntimeKind::Other => "the runtime's configuration",
     }
 }
 
@@ -27,6 +27,7 @@ pub fn cni_settings(runtime: RuntimeKind) -> [&'static str; 2] {
     match runtime {
         RuntimeKind::CriO => ["CRI-O's network_dir", "its plugin_dirs"],
         RuntimeKind::Docker => ["cri-dockerd's --cni-conf-dir", "its --cni-bin-dir"],
+        RuntimeKind::Corten => ["the --cni-conf-dir of corten runtime", "its --cni-bin-dir"],
         RuntimeKind::Containerd | RuntimeKind::Other => {
             ["the runtime's CNI configuration directory", "its plugin directory"]
         }
