@@ -1,1 +1,166 @@
-//! Connects pods to the network.
+//! Connects pods to the network that the first file of the CNI configuration directory describes.
+//!
+//! Corten's own file names the reference plugins `bridge`, `host-local` and `portmap`. Their work is done in
+//! this process ([`bridge`], [`leases`], [`host_ports`]), with `host-local`'s lease files, so that a node can
+//! change between this runtime and containerd. Any other file's plugins are run as programs ([`plugins`]).
+
+mod attachment;
+mod bridge;
+mod conflist;
+mod host_ports;
+mod leases;
+mod plugins;
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use cri::v1::PodSandboxConfig;
+use linux::netns::Namespace;
+use tokio::sync::Mutex;
+
+use attachment::{Attachment, Attachments};
+use conflist::BridgeNetwork;
+
+/// The pod's interface.
+const INTERFACE: &str = "eth0";
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    pub conf_dir: PathBuf,
+    /// Where CNI plugins are looked for, in this order.
+    pub bin_dirs: Vec<PathBuf>,
+    /// Holds a file for each connected pod. It must survive a reboot, or the pods' addresses stay in use.
+    pub state_dir: PathBuf,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{}", .0.chain())]
+    Kernel(#[from] linux::Error),
+    #[error("{0}")]
+    Configuration(String),
+    #[error("no IP addresses available in range {0}")]
+    NoAddress(ipnet::IpNet),
+    #[error("invalid host port: {0}")]
+    HostPort(String),
+    #[error("CNI plugin {plugin} failed ({command}): {message}")]
+    Plugin { plugin: String, command: &'static str, message: String },
+}
+
+/// An error on `path`, for `map_err`.
+fn file_error<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -> Error + 'a {
+    move |error| linux::Error::new(format!("{doing} {}", path.display()), error).into()
+}
+
+pub struct Network {
+    config: Config,
+    attachments: Attachments,
+    /// Held while the table of host ports is computed and written.
+    host_ports: Mutex<()>,
+}
+
+impl Network {
+    pub fn new(config: Config) -> Network {
+        Network { attachments: Attachments::new(&config.state_dir), host_ports: Mutex::default(), config }
+    }
+
+    /// Why pods cannot be connected yet.
+    pub fn status(&self) -> Result<(), String> {
+        conflist::load(&self.config.conf_dir).map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Connects the namespace, and returns its addresses. After an error nothing is left to clean up, unless a
+    /// plugin also fails to undo its work; [`Network::detach`] then tries again.
+    pub async fn attach(
+        &self,
+        sandbox_id: &str,
+        netns: &Path,
+        config: &PodSandboxConfig,
+    ) -> Result<Vec<IpAddr>, Error> {
+        let mut attachment = Attachment::new(conflist::load(&self.config.conf_dir)?, config)?;
+        // First, so that a crash at any later point leaves what `detach` needs.
+        self.attachments.save(sandbox_id, &attachment)?;
+        if let Err(error) = self.connect(sandbox_id, netns, &mut attachment).await {
+            if let Err(error) = self.detach(sandbox_id, Some(netns)).await {
+                tracing::warn!(sandbox_id, "undoing a failed network setup: {error}");
+            }
+            return Err(error);
+        }
+        Ok(attachment.ips)
+    }
+
+    async fn connect(&self, id: &str, netns: &Path, attachment: &mut Attachment) -> Result<(), Error> {
+        let namespace = Namespace::open(netns)?;
+        let inside = bridge::enter(&namespace)?;
+        inside.set_up(inside.expect_link("lo").await?.index).await?;
+        let Some(network) = attachment.network.as_bridge() else {
+            let call = plugins::Call { id, netns: Some(netns), bin_dirs: &self.config.bin_dirs };
+            let result = call.add(attachment).await?;
+            (attachment.ips, attachment.result) = (plugins::addresses(&result), Some(result));
+            self.attachments.save(id, attachment)?;
+            if attachment.ips.is_empty() {
+                let name = attachment.network.name();
+                return Err(Error::Configuration(format!(
+                    "the CNI network {name} gave the pod no IP address"
+                )));
+            }
+            return Ok(());
+        };
+        attachment.ips = leases::allocate(&network, id)?;
+        bridge::connect(&network, id, &namespace, &inside, &attachment.ips).await?;
+        if !attachment.ports.is_empty() {
+            self.attachments.save(id, attachment)?;
+            self.write_host_ports(&network, None).await?;
+            host_ports::forget_flows(&attachment.ports).await;
+        }
+        Ok(())
+    }
+
+    /// Disconnects a sandbox and frees its addresses. `netns` is `None` if the namespace is gone. Succeeds if
+    /// the sandbox is not connected.
+    pub async fn detach(&self, sandbox_id: &str, netns: Option<&Path>) -> Result<(), Error> {
+        let current = || conflist::load(&self.config.conf_dir).ok().map(Attachment::without_pod);
+        let attachment = match self.attachments.load(sandbox_id)? {
+            attachment::Record::Missing => return Ok(()),
+            attachment::Record::Damaged => current(),
+            attachment::Record::Whole(attachment) => Some(*attachment),
+        };
+        if let Some(attachment) = attachment {
+            match attachment.network.as_bridge() {
+                Some(network) => {
+                    if !attachment.ports.is_empty() {
+                        self.write_host_ports(&network, Some(sandbox_id)).await?;
+                        host_ports::forget_flows(&attachment.ports).await;
+                    }
+                    bridge::disconnect(sandbox_id).await?;
+                    leases::release(&network, sandbox_id)?;
+                }
+                None => {
+                    let call = plugins::Call { id: sandbox_id, netns, bin_dirs: &self.config.bin_dirs };
+                    call.delete(&attachment).await?;
+                }
+            }
+        }
+        self.attachments.remove(sandbox_id)
+    }
+
+    /// Writes the table of all host ports, without those of `leaving`.
+    async fn write_host_ports(&self, network: &BridgeNetwork, leaving: Option<&str>) -> Result<(), Error> {
+        let _turn = self.host_ports.lock().await;
+        let mut all = self.attachments.list();
+        all.retain(|(_, it)| it.network.as_bridge().is_some_and(|other| other.bridge == network.bridge));
+        let (gone, staying): (Vec<_>, Vec<_>) = all.into_iter().partition(|(id, _)| Some(&**id) == leaving);
+        let pods = staying.iter().map(|(_, pod)| (&pod.ips[..], &pod.ports[..]));
+        host_ports::write(&network.bridge, &host_ports::plan(pods)).await?;
+        // Before the next writer reads the files, or it would bring these ports back.
+        gone.into_iter()
+            .try_for_each(|(id, pod)| self.attachments.save(&id, &Attachment { ports: Vec::new(), ..pod }))
+    }
+}
+
+/// Removes the nftables table that has the host ports of pods on `bridge`. Call it when no pod is left.
+pub async fn remove_host_ports(bridge: &str) -> Result<(), Error> {
+    host_ports::remove(bridge).await
+}
