@@ -100,6 +100,14 @@ pub struct NodeOptions {
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_local_storage_path: Option<PathBuf>,
+    /// Add a runtime handler for RuntimeClasses. runc, crun, nvidia and runsc are found on PATH
+    #[arg(long, value_name = "NAME=PROGRAM")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub runtime_handler: Vec<String>,
+    /// The runtime handler of pods without a RuntimeClass, such as nvidia
+    #[arg(long, value_name = "NAME")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_runtime: Option<String>,
     /// The snapshotter of containerd [default: overlayfs, or native where that cannot be mounted]
     #[arg(long, value_name = "NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]

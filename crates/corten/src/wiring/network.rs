@@ -118,6 +118,9 @@ pub async fn start(
     } else {
         status.report(Part::NodeRoutes, None);
     }
+    if let Some(admin) = &admin {
+        super::runtime::create_classes(settings, &informers.get(), admin.client.clone(), parts);
+    }
     let (gateway_sender, gateways) = tokio::sync::watch::channel(Vec::new());
     let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateways, metrics };
     traffic::start(directory, settings, node, world, parts)?;

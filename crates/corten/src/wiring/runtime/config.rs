@@ -5,9 +5,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use cri::containerd::{Config, DropIn, Hosts, snapshotter};
+use cri::containerd::{Config, DropIn, Hosts, Runtime, snapshotter};
 
-use super::{PAUSE, registries};
+use super::{PAUSE, handlers, registries};
 use crate::cluster::directory::Settings;
 use crate::cluster::options::NodeOptions;
 use crate::cluster::problems::Problem;
@@ -35,6 +35,7 @@ pub fn plan(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> Re
         );
     }
     config.drop_ins = read_drop_ins(directory)?;
+    add_handlers(&mut config, node)?;
     let (registries, exposure) = registries::load(directory, node, mirrors)?;
     config.credentials = registries.credentials;
 
@@ -55,6 +56,24 @@ pub fn plan(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> Re
     Ok(Plan { config, hosts: registries.hosts, problems: exposure.into_iter().chain(fallback).collect() })
 }
 
+/// Adds the node's handlers, except those that a drop-in configures.
+fn add_handlers(config: &mut Config, node: &NodeOptions) -> Result<()> {
+    let found = handlers::find(node)?;
+    let is_in_drop_in = |name: &str| config.drop_ins.iter().any(|drop_in| drop_in.has_runtime(name));
+    let default = handlers::requested_default(node, |name| {
+        found.contains_key(name) && !is_in_drop_in(name) || name == "runc"
+    })?;
+    for (name, program) in found.into_iter().filter(|(name, _)| !is_in_drop_in(name)) {
+        // gVisor's own shim reports its OOM kills and statistics.
+        let has_shim = name == "runsc" && linux::program::find("containerd-shim-runsc-v1").is_some();
+        let binary = if has_shim { "io.containerd.runsc.v1".into() } else { program.display().to_string() };
+        config.runtimes.retain(|runtime| runtime.name != name);
+        config.runtimes.push(Runtime { name, binary });
+    }
+    config.runtimes.sort_by_key(|runtime| runtime.name != default.unwrap_or("runc"));
+    Ok(())
+}
+
 /// The containerd configurations for stopping pods: with the drop-ins, if there are any, and without, so that
 /// a mistake in them never blocks a teardown.
 pub fn teardown_configs(directory: &Directory, settings: &Settings) -> (Option<Config>, Config) {
@@ -62,10 +81,15 @@ pub fn teardown_configs(directory: &Directory, settings: &Settings) -> (Option<C
     choose_cni(&mut plain, settings);
     plain.systemd_cgroup = crate::wiring::cgroups::uses_systemd(settings);
     plain.snapshotter = snapshotter::in_use(&plain).unwrap_or_else(|| NATIVE.to_owned());
+    // Without its handler containerd still kills a container, so a program that is gone is no obstacle.
+    let _ = add_handlers(&mut plain, &settings.node);
     let drop_ins = read_drop_ins(directory).ok().filter(|drop_ins| !drop_ins.is_empty());
     let full = drop_ins.map(|drop_ins| {
         let snapshotter = given(&settings.node.snapshotter).unwrap_or(&plain.snapshotter).to_owned();
-        Config { drop_ins, snapshotter, ..plain.clone() }
+        let mut runtimes = plain.runtimes.clone();
+        runtimes
+            .retain(|it| it.name == "runc" || !drop_ins.iter().any(|drop_in| drop_in.has_runtime(&it.name)));
+        Config { drop_ins, snapshotter, runtimes, ..plain.clone() }
     });
     (full, plain)
 }

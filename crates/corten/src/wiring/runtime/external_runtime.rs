@@ -23,6 +23,8 @@ const RETRY: Duration = Duration::from_secs(1);
 pub fn refuse_containerd_flags(node: &NodeOptions) -> Result<()> {
     for (flag, is_given) in [
         ("--snapshotter", given(&node.snapshotter).is_some()),
+        ("--runtime-handler", node.runtime_handler.iter().any(|flag| !flag.is_empty())),
+        ("--default-runtime", given(&node.default_runtime).is_some()),
         ("--pause-image", given(&node.pause_image).is_some()),
         ("--private-registry", node.private_registry.as_ref().is_some_and(|it| !it.as_os_str().is_empty())),
     ] {

@@ -6,6 +6,7 @@ mod cni_directories;
 mod cni_file;
 mod config;
 mod external_runtime;
+mod handlers;
 mod registries;
 mod remedies;
 mod trial_sandbox;
@@ -30,6 +31,9 @@ use crate::cluster::{Directory, preflight};
 
 /// The pause image, which holds a pod's namespaces open. Corten builds it at the first start.
 pub const PAUSE: &str = "corten.local/pause:1";
+
+/// That of upstream's kubelet. It is below every pod's, so the kernel kills pods before it kills Corten.
+const OOM_SCORE: i32 = -999;
 
 /// The container runtime of a node that is starting.
 pub struct Runtime {
@@ -79,6 +83,8 @@ pub fn problems(directory: &Directory, settings: Option<&Settings>) -> Vec<Probl
 /// Starts containerd, unless another runtime is given.
 pub fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Result<Runtime> {
     cni::sweep(&cni_config(directory, settings));
+    // It fails without CAP_SYS_RESOURCE, as in most containers.
+    let can_lower_oom_score = linux::process::set_oom_score_adj(None, OOM_SCORE).is_ok();
     if let Some(endpoint) = &settings.container_runtime_endpoint {
         external_runtime::refuse_containerd_flags(&settings.node)?;
         return Ok(Runtime { client: cri::Client::lazy(endpoint)?, own: None, parts: parts.clone() });
@@ -88,6 +94,7 @@ pub fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Resul
     let config::Plan { mut config, hosts, mut problems } =
         config::plan(directory, &settings.node, &settings.registry_mirrors)?;
     config::choose_cni(&mut config, settings);
+    config.restrict_oom_score_adj = !can_lower_oom_score;
     if !settings.has_own_pod_network() {
         link_reference_plugins(&config.cni_bin_dir)?;
     }
@@ -101,6 +108,18 @@ pub fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Resul
     let shutdown = parts.shutdown.clone();
     parts.spawn_vital("running containerd", async move { Ok(containerd.run(shutdown).await?) });
     Ok(Runtime { client: handle.client(), own: Some(OwnContainerd { handle, config }), parts: parts.clone() })
+}
+
+/// Creates the RuntimeClasses of the well-known handlers.
+pub fn create_classes(
+    settings: &Settings,
+    nodes: &client::Informer<api::core::v1::Node>,
+    admin: client::Client,
+    parts: &Parts,
+) {
+    // Another runtime has its own handlers.
+    let own = handlers::find(&settings.node).ok().filter(|_| settings.container_runtime_endpoint.is_none());
+    handlers::create_classes(own.unwrap_or_default().into_keys().collect(), nodes, admin, parts);
 }
 
 /// Links the reference plugins that `folder` lacks from where the distribution has them: containerd needs
