@@ -10,7 +10,9 @@ use api::core::v1::Taint;
 use tls::HandshakeOptions;
 
 pub use crate::cm::CgroupDriver;
+pub use crate::cm::cpus::settings::CpuManagerSettings;
 pub use crate::cm::swap::SwapBehavior;
+pub use crate::cm::userns::DEFAULT_IDS_PER_POD;
 pub use crate::eviction::settings::{Eviction, Signal, SignalValues, Threshold};
 pub use crate::images::access::plan::Verification;
 pub use crate::images::gc::plan::ImageGc;
@@ -75,6 +77,9 @@ pub struct Config {
     /// The cgroup for the processes of the root cgroup; empty for none.
     pub system_cgroups: String,
     pub swap_behavior: SwapBehavior,
+    pub cpu_manager: CpuManagerSettings,
+    /// How many user and group IDs a pod with a user namespace gets (`userNamespaces.idsPerPod`).
+    pub ids_per_pod: u32,
     pub shutdown: GracefulShutdown,
     /// Whether the kubelet creates QoS and pod cgroups (`cgroupsPerQOS`).
     pub cgroups_per_qos: bool,
@@ -169,6 +174,8 @@ impl Config {
             kubelet_cgroups: String::new(),
             system_cgroups: String::new(),
             swap_behavior: SwapBehavior::default(),
+            cpu_manager: CpuManagerSettings::default(),
+            ids_per_pod: DEFAULT_IDS_PER_POD,
             shutdown: GracefulShutdown::default(),
             cgroups_per_qos: true,
             cpu_cfs_quota: true,

@@ -63,6 +63,8 @@ pub struct Context {
     pub terminations: Terminations,
     pub cgroups: CgroupManager,
     pub cpus: crate::cm::cpus::CpuManager,
+    pub huge_pages: crate::cm::hugepages::HugePages,
+    pub user_namespaces: crate::cm::userns::UserNamespaces,
     pub csi: crate::csi::Csi,
     pub volume_stats: crate::volumes::stats::StatsCache,
     pub devices: crate::devices::Devices,
@@ -106,8 +108,26 @@ impl Context {
         crate::volumes::pod_dir(&self.config.root_dir, uid)
     }
 
-    /// Adapts a container's limits to this node's cgroup controllers, and limits its swap.
+    /// The configured behaviour, if this node can limit swap by itself.
+    pub fn swap_behavior(&self) -> swap::SwapBehavior {
+        match self.cgroups.swap_accounting() {
+            Some(linux::cgroup::Version::V2) => self.config.swap_behavior,
+            _ => swap::SwapBehavior::NoSwap,
+        }
+    }
+
+    /// Whether a pod's cgroup gets a CFS quota. It would throttle exclusive CPUs for no gain.
+    pub fn limits_pod_cpu(&self, pod: &Pod) -> bool {
+        self.config.cpu_cfs_quota && !self.cpus.has_exclusive(spec::uid(pod))
+    }
+
+    /// Adapts a container's limits to its exclusive CPUs and to this node's cgroup controllers, and limits
+    /// its huge pages and swap.
     pub fn fit_resources(&self, pod: &Pod, container: &Container, limits: &mut LinuxContainerResources) {
+        if limits.cpu_quota > 0 && !self.cpus.exclusive(spec::uid(pod), &container.name).is_empty() {
+            limits.cpu_quota = -1;
+        }
+        limits.hugepage_limits = self.huge_pages.container_limits(pod, container);
         self.cgroups.drop_unsupported(limits);
         if let Some(version) = self.cgroups.swap_accounting() {
             let total = linux::sysinfo::memory().map_or(0, |memory| memory.swap_total);

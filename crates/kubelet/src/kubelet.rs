@@ -14,6 +14,9 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::cm::CgroupManager;
+use crate::cm::cpus::CpuManager;
+use crate::cm::hugepages::{self, HugePages};
+use crate::cm::userns::UserNamespaces;
 use crate::config::Config;
 use crate::context::{Context, Machine, Readiness};
 use crate::events::Events;
@@ -75,7 +78,7 @@ impl Sandboxes {
 impl Kubelet {
     /// Checks the prerequisites and binds the ports. Must be called within a tokio runtime.
     pub async fn build(
-        config: Config,
+        mut config: Config,
         client: Client,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
@@ -101,7 +104,12 @@ impl Kubelet {
             memory: linux::sysinfo::memory().map_err(machine_error)?.total as i64,
             disk: disk.capacity as i64,
         };
+        if !config.cpu_manager.reserved.is_empty() {
+            // As upstream, the list replaces the amounts.
+            config.reserved.insert("cpu".into(), config.cpu_manager.reserved.len().to_string());
+        }
         node::check_reserved(&config, &machine, linux::sysinfo::max_tasks()).map_err(Error::Machine)?;
+        let cpus = CpuManager::new(&config, &cgroups).map_err(Error::Machine)?;
         let host_ips: Vec<String> = match config.node_ips.is_empty() {
             false => config.node_ips.iter().map(ToString::to_string).collect(),
             true => vec![node::find_address().map_err(Error::Machine)?.to_string()],
@@ -126,7 +134,9 @@ impl Kubelet {
         let events = Events::new(recorder, &config.node_name);
         let unknown = Err("container runtime status check may not have completed yet".to_owned());
         let (readiness, ready) = watch::channel(Readiness { runtime: unknown.clone(), network: unknown });
-        let allocatable = node::allocatable(&config, &machine);
+        let huge_pages = HugePages::read(std::path::Path::new(hugepages::POOLS));
+        let [cpu, memory, disk] = node::allocatable(&config, &machine);
+        let allocatable = [cpu, (memory - huge_pages.total()).max(0), disk];
         let context = Arc::new(Context {
             runtime: Runtime::new(cri.clone(), &config),
             images: Images::new(cri.clone(), clock.clone(), events.clone(), &config),
@@ -138,7 +148,9 @@ impl Kubelet {
             events,
             terminations: Default::default(),
             cgroups,
-            cpus: crate::cm::cpus::CpuManager::new(&config).map_err(Error::Machine)?,
+            cpus,
+            huge_pages,
+            user_namespaces: UserNamespaces::new(&config),
             csi: crate::csi::Csi::new(&config),
             volume_stats: Default::default(),
             devices: crate::devices::Devices::new(&config),
@@ -188,6 +200,7 @@ impl Kubelet {
         context.events.node(false, "Starting", "Starting kubelet.");
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(crate::cm::qos::run(context.clone(), pods.clone(), stop.clone()));
+        tasks.spawn(crate::cm::cpus::reconcile::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(crate::cm::process_cgroups::run(context.clone(), stop.clone()));
         tasks.spawn(crate::shutdown::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(crate::eviction::run(context.clone(), pods.clone(), stop.clone()));

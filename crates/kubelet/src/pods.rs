@@ -61,7 +61,7 @@ impl Pods {
         }
         self.context.allocations.register(&pod);
         let (this, of) = (self.clone(), uid.clone());
-        let handle = worker::spawn(self.context.clone(), pod, move || {
+        let handle = worker::spawn(self.context.clone(), self.clone(), pod, move || {
             this.table().workers.remove(&of);
             this.changed.notify_one();
         });

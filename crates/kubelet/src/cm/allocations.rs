@@ -44,18 +44,28 @@ impl Table {
         others.map(|(_, entry)| &entry.holds).collect()
     }
 
-    /// Decides on a pod's admission, and allocates its requests if it is admitted. A rejected pod keeps its
-    /// entry.
-    fn judge(&mut self, pod: &Arc<Pod>, wants: Allocation, node: &Node, pressure: Pressure) -> Decision {
+    fn judge(&self, pod: &Pod, wants: &Allocation, node: &Node, pressure: Pressure) -> Decision {
         let uid = spec::uid(pod);
         let own = self.entries.get(uid).and_then(|entry| entry.turn);
         let taken = self.others(uid, |turn| turn.is_none());
         let ahead = self.others(uid, |turn| turn.is_some() && turn < own);
-        let decision = admission::decide(pod, &wants, node, pressure, &taken, &ahead);
-        if decision == Decision::Admit {
-            self.take(uid, wants);
+        admission::decide(pod, wants, node, pressure, &taken, &ahead)
+    }
+
+    /// The victims of a preemption lose their requests at once, so that they are not chosen twice. They keep
+    /// their entries, with their host ports, until they have terminated.
+    fn apply(&mut self, wants: Allocation, decision: &Decision) {
+        let uid = wants.uid.clone();
+        match decision {
+            Decision::Admit => self.take(&uid, wants),
+            Decision::Preempt(victims) => {
+                let entries = self.entries.iter_mut().filter(|(uid, _)| victims.contains(uid));
+                entries.for_each(|(_, victim)| victim.holds.requests.clear());
+                self.take(&uid, wants);
+            }
+            Decision::Later => {}
+            Decision::Reject(_) => self.free(&uid),
         }
-        decision
     }
 
     fn take(&mut self, uid: &str, holds: Allocation) {
@@ -101,21 +111,30 @@ impl Allocations {
     pub fn admit(&self, pod: &Arc<Pod>, node: &Node, pressure: Pressure) -> Decision {
         let wants = Allocation::of(pod);
         let mut table = self.table();
-        let decision = table.judge(pod, wants, node, pressure);
-        if matches!(decision, Decision::Reject(_)) {
-            table.free(spec::uid(pod));
-        }
+        let decision = table.judge(pod, &wants, node, pressure);
+        table.apply(wants, &decision);
         decision
     }
 
-    /// Like [`Allocations::admit`], but with a cached Node that may be stale, so it never rejects. On `None`
-    /// the pod keeps its place until the Node has been read again.
+    /// Like [`Allocations::admit`], but with a cached Node that may be stale, so it never rejects or
+    /// preempts. On `None` the pod keeps its place until the Node has been read again.
     pub fn admit_by_cached(&self, pod: &Arc<Pod>, node: &Node, pressure: Pressure) -> Option<Decision> {
         let wants = Allocation::of(pod);
-        match self.table().judge(pod, wants, node, pressure) {
-            Decision::Reject(_) => None,
-            decision => Some(decision),
-        }
+        let mut table = self.table();
+        let decision = Some(table.judge(pod, &wants, node, pressure));
+        let decision = decision.filter(|decision| matches!(decision, Decision::Admit | Decision::Later))?;
+        table.apply(wants, &decision);
+        Some(decision)
+    }
+
+    /// Whether a pod has not yet terminated or been removed.
+    pub fn contains(&self, uid: &str) -> bool {
+        self.table().entries.contains_key(uid)
+    }
+
+    /// Whether a pod's requests no longer count, though its containers may still be stopping.
+    pub fn is_leaving(&self, uid: &str) -> bool {
+        self.table().entries.get(uid).is_none_or(|entry| entry.holds.requests.is_empty())
     }
 
     /// Allocates the requests of a pod that an earlier kubelet admitted, whether they fit or not.
@@ -213,6 +232,27 @@ mod tests {
         assert_eq!(all.admit(&young, &node(), Pressure::default()), Decision::Later);
         assert_eq!(all.admit(&old, &node(), Pressure::default()), Decision::Admit);
         assert!(matches!(all.admit(&young, &node(), Pressure::default()), Decision::Reject(_)));
+    }
+
+    #[test]
+    fn a_victim_is_chosen_once() {
+        let all = Allocations::default();
+        let critical = |uid: &str, made, milli_cpu| {
+            let mut pod = pod(uid, made, milli_cpu, None);
+            Arc::make_mut(&mut pod).spec.get_or_insert_default().priority = Some(spec::CRITICAL);
+            pod
+        };
+        let (first, second) = (critical("first", 2002, 500), critical("second", 2003, 500));
+        let (a, b) = (pod("a", 2001, 600, Some("Running")), pod("b", 2001, 400, Some("Running")));
+        for pod in [&a, &b, &first, &second] {
+            all.register(pod);
+        }
+        assert_eq!(all.admit_by_cached(&first, &node(), NO_PRESSURE), None);
+        assert!(!all.is_leaving("a"));
+        assert_eq!(all.admit(&second, &node(), NO_PRESSURE), Decision::Later);
+        assert_eq!(all.admit(&first, &node(), NO_PRESSURE), Decision::Preempt(vec!["a".into()]));
+        assert!(all.is_leaving("a") && all.contains("a"));
+        assert_eq!(all.admit(&second, &node(), NO_PRESSURE), Decision::Preempt(vec!["b".into()]));
     }
 
     #[test]

@@ -5,16 +5,19 @@
 //! always read from the files.
 //!
 //! [`cgroups`] defines the names and limits of the cgroups. [`allocations`] tracks the resources that are
-//! allocated to pods.
+//! allocated to pods. [`cpus`], [`hugepages`], [`swap`] and [`userns`] each manage one kind of resource.
 
 pub mod allocations;
 pub mod cgroups;
 pub mod cpus;
 mod driver;
+pub mod hugepages;
 pub mod process_cgroups;
 pub mod qos;
 mod slices;
+mod state_file;
 pub mod swap;
+pub mod userns;
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -65,6 +68,10 @@ impl CgroupManager {
                  enable it on the kernel's command line"
             );
         }
+        // Only some features need these, so their absence is no reason for a warning.
+        let found = hierarchies.as_ref().map(Cgroups::controllers).transpose()?.unwrap_or_default();
+        let optional = ["cpuset", "hugetlb"].into_iter();
+        missing_controllers.extend(optional.filter(|name| !found.iter().any(|it| it == name)));
         let is_v1 = hierarchies.as_ref().is_some_and(|found| found.version() == Version::V1);
         if is_v1 && config.swap_behavior == swap::SwapBehavior::LimitedSwap {
             tracing::warn!("memorySwap.swapBehavior: LimitedSwap needs cgroup v2; containers get no swap");
@@ -115,6 +122,9 @@ impl CgroupManager {
     pub fn drop_unsupported(&self, resources: &mut LinuxContainerResources) {
         if !self.has_controller("memory") {
             resources.memory_limit_in_bytes = 0;
+        }
+        if !self.has_controller("hugetlb") {
+            resources.hugepage_limits.clear();
         }
         if !self.has_controller("cpu") {
             (resources.cpu_shares, resources.cpu_quota, resources.cpu_period) = (0, 0, 0);

@@ -54,7 +54,8 @@ async fn maintain(context: &Context, pods: &Pods) {
 async fn create(context: &Context) -> Result<(), String> {
     let manager = &context.cgroups;
     manager.confirm_driver(&context.runtime.client).await.map_err(|e| e.to_string())?;
-    let [cpu, memory, _] = context.allocatable;
+    // As upstream, huge pages are not subtracted here: some kernels charge them to the memory controller.
+    let [cpu, memory, _] = node::allocatable(&context.config, &context.machine);
     // Between allocatable and this limit, pods are evicted before the kernel kills any.
     let memory = memory + context.config.eviction.hard_threshold(Signal::Memory, context.machine.memory);
     let tasks = linux::sysinfo::max_tasks().and_then(|most| node::allocatable_tasks(&context.config, most));

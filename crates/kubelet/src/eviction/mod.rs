@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::pod::{spec, status};
+use crate::pod::{preemption, spec, status};
 use crate::pods::Pods;
 use crate::worker::Handle;
 use observe::ImageDisk;
@@ -60,9 +60,11 @@ impl State {
     }
 }
 
-/// Tells a worker that its pod is evicted.
+/// Tells a worker that its pod is evicted or preempted.
 #[derive(Debug)]
 pub struct Notice {
+    /// The reason in the pod's status and event.
+    pub reason: &'static str,
     pub message: String,
     /// The maximum grace period in seconds.
     pub grace: i64,
@@ -78,7 +80,7 @@ impl Notice {
     fn new(message: String, grace: i64, condition: Option<PodCondition>) -> Notice {
         let seconds = u64::from(u32::try_from(grace).unwrap_or(u32::MAX));
         let until = Instant::now() + Duration::from_secs(seconds) + POD_CLEANUP_TIMEOUT;
-        Notice { message, grace, condition, freed: CancellationToken::new(), until }
+        Notice { reason: REASON, message, grace, condition, freed: CancellationToken::new(), until }
     }
 
     /// Whether the pod's resources are still expected to be freed soon.
@@ -272,8 +274,24 @@ fn evict(
     grace: i64,
     condition: Option<PodCondition>,
 ) -> Option<Arc<Notice>> {
+    notify(context, pods, pod, Notice::new(message, grace, condition))
+}
+
+/// Ends a pod in favour of a critical one, with its own grace period. It may be called repeatedly, and returns
+/// whether the pod is still expected to terminate soon.
+pub(crate) fn preempt(context: &Context, pods: &Pods, uid: &str) -> bool {
+    // After a restart, a pod is counted shortly before it has a worker.
+    let Some(handle) = pods.get(uid) else { return true };
+    let pod = handle.pod();
+    let condition = status::disruption(&pod, preemption::DISRUPTION, context.clock.now());
+    let notice = Notice::new(preemption::MESSAGE.into(), spec::grace_seconds(&pod), Some(condition));
+    notify(context, pods, &pod, Notice { reason: preemption::REASON, ..notice });
+    handle.desired.borrow().evicted.as_ref().is_some_and(|notice| notice.is_awaited())
+}
+
+fn notify(context: &Context, pods: &Pods, pod: &Pod, notice: Notice) -> Option<Arc<Notice>> {
     let handle = pods.get(spec::uid(pod)).filter(|handle| !handle.has_ended())?;
-    let notice = Arc::new(Notice::new(message, grace, condition));
+    let notice = Arc::new(notice);
     let first = handle.desired.send_if_modified(|desired| {
         let first = desired.evicted.is_none();
         if first {
@@ -285,7 +303,7 @@ fn evict(
         return None;
     }
     tracing::warn!(pod = spec::full_name(pod), "evicted: {}", notice.message);
-    context.events.pod(pod, true, REASON, &notice.message);
+    context.events.pod(pod, true, notice.reason, &notice.message);
     Some(notice)
 }
 

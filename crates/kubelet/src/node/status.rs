@@ -87,8 +87,7 @@ impl Identity {
             name: Some(h.name),
             features: Some(NodeRuntimeHandlerFeatures {
                 recursive_read_only_mounts: Some(h.features.is_some_and(|f| f.recursive_read_only_mounts)),
-                // This kubelet does not support user namespaces, even if the runtime does.
-                user_namespaces: Some(false),
+                user_namespaces: Some(h.features.is_some_and(|f| f.user_namespaces)),
             }),
         };
         self.handlers = Some(answer.runtime_handlers.into_iter().map(handler).collect());
@@ -107,12 +106,13 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
     let config = &context.config;
     let machine = &context.machine;
     let ki = |bytes: i64| Quantity(format!("{}Ki", bytes / 1024));
-    let capacity = BTreeMap::from([
+    let mut capacity = BTreeMap::from([
         ("cpu".to_owned(), cpu_quantity(machine.milli_cpu)),
         ("memory".to_owned(), ki(machine.memory)),
         ("ephemeral-storage".to_owned(), ki(machine.disk)),
         ("pods".to_owned(), Quantity(config.max_pods.to_string())),
     ]);
+    capacity.extend(context.huge_pages.quantities());
     let [cpu, memory, disk] = context.allocatable;
     let mut allocatable = capacity.clone();
     allocatable.insert("cpu".into(), cpu_quantity(cpu));
@@ -254,11 +254,11 @@ mod tests {
             }),
             ..StatusResponse::default()
         });
-        let handler = |name: &str, recursive: bool| NodeRuntimeHandler {
+        let handler = |name: &str, has_all: bool| NodeRuntimeHandler {
             name: Some(name.into()),
             features: Some(NodeRuntimeHandlerFeatures {
-                recursive_read_only_mounts: Some(recursive),
-                user_namespaces: Some(false),
+                recursive_read_only_mounts: Some(has_all),
+                user_namespaces: Some(has_all),
             }),
         };
         assert_eq!(identity.handlers, Some(vec![handler("", true), handler("other", false)]));

@@ -12,10 +12,15 @@ use api::core::v1::{Pod, Taint};
 use kinds::pod::resources::{self as sums, Amounts};
 use kinds::pod::scheduling::{self, Labels};
 
+use super::preemption::{self, Importance};
 use super::resize::{self, ResizeState};
 use super::spec;
 use super::status::Verdict;
+use crate::cm::hugepages;
 use crate::eviction::{self, Pressure};
+
+/// The reason for a rejection that no scheduler could have foreseen.
+pub const UNEXPECTED_ERROR: &str = "UnexpectedAdmissionError";
 
 /// The order in which insufficient resources are reported.
 const ORDER: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
@@ -41,7 +46,7 @@ pub struct Node {
     pub name: String,
     pub labels: Labels,
     pub taints: Vec<Taint>,
-    /// Resources that are not listed here are not checked by the kubelet.
+    /// Resources that are not listed here are not checked by the kubelet, except for huge pages.
     pub allocatable: Counts,
 }
 
@@ -55,11 +60,17 @@ impl Node {
             allocatable: counts(sums::parsed(&allocatable)),
         }
     }
+
+    fn capacity(&self, name: &str) -> Option<i64> {
+        self.allocatable.get(name).copied().or(name.starts_with(hugepages::RESOURCE_PREFIX).then_some(0))
+    }
 }
 
 /// The resources and host ports allocated to a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Allocation {
+    pub uid: String,
+    pub importance: Importance,
     /// Includes one unit of `pods`.
     pub requests: Counts,
     pub ports: Vec<HostPort>,
@@ -84,7 +95,7 @@ impl Allocation {
             Some((protocol, port.host_ip.clone().unwrap_or_default(), number))
         });
         let ports: Vec<HostPort> = ports.collect();
-        Allocation { requests, ports }
+        Allocation { uid: spec::uid(pod).to_owned(), importance: Importance::of(pod), requests, ports }
     }
 }
 
@@ -126,6 +137,8 @@ pub fn needs_node(pod: &Pod) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     Admit,
+    /// A critical pod is admitted in place of the pods with these UIDs.
+    Preempt(Vec<String>),
     /// The result depends on the admission of older pods.
     Later,
     Reject(Verdict),
@@ -144,11 +157,40 @@ pub fn decide(
     if let Some(message) = eviction::refusal(pod, pressure) {
         return Decision::Reject(Verdict { reason: eviction::REASON.into(), message });
     }
+    let all = [taken, ahead].concat();
     match judge(pod, wants, node, taken) {
         Err(verdict) => Decision::Reject(verdict),
-        Ok(()) if judge(pod, wants, node, &[taken, ahead].concat()).is_err() => Decision::Later,
-        Ok(()) => Decision::Admit,
+        Ok(()) if judge(pod, wants, node, &all).is_err() => Decision::Later,
+        Ok(()) if !spec::is_critical(pod) => Decision::Admit,
+        Ok(()) => match shortage(wants, node, &all) {
+            missing if missing.is_empty() => Decision::Admit,
+            _ if !ahead.is_empty() => Decision::Later,
+            missing => preemption::victims(wants.importance, &missing, taken)
+                .map_or_else(|unmet| Decision::Reject(no_victims(&unmet)), Decision::Preempt),
+        },
     }
+}
+
+fn no_victims(unmet: &Counts) -> Verdict {
+    let list: Vec<String> = unmet.iter().map(|(name, amount)| format!("{name}: {amount}")).collect();
+    let message = format!(
+        "the node is too small for this critical pod; after all possible preemptions it would still lack {}",
+        list.join(", ")
+    );
+    Verdict { reason: UNEXPECTED_ERROR.into(), message }
+}
+
+/// How much of each resource a pod lacks beside `others`.
+fn shortage(wants: &Allocation, node: &Node, others: &[&Allocation]) -> Counts {
+    let lacking = |(name, requested): (&String, &i64)| {
+        let missing = requested.saturating_sub(node.capacity(name)?.saturating_sub(used(name, others)));
+        (*requested > 0 && missing > 0).then(|| (name.clone(), missing))
+    };
+    wants.requests.iter().filter_map(lacking).collect()
+}
+
+fn used(name: &str, others: &[&Allocation]) -> i64 {
+    others.iter().filter_map(|other| other.requests.get(name).copied()).fold(0, i64::saturating_add)
 }
 
 /// Returns the first reason to reject a pod, in upstream's order and wording.
@@ -157,11 +199,11 @@ fn judge(pod: &Pod, wants: &Allocation, node: &Node, others: &[&Allocation]) -> 
     let failed = |reason: &str, why: &str| -> Result<(), Verdict> {
         Err(Verdict { reason: reason.into(), message: format!("Predicate {reason} failed: node(s) {why}") })
     };
-    // Upstream preempts other pods for a critical pod. Here it runs beside them.
+    // A critical pod preempts others instead.
     if !spec::is_critical(pod) {
         let rest = wants.requests.keys().map(String::as_str).filter(|name| !ORDER.contains(name));
         for name in ORDER.into_iter().chain(rest) {
-            let Some(&capacity) = node.allocatable.get(name) else { continue };
+            let Some(capacity) = node.capacity(name) else { continue };
             let requested = wants.requests.get(name).copied().unwrap_or_default();
             check_fit(name, requested, capacity, others)
                 .map_err(|message| Verdict { reason: format!("OutOf{name}"), message })?;
@@ -183,8 +225,7 @@ fn judge(pod: &Pod, wants: &Allocation, node: &Node, others: &[&Allocation]) -> 
 
 /// Checks that `others` leave enough of a resource. The error is upstream's message.
 pub fn check_fit(name: &str, requested: i64, capacity: i64, others: &[&Allocation]) -> Result<(), String> {
-    let used =
-        others.iter().filter_map(|other| other.requests.get(name).copied()).fold(0, i64::saturating_add);
+    let used = used(name, others);
     if requested > 0 && requested > capacity.saturating_sub(used) {
         return Err(format!(
             "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"

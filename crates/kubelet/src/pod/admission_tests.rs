@@ -58,6 +58,7 @@ fn a_pod_needs_room() {
         (asks(json!({"a.b/gpu": "1"})), "OutOfa.b/gpu"),
         (asks(json!({"a.b/gpu": "1", "memory": "1Mi"})), "OutOfmemory"),
         (asks(json!({"a.b/unknown": "1"})), ""),
+        (asks(json!({"hugepages-2Mi": "2Mi"})), "OutOfhugepages-2Mi"),
         (and(cpu("1"), "overhead", json!({"cpu": "1m"})), "OutOfcpu"),
         (and(cpu("1"), "initContainers", init(Value::Null)), ""),
         (and(cpu("1"), "initContainers", init(json!("Always"))), "OutOfcpu"),
@@ -84,6 +85,35 @@ fn older_pods_come_first() {
     let message = "Node didn't have enough resource: cpu, requested: 1000, used: 2000, capacity: 2000".into();
     let verdict = Verdict { reason: "OutOfcpu".into(), message };
     assert_eq!(decide(&pod, &one, &node, calm, &[&two], &[&one]), Decision::Reject(verdict));
+}
+
+#[test]
+fn a_critical_pod_preempts_only_if_that_lets_it_run() {
+    let cpu = |amount: &str| asks(json!({"cpu": amount}));
+    let other = Allocation { uid: "other".into(), ..held(cpu("1")) };
+    let decided = |pod: Arc<Pod>, taken: &[&Allocation]| match decide(
+        &pod,
+        &Allocation::of(&pod),
+        &node("NoSchedule"),
+        Pressure::default(),
+        taken,
+        &[],
+    ) {
+        Decision::Reject(verdict) => verdict.reason,
+        decision => format!("{decision:?}"),
+    };
+    let preempts = r#"Preempt(["other"])"#;
+    for (pod, expect) in [
+        (from_file(cpu("1")), "Admit"),
+        (from_file(cpu("2")), preempts),
+        (pod(and(cpu("2"), "priority", json!(spec::CRITICAL))), preempts),
+        (from_file(cpu("3")), UNEXPECTED_ERROR),
+        (from_file(and(cpu("2"), "nodeSelector", json!({"zone": "b"}))), "NodeAffinity"),
+    ] {
+        assert_eq!(decided(pod.clone(), &[&other]), expect, "{pod:?}");
+    }
+    assert_eq!(decided(from_file(json!({})), &[&other, &other, &other]), preempts);
+    assert_eq!(decided(from_file(cpu("2")), &[&Allocation::of(&from_file(cpu("1")))]), UNEXPECTED_ERROR);
 }
 
 #[test]

@@ -17,6 +17,7 @@ pub mod hosts;
 pub mod labels;
 pub mod manifest;
 pub mod plan;
+pub mod preemption;
 pub mod refusal;
 pub mod resize;
 pub mod resources;

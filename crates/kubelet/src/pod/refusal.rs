@@ -11,6 +11,8 @@ use super::{security, spec};
 pub struct Node<'a> {
     /// Whether the runtime supports `supplementalGroupsPolicy: Strict`.
     pub strict_groups: bool,
+    /// Whether the pod's runtime handler supports user namespaces.
+    pub user_namespaces: bool,
     /// Whether the runtime is cri-dockerd.
     pub is_docker: bool,
     /// The sysctls allowed in addition to the safe ones: names, or prefixes that end in `*`.
@@ -51,10 +53,9 @@ pub fn of(pod: &Pod, node: &Node) -> Option<Refusal> {
     if let Some(why) = security::sysctls(pod).keys().find_map(|name| forbidden(pod, name, node)) {
         return refusal(Outcome::Fails, "SysctlForbidden", &format!("forbidden sysctl: {why}"));
     }
-    if pod_spec.host_users == Some(false) {
-        let message = "spec.hostUsers is false, but this kubelet does not support user namespaces, so root in the \
-         pod would be root on the node: remove the field if that is acceptable, or select a node with \
-         another kubelet";
+    if spec::has_user_namespace(pod) && !node.user_namespaces {
+        let message = "spec.hostUsers is false, but the pod's runtime does not support user namespaces, so root in \
+         the pod would be root on the node: use CRI-O, or containerd 2.0 or later, with crun or runc 1.2";
         return refusal(Outcome::Waits, "FailedCreatePodSandBox", message);
     }
     if node.is_docker && pod_spec.volumes.iter().flatten().any(|volume| volume.image.is_some()) {
@@ -110,6 +111,10 @@ mod tests {
             let node = Node { strict_groups, ..Node::default() };
             assert_eq!(judge(pod_spec.clone(), &node), expect, "{pod_spec}");
         }
+        assert_eq!(
+            judge(json!({"hostUsers": false}), &Node { user_namespaces: true, ..Node::default() }),
+            ""
+        );
     }
 
     #[test]

@@ -40,10 +40,18 @@ pub struct ResizeState {
     pub inherited: ResourcesByContainer,
     /// The current resources of the pod's cgroup.
     pub group: Option<Total>,
-    /// Why the resize is deferred, and for which generation of the pod.
-    pub deferred: Option<(String, Option<i64>)>,
+    pub pending: Option<PendingResize>,
     /// The generation that is being actuated, and the last error.
     pub in_progress: Option<(Option<i64>, Option<String>)>,
+}
+
+/// Why the desired resources are not allocated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PendingResize {
+    /// `Deferred` if they may fit later, or else `Infeasible`.
+    pub reason: &'static str,
+    pub message: String,
+    pub generation: Option<i64>,
 }
 
 /// A resize of one running container.
@@ -183,7 +191,7 @@ impl ResizeState {
         let mut allocated = desired(pod);
         allocated.extend(actuated.clone());
         let group = Some(resources::total(&with(&Arc::new(pod.clone()), &allocated)));
-        ResizeState { allocated, actuated, inherited, group, deferred: None, in_progress: None }
+        ResizeState { allocated, actuated, inherited, group, pending: None, in_progress: None }
     }
 
     /// Records that the runtime has applied the resources of `container` in `pod`.
@@ -251,8 +259,8 @@ impl ResizeState {
                 observed_generation: generation,
                 ..PodCondition::default()
             };
-        let pending = self.deferred.iter().map(|(message, generation)| {
-            condition("PodResizePending", Some("Deferred"), Some(message), *generation)
+        let pending = self.pending.iter().map(|pending| {
+            condition("PodResizePending", Some(pending.reason), Some(&pending.message), pending.generation)
         });
         let in_progress = self.in_progress.iter().map(|(generation, error)| {
             let reason = error.as_ref().map(|_| "Error");

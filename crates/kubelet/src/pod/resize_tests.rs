@@ -77,7 +77,8 @@ fn what_a_status_shows() {
     assert_eq!(resizing.actual(&containers[0]), resources("1 -"));
     assert_eq!(resizing.actual(&containers[1]), resources("0.001 -"));
     assert_eq!(resizing.conditions(), []);
-    resizing.deferred = Some(("no room".into(), Some(3)));
+    resizing.pending =
+        Some(PendingResize { reason: "Deferred", message: "no room".into(), generation: Some(3) });
     resizing.in_progress = Some((Some(2), None));
     let shown: Vec<_> = resizing.conditions().into_iter().map(|c| (c.type_, c.reason, c.message)).collect();
     let deferred = ("PodResizePending".into(), Some("Deferred".into()), Some("no room".into()));

@@ -16,6 +16,8 @@ pub struct Input {
     pub log_directory: String,
     /// The kubelet's root directory, see [`labels::OWNER`].
     pub owner: String,
+    /// `None` if the pod shares the node's users.
+    pub user_namespace: Option<v1::UserNamespace>,
 }
 
 /// `NAMESPACE_NAME_UID`, the name of a pod's log directory.
@@ -47,7 +49,10 @@ pub fn config(pod: &Pod, input: &Input) -> Result<v1::PodSandboxConfig, String> 
         linux: Some(v1::LinuxPodSandboxConfig {
             cgroup_parent: input.cgroup_parent.clone(),
             security_context: Some(v1::LinuxSandboxSecurityContext {
-                namespace_options: Some(security::namespaces(pod)),
+                namespace_options: Some(v1::NamespaceOption {
+                    userns_options: input.user_namespace.clone(),
+                    ..security::namespaces(pod)
+                }),
                 selinux_options: context.and_then(|c| c.se_linux_options.as_ref()).map(security::selinux),
                 run_as_user: context.and_then(|c| c.run_as_user).map(|value| v1::Int64Value { value }),
                 run_as_group: context.and_then(|c| c.run_as_group).map(|value| v1::Int64Value { value }),

@@ -73,13 +73,17 @@ pub fn running(status: &PodStatus) -> impl Iterator<Item = (&ContainerStatus, &s
 /// The priority of `system-cluster-critical`; `system-node-critical` is above it.
 pub const CRITICAL: i32 = 2_000_000_000;
 
-/// Whether the pod is critical. Such a pod is never evicted, and never rejected for insufficient resources.
+/// Whether the pod is critical. Such a pod is never evicted, and preempts others if it does not fit.
 pub fn is_critical(pod: &Pod) -> bool {
     is_static(pod) || is_mirror(pod) || spec(pod).priority.is_some_and(|priority| priority >= CRITICAL)
 }
 
 pub fn host_network(pod: &Pod) -> bool {
     spec(pod).host_network == Some(true)
+}
+
+pub fn has_user_namespace(pod: &Pod) -> bool {
+    spec(pod).host_users == Some(false)
 }
 
 pub fn restart_policy(pod: &Pod) -> &str {

@@ -7,15 +7,19 @@ use std::time::Duration;
 use api::core::v1::Pod;
 
 use super::{RETRY, Step, Worker};
+use crate::cm::cpus::CpuError;
 use crate::images::describe;
 use crate::pod::admission::{self, AdmissionState, Decision};
 use crate::pod::refusal::{self, Outcome, Refusal};
+use crate::pod::resize::{self, ResizeState};
 use crate::pod::runtime_state::PodRuntimeState;
 use crate::pod::status::Verdict;
 use crate::pod::{security, spec};
 
 /// How long to wait for the workers of older pods to finish their admission.
 const ADMISSION_RETRY: Duration = Duration::from_millis(100);
+/// How often a pod checks whether the pods that it replaces have terminated.
+const TERMINATION_POLL: Duration = Duration::from_millis(250);
 
 impl Worker {
     /// Runs admission. No status is written and nothing is started before it has passed, because a start time
@@ -42,6 +46,7 @@ impl Worker {
                     context.events.pod(pod, true, "UnsupportedSpec", &message);
                 }
             }
+            AdmissionState::New if !self.victims.is_empty() => {}
             AdmissionState::New => {
                 let decision = self.judge(pod).await.map_err(|error| {
                     tracing::warn!(pod = spec::full_name(pod), "{error}");
@@ -49,6 +54,7 @@ impl Worker {
                 })?;
                 match decision {
                     Decision::Admit => {}
+                    Decision::Preempt(victims) => self.victims = victims,
                     Decision::Later => return Err(Step::Wait(ADMISSION_RETRY)),
                     Decision::Reject(verdict) => {
                         self.reject(pod, &verdict.reason, &verdict.message);
@@ -57,14 +63,48 @@ impl Worker {
                 }
             }
         }
+        self.victims.retain(|uid| {
+            context.allocations.contains(uid) && crate::eviction::preempt(&context, &self.pods, uid)
+        });
+        if !self.victims.is_empty() {
+            return Err(Step::Wait(TERMINATION_POLL));
+        }
         if standing != AdmissionState::Exempt {
+            self.admit_cpus(pod, standing == AdmissionState::New)?;
             self.admit_devices(pod, observed).await?;
         }
         self.admitted = true;
         Ok(())
     }
 
-    /// The Node is read from the API server only before a rejection, or while the cache has none.
+    /// A pod that an earlier kubelet admitted is not rejected for lack of exclusive CPUs.
+    fn admit_cpus(&mut self, pod: &Arc<Pod>, is_new: bool) -> Result<(), Step> {
+        let context = self.context.clone();
+        if !context.config.cpu_manager.is_static {
+            return Ok(());
+        }
+        let allocated = resize::with(pod, &ResizeState::of(pod).allocated);
+        match context.cpus.admit(&allocated, |uid| context.allocations.is_leaving(uid)) {
+            Ok(()) => Ok(()),
+            Err(CpuError::Busy) => Err(Step::Wait(TERMINATION_POLL)),
+            Err(CpuError::Checkpoint(error)) => {
+                context.events.pod(pod, true, "FailedToAssignCPUs", &error);
+                Err(Step::Failed)
+            }
+            Err(CpuError::Rejected(verdict)) if is_new => {
+                self.reject(pod, &verdict.reason, &verdict.message);
+                Err(Step::Again)
+            }
+            Err(CpuError::Rejected(verdict)) => {
+                let message = format!("The pod keeps running, but on shared CPUs: {}", verdict.message);
+                context.events.pod(pod, true, "FailedToAssignCPUs", &message);
+                Ok(())
+            }
+        }
+    }
+
+    /// The Node is read from the API server only before a rejection or preemption, or while the cache has
+    /// none.
     async fn judge(&self, pod: &Arc<Pod>) -> Result<Decision, String> {
         let context = &self.context;
         if let Some(node) = crate::node::cached_for_admission(context, pod)
@@ -73,13 +113,19 @@ impl Worker {
         {
             return Ok(decision);
         }
-        let node = crate::node::for_admission(context, pod).await?;
+        let mut node = crate::node::for_admission(context, pod).await?;
+        // The Node may be missing, or from before a restart.
+        node.allocatable.extend(context.huge_pages.capacity());
         Ok(context.allocations.admit(pod, &node, context.eviction.pressure()))
     }
 
     /// Whether the pod is refused a new sandbox.
     pub(super) async fn refuses(&mut self, pod: &Pod) -> Result<bool, String> {
-        let Some(Refusal { reason, outcome, message }) = self.refusal(pod).await? else { return Ok(false) };
+        let refusal = self.refusal(pod).await.inspect_err(|error| {
+            let message = format!("Failed to create pod sandbox: {error}");
+            self.context.events.pod(pod, true, "FailedCreatePodSandBox", &message);
+        })?;
+        let Some(Refusal { reason, outcome, message }) = refusal else { return Ok(false) };
         match outcome {
             Outcome::Waits => {
                 self.context.events.pod(
@@ -100,6 +146,7 @@ impl Worker {
             && context.runtime.has_strict_groups().await.map_err(|e| describe(&e))?;
         let node = refusal::Node {
             strict_groups,
+            user_namespaces: spec::has_user_namespace(pod) && self.handler_has_user_namespaces(pod).await?,
             is_docker: context.runtime.kind() == cri::RuntimeKind::Docker,
             unsafe_sysctls: &context.config.allowed_unsafe_sysctls,
         };

@@ -8,8 +8,8 @@ use api::core::v1::{Pod, PodStatus};
 
 use super::{DesiredState, Handle, Worker};
 use crate::eviction::REASON;
-use crate::pod::spec;
 use crate::pod::status::{DISRUPTION_TARGET, Verdict};
+use crate::pod::{preemption, spec};
 use crate::shutdown;
 
 /// The timeout for writing the status, so that an unresponsive API server does not keep the disk full.
@@ -32,7 +32,7 @@ impl Worker {
         let Some(notice) = &desired.evicted else { return };
         let phase = self.shown.lock().unwrap_or_else(PoisonError::into_inner).phase.clone();
         if self.verdict.is_none() && !spec::is_terminal(phase.as_deref()) {
-            self.verdict = Some(Verdict { reason: REASON.into(), message: notice.message.clone() });
+            self.verdict = Some(Verdict { reason: notice.reason.into(), message: notice.message.clone() });
         }
     }
 
@@ -41,7 +41,9 @@ impl Worker {
     pub(super) fn mark_disruption(&self, status: &mut PodStatus) {
         let desired = self.desired.borrow();
         let condition = match status.reason.as_deref().filter(|_| status.phase.as_deref() == Some("Failed")) {
-            Some(REASON) => desired.evicted.as_ref().and_then(|notice| notice.condition.clone()),
+            Some(REASON | preemption::REASON) => {
+                desired.evicted.as_ref().and_then(|notice| notice.condition.clone())
+            }
             Some(shutdown::REASON) => desired.shutdown.as_ref().and_then(|order| order.disruption.clone()),
             _ => None,
         };

@@ -5,6 +5,7 @@
 //! *terminated*. It never returns to an earlier stage.
 
 mod admit;
+mod cgroup;
 mod claims;
 mod devices;
 mod evict;
@@ -33,6 +34,7 @@ use crate::pod::backoff::Backoff;
 use crate::pod::runtime_state::PodRuntimeState;
 use crate::pod::status::{self, Reasons, Verdict};
 use crate::pod::{plan, resize::ResizeState, restart_all, spec};
+use crate::pods::Pods;
 use crate::shutdown::ShutdownOrder;
 use write::Writer;
 
@@ -139,13 +141,21 @@ pub struct Worker {
     complaint: String,
     /// Whether the pod has been admitted.
     admitted: bool,
+    /// The UIDs of the pods that this one has preempted and still waits for.
+    victims: Vec<String>,
+    pods: Pods,
     cleaned: bool,
     /// `None` until the pod's first sync.
     resizing: Option<ResizeState>,
 }
 
 /// Starts a worker. `done` is called when the pod is fully cleaned up.
-pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 'static) -> Handle {
+pub fn spawn(
+    context: Arc<Context>,
+    pods: Pods,
+    pod: Arc<Pod>,
+    done: impl FnOnce() + Send + 'static,
+) -> Handle {
     let desired = DesiredState { pod: pod.clone(), removed: false, evicted: None, shutdown: None };
     let (sender, receiver) = watch::channel(desired);
     let wake = Arc::new(Notify::new());
@@ -171,6 +181,8 @@ pub fn spawn(context: Arc<Context>, pod: Arc<Pod>, done: impl FnOnce() + Send + 
         stopped: Mutex::default(),
         complaint: String::new(),
         admitted: false,
+        victims: Vec::new(),
+        pods,
         cleaned: false,
         resizing: None,
     };

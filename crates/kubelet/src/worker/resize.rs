@@ -5,9 +5,9 @@ use std::sync::Arc;
 use api::core::v1::Pod;
 
 use super::Worker;
-use crate::cm::cgroups;
+use crate::cm::{cgroups, swap};
 use crate::images::describe;
-use crate::pod::resize::{self, ResizeState, Update};
+use crate::pod::resize::{self, PendingResize, ResizeState, Update};
 use crate::pod::runtime_state::PodRuntimeState;
 use crate::pod::{container, resources, spec};
 
@@ -22,27 +22,37 @@ impl Worker {
         let resizing = self.resizing.get_or_insert_with(|| ResizeState::of(pod));
         let desired = resize::desired(pod);
         if resizing.allocated == desired {
-            resizing.deferred = None;
+            resizing.pending = None;
             return pod.clone();
         }
         let generation = pod.metadata.generation;
         let [cpu, memory, _] = context.allocatable;
-        match context.allocations.resize(uid, requests(pod), [cpu, memory], &self.wake) {
+        let before = resize::with(pod, &resizing.allocated);
+        let forbidden = swap::forbids_resize(context.swap_behavior(), &before, pod)
+            .or_else(|| context.cpus.forbids_resize(&before, pod));
+        let granted = match forbidden {
+            Some(why) => Err(("Infeasible", why.to_owned())),
+            None => {
+                let fits = context.allocations.resize(uid, requests(pod), [cpu, memory], &self.wake);
+                fits.map_err(|short| ("Deferred", short))
+            }
+        };
+        match granted {
             Ok(()) => {
                 resizing.allocated = desired;
-                resizing.deferred = None;
+                resizing.pending = None;
                 resizing.in_progress = Some((generation, None));
                 let message = resize::message("started", pod, generation, None);
                 context.events.pod(pod, false, "ResizeStarted", &message);
                 pod.clone()
             }
-            Err(short) => {
-                if resizing.deferred.as_ref().is_none_or(|(_, told)| *told != generation) {
-                    let message = resize::message("Deferred", pod, generation, Some(&short));
-                    context.events.pod(pod, true, "ResizeDeferred", &message);
+            Err((reason, message)) => {
+                if resizing.pending.as_ref().is_none_or(|told| told.generation != generation) {
+                    let summary = resize::message(reason, pod, generation, Some(&message));
+                    context.events.pod(pod, true, &format!("Resize{reason}"), &summary);
                 }
-                resizing.deferred = Some((short, generation));
-                resize::with(pod, &resizing.allocated)
+                resizing.pending = Some(PendingResize { reason, message, generation });
+                before
             }
         }
     }
@@ -76,7 +86,7 @@ impl Worker {
     async fn try_resize(&mut self, pod: &Arc<Pod>, updates: &[Update]) -> Result<(), String> {
         let context = self.context.clone();
         let Some(resizing) = &mut self.resizing else { return Ok(()) };
-        let cpu_limits = context.config.cpu_cfs_quota;
+        let (cpu_limits, pod_cpu_limit) = (context.config.cpu_cfs_quota, context.limits_pod_cpu(pod));
         let manager = &context.cgroups;
         let group = manager.tree().pod(pod);
         let check = |whose: &str, group: &str, limit: Option<i64>| {
@@ -88,7 +98,7 @@ impl Worker {
         let to = resources::total(pod);
         let from = resizing.group.unwrap_or(to);
         let meanwhile = cgroups::widest(from, to);
-        manager.set(&group, &cgroups::resized(meanwhile, cpu_limits)).await?;
+        manager.set(&group, &cgroups::resized(meanwhile, pod_cpu_limit)).await?;
         resizing.group = Some(meanwhile);
         let less =
             resize::lowered(from.memory_limit.unwrap_or_default(), to.memory_limit.unwrap_or_default());
@@ -105,7 +115,7 @@ impl Worker {
             client.update_container_resources(&update.id, limits).await.map_err(|e| describe(&e))?;
             resizing.note(pod, &container);
         }
-        manager.set(&group, &cgroups::resized(to, cpu_limits)).await?;
+        manager.set(&group, &cgroups::resized(to, pod_cpu_limit)).await?;
         resizing.note_pod(pod);
         Ok(())
     }

@@ -8,6 +8,7 @@ use api::node::v1::RuntimeClass;
 use cri::v1;
 
 use super::Worker;
+use crate::cm::userns::IdMapping;
 use crate::images::describe;
 use crate::pod::runtime_state::{PodRuntimeState, Sandbox};
 use crate::pod::spec;
@@ -66,17 +67,45 @@ impl Worker {
             .is_ok()
     }
 
+    /// The handler of the pod's RuntimeClass; empty for the default one.
+    async fn handler(&self, pod: &Pod) -> Result<String, String> {
+        let name = spec::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty());
+        let Some(name) = name else { return Ok(String::new()) };
+        let class = self.context.client.get::<RuntimeClass>("", name).await;
+        Ok(class.map_err(|e| format!("reading RuntimeClass {name:?}: {}", e.chain()))?.handler)
+    }
+
+    /// A runtime that does not report the feature would ignore the request.
+    pub(super) async fn handler_has_user_namespaces(&self, pod: &Pod) -> Result<bool, String> {
+        let name = self.handler(pod).await?;
+        let handlers = self.context.runtime.client.status().await.map_err(|e| describe(&e))?.runtime_handlers;
+        Ok(handlers.iter().any(|h| h.name == name && h.features.is_some_and(|f| f.user_namespaces)))
+    }
+
+    /// The pod's user namespace. IDs are allocated only for a new sandbox.
+    pub(super) fn user_namespace(
+        &self,
+        pod: &Pod,
+        is_new: bool,
+    ) -> Result<Option<v1::UserNamespace>, String> {
+        if !spec::has_user_namespace(pod) {
+            return Ok(None);
+        }
+        let (all, uid) = (&self.context.user_namespaces, spec::uid(pod));
+        let mapping = if is_new { all.allocate(uid).map(Some) } else { all.get(uid) };
+        mapping.map(|mapping| mapping.map(IdMapping::to_cri)).inspect_err(|error| {
+            let message = format!("Failed to set up the user namespace: {error}");
+            self.context.events.pod(pod, true, "FailedCreatePodSandBox", &message);
+        })
+    }
+
     /// Creates a sandbox with the handler of the pod's RuntimeClass, and returns its ID.
     pub(super) async fn run_sandbox(
         &self,
         pod: &Pod,
         config: v1::PodSandboxConfig,
     ) -> Result<String, String> {
-        let mut handler = String::new();
-        if let Some(name) = spec::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) {
-            let class = self.context.client.get::<RuntimeClass>("", name).await;
-            handler = class.map_err(|e| format!("reading RuntimeClass {name:?}: {}", e.chain()))?.handler;
-        }
+        let handler = self.handler(pod).await?;
         let _making = self.making.lock().await;
         self.context.runtime.client.run_pod_sandbox(config, &handler).await.map_err(|e| describe(&e))
     }

@@ -11,7 +11,7 @@ use cri::v1;
 use jiff::Timestamp;
 
 use super::Worker;
-use crate::cm::cgroups;
+use crate::cm::userns;
 use crate::images::describe;
 use crate::lifecycle;
 use crate::pod::backoff::{container_key, go_duration};
@@ -19,7 +19,7 @@ use crate::pod::env::{self, Lookup, Sources};
 use crate::pod::plan::Plan;
 use crate::pod::runtime_state::{PodRuntimeState, State};
 use crate::pod::start_error::{Reason, StartError};
-use crate::pod::{container, hosts, resources, sandbox, security, spec, status};
+use crate::pod::{container, hosts, sandbox, security, spec, status};
 use crate::volumes::{claims, mounts};
 
 /// The inputs for starting containers in one sandbox.
@@ -102,7 +102,7 @@ impl Worker {
         }
 
         self.prepare_devices(pod).await?;
-        let sandbox = self.sandbox_config(pod, plan.create_sandbox.unwrap_or_else(|| attempt(observed)))?;
+        let sandbox = self.sandbox_config(pod, plan, observed)?;
         let (mut sandbox_id, mut ips) =
             (plan.sandbox_id.clone().unwrap_or_default(), observed.ips().to_vec());
         if plan.create_sandbox.is_some() {
@@ -240,6 +240,7 @@ impl Worker {
         context.events.container(pod, name, false, "Created", "Container created");
         client.start_container(&id).await.map_err(|e| failed(Reason::RunContainerError, plain(&e)))?;
         drop(making);
+        context.cpus.reconcile_soon();
         context.events.container(pod, name, false, "Started", "Container started");
         if let Some(link) = self.legacy_log(pod, name, &id)
             && log.exists()
@@ -370,20 +371,17 @@ impl Worker {
             },
         )?;
         self.add_devices(pod, container, &mut config).await?;
-        for name in ["cpu", "memory"] {
-            if !context.cgroups.has_controller(name) && resources::limit_in(pod, container, name) > 0 {
-                let message =
-                    format!("The {name} limit is not enforced: the node lacks that cgroup controller");
-                context.events.container(pod, &container.name, true, "LimitNotEnforced", &message);
-            }
-        }
-        if let Some(limits) = config.linux.as_mut().and_then(|linux| linux.resources.as_mut()) {
-            context.fit_resources(pod, container, limits);
-        }
+        userns::join(&site.sandbox, &mut config);
+        self.fit_new_container(pod, container, &mut config);
         Ok(config)
     }
 
-    fn sandbox_config(&self, pod: &Pod, attempt: u32) -> Result<v1::PodSandboxConfig, String> {
+    fn sandbox_config(
+        &self,
+        pod: &Pod,
+        plan: &Plan,
+        observed: &PodRuntimeState,
+    ) -> Result<v1::PodSandboxConfig, String> {
         let context = &self.context;
         let (dns, warnings) = context.dns(pod)?;
         for warning in warnings {
@@ -394,12 +392,13 @@ impl Worker {
         sandbox::config(
             pod,
             &sandbox::Input {
-                attempt,
+                attempt: plan.create_sandbox.unwrap_or_else(|| attempt(observed)),
                 cgroup_parent: context.cgroups.sandbox_parent(pod),
                 dns,
                 cluster_domain: context.config.cluster_domain.clone(),
                 log_directory: context.log_dir(pod).to_string_lossy().into_owned(),
                 owner: context.owner(),
+                user_namespace: self.user_namespace(pod, plan.create_sandbox.is_some())?,
             },
         )
     }
@@ -408,15 +407,7 @@ impl Worker {
     /// date.
     async fn prepare(&mut self, pod: &Arc<Pod>, ips: Vec<String>) -> Result<(), String> {
         let context = self.context.clone();
-        let group = context.cgroups.tree().pod(pod);
-        if context.cgroups.files().is_some_and(|files| !files.exists(&group)) {
-            let limits = cgroups::pod_resources(pod, context.config.cpu_cfs_quota);
-            context.cgroups.create(&group, &limits).await.map_err(|error| {
-                let message = format!("unable to ensure pod container exists: {error}");
-                context.events.pod(pod, true, "FailedCreatePodContainer", &message);
-                message
-            })?;
-        }
+        self.ensure_cgroup(pod).await?;
         let dir = context.pod_dir(spec::uid(pod));
         for part in ["volumes", "containers"] {
             let path = dir.join(part);

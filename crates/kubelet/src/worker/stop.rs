@@ -259,7 +259,8 @@ impl Worker {
         self.context.objects.unregister(pod);
         self.context.allocations.release(uid);
         let (devices, volumes) = (self.release_devices(pod).await, self.release_volumes(pod).await);
-        devices.and(volumes)?;
+        devices.and(volumes).and(self.context.cpus.release(uid))?;
+        self.context.user_namespaces.release(uid)?;
         self.context.cgroups.remove(&self.context.cgroups.tree().pod(pod)).await
     }
 
