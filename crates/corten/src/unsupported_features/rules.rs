@@ -116,8 +116,6 @@ pub fn pod(pod: &Value) -> Vec<String> {
             (name, MOUNT_IT_YOURSELF)
         } else if !volume["gitRepo"].is_null() {
             ("gitRepo", "clone the repository into an emptyDir in an init container")
-        } else if volume["emptyDir"]["medium"].as_str().is_some_and(|m| m.starts_with("HugePages")) {
-            ("the medium HugePages", "mount hugetlbfs on the node and use a hostPath volume")
         } else if projects("clusterTrustBundle") {
             ("clusterTrustBundle", "put the certificates into a ConfigMap")
         } else if projects("podCertificate") {
@@ -239,7 +237,7 @@ mod tests {
         let projected = |source: Value| with(json!({"projected": {"sources": [source]}}));
         let table = vec![
             ("", with(json!({"emptyDir": {"medium": "Memory"}})), ""),
-            ("", with(json!({"emptyDir": {"medium": "HugePages-2Mi"}})), "HugePages"),
+            ("", with(json!({"emptyDir": {"medium": "HugePages-2Mi"}})), ""),
             ("", with(json!({"gitRepo": {}})), "init container"),
             ("", with(json!({"iscsi": {}})), "volume v: iscsi is not supported"),
             ("", projected(json!({"serviceAccountToken": {}})), ""),

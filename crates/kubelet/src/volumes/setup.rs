@@ -42,6 +42,10 @@ pub fn directory(
         // Secrets and tokens are never written to disk.
         "" => matches!(sort, VolumeType::Secret | VolumeType::Projected | VolumeType::DownwardApi),
         "Memory" => true,
+        medium if medium.starts_with(crate::cm::hugepages::MEDIUM) => {
+            is_new |= crate::cm::hugepages::mount(pod, medium, path)?;
+            false
+        }
         other => return Err(format!("unknown storage medium {other:?}")),
     };
     if in_memory {
