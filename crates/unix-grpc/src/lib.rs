@@ -3,17 +3,19 @@
 //! [`connect_lazy`] gives a channel for a generated client. [`Router`] combines generated servers, and
 //! [`serve`] runs it on a socket.
 
+mod authority;
 mod server;
+mod socket;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use tokio::net::UnixStream;
 pub use tonic::transport::Channel;
 use tonic::transport::{Endpoint, Uri};
 
-pub use server::{Router, bind, serve};
+pub use server::{Router, serve};
+pub use socket::bind;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -23,7 +25,7 @@ pub fn connect_lazy(socket: impl Into<PathBuf>) -> Channel {
     let socket = socket.into();
     let connector = tower::service_fn(move |_: Uri| {
         let socket = socket.clone();
-        async move { UnixStream::connect(socket).await.map(TokioIo::new) }
+        async move { socket::connect(&socket).await.map(TokioIo::new) }
     });
     Endpoint::from_static("http://localhost")
         .connect_timeout(CONNECT_TIMEOUT)

@@ -1,9 +1,6 @@
 //! Serves gRPC services on a Unix socket.
 
 use std::convert::Infallible;
-use std::io;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -18,6 +15,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
+
+use crate::authority::AuthorityRewriter;
 
 type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 type Handler = Arc<dyn Fn(Request<Body>) -> ResponseFuture + Send + Sync>;
@@ -66,17 +65,6 @@ impl Service<Request<Body>> for Router {
     }
 }
 
-/// Listens on `socket`, for its owner only. A file that an earlier process left there is replaced.
-pub fn bind(socket: &Path) -> io::Result<UnixListener> {
-    match std::fs::remove_file(socket) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let listener = UnixListener::bind(socket)?;
-    std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))?;
-    Ok(listener)
-}
-
 /// Serves until `shutdown`, and then closes all connections.
 pub async fn serve(listener: UnixListener, router: Router, shutdown: CancellationToken) {
     let mut connections = JoinSet::new();
@@ -99,6 +87,8 @@ pub async fn serve(listener: UnixListener, router: Router, shutdown: Cancellatio
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             router.handle(request.map(Body::new))
         });
+        let (reader, writer) = stream.into_split();
+        let stream = tokio::io::join(AuthorityRewriter::new(reader), writer);
         let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         connections.spawn(builder.serve_connection(TokioIo::new(stream), service));
     }
