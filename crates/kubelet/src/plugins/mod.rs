@@ -1,11 +1,29 @@
-//! Plugin registration.
+//! Plugin registration, like upstream's plugin manager.
+//!
+//! A plugin announces itself with a socket below `plugins_registry`. [`watcher`] lists the sockets, [`plan`]
+//! compares them with the known ones, and each socket has a task of its own ([`registration`]), so a slow
+//! plugin delays no other.
 
+mod registration;
+pub mod rpc;
+mod watcher;
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::context::Context;
+use registration::Handler;
+use watcher::{Sockets, Watcher};
+
+/// The directories below the kubelet's root that plugins' manifests mount.
+const REGISTRY_DIR: &str = "plugins_registry";
+pub const DEVICE_PLUGINS_DIR: &str = "device-plugins";
+pub const POD_RESOURCES_DIR: &str = "pod-resources";
 
 /// What a plugin says about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,4 +36,80 @@ pub struct Plugin {
     pub versions: Vec<String>,
 }
 
-pub async fn run(_context: Arc<Context>, _stop: CancellationToken) {}
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PluginType {
+    Csi,
+    Dra,
+    Device,
+}
+
+impl Handler for Arc<Context> {
+    async fn register(&self, kind: PluginType, plugin: &Plugin) -> Result<(), String> {
+        match kind {
+            PluginType::Csi => crate::csi::register(self, plugin).await,
+            PluginType::Dra | PluginType::Device => Err("devices are not supported".into()),
+        }
+    }
+
+    async fn deregister(&self, kind: PluginType, plugin: &Plugin) {
+        match kind {
+            PluginType::Csi => crate::csi::deregister(self, plugin).await,
+            PluginType::Dra | PluginType::Device => {}
+        }
+    }
+}
+
+/// Creates a directory for plugins. A failure is only logged, because other pods run without it.
+pub fn create_directory(context: &Context, name: &str) -> PathBuf {
+    let path = context.config.root_dir.join(name);
+    if let Err(error) = std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&path) {
+        tracing::error!("plugins cannot register: creating {}: {error}", path.display());
+    }
+    path
+}
+
+/// Runs until `stop`. Plugins are not deregistered then, because the next kubelet takes them over.
+pub async fn run(context: Arc<Context>, stop: CancellationToken) {
+    for name in ["plugins", DEVICE_PLUGINS_DIR, POD_RESOURCES_DIR] {
+        create_directory(&context, name);
+    }
+    let registry = create_directory(&context, REGISTRY_DIR);
+    stop.run_until_cancelled(follow(registry, context)).await;
+}
+
+/// The sockets to deregister, and those to register. One that was created anew is in both lists.
+fn plan<'a>(known: &'a Sockets, found: &'a Sockets) -> [Vec<&'a PathBuf>; 2] {
+    let only_in = |a: &'a Sockets, b: &Sockets| {
+        a.iter().filter(|(path, id)| b.get(*path) != Some(id)).map(|(path, _)| path).collect()
+    };
+    [only_in(known, found), only_in(found, known)]
+}
+
+async fn follow(registry: PathBuf, handler: impl Handler) {
+    let mut watcher = Watcher::new(registry);
+    let mut known = Sockets::new();
+    let mut tasks: BTreeMap<PathBuf, (CancellationToken, AbortOnDropHandle<()>)> = BTreeMap::new();
+    loop {
+        let found = watcher.scan();
+        let [gone, new] = plan(&known, &found);
+        gone.into_iter().filter_map(|socket| tasks.get(socket)).for_each(|(removed, _)| removed.cancel());
+        tasks.retain(|_, (_, task)| !task.is_finished());
+        for socket in new {
+            let (previous, removed) = (tasks.remove(socket), CancellationToken::new());
+            let work = registration::run(handler.clone(), socket.clone(), removed.clone());
+            let task = tokio::spawn(async move {
+                // The plugin that had this path is deregistered first.
+                if let Some((_, previous)) = previous {
+                    let _ = previous.await;
+                }
+                Box::pin(work).await;
+            });
+            tasks.insert(socket.clone(), (removed, AbortOnDropHandle::new(task)));
+        }
+        known = found;
+        watcher.changed().await;
+    }
+}
+
+#[cfg(test)]
+mod tests;
