@@ -44,6 +44,9 @@ impl RootCa {
     }
 }
 
+/// Removes a file or directory tree, and succeeds if it does not exist.
+pub type RemoveTree = fn(std::path::PathBuf) -> BoxFuture<'static, std::io::Result<()>>;
+
 /// The configuration of all controllers. [`Config::default`] has upstream's defaults.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -107,6 +110,8 @@ pub struct Config {
     pub autoscaler: AutoscalerConfig,
     /// Settings of the Endpoints and EndpointSlice controllers.
     pub endpoints: EndpointsConfig,
+    /// Deletes the content of a `hostPath` volume with the `Delete` policy. Without it, such a volume fails.
+    pub remove_host_path: Option<RemoveTree>,
 }
 
 impl Default for Config {
@@ -141,6 +146,7 @@ impl Default for Config {
             time_zone: TimeZone::UTC,
             autoscaler: AutoscalerConfig::default(),
             endpoints: EndpointsConfig::default(),
+            remove_host_path: None,
         }
     }
 }

@@ -88,7 +88,7 @@ mod write_tracker;
 
 pub use certificates::signer::{AuthorityFiles, Signers};
 pub use concurrency::Concurrency;
-pub use config::{Config, ConfigError, RootCa};
+pub use config::{Config, ConfigError, RemoveTree, RootCa};
 pub use error::{Error, Result};
 pub use metrics::Metrics;
 pub use podautoscaler::AutoscalerConfig;

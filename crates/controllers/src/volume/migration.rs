@@ -8,7 +8,7 @@ use kinds::volume_binding::{MIGRATED, PROVISIONED_BY, PROVISIONER_FINALIZER, ann
 /// The annotation of a claim or volume that names the CSI driver that it was migrated to.
 pub(super) const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
 /// The finalizer that keeps a volume from an in-tree provisioner until its storage is deleted.
-const IN_TREE_FINALIZER: &str = "kubernetes.io/pv-controller";
+pub(super) const IN_TREE_FINALIZER: &str = "kubernetes.io/pv-controller";
 
 /// The CSI driver that replaces an in-tree provisioner.
 pub(super) fn driver(provisioner: &str) -> Option<&'static str> {
@@ -50,7 +50,10 @@ pub(super) fn adjust(volume: &PersistentVolume) -> Option<PersistentVolume> {
         let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
         let held = finalizers.iter().any(|name| name == IN_TREE_FINALIZER);
         match policy {
-            Some("Delete") if !held => finalizers.push(IN_TREE_FINALIZER.into()),
+            // An object that is being deleted cannot get a finalizer.
+            Some("Delete") if !held && volume.metadata.deletion_timestamp.is_none() => {
+                finalizers.push(IN_TREE_FINALIZER.into())
+            }
             Some("Retain" | "Recycle") => finalizers.retain(|name| name != IN_TREE_FINALIZER),
             _ => {}
         }

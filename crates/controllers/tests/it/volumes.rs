@@ -186,6 +186,46 @@ async fn a_volume_is_scrubbed_and_used_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_host_path_below_tmp_is_deleted_with_its_claim() {
+    static REMOVED: std::sync::Mutex<Vec<std::path::PathBuf>> = std::sync::Mutex::new(Vec::new());
+    let remove: controllers::RemoveTree = |path| {
+        REMOVED.lock().unwrap().push(path.clone());
+        Box::pin(async move {
+            if path.ends_with("busy") { Err(std::io::Error::other("it is busy")) } else { Ok(()) }
+        })
+    };
+    let world = World::with(|config| config.remove_host_path = Some(remove)).await;
+    let volumes = [("plain", "/tmp/a"), ("held", "/tmp/b"), ("busy", "/tmp/busy"), ("outside", "/data")];
+    for (name, path) in volumes {
+        let source = json!({"hostPath": {"path": path}, "persistentVolumeReclaimPolicy": "Delete", "storageClassName": name});
+        let mut volume = volume(name, source);
+        if name == "held" {
+            volume["metadata"]["annotations"] =
+                json!({"pv.kubernetes.io/provisioned-by": "kubernetes.io/host-path"});
+        }
+        world.fake.put("persistentvolumes", volume);
+        world.fake.put(CLAIMS, claim(name, name));
+    }
+    world.settle().await;
+    let phases = || volumes.map(|(name, _)| phase(&world, "persistentvolumes", "", name));
+    assert_eq!(phases(), ["Bound"; 4]);
+    assert!(REMOVED.lock().unwrap().is_empty());
+
+    for (name, _) in volumes {
+        world.fake.delete(CLAIMS, "n", name, json!({}));
+    }
+    world.settle().await;
+    assert_eq!(phases(), ["gone", "gone", "Failed", "Failed"]);
+    let removed: std::collections::BTreeSet<_> = REMOVED.lock().unwrap().iter().cloned().collect();
+    assert_eq!(removed, ["/tmp/a", "/tmp/b", "/tmp/busy"].map(Into::into).into());
+    let mut messages = events(&world, "VolumeFailedDelete");
+    messages.sort();
+    let refusal = "host_path deleter only supports /tmp/.+ but received provided /data";
+    assert_eq!(messages, [refusal, "removing /tmp/busy: it is busy"]);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_volume_follows_its_pods() {
     let world = World::start().await;
     let managed = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});

@@ -9,6 +9,7 @@
 //! External provisioners create the volumes. The claim's annotations tell them to.
 
 mod claim;
+mod delete;
 mod metrics;
 mod recycle;
 mod volume;
@@ -26,6 +27,7 @@ use kinds::volume_binding::{
 
 use super::{BY_CLAIM, claim_of, claim_phase, claims, index_by_claim, is_terminated, migration};
 use crate::cached_pod::Pod;
+use crate::config::RemoveTree;
 use crate::context::{Context, name, uid};
 use crate::error::ErrorContext;
 use crate::{Error, Metrics, Result, pods};
@@ -93,6 +95,8 @@ pub(crate) fn start(context: &Context) {
         classes: classes.store().clone(),
         pods: all_pods.store().clone(),
         queue: WorkQueue::with_delays(Duration::from_millis(5), RETRY_DELAY),
+        deletions: WorkQueue::with_delays(Duration::from_millis(5), RETRY_DELAY),
+        remove_host_path: context.config.remove_host_path,
     });
     let this = controller.clone();
     volumes.add_handler(move |event| this.volume_event(event));
@@ -107,6 +111,11 @@ pub(crate) fn start(context: &Context) {
     });
     let this = controller.clone();
     all_pods.add_handler(move |event| this.pod_event(event));
+    let this = controller.clone();
+    context.work("volumes", &controller.deletions, 1, move |key| {
+        let this = this.clone();
+        async move { this.delete_host_path(&key).await }
+    });
     let queue = controller.queue.clone();
     context.work("claims", &queue, 1, move |item| {
         let controller = controller.clone();
@@ -131,6 +140,9 @@ struct Controller {
     classes: Store<StorageClass>,
     pods: Store<Pod>,
     queue: WorkQueue<Item>,
+    /// The `hostPath` volumes whose directories are to be deleted.
+    deletions: WorkQueue<Key>,
+    remove_host_path: Option<RemoveTree>,
 }
 
 fn volume_name(claim: &PersistentVolumeClaim) -> &str {
@@ -377,10 +389,7 @@ impl Controller {
         match volume::policy(volume) {
             "Retain" => Ok(()),
             "Recycle" => self.recycle(volume).await,
-            "Delete" => match volume::deleted_by_others(volume) {
-                Ok(()) => Ok(()),
-                Err(why) => self.fail(volume, "VolumeFailedDelete", why).await,
-            },
+            "Delete" => self.delete(volume).await,
             _ => {
                 let why = "Volume has unrecognized PersistentVolumeReclaimPolicy";
                 self.fail(volume, "VolumeUnknownReclaimPolicy", why.into()).await

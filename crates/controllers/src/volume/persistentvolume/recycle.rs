@@ -61,7 +61,14 @@ fn scrubber(volume: &PersistentVolume) -> Option<v1::Pod> {
         "spec": {"activeDeadlineSeconds": deadline(volume, least), "restartPolicy": "Never", "volumes": [source],
             "containers": [{"name": "pv-recycler", "image": IMAGE, "command": ["/bin/sh"], "args": ["-c", SCRUB],
                 "volumeMounts": [{"name": "vol", "mountPath": "/scrub"}]}]}});
-    v1::Pod::read_exactly(&pod.to_string()).ok()
+    let mut pod = v1::Pod::read_exactly(&pod.to_string()).ok()?;
+    // Upstream's pod may scrub the path on another node, and the next claim then gets the old data.
+    if let Some(nodes) = spec.node_affinity.as_ref().and_then(|affinity| affinity.required.clone()) {
+        let affinity =
+            pod.spec.as_mut()?.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
+        affinity.required_during_scheduling_ignored_during_execution = Some(nodes);
+    }
+    Some(pod)
 }
 
 impl Controller {
@@ -157,6 +164,19 @@ mod tests {
             Some((300, "/b")),
         );
         check(json!({"capacity": {"storage": "5Gi"}, "local": {"path": "/c"}}), None);
+    }
+
+    #[test]
+    fn the_pod_runs_where_the_volume_is() {
+        let nodes =
+            json!({"nodeSelectorTerms": [{"matchExpressions": [{"key": "k", "operator": "Exists"}]}]});
+        let spec = json!({"hostPath": {"path": "/a"}, "nodeAffinity": {"required": nodes}});
+        let pod = scrubber(&tree::from_value(json!({"metadata": {"name": "v"}, "spec": spec})).unwrap());
+        let affinity = pod.unwrap().spec.unwrap().affinity.unwrap().node_affinity.unwrap();
+        assert_eq!(
+            affinity.required_during_scheduling_ignored_during_execution,
+            tree::from_value(nodes).unwrap()
+        );
     }
 
     #[test]

@@ -5,7 +5,6 @@ use kinds::volume_binding::{BOUND_BY_CONTROLLER, PROVISIONED_BY, annotation, mod
 
 use super::EventRecord;
 use crate::context::name;
-use crate::volume::migration;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Plan {
@@ -81,32 +80,6 @@ pub(super) fn unbind(volume: &PersistentVolume) -> PersistentVolume {
     }
     free.metadata.annotations = free.metadata.annotations.filter(|annotations| !annotations.is_empty());
     free
-}
-
-/// Checks that an external provisioner deletes the volume's storage.
-///
-/// # Errors
-/// No deleter exists for the volume.
-pub(super) fn deleted_by_others(volume: &PersistentVolume) -> Result<(), String> {
-    let none = "no deletable volume plugin matched";
-    match annotation(&volume.metadata, PROVISIONED_BY).filter(|by| !by.is_empty()) {
-        Some(by) if !by.starts_with("kubernetes.io/") || migration::driver(by).is_some() => return Ok(()),
-        Some(
-            "kubernetes.io/host-path" | "kubernetes.io/nfs" | "kubernetes.io/fc" | "kubernetes.io/iscsi",
-        ) => {
-            return Err(none.into());
-        }
-        Some(by) => return Err(format!("no volume plugin matched name: {by}")),
-        None => {}
-    }
-    let spec = volume.spec.as_ref();
-    if spec.is_some_and(|spec| spec.csi.is_some()) {
-        return Ok(());
-    }
-    let known =
-        spec.is_some_and(|s| s.host_path.is_some() || s.nfs.is_some() || s.fc.is_some() || s.iscsi.is_some());
-    let why = if known { none } else { "no volume plugin matched" };
-    Err(format!("error getting deleter volume plugin for volume {:?}: {why}", name(volume)))
 }
 
 #[cfg(test)]

@@ -58,25 +58,3 @@ fn what_is_left_of_a_binding() {
     check(json!({BOUND_BY_CONTROLLER: "yes"}), json!([{}, {"name": "v"}]));
     check(json!({"a": "b"}), json!([{"claimRef": {"name": "c"}}, {"name": "v", "annotations": {"a": "b"}}]));
 }
-
-/// Cases from upstream's `TestDeleteSync`.
-#[test]
-fn who_deletes() {
-    let check = |spec: Value, by: &str, expect: Result<(), &str>| {
-        let volume = volume(spec, json!({PROVISIONED_BY: by}));
-        assert_eq!(deleted_by_others(&volume), expect.map_err(str::to_owned), "{volume:?}");
-    };
-    check(json!({}), "example.com/x", Ok(()));
-    check(json!({}), "kubernetes.io/gce-pd", Ok(()));
-    check(
-        json!({}),
-        "kubernetes.io/glusterfs",
-        Err("no volume plugin matched name: kubernetes.io/glusterfs"),
-    );
-    check(json!({"csi": {"driver": "d", "volumeHandle": "h"}}), "", Ok(()));
-    let no_deleter = "error getting deleter volume plugin for volume \"v\": no volume plugin matched";
-    check(json!({"local": {"path": "/a"}}), "", Err(no_deleter));
-    let no_deleter =
-        "error getting deleter volume plugin for volume \"v\": no deletable volume plugin matched";
-    check(json!({"nfs": {"path": "/a", "server": "s"}}), "", Err(no_deleter));
-}
