@@ -16,6 +16,7 @@ pub use crate::cm::userns::DEFAULT_IDS_PER_POD;
 pub use crate::eviction::settings::{Eviction, Signal, SignalValues, Threshold};
 pub use crate::images::access::plan::Verification;
 pub use crate::images::gc::plan::ImageGc;
+pub use crate::images::providers::CredentialProviderPaths;
 pub use crate::log_rotation::plan::LogRotation;
 pub use crate::shutdown::settings::{GracefulShutdown, PriorityGroup};
 pub use crate::static_pods::url::ManifestUrl;
@@ -114,6 +115,7 @@ pub struct Config {
     pub max_parallel_image_pulls: Option<usize>,
     pub image_gc: ImageGc,
     pub image_verification: Verification,
+    pub credential_providers: Option<CredentialProviderPaths>,
     pub node_status_update_frequency: Duration,
     pub node_status_report_frequency: Duration,
     pub node_lease_duration: Duration,
@@ -199,6 +201,7 @@ impl Config {
             max_parallel_image_pulls: None,
             image_gc: ImageGc::default(),
             image_verification: Verification::default(),
+            credential_providers: None,
             node_status_update_frequency: Duration::from_secs(10),
             node_status_report_frequency: Duration::from_secs(300),
             node_lease_duration: Duration::from_secs(40),

@@ -21,6 +21,7 @@ use crate::config::Config;
 use crate::context::{Context, Machine, Readiness};
 use crate::events::Events;
 use crate::images::Images;
+use crate::images::providers::Providers;
 use crate::node;
 use crate::objects::Objects;
 use crate::pod::spec;
@@ -40,6 +41,8 @@ pub enum Error {
     Cri(#[from] cri::Error),
     #[error("{0}")]
     Machine(String),
+    #[error("{0}")]
+    CredentialProviders(String),
     #[error("listening on {address}")]
     Listen { address: SocketAddr, source: std::io::Error },
     #[error("creating {path}")]
@@ -110,6 +113,8 @@ impl Kubelet {
         }
         node::check_reserved(&config, &machine, linux::sysinfo::max_tasks()).map_err(Error::Machine)?;
         let cpus = CpuManager::new(&config, &cgroups).map_err(Error::Machine)?;
+        let providers = config.credential_providers.as_ref().map(|paths| Providers::load(paths, &client));
+        let providers = providers.transpose().map_err(Error::CredentialProviders)?.unwrap_or_default();
         let host_ips: Vec<String> = match config.node_ips.is_empty() {
             false => config.node_ips.iter().map(ToString::to_string).collect(),
             true => vec![node::find_address().map_err(Error::Machine)?.to_string()],
@@ -139,7 +144,7 @@ impl Kubelet {
         let allocatable = [cpu, (memory - huge_pages.total()).max(0), disk];
         let context = Arc::new(Context {
             runtime: Runtime::new(cri.clone(), &config),
-            images: Images::new(cri.clone(), clock.clone(), events.clone(), &config),
+            images: Images::new(cri.clone(), clock.clone(), events.clone(), providers, &config),
             objects: Objects::new(client.clone(), entropy.clone()),
             tokens: Tokens::new(client.clone(), clock.clone()),
             probes: Arc::new(Probes::new(cri, clock.clone(), events.clone())),

@@ -122,6 +122,21 @@ pub fn location(image: &str) -> String {
     }
 }
 
+/// An image's registry and repository as upstream names them: `docker.io/library/busybox` for `busybox`.
+pub fn canonical_name(image: &str) -> String {
+    let location = location(image);
+    match location.split_once('/') {
+        Some((DOCKER_HUB, path)) => format!("docker.io/{path}"),
+        _ => location,
+    }
+}
+
+/// Whether a credential provider's pattern matches an image.
+pub fn matches(pattern: &str, image: &str) -> bool {
+    fits(pattern, &canonical_name(image))
+        || (!pattern.contains('*') && fits(&normal(pattern), &location(image)))
+}
+
 /// Maps all aliases of Docker Hub to one name.
 fn hub(host: &str) -> &str {
     if matches!(host, "docker.io" | "registry-1.docker.io") { DOCKER_HUB } else { host }

@@ -4,6 +4,7 @@ pub mod access;
 pub mod credentials;
 pub mod gc;
 pub mod origins;
+pub mod providers;
 mod pull_limit;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use self::access::{Access, PullGuard};
 use self::credentials::{credentials, of_node};
 use self::gc::uses::Uses;
 use self::origins::Grant;
+use self::providers::Providers;
 use crate::config::Config;
 use crate::events::Events;
 use crate::pod::backoff::Backoff;
@@ -38,6 +40,7 @@ pub struct Images {
     only_pulled: bool,
     /// The file with the node's own registry credentials. It need not exist.
     docker_config: std::path::PathBuf,
+    providers: Providers,
 }
 
 struct State {
@@ -47,7 +50,13 @@ struct State {
 }
 
 impl Images {
-    pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events, config: &Config) -> Images {
+    pub fn new(
+        client: cri::Client,
+        clock: Arc<dyn Clock>,
+        events: Events,
+        providers: Providers,
+        config: &Config,
+    ) -> Images {
         let state = State { backoff: Backoff::for_containers(), errors: BTreeMap::new() };
         let access = Access::new(&config.root_dir, config.image_verification.clone());
         let only_pulled = config.image_gc.only_pulled;
@@ -61,6 +70,7 @@ impl Images {
             access,
             only_pulled,
             docker_config: config.root_dir.join("config.json"),
+            providers,
         }
     }
 
@@ -98,7 +108,12 @@ impl Images {
                 .as_ref()
                 .is_some_and(|found| observed.containers.iter().any(|c| is_of(found, &c.image_ref)));
             let claim = ImageRequest { name: &image, grants: &grants, has_run, may_pull: policy != "Never" };
-            let verdict = found.as_ref().map_or(claim.denied(), |found| self.access.judge(found, &claim));
+            let mut verdict = found.as_ref().map_or(claim.denied(), |found| self.access.judge(found, &claim));
+            if let Some(found) = found.as_ref().filter(|_| verdict != Verdict::Use)
+                && let Some(grant) = self.providers.grant(pod, &image).await
+            {
+                verdict = self.access.judge(found, &ImageRequest { grants: &[grant], ..claim });
+            }
             if let (Some(found), Verdict::Use) = (found, verdict) {
                 let message = format!(
                     "Container image {asked:?} already present on machine and can be accessed by the pod"
@@ -164,20 +179,16 @@ impl Images {
         }
         self.events.container(pod, &container.name, false, "Pulling", &format!("Pulling image {asked:?}"));
         let asked_at = tokio::time::Instant::now();
+        // A slow plugin must not hold up the pulls of other images.
+        let credentials = self.pull_credentials(pod, container, image, secrets).await;
         let turn = self.pull_limit.acquire().await;
-        let mut credentials: Vec<(Option<v1::AuthConfig>, Option<Grant>)> =
-            credentials(image, secrets).into_iter().map(|(auth, grant)| (Some(auth), Some(grant))).collect();
-        let (before, pulling) = if credentials.is_empty() {
+        let (before, pulling) = if credentials.iter().all(|(_, grant)| grant.is_none()) {
             (if self.only_pulled { self.client.list_images().await.ok() } else { None }, None)
         } else {
             let (before, pulling) =
                 self.announce(image).await.map_err(|e| self.failed(pod, container, key.clone(), e))?;
             (Some(before), Some(pulling))
         };
-        credentials.extend(of_node(image, &self.docker_config).into_iter().map(|auth| (Some(auth), None)));
-        if credentials.is_empty() {
-            credentials.push((None, None));
-        }
         let had = self.client.image_status(image).await.ok().flatten().map(|had| had.id);
         let begun = tokio::time::Instant::now();
         let mut last = None;
@@ -215,6 +226,26 @@ impl Images {
             self.settle().await;
         }
         Err(self.failed(pod, container, key, last.map(|e| describe(&e)).unwrap_or_default()))
+    }
+
+    /// The credentials to try in turn: the pod's secrets, the node's file, then the providers'. Without any,
+    /// the pull is anonymous.
+    async fn pull_credentials(
+        &self,
+        pod: &Pod,
+        container: &Container,
+        image: &str,
+        secrets: &[Arc<Secret>],
+    ) -> Vec<(Option<v1::AuthConfig>, Option<Grant>)> {
+        let (provided, errors) = self.providers.credentials(pod, image).await;
+        for error in errors {
+            self.events.container(pod, &container.name, true, "FailedCredentialProvider", &error);
+        }
+        let of_pod = credentials(image, secrets).into_iter().map(|(auth, grant)| (auth, Some(grant)));
+        let of_node = of_node(image, &self.docker_config).into_iter().map(|auth| (auth, None));
+        let all: Vec<_> =
+            of_pod.chain(of_node).chain(provided).map(|(auth, grant)| (Some(auth), grant)).collect();
+        if all.is_empty() { vec![(None, None)] } else { all }
     }
 
     /// Records an event for a failed pull, and starts the back-off for `key`.

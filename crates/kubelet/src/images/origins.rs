@@ -94,7 +94,7 @@ pub enum Source {
 /// Identifies pull credentials without revealing them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// `NAMESPACE/NAME/UID`
+    /// `NAMESPACE/NAME/UID` of a Secret, or that of a service account after `serviceaccount:`.
     pub secret: String,
     pub hash: String,
 }
