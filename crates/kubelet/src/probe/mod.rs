@@ -66,12 +66,14 @@ pub struct Probes {
     client: cri::Client,
     clock: Arc<dyn Clock>,
     events: Events,
-    containers: Mutex<BTreeMap<String, Entry>>,
+    /// The running containers, by their pod's UID.
+    pods: Mutex<BTreeMap<String, Vec<Entry>>>,
     pub counts: counts::Counts,
 }
 
 struct Entry {
-    uid: String,
+    /// The container's ID.
+    id: String,
     results: Arc<Mutex<Results>>,
     /// Wakes the probes that wait for the startup probe.
     started: Arc<Notify>,
@@ -82,7 +84,8 @@ struct Entry {
 struct Task {
     kind: Kind,
     pod: Arc<Pod>,
-    container: Container,
+    container: Arc<Container>,
+    counts: Arc<counts::ProbeCounts>,
     id: String,
     ip: String,
     started_at: Timestamp,
@@ -104,7 +107,7 @@ fn on_this_machine(node_ip: &str) -> &str {
 
 impl Probes {
     pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events) -> Probes {
-        Probes { client, clock, events, containers: Mutex::default(), counts: Default::default() }
+        Probes { client, clock, events, pods: Mutex::default(), counts: Default::default() }
     }
 
     /// Starts probes for running containers, and stops those of other containers. The published status
@@ -120,10 +123,11 @@ impl Probes {
         let uid = spec::uid(pod);
         let ips = if spec::host_network(pod) { host_ips } else { observed.ips() };
         let ip = sorted_ips(ips, host_ips).into_iter().next().unwrap_or_default();
-        let mut containers = lock(&self.containers);
-        containers.retain(|id, e| e.uid != uid || observed.running().any(|c| &c.id == id));
+        let mut pods = lock(&self.pods);
+        let containers = pods.entry(uid.to_owned()).or_default();
+        containers.retain(|entry| observed.running().any(|c| c.id == entry.id));
         for seen in observed.running() {
-            if containers.contains_key(&seen.id) {
+            if containers.iter().any(|entry| entry.id == seen.id) {
                 continue;
             }
             let Some(container) = spec::container(pod, &seen.name) else { continue };
@@ -139,15 +143,14 @@ impl Probes {
                 liveness: Some(true),
                 readiness: Some(container.readiness_probe.is_none() || ready),
             };
-            let entry = self.start(pod, container, seen, &ip, results, wake);
-            containers.insert(seen.id.clone(), entry);
+            containers.push(self.start(pod, Arc::new(container), seen, &ip, results, wake));
         }
     }
 
     fn start(
         self: &Arc<Self>,
         pod: &Arc<Pod>,
-        container: Container,
+        container: Arc<Container>,
         seen: &runtime_state::Container,
         ip: &str,
         results: Results,
@@ -157,15 +160,15 @@ impl Probes {
         let started = Arc::new(Notify::new());
         let mut stop = Vec::new();
         for kind in [Kind::Startup, Kind::Liveness, Kind::Readiness] {
-            let Some(probe) = kind.of(&container).cloned() else { continue };
-            if kind == Kind::Startup && lock(&results).startup == Some(true) {
+            if kind.of(&container).is_none() || kind == Kind::Startup && lock(&results).startup == Some(true)
+            {
                 continue;
             }
-            self.counts.add_pod(spec::uid(pod));
             let task = Task {
                 kind,
                 pod: pod.clone(),
                 container: container.clone(),
+                counts: self.counts.of_probe(pod, &container.name, kind),
                 id: seen.id.clone(),
                 ip: ip.to_owned(),
                 started_at: Timestamp::from_nanosecond(i128::from(seen.started_at))
@@ -180,17 +183,18 @@ impl Probes {
                 tokio::select! {
                     biased;
                     () = stopped.cancelled() => {}
-                    () = this.probe(task, probe) => {}
+                    () = this.probe(&task) => {}
                 }
             });
             stop.push(token.drop_guard());
         }
-        Entry { uid: spec::uid(pod).to_owned(), results, started, _stop: stop }
+        Entry { id: seen.id.clone(), results, started, _stop: stop }
     }
 
-    async fn probe(&self, task: Task, probe: Probe) {
+    async fn probe(&self, task: &Task) {
+        let Some(probe) = task.kind.of(&task.container) else { return };
         let mut series =
-            if task.kind == Kind::Readiness { Series::new(&probe) } else { Series::sparing(&probe) };
+            if task.kind == Kind::Readiness { Series::new(probe) } else { Series::sparing(probe) };
         // Liveness and readiness probes wait for the startup probe.
         if task.kind != Kind::Startup {
             loop {
@@ -209,8 +213,9 @@ impl Probes {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let outcome = self.once(&task, &probe).await;
-            self.counts.count(&task, outcome);
+            // Boxed, so that a task does not hold the state of an HTTP or gRPC client between probes.
+            let outcome = Box::pin(self.once(task, probe)).await;
+            task.counts.count(outcome);
             let Some(result) = series.push(outcome) else { continue };
             let changed = {
                 let mut results = lock(&task.results);
@@ -266,25 +271,24 @@ impl Probes {
 
     /// The probe results that the plan needs.
     pub fn healths(&self, uid: &str) -> HealthByContainer {
-        let containers = lock(&self.containers);
-        let of_pod = containers.iter().filter(|(_, e)| e.uid == uid);
+        let pods = lock(&self.pods);
         let health = |r: Results| Health {
             liveness_failed: r.liveness == Some(false),
             startup_failed: r.startup == Some(false),
             started: r.startup == Some(true),
         };
-        of_pod.map(|(id, e)| (id.clone(), health(*lock(&e.results)))).collect()
+        pods.get(uid).into_iter().flatten().map(|e| (e.id.clone(), health(*lock(&e.results)))).collect()
     }
 
     /// The probe results that the status needs.
     pub fn probed(&self, uid: &str) -> ProbeStatus {
         let mut out = ProbeStatus::default();
-        for (id, entry) in lock(&self.containers).iter().filter(|(_, e)| e.uid == uid) {
+        for entry in lock(&self.pods).get(uid).into_iter().flatten() {
             let results = *lock(&entry.results);
             if results.startup == Some(true) {
-                out.started.insert(id.clone());
+                out.started.insert(entry.id.clone());
                 if results.readiness == Some(true) {
-                    out.ready.insert(id.clone());
+                    out.ready.insert(entry.id.clone());
                 }
             }
         }
@@ -293,13 +297,13 @@ impl Probes {
 
     /// Stops all probes of a pod.
     pub fn remove(&self, uid: &str) {
-        lock(&self.containers).retain(|_, e| e.uid != uid);
+        lock(&self.pods).remove(uid);
         self.counts.remove_pod(uid);
     }
 
     /// Keeps liveness and startup probes from killing a container that is already terminating.
     pub fn suppress_kills(&self, uid: &str) {
-        for entry in lock(&self.containers).values().filter(|e| e.uid == uid) {
+        for entry in lock(&self.pods).get(uid).into_iter().flatten() {
             entry.started.notify_waiters();
             let mut results = lock(&entry.results);
             results.liveness = Some(true);
