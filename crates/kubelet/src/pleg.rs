@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
@@ -42,7 +43,11 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
     // Whether the runtime reports exits, and how many relists are due after the last exit.
     let (mut told, mut looks) = (false, 0usize);
     loop {
-        match context.runtime.overview().await {
+        let started = Instant::now();
+        let overview = context.runtime.overview().await;
+        context.metrics.runtime.observe_relist(started, overview.is_err(), context.clock.now());
+        let duration = started.elapsed();
+        match overview {
             Ok(now) => {
                 for uid in changed(&last, &now) {
                     pods.wake(&uid);
@@ -60,8 +65,9 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
                 Some(RuntimeEvent::Listening(listening)) => told = listening,
                 Some(RuntimeEvent::Exit) => {
                     looks = RELIST_DELAYS.len();
-                    // One relist covers a burst of exits.
-                    tokio::time::sleep(RELIST_DELAYS[looks - 1]).await;
+                    // One relist covers a burst of exits. The more pods a relist has to read, the more exits
+                    // it waits for, so that stopping all pods does not list each of them once per exit.
+                    tokio::time::sleep((duration * 4).clamp(RELIST_DELAYS[looks - 1], RELIST_DELAYS[1])).await;
                     told = drain(&mut exits).unwrap_or(told);
                     looks -= 1;
                 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use cri::v1;
@@ -25,15 +25,10 @@ pub struct Runtime {
     name: OnceLock<String>,
     root_dir: PathBuf,
     pod_logs_dir: PathBuf,
-    known: Mutex<BTreeMap<String, StatusCache>>,
+    /// The last state that was read of each pod, by UID.
+    known: Mutex<BTreeMap<String, Arc<PodRuntimeState>>>,
     /// The start of the first relist since the last successful one.
     unlisted: Mutex<Option<Instant>>,
-}
-
-#[derive(Default)]
-struct StatusCache {
-    sandboxes: BTreeMap<String, runtime_state::Sandbox>,
-    containers: BTreeMap<String, Container>,
 }
 
 /// One pod in a relist: the IDs and states of its sandboxes and containers.
@@ -69,7 +64,7 @@ impl Runtime {
         cri::RuntimeKind::of(self.name())
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, StatusCache>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Arc<PodRuntimeState>>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -86,12 +81,15 @@ impl Runtime {
             self.client.list_pod_sandboxes(Some(sandboxes)),
             self.client.list_containers(Some(containers)),
         )?;
-        let mut known = self.known().remove(uid).unwrap_or_default();
-        let mut next = StatusCache::default();
+        let known = self.known().get(uid).cloned().unwrap_or_default();
         let mut out = PodRuntimeState::default();
         for s in &sandboxes {
             let ready = s.state == v1::PodSandboxState::SandboxReady as i32;
-            let cached = known.sandboxes.remove(&s.id).filter(|k| k.ready == ready && !k.ips.is_empty());
+            let cached = known
+                .sandboxes
+                .iter()
+                .find(|k| k.id == s.id && k.ready == ready && !k.ips.is_empty())
+                .cloned();
             let seen = match cached {
                 Some(seen) => seen,
                 None => match self.client.pod_sandbox_status(&s.id).await {
@@ -100,13 +98,13 @@ impl Runtime {
                     Err(e) => return Err(e),
                 },
             };
-            next.sandboxes.insert(seen.id.clone(), seen.clone());
             out.sandboxes.push(seen);
         }
         for c in &containers {
             let state = runtime_state::state(c.state);
             let settled = matches!(state, State::Running | State::Exited);
-            let cached = known.containers.remove(&c.id).filter(|k| settled && k.state == state);
+            let cached =
+                known.containers.iter().find(|k| k.id == c.id && settled && k.state == state).cloned();
             let seen = match cached {
                 Some(seen) => seen,
                 None => match self.client.container_status(&c.id).await {
@@ -115,12 +113,16 @@ impl Runtime {
                     Err(e) => return Err(e),
                 },
             };
-            next.containers.insert(seen.id.clone(), seen.clone());
             out.containers.push(seen);
         }
-        self.known().insert(uid.to_owned(), next);
         out.sort();
+        self.known().insert(uid.to_owned(), Arc::new(out.clone()));
         Ok(out)
+    }
+
+    /// The state of all pods, as their workers last read it.
+    pub fn last_states(&self) -> Vec<Arc<PodRuntimeState>> {
+        self.known().values().cloned().collect()
     }
 
     /// Drops a pod from the cache.

@@ -4,6 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use exposition::Samples;
+use tokio::time::Instant;
 
 /// The most series in one family. Label values can come from plugins and pods, so further series are counted
 /// together, with [`OVERFLOW`] in every label.
@@ -109,6 +110,11 @@ impl<const N: usize> Histogram<N> {
         });
     }
 
+    /// Observes the time until the result is dropped.
+    pub fn start<'a>(&'a self, values: [&'a str; N]) -> Timer<'a, N> {
+        Timer { histogram: self, values, started: Instant::now() }
+    }
+
     pub fn write(&self, page: &mut String) {
         let mut samples = Samples::histogram(page, self.family.name, self.family.help);
         self.family.for_each(|labels, buckets| {
@@ -116,6 +122,19 @@ impl<const N: usize> Histogram<N> {
             let counts = buckets.counts.iter().copied().chain(std::iter::repeat(0));
             samples.histogram_series(labels, bounds.zip(counts), buckets.sum);
         });
+    }
+}
+
+#[must_use]
+pub struct Timer<'a, const N: usize> {
+    histogram: &'a Histogram<N>,
+    values: [&'a str; N],
+    started: Instant,
+}
+
+impl<const N: usize> Drop for Timer<'_, N> {
+    fn drop(&mut self) {
+        self.histogram.observe(self.values, self.started.elapsed());
     }
 }
 

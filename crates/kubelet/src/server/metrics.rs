@@ -1,4 +1,4 @@
-//! The endpoints `/metrics`, `/metrics/probes`, `/metrics/resource` and `/stats/summary`.
+//! The endpoints `/metrics`, `/metrics/cadvisor`, `/metrics/probes`, `/metrics/resource` and `/stats/summary`.
 
 use std::collections::BTreeMap;
 
@@ -8,30 +8,49 @@ use jiff::Timestamp;
 use tree::{List, Value, json};
 
 use super::{Body, ServerState, full, json_of};
+use crate::pod::runtime_state::State;
 use crate::pod::{labels, spec};
+use crate::stats::cadvisor;
 use crate::stats::usage::{self, Snapshot, Usage};
+use crate::{metrics, volumes};
 
 pub const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub async fn respond(shared: &ServerState) -> Response<Body> {
-    let mut out = String::new();
-    let handles = shared.pods.list();
-    let mut running = 0;
-    for handle in &handles {
-        let status = handle.status();
-        let states = status.container_statuses.iter().flatten().filter_map(|s| s.state.as_ref());
-        running += states.filter(|s| s.running.is_some()).count();
+    let context = &shared.context;
+    let (volumes, mut out) = tokio::join!(volumes::stats::read(context), context.more_metrics.read());
+    let pods = context.runtime.last_states();
+    Samples::gauge(&mut out, "kubelet_running_pods", "Number of pods that have a running sandbox.")
+        .sample(&[], pods.iter().filter(|pod| pod.sandboxes.iter().any(|sandbox| sandbox.ready)).count());
+    let mut containers =
+        Samples::gauge(&mut out, "kubelet_running_containers", "Number of containers, by state.");
+    for (name, state) in [
+        ("created", State::Created),
+        ("exited", State::Exited),
+        ("running", State::Running),
+        ("unknown", State::Unknown),
+    ] {
+        let all = pods.iter().flat_map(|pod| &pod.containers);
+        containers.sample(&[("container_state", name)], all.filter(|it| it.state == state).count());
     }
-    Samples::gauge(&mut out, "kubelet_running_pods", "Number of pods that this kubelet manages.")
-        .sample(&[], handles.len());
-    Samples::gauge(&mut out, "kubelet_running_containers", "Number of running containers.")
-        .sample(&[("container_state", "running")], running);
     Samples::gauge(&mut out, "kubelet_node_name", "1, with the node's name as a label.")
-        .sample(&[("node", &shared.context.config.node_name)], 1);
-    shared.context.terminations.write(&mut out);
-    shared.context.metrics.write(&mut out);
-    out += &shared.context.more_metrics.read().await;
+        .sample(&[("node", &context.config.node_name)], 1);
+    if let Some(expiry) = shared.tls.expiry() {
+        let help = "Seconds until the serving certificate expires; negative if it has expired.";
+        Samples::gauge(&mut out, "kubelet_certificate_manager_server_ttl_seconds", help)
+            .sample(&[], expiry - context.clock.now().as_second());
+    }
+    context.terminations.write(&mut out);
+    context.metrics.write(&mut out);
+    context.cgroups.durations.write(&mut out);
+    metrics::volumes::write(&mut out, &volumes);
     full(StatusCode::OK, TEXT, out)
+}
+
+/// Reads several files of every cgroup, so it runs on a blocking thread.
+pub async fn cadvisor(shared: &ServerState) -> Response<Body> {
+    let (context, pods) = (shared.context.clone(), shared.pods.clone());
+    full(StatusCode::OK, TEXT, linux::run_blocking(move || cadvisor::render(&context, &pods)).await)
 }
 
 pub fn probes(shared: &ServerState) -> Response<Body> {
@@ -99,7 +118,8 @@ pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
     let context = &shared.context;
     let seen = usage::measure(context, &shared.pods, &shared.rates).await;
     let total = u64::try_from(context.machine.memory).unwrap_or_default();
-    let layers = if brief { BTreeMap::new() } else { layers(shared).await };
+    let (layers, volumes) =
+        if brief { Default::default() } else { tokio::join!(layers(shared), volumes_by_pod(shared)) };
     let mut node = figures(&seen.node, seen.at, Some(total));
     node["nodeName"] = json!(context.config.node_name);
     node["systemContainers"] = json!([]);
@@ -137,6 +157,9 @@ pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
                 "uid": spec::uid(&one.pod)});
             out["startTime"] = json!(one.started.map(apimachinery::time::format));
             out["containers"] = containers.into();
+            if let Some(volumes) = volumes.get(spec::uid(&one.pod)) {
+                out["volume"] = List::from_iter(volumes.iter().cloned()).into();
+            }
             if !brief {
                 out["process_stats"] = json!({"process_count": one.usage.stats.pids});
             }
@@ -159,6 +182,14 @@ fn figures(usage: &Usage, at: Timestamp, total: Option<u64>) -> Value {
         memory["availableBytes"] = limit.saturating_sub(s.memory_working_set).into();
     }
     json!({"cpu": cpu, "memory": memory})
+}
+
+async fn volumes_by_pod(shared: &ServerState) -> BTreeMap<String, Vec<Value>> {
+    let mut pods = BTreeMap::<String, Vec<Value>>::new();
+    for volume in volumes::stats::read(&shared.context).await {
+        pods.entry(volume.pod_uid.clone()).or_default().push(metrics::volumes::summary(&volume));
+    }
+    pods
 }
 
 /// The usage of writable layers as the runtime reports it, by pod UID and container name.

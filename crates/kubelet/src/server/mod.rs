@@ -33,7 +33,7 @@ use tree::{Value, json};
 use crate::config::Config;
 use crate::context::Context;
 use crate::pods::Pods;
-use crate::stats::{cadvisor, usage};
+use crate::stats::usage;
 use auth::Auth;
 pub use logs::options as log_options;
 pub use tls::TlsError;
@@ -170,7 +170,7 @@ async fn route(request: Request<Incoming>, shared: &ServerState) -> Response<Bod
     let rest: Vec<&str> = parts.filter(|p| !p.is_empty()).collect();
     let get = request.method() == Method::GET;
     match (first, rest.as_slice()) {
-        ("healthz", _) if get => text(StatusCode::OK, "ok"),
+        ("healthz", _) if get => healthz(&shared.context),
         ("pods", []) if get => pods(shared),
         ("runningpods", []) if get => running_pods(shared).await,
         ("containerLogs", [namespace, pod, container]) if get => {
@@ -197,8 +197,9 @@ async fn route(request: Request<Incoming>, shared: &ServerState) -> Response<Bod
             stream::port_forward(request, shared, namespace, pod, Some(uid)).await
         }
         ("metrics", []) if get => metrics::respond(shared).await,
-        ("metrics", ["cadvisor"]) if get => {
-            full(StatusCode::OK, metrics::TEXT, cadvisor::render(&shared.context, &shared.pods))
+        ("metrics", ["cadvisor"]) if get => metrics::cadvisor(shared).await,
+        ("metrics", ["slis"]) if get => {
+            full(StatusCode::OK, metrics::TEXT, shared.context.metrics.render_slis())
         }
         ("metrics", ["probes"]) if get => metrics::probes(shared),
         ("metrics", ["resource"]) if get => metrics::resource(shared),
@@ -286,15 +287,21 @@ fn configz(shared: &ServerState) -> Response<Body> {
     }}))
 }
 
+fn healthz(context: &Context) -> Response<Body> {
+    context.metrics.count_health_check();
+    text(StatusCode::OK, "ok")
+}
+
 /// Serves `/healthz` without TLS or authentication. It is bound to the loopback address.
-pub async fn health(listener: TcpListener, shutdown: CancellationToken) {
-    let handle = |request: Request<Incoming>| async move {
-        Ok::<_, Infallible>(match request.uri().path() {
-            "/healthz" => text(StatusCode::OK, "ok"),
+pub async fn health(listener: TcpListener, context: Arc<Context>, shutdown: CancellationToken) {
+    let handle = move |request: Request<Incoming>| {
+        std::future::ready(Ok::<_, Infallible>(match request.uri().path() {
+            "/healthz" => healthz(&context),
             _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
-        })
+        }))
     };
     while let Some(stream) = accept(&listener, &shutdown).await {
+        let handle = handle.clone();
         tokio::spawn(async move {
             let http = hyper::server::conn::http1::Builder::new();
             let _ = http.serve_connection(TokioIo::new(stream), service_fn(handle)).await;

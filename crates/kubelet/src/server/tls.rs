@@ -41,6 +41,7 @@ pub struct Tls {
 struct TlsState {
     config: Arc<ServerConfig>,
     clients: Option<Arc<dyn ClientCertVerifier>>,
+    expiry: Option<i64>,
 }
 
 /// The result of verifying a client certificate.
@@ -67,6 +68,11 @@ impl Tls {
     /// The TLS configuration for a new connection.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.loaded().config
+    }
+
+    /// When the serving certificate expires, in Unix seconds.
+    pub fn expiry(&self) -> Option<i64> {
+        self.loaded().expiry
     }
 
     /// Verifies a connection's certificate chain for one request. The leaf certificate comes first.
@@ -124,17 +130,21 @@ fn load(
             (builder.with_client_cert_verifier(Arc::new(any)), Some(verifier))
         }
     };
+    let mut expiry = None;
     let mut config = if is_requested && !cert.exists() {
         // This resolver has no certificate for any client.
         builder.with_cert_resolver(Arc::new(rustls::server::ResolvesServerCertUsingSni::new()))
     } else {
         let private = PrivateKeyDer::from_pem_file(key).map_err(|e| fail(key, e.to_string()))?;
-        builder.with_cert_resolver(tls::cert_resolver(read(cert)?, &private).map_err(|e| fail(cert, e))?)
+        let chain = read(cert)?;
+        let leaf = chain.first().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
+        expiry = leaf.map(|(_, leaf)| leaf.validity().not_after.timestamp());
+        builder.with_cert_resolver(tls::cert_resolver(chain, &private).map_err(|e| fail(cert, e))?)
     };
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would keep the client's original certificate, even long after it expired.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-    Ok(TlsState { config: Arc::new(config), clients })
+    Ok(TlsState { config: Arc::new(config), clients, expiry })
 }
 
 #[cfg(test)]

@@ -1,10 +1,13 @@
-//! The `/metrics/cadvisor` endpoint: CPU, memory and network metrics with cAdvisor's names and labels, which
-//! dashboards and alerts query.
+//! The `/metrics/cadvisor` endpoint: CPU, memory, disk and network metrics with cAdvisor's names and labels,
+//! which dashboards and alerts query.
+
+use std::collections::BTreeMap;
 
 use exposition::Samples;
-use linux::cgroup::Stats;
+use linux::cgroup::{Cgroups, Stats};
 use linux::traffic::{self, Traffic};
 
+use super::io::{self, DeviceIo};
 use super::usage::{self, ContainerUsage, PodUsage, Usage};
 use crate::context::Context;
 use crate::pod::spec;
@@ -35,6 +38,22 @@ const QUOTA_METRICS: &[Family<Stats>] = &[
     ("cpu_cfs_throttled_seconds_total", "Total throttled time in seconds.", |s| s.cpu_throttled_ns),
 ];
 
+const SWAP_METRICS: &[Family<u64>] = &[("memory_swap", "Swap usage in bytes.", |bytes| *bytes)];
+
+const IO_METRICS: &[Family<DeviceIo>] = &[
+    ("fs_reads_bytes_total", "Cumulative bytes read.", |io| io.read_bytes),
+    ("fs_reads_total", "Cumulative number of reads.", |io| io.reads),
+    ("fs_writes_bytes_total", "Cumulative bytes written.", |io| io.written_bytes),
+    ("fs_writes_total", "Cumulative number of writes.", |io| io.writes),
+];
+
+const FILE_SYSTEM_METRICS: &[Family<linux::mount::Usage>] = &[
+    ("fs_inodes_free", "Number of free inodes of the file system.", |fs| fs.inodes_free),
+    ("fs_inodes_total", "Number of inodes of the file system.", |fs| fs.inodes),
+    ("fs_limit_bytes", "Size of the file system in bytes.", |fs| fs.capacity),
+    ("fs_usage_bytes", "Used bytes of the file system.", |fs| fs.used),
+];
+
 const NETWORK_METRICS: &[Family<Traffic>] = &[
     ("network_receive_bytes_total", "Cumulative bytes received.", |t| t.received.bytes),
     ("network_receive_errors_total", "Cumulative receive errors.", |t| t.received.errors),
@@ -54,24 +73,28 @@ pub fn render(context: &Context, pods: &Pods) -> String {
     let seen = usage::read(context, pods);
     let node = labels(&seen.node, None, None, "");
     let mut interfaces = Vec::from_iter(interfaces_of(std::process::id(), &node));
-    let mut groups = vec![(node, seen.node.stats)];
+    let file_system = root_file_system(context, &node);
+    let mut groups = vec![(node, &seen.node)];
     for pod in &seen.pods {
-        groups.push((labels(&pod.usage, Some(pod), None, ""), pod.usage.stats));
-        groups.extend(
-            pod.containers.iter().map(|c| (labels(&c.usage, Some(pod), Some(c), &c.name), c.usage.stats)),
-        );
+        groups.push((labels(&pod.usage, Some(pod), None, ""), &pod.usage));
+        groups
+            .extend(pod.containers.iter().map(|c| (labels(&c.usage, Some(pod), Some(c), &c.name), &c.usage)));
         // Upstream reports network traffic for the sandbox, which has an image but no container name. Queries
         // select on both labels.
         if let Some((first, cgroups)) = pod.containers.first().zip(context.cgroups.files())
-            && let Some(pid) = cgroups.pids(&pod.usage.group).unwrap_or_default().first()
+            && let Some(pid) = any_pid(cgroups, pod)
         {
-            interfaces
-                .extend(interfaces_of(pid.unsigned_abs(), &labels(&pod.usage, Some(pod), Some(first), "")));
+            interfaces.extend(interfaces_of(pid, &labels(&pod.usage, Some(pod), Some(first), "")));
         }
     }
     // These cgroups have just been removed, and a zero would look like a counter reset.
-    groups.retain(|(_, stats)| *stats != Stats::default());
+    groups.retain(|(_, usage)| usage.stats != Stats::default());
     let mut page = String::new();
+    if let Some(cgroups) = context.cgroups.files() {
+        write_swap_and_io(&mut page, cgroups, &groups);
+    }
+    write(&mut page, FILE_SYSTEM_METRICS, file_system.as_slice());
+    let mut groups = Vec::from_iter(groups.into_iter().map(|(labels, usage)| (labels, usage.stats)));
     write(&mut page, CGROUP_METRICS, &groups);
     groups.retain(|(_, stats)| stats.cpu_periods > 0);
     write(&mut page, QUOTA_METRICS, &groups);
@@ -88,6 +111,46 @@ pub fn render(context: &Context, pods: &Pods) -> String {
         Samples::gauge(&mut page, name, help).sample(&[], value);
     }
     page
+}
+
+fn write_swap_and_io(page: &mut String, cgroups: &Cgroups, groups: &[(String, &Usage)]) {
+    let (mut swap, mut disks, mut paths) = (Vec::new(), Vec::new(), BTreeMap::new());
+    for (labels, usage) in groups {
+        swap.push((labels.clone(), io::swap_bytes(cgroups, &usage.group)));
+        for (number, counts) in io::block_io(cgroups, &usage.group) {
+            if let Some(path) = paths.entry(number).or_insert_with_key(|number| io::device_path(number)) {
+                disks.push((with_device(labels, path), counts));
+            }
+        }
+    }
+    write(page, SWAP_METRICS, &swap);
+    write(page, IO_METRICS, &disks);
+}
+
+/// The file system of the kubelet's root directory, which cAdvisor reports for the root cgroup.
+fn root_file_system(context: &Context, labels: &str) -> Option<(String, linux::mount::Usage)> {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use nix::sys::stat::{major, minor};
+
+    let device = std::fs::metadata(&context.config.root_dir).ok()?.dev();
+    let number = format!("{}:{}", major(device), minor(device));
+    let path = io::device_path(&number).unwrap_or(number);
+    Some((with_device(labels, &path), linux::mount::usage(&context.config.root_dir).ok()?))
+}
+
+fn with_device(labels: &str, path: &str) -> String {
+    format!("{labels},{}", exposition::labels(&[("device", path)]))
+}
+
+/// A process in the pod's network namespace. One file is enough, unless a container has cgroups of its own.
+fn any_pid(cgroups: &Cgroups, pod: &PodUsage) -> Option<u32> {
+    let of_container = |container: &ContainerUsage| {
+        let file = cgroups.directory("cpu", &container.usage.group).ok()?.join("cgroup.procs");
+        std::fs::read_to_string(file).ok()?.lines().find_map(|pid| pid.parse().ok().filter(|pid| *pid > 0))
+    };
+    let of_pod = || cgroups.pids(&pod.usage.group).ok()?.first().map(|pid| pid.unsigned_abs());
+    pod.containers.iter().find_map(of_container).or_else(of_pod)
 }
 
 fn labels(usage: &Usage, pod: Option<&PodUsage>, container: Option<&ContainerUsage>, name: &str) -> String {

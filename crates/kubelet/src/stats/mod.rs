@@ -1,7 +1,8 @@
 //! Resource usage statistics of the node, its pods and their containers, like upstream's `stats` package.
 //!
-//! [`usage`] reads them from cgroups, and [`cadvisor`] renders them as cAdvisor's metrics. The kubelet's
+//! [`usage`] and [`io`] read them from cgroups, and [`cadvisor`] renders them as cAdvisor's metrics. The kubelet's
 //! server exposes both.
 
 pub mod cadvisor;
+mod io;
 pub mod usage;
