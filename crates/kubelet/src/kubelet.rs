@@ -132,7 +132,8 @@ impl Kubelet {
             None => None,
         };
 
-        let cri = config.runtime()?;
+        let metrics = crate::metrics::Metrics::default();
+        let cri = config.runtime()?.with_observer(metrics.runtime.clone());
         let stop = CancellationToken::new();
         let recorder =
             Recorder::start(client.clone(), "kubelet", &config.node_name, clock.clone(), stop.clone());
@@ -159,7 +160,7 @@ impl Kubelet {
             csi: crate::csi::Csi::new(&config),
             volume_stats: Default::default(),
             devices: crate::devices::Devices::new(&config),
-            metrics: Default::default(),
+            metrics,
             node_changed: Default::default(),
             machine,
             throttle_counters: node::throttle_counters(std::path::Path::new("/sys/devices/system/cpu")),
@@ -223,7 +224,7 @@ impl Kubelet {
         tasks.spawn(crate::log_rotation::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(server.run(context.clone(), pods.clone(), stop.clone()));
         if let Some(listener) = healthz {
-            tasks.spawn(server::health(listener, stop.clone()));
+            tasks.spawn(server::health(listener, context.clone(), stop.clone()));
         }
         tasks.spawn(follow(context.clone(), pods.clone(), stop.clone()));
 

@@ -20,6 +20,7 @@ use pki::plan::{CertificateInfo, parse_certificate};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use tokio_util::sync::CancellationToken;
 
+use super::metrics::RenewalMetrics;
 use crate::world::World;
 
 /// The signer of kubelet serving certificates.
@@ -154,7 +155,8 @@ impl NodeCertificate {
     }
 
     /// Renews the certificate until `shutdown`. Its users reload the file when it changes.
-    pub async fn rotate(self, client: Client, shutdown: CancellationToken) {
+    pub async fn rotate(self, client: Client, metrics: RenewalMetrics, shutdown: CancellationToken) {
+        metrics.record(&self.purpose, self.current(), 0);
         let clock = self.world.clock.clone();
         let events = Recorder::start(client.clone(), "kubelet", &self.node, clock, shutdown.clone());
         let (mut pause, purpose) = (BACKOFF_RANGE[0], self.purpose.word());
@@ -182,6 +184,7 @@ impl NodeCertificate {
                     if shutdown.is_cancelled() {
                         return;
                     }
+                    metrics.record(&self.purpose, self.current(), 1);
                     let message = format!("renewing the {purpose} certificate: {error:#}");
                     tracing::error!(node = self.node, "{message}");
                     events.record(self.reference(), EventType::Warning, "FailedCertificateRenewal", message);

@@ -13,6 +13,7 @@
 pub mod ca_refresh;
 pub mod csr;
 pub mod discovery;
+pub mod metrics;
 pub mod rotate;
 
 use std::path::Path;

@@ -95,9 +95,12 @@ fn measured(access: &Access, agent: &str) -> Result<(Client, Registry)> {
     let client = Client::new(Arc::new(transport), agent);
     let (metrics, mut registry) = (client::Metrics::default(), Registry::default());
     metrics.register(&mut registry);
-    let server = &access.server;
-    let host = server.split("://").nth(1).unwrap_or(server).split('/').next().unwrap_or_default();
-    Ok((client.with_metrics(&metrics, host), registry))
+    Ok((client.with_metrics(&metrics, host_of(&access.server)), registry))
+}
+
+/// The host and port of a server's URL.
+fn host_of(server: &str) -> &str {
+    server.split("://").nth(1).unwrap_or(server).split('/').next().unwrap_or_default()
 }
 
 /// Leader election among several instances of one component.

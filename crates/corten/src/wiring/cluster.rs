@@ -188,6 +188,7 @@ async fn begin(
     ));
     let clients = node::Clients {
         kubelet: transport::client(&server, &node_user, &["system:nodes"], "kubelet"),
+        renewals: Default::default(),
         proxy: transport::client(&server, "system:kube-proxy", &[], "kube-proxy"),
         // It provisions volumes as upstream's binder does with in-tree plugins, so it uses that account.
         volumes: transport::client(

@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result};
 use client::{Access, Client, Secret};
-use kubelet::Kubelet;
 use tokio::sync::mpsc::Sender;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -13,9 +12,11 @@ use super::volumes;
 use crate::certificates::ca_refresh;
 use crate::certificates::csr::{NodeCertificate, Purpose};
 use crate::certificates::discovery::API_SERVER_NAME;
+use crate::certificates::metrics::RenewalMetrics;
 use crate::cluster::directory::Settings;
 use crate::cluster::known_servers::KnownServers;
 use crate::cluster::{Directory, invitation, reserve};
+use crate::components::kubelet::metrics::build_kubelet;
 use crate::world::World;
 
 /// Tracks the cluster's background tasks, with their shutdown token and the channel for fatal errors.
@@ -43,6 +44,8 @@ impl Parts {
 /// The API clients of the node's parts.
 pub struct Clients {
     pub kubelet: Client,
+    /// Of the kubelet's certificates.
+    pub renewals: RenewalMetrics,
     pub proxy: Client,
     /// For the local volume provisioner.
     pub volumes: Client,
@@ -83,13 +86,19 @@ impl Clients {
         let (sender, listed) = tokio::sync::watch::channel(Vec::new());
         let way = super::failover::start(directory, access.clone(), sender, world, parts)?;
         let client = |agent: &str| Client::new(way.clone(), agent);
+        let renewals = RenewalMetrics::default();
         for certificate in [own, serving] {
-            parts.tracker.spawn(certificate.rotate(client("kubelet"), parts.shutdown.clone()));
+            parts.tracker.spawn(certificate.rotate(
+                client("kubelet"),
+                renewals.clone(),
+                parts.shutdown.clone(),
+            ));
         }
         let (clock, shutdown) = (world.clock.clone(), parts.shutdown.clone());
         parts.tracker.spawn(ca_refresh::follow(directory.authority(), client("kubelet"), clock, shutdown));
         Ok(Clients {
             kubelet: client("kubelet"),
+            renewals,
             proxy: client("kube-proxy"),
             volumes: client("local-path-provisioner"),
             admin: None,
@@ -139,7 +148,8 @@ pub async fn start(
         (config.tls_cert_file, config.tls_private_key_file) = (serving.current(), serving.current());
     }
     let address = (config.address, config.port).into();
-    let kubelet = Kubelet::build(config, clients.kubelet, world.clock.clone(), world.entropy.clone())
+    let server = settings.server.as_deref().unwrap_or("in-process");
+    let kubelet = build_kubelet(config, clients.kubelet, server, clients.renewals, world)
         .await
         .context("starting the kubelet")?;
     let handles = (kubelet.sandboxes(), kubelet.metrics_sources());

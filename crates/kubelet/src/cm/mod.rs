@@ -28,6 +28,7 @@ use linux::cgroup::{Cgroups, Resources, Stats, Version};
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::config::Config;
+use crate::metrics::{DEFAULT_BUCKETS, family::Histogram};
 use cgroups::CgroupTree;
 pub use driver::{CgroupDriver, runtime_cgroup_driver};
 
@@ -46,6 +47,7 @@ pub struct CgroupManager {
     /// Serializes slice changes. systemd rejects a transient slice that it has just created implicitly as a
     /// parent.
     slice_changes: Mutex<()>,
+    pub durations: Histogram<1>,
 }
 
 impl CgroupManager {
@@ -83,6 +85,12 @@ impl CgroupManager {
             configured: CgroupTree::new(&config.cgroup_root, config.cgroup_driver),
             confirmed: OnceLock::new(),
             slice_changes: Mutex::default(),
+            durations: Histogram::new(
+                "kubelet_cgroup_manager_duration_seconds",
+                "Duration of changes to cgroups.",
+                ["operation_type"],
+                DEFAULT_BUCKETS,
+            ),
         })
     }
 
@@ -156,6 +164,7 @@ impl CgroupManager {
 
     /// Creates a cgroup and its missing parents, and sets its limits.
     pub async fn create(&self, group: &str, resources: &Resources) -> Result<(), String> {
+        let _timer = self.durations.start(["create"]);
         let Some(files) = self.files() else { return Ok(()) };
         if self.tree().driver() == CgroupDriver::Cgroupfs {
             return files.create(group, resources).map_err(|e| e.chain());
@@ -166,6 +175,7 @@ impl CgroupManager {
 
     /// Changes the limits of an existing cgroup.
     pub async fn set(&self, group: &str, resources: &Resources) -> Result<(), String> {
+        let _timer = self.durations.start(["update"]);
         let Some(files) = self.files() else { return Ok(()) };
         if self.tree().driver() == CgroupDriver::Cgroupfs {
             return files.set(group, resources).map_err(|e| e.chain());
@@ -176,6 +186,7 @@ impl CgroupManager {
 
     /// Kills the processes in a cgroup and removes it. Succeeds if the cgroup does not exist.
     pub async fn remove(&self, group: &str) -> Result<(), String> {
+        let _timer = self.durations.start(["destroy"]);
         let Some(files) = self.files() else { return Ok(()) };
         self.kill(group);
         if self.tree().driver() == CgroupDriver::Systemd && files.exists(group) {

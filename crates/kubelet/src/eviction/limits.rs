@@ -73,34 +73,41 @@ fn of_container(container: &Container) -> Option<Quantity> {
     Quantity::parse(&limit.0).ok().filter(|limit| limit.sign() > 0)
 }
 
-/// Returns the eviction message if the pod exceeds one of its limits.
-pub fn exceeded(pod: &Pod, written: &StorageUsage) -> Option<String> {
-    let mut message = first_exceeded(pod, written)?;
+/// Returns the signal's name in metrics and the eviction message if the pod exceeds one of its limits.
+pub fn exceeded(pod: &Pod, written: &StorageUsage) -> Option<(&'static str, String)> {
+    let (signal, mut message) = first_exceeded(pod, written)?;
     if written.all() == Size::ENDLESS {
         message.push_str(&format!("More than {MAX_DEPTH} levels of directories count as too much. "));
     }
-    Some(message)
+    Some((signal, message))
 }
 
-fn first_exceeded(pod: &Pod, written: &StorageUsage) -> Option<String> {
+fn first_exceeded(pod: &Pod, written: &StorageUsage) -> Option<(&'static str, String)> {
     let over = |bytes: u64, limit: Option<Quantity>| {
         limit.filter(|limit| i128::from(bytes) > i128::from(limit.value())).map(|limit| limit.canonical())
     };
     for volume in spec::spec(pod).volumes.iter().flatten() {
         let name = &volume.name;
         if let Some(limit) = over(written.volumes.get(name).map_or(0, |size| size.bytes), of_volume(volume)) {
-            return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit {limit:?}. "));
+            return Some((
+                "emptydirfs.limit",
+                format!("Usage of EmptyDir volume {name:?} exceeds the limit {limit:?}. "),
+            ));
         }
     }
     if let Some(limit) = over(written.all().bytes, of_pod(pod)) {
-        return Some(format!(
-            "Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "
+        return Some((
+            "ephemeralpodfs.limit",
+            format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "),
         ));
     }
     spec::spec(pod).containers.iter().find_map(|container| {
         let name = &container.name;
         let limit = over(written.containers.get(name)?.bytes(), of_container(container))?;
-        Some(format!("Container {name} exceeded its local ephemeral storage limit {limit:?}. "))
+        Some((
+            "ephemeralcontainerfs.limit",
+            format!("Container {name} exceeded its local ephemeral storage limit {limit:?}. "),
+        ))
     })
 }
 
@@ -139,11 +146,15 @@ mod tests {
                     .into(),
                 files: size(files),
             };
-            assert_eq!(exceeded(&pod, &written).as_deref(), expect, "{written:?}");
+            assert_eq!(
+                exceeded(&pod, &written).map(|(_, message)| message).as_deref(),
+                expect,
+                "{written:?}"
+            );
         }
         let deep =
             StorageUsage { volumes: [("free".to_owned(), Size::ENDLESS)].into(), ..StorageUsage::default() };
-        assert!(exceeded(&pod, &deep).is_some_and(|message| message.contains("levels of directories")));
+        assert!(exceeded(&pod, &deep).is_some_and(|(_, message)| message.contains("levels of directories")));
         assert_eq!(exceeded(&Pod::default(), &deep), None);
     }
 }

@@ -196,6 +196,7 @@ async fn relieve(
         EvictionAction::Evict(victim) => {
             let condition = status::disruption(victim.pod, &victim.message, context.clock.now());
             evict(context, pods, victim.pod, victim.message, victim.grace, Some(condition))
+                .inspect(|_| context.metrics.evictions.add([signal.name()], 1))
         }
     }
 }
@@ -242,8 +243,10 @@ async fn watch_limits(context: &Context, pods: &Pods) {
         for handle in evictable(pods) {
             let written = observe::usage_with_limits(context, &handle, Instant::now() + MAX_SCAN_TIME).await;
             let pod = handle.pod();
-            if let Some(message) = limits::exceeded(&pod, &written) {
-                evict(context, pods, &pod, message, plan::IMMEDIATE_GRACE_SECONDS, None);
+            if let Some((signal, message)) = limits::exceeded(&pod, &written)
+                && evict(context, pods, &pod, message, plan::IMMEDIATE_GRACE_SECONDS, None).is_some()
+            {
+                context.metrics.evictions.add([signal], 1);
             }
         }
         // The longer measuring takes, the less often it runs.

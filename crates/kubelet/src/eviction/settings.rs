@@ -36,6 +36,19 @@ impl Signal {
         }))
     }
 
+    /// The name in the configuration and in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Signal::Memory => "memory.available",
+            Signal::PodsMemory => "allocatableMemory.available",
+            Signal::NodeBytes => "nodefs.available",
+            Signal::NodeInodes => "nodefs.inodesFree",
+            Signal::ImageBytes => "imagefs.available",
+            Signal::ImageInodes => "imagefs.inodesFree",
+            Signal::Pids => "pid.available",
+        }
+    }
+
     /// The resource name used in messages and pod requests.
     pub fn resource(self) -> &'static str {
         match self {

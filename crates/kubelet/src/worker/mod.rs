@@ -9,6 +9,7 @@ mod cgroup;
 mod claims;
 mod devices;
 mod evict;
+mod metrics;
 mod readiness;
 mod resize;
 mod sandbox;
@@ -156,6 +157,7 @@ pub fn spawn(
     pod: Arc<Pod>,
     done: impl FnOnce() + Send + 'static,
 ) -> Handle {
+    context.metrics.pods.add(&pod);
     let desired = DesiredState { pod: pod.clone(), removed: false, evicted: None, shutdown: None };
     let (sender, receiver) = watch::channel(desired);
     let wake = Arc::new(Notify::new());
@@ -210,7 +212,7 @@ impl Worker {
             if self.stage == Stage::Running && (desired.is_ending() || self.verdict.is_some()) {
                 self.stage = Stage::Terminating;
             }
-            let started = Instant::now();
+            let (started, stage) = (Instant::now(), self.stage);
             let step = match self.stage {
                 Stage::Running => match &desired.shutdown {
                     Some(order) => self.suspend(&desired, order).await,
@@ -219,7 +221,7 @@ impl Worker {
                 Stage::Terminating => self.terminate(&desired).await,
                 Stage::Terminated => self.finish(&desired).await,
             };
-            self.context.metrics.observe_sync(spec::uid(&desired.pod), started.elapsed());
+            self.observe_step(&desired.pod, stage, started.elapsed());
             failures = if matches!(step, Step::Failed) { failures.saturating_add(1) } else { 0 };
             let wait = match step {
                 Step::Failed if failures <= QUICK_RETRIES => RETRY,
@@ -238,6 +240,7 @@ impl Worker {
                 () = tokio::time::sleep(wait) => {}
             }
         }
+        self.context.metrics.pods.remove(spec::uid(&self.desired.borrow().pod));
     }
 
     /// Reads the pod's state from the runtime.
@@ -278,7 +281,7 @@ impl Worker {
             self.context.allocations.release(spec::uid(pod));
         }
         self.context.terminations.count(&old, &shown);
-        self.context.metrics.observe_status(pod, &old, &shown, self.context.clock.now());
+        self.context.metrics.pods.observe_status(pod, &shown, self.context.clock.now());
         *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = shown.clone();
         self.writer.write(shown);
         new

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::certificates;
 use crate::certificates::csr::{NodeCertificate, Purpose};
+use crate::certificates::metrics::RenewalMetrics;
 use crate::components::access;
 use crate::world::World;
 
@@ -31,11 +32,18 @@ pub struct Credentials {
     pub cert_dir: PathBuf,
     pub node: String,
     pub rotate: bool,
+    pub renewals: RenewalMetrics,
     pub world: World,
     pub shutdown: CancellationToken,
 }
 
 impl Credentials {
+    /// The API server's URL. It is empty if the kubeconfig cannot be read, which [`Credentials::client`] reports.
+    pub fn server(&self) -> String {
+        let file = self.needs_bootstrap().unwrap_or(&self.kubeconfig);
+        access(file).map(|access| access.server).unwrap_or_default()
+    }
+
     /// Returns the client. With `has_static_pods` it does not wait for a certificate, and requests fail until
     /// there is one.
     pub async fn client(self, has_static_pods: bool) -> Result<Client> {
@@ -71,7 +79,11 @@ impl Credentials {
         let access = if self.rotate { own.adopt(access)? } else { access };
         let transport = Arc::new(HttpTransport::new(access).context("creating the API client")?);
         if self.rotate {
-            tokio::spawn(own.rotate(Client::new(transport.clone(), "kubelet"), self.shutdown.clone()));
+            tokio::spawn(own.rotate(
+                Client::new(transport.clone(), "kubelet"),
+                self.renewals.clone(),
+                self.shutdown.clone(),
+            ));
         }
         Ok(transport)
     }

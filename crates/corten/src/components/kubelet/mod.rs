@@ -7,6 +7,7 @@ pub mod in_process;
 #[cfg(test)]
 mod installer_tests;
 mod kernel;
+pub mod metrics;
 mod node_flags;
 mod reservations;
 mod serving_certificate;
@@ -23,8 +24,8 @@ use api::core::v1::Taint;
 use apimachinery::names;
 use clap::Args;
 use kinds::core::pod::TAINT_EFFECTS;
+use kubelet::Config;
 use kubelet::config::{Authorization, LogRotation};
-use kubelet::{Config, Kubelet};
 use serde::de::DeserializeOwned;
 
 use super::{CommonFlags, Kubeconfig, execute, node_name, oom_score};
@@ -395,13 +396,22 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             cert_dir: cert_dir.clone(),
             node: config.node_name.clone(),
             rotate: asked.rotate_certificates,
+            renewals: Default::default(),
             world: world.clone(),
             shutdown: shutdown.clone(),
         };
         let has_static_pods = config.static_pod_path.is_some() || config.static_pod_url.is_some();
+        let (server, renewals) = (credentials.server(), credentials.renewals.clone());
         let client = credentials.client(has_static_pods).await?;
         if config.server_tls_bootstrap {
-            serving_certificate::start(&mut config, cert_dir, client.clone(), world.clone(), &shutdown)?;
+            serving_certificate::start(
+                &mut config,
+                cert_dir,
+                client.clone(),
+                renewals.clone(),
+                world.clone(),
+                &shutdown,
+            )?;
         } else if config.tls_cert_file.as_os_str().is_empty() {
             let (node, addresses) = (config.node_name.clone(), config.node_ips.clone());
             (config.tls_cert_file, config.tls_private_key_file) =
@@ -409,9 +419,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             let (world, shutdown) = (world.clone(), shutdown.clone());
             tokio::spawn(certificates::renew_serving(cert_dir, node, addresses, world, shutdown));
         }
-        let kubelet = Kubelet::build(config, client, world.clock.clone(), world.entropy.clone())
+        let kubelet = metrics::build_kubelet(config, client, &server, renewals, &world)
             .await
             .context("starting the kubelet")?;
+        metrics::add_process(&kubelet);
         kubelet.run(shutdown).await;
         Ok(())
     })

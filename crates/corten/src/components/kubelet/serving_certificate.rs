@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificates::csr::{NodeCertificate, Purpose};
+use crate::certificates::metrics::RenewalMetrics;
 use crate::text::read;
 use crate::world::World;
 
@@ -23,6 +24,7 @@ pub fn start(
     config: &mut Config,
     directory: PathBuf,
     client: Client,
+    renewals: RenewalMetrics,
     world: World,
     shutdown: &CancellationToken,
 ) -> Result<()> {
@@ -34,11 +36,18 @@ pub fn start(
         stored.offer(Some(&CertKeyPair { certificate, key }))?;
     }
     (config.tls_cert_file, config.tls_private_key_file) = (stored.current(), stored.current());
-    tokio::spawn(run(directory, node, client, world, shutdown.clone()));
+    tokio::spawn(run(directory, node, client, renewals, world, shutdown.clone()));
     Ok(())
 }
 
-async fn run(directory: PathBuf, node: String, client: Client, world: World, shutdown: CancellationToken) {
+async fn run(
+    directory: PathBuf,
+    node: String,
+    client: Client,
+    renewals: RenewalMetrics,
+    world: World,
+    shutdown: CancellationToken,
+) {
     let own = ListParams::fields(format!("metadata.name={node}"));
     let nodes: Informer<Node> = Informer::new(client.clone(), "", own, world.entropy.clone());
     let (sender, mut wanted) = watch::channel(None);
@@ -52,7 +61,7 @@ async fn run(directory: PathBuf, node: String, client: Client, world: World, shu
             let current = wanted.borrow_and_update().clone();
             if let Some(purpose) = current {
                 let certificate = NodeCertificate::new(directory.clone(), &node, purpose, world.clone());
-                tokio::spawn(certificate.rotate(client.clone(), round.clone()));
+                tokio::spawn(certificate.rotate(client.clone(), renewals.clone(), round.clone()));
             }
             let changed = wanted.changed().await;
             round.cancel();
