@@ -1,0 +1,281 @@
+//! Fetches manifests and blobs from a registry or its mirrors, and resumes broken transfers.
+
+mod auth;
+mod hosts;
+mod session;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use cri::v1::AuthConfig;
+use futures::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use tokio::sync::mpsc;
+use url::{Position, Url};
+
+use self::session::{Reply, Session};
+use crate::manifest::{ACCEPT, Descriptor, MAX_DOCUMENT_BYTES};
+use crate::reference::{DOCKER_HUB, Version};
+use crate::{Config, Digest, Error, Limits, Reference, Result};
+
+/// The attempts in a row that may bring no data, at each endpoint.
+const ATTEMPTS: u32 = 4;
+
+/// One repository, for the time of one pull.
+pub struct Repository {
+    reference: Reference,
+    sessions: Vec<Session>,
+    /// The session that responded last. It is asked first, so that a dead mirror costs its timeout only once.
+    preferred: AtomicUsize,
+    limits: Limits,
+}
+
+/// The part of a blob that is still to come, and where it goes.
+pub struct Transfer<'a> {
+    pub offset: u64,
+    pub sink: mpsc::Sender<Bytes>,
+    /// Called with each new offset.
+    pub progress: &'a (dyn Fn(u64) + Sync),
+}
+
+impl Repository {
+    /// Reads the registry's settings from disk.
+    pub fn new(config: &Config, reference: &Reference, auth: Option<&AuthConfig>) -> Result<Repository> {
+        let session = |endpoint: hosts::Endpoint| {
+            let login = auth::login_for(
+                &endpoint.url[Position::BeforeHost..Position::AfterPort],
+                auth,
+                &config.credentials,
+            )?;
+            Session::new(endpoint, login, &reference.repository, config.limits.stall_timeout)
+        };
+        let sessions = hosts::endpoints(&config.hosts_dirs, &reference.registry)?
+            .into_iter()
+            .map(session)
+            .collect::<Result<_>>()?;
+        Ok(Repository {
+            reference: reference.clone(),
+            sessions,
+            preferred: AtomicUsize::new(0),
+            limits: config.limits,
+        })
+    }
+
+    pub async fn choose_schemes(&mut self) {
+        for session in &mut self.sessions {
+            session.choose_scheme().await;
+        }
+    }
+
+    fn url(&self, session: &Session, kind: &str, name: &dyn std::fmt::Display) -> Url {
+        let (mut url, registry) = (session.endpoint.url.clone(), self.reference.registry.as_str());
+        url.set_path(&format!(
+            "{}/{}/{kind}/{name}",
+            url.path().trim_end_matches('/'),
+            self.reference.repository
+        ));
+        let host = &url[Position::BeforeHost..Position::AfterPort];
+        // A mirror may serve several registries.
+        if host != registry && (registry, host) != (DOCKER_HUB, hosts::DOCKER_HUB_HOST) {
+            url.query_pairs_mut().append_pair("ns", registry);
+        }
+        url
+    }
+
+    /// The sessions to try, with their numbers.
+    fn candidates(&self, resolves_tag: bool) -> Vec<(usize, &Session)> {
+        let is_able = |session: &Session| {
+            if resolves_tag { session.endpoint.can_resolve } else { session.endpoint.can_pull }
+        };
+        let mut able: Vec<_> =
+            self.sessions.iter().enumerate().filter(|(_, session)| is_able(session)).collect();
+        // A mirror that may only pull has not been asked yet, and keeps its place.
+        let preferred = self.preferred.load(Ordering::Relaxed);
+        able.sort_by_key(|(index, session)| *index < preferred && session.endpoint.can_resolve);
+        able
+    }
+
+    /// Asks each endpoint in turn for something small. One that is unavailable is asked again only if no
+    /// other is left.
+    async fn first_success<'a, T>(
+        &'a self,
+        resolves_tag: bool,
+        ask: impl Fn(&'a Session) -> BoxFuture<'a, Result<T>>,
+    ) -> Result<T> {
+        let (candidates, mut errors) = (self.candidates(resolves_tag), Vec::new());
+        for (position, (index, session)) in candidates.iter().enumerate() {
+            let mut failures = 0;
+            let error = loop {
+                match ask(session).await {
+                    Ok(found) => {
+                        self.preferred.fetch_max(*index, Ordering::Relaxed);
+                        return Ok(found);
+                    }
+                    Err(error)
+                        if position + 1 == candidates.len()
+                            && is_passing(&error)
+                            && self.back_off(&mut failures).await => {}
+                    Err(error) => break error,
+                }
+            };
+            errors.push(error);
+        }
+        Err(combine(errors))
+    }
+
+    /// Counts a failure and waits. Returns false if there were too many.
+    async fn back_off(&self, failures: &mut u32) -> bool {
+        *failures += 1;
+        if *failures < ATTEMPTS {
+            tokio::time::sleep(self.limits.retry_delay * (1 << (*failures - 1))).await;
+        }
+        *failures < ATTEMPTS
+    }
+
+    async fn request_manifest(
+        &self,
+        session: &Session,
+        method: Method,
+        version: &Version,
+    ) -> Result<(Reply, Option<Digest>)> {
+        let headers = HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static(ACCEPT))]);
+        let reply = session.request(method, &self.url(session, "manifests", version), headers).await?;
+        let digest = match version {
+            Version::Digest(digest) => Some(*digest),
+            Version::Tag(_) => reply.header("docker-content-digest").and_then(|digest| digest.parse().ok()),
+        };
+        Ok((reply, digest))
+    }
+
+    /// The manifest's digest, if the registry tells it. Docker Hub does not count this against its rate limit.
+    pub async fn head(&self, version: &Version) -> Result<Option<Digest>> {
+        let resolves_tag = matches!(version, Version::Tag(_));
+        self.first_success(resolves_tag, |session| {
+            Box::pin(async move { Ok(self.request_manifest(session, Method::HEAD, version).await?.1) })
+        })
+        .await
+    }
+
+    /// A manifest or an index, verified against the digest that was asked for or that the registry states.
+    pub async fn manifest(&self, version: &Version) -> Result<Vec<u8>> {
+        self.first_success(matches!(version, Version::Tag(_)), |session| {
+            Box::pin(async move {
+                let (mut reply, digest) = self.request_manifest(session, Method::GET, version).await?;
+                let bytes = reply.bytes(MAX_DOCUMENT_BYTES).await?;
+                // The digest of a schema 1 manifest leaves out its signature. The parser refuses it.
+                let is_signed = reply.header("content-type").is_some_and(|kind| kind.contains("prettyjws"));
+                match digest {
+                    Some(_) if is_signed => Err(Error::Content(
+                        "schema 1 is not supported; push the image again with a current tool".into(),
+                    )),
+                    Some(digest) => digest.verify(Digest::of(&bytes), "manifest digest").map(|()| bytes),
+                    None => Ok(bytes),
+                }
+            })
+        })
+        .await
+    }
+
+    /// A verified blob that fits into memory.
+    pub async fn small_blob(&self, blob: &Descriptor) -> Result<Vec<u8>> {
+        self.first_success(false, |session| {
+            Box::pin(async move {
+                let mut reply = session
+                    .request(Method::GET, &self.url(session, "blobs", &blob.digest), HeaderMap::new())
+                    .await?;
+                let bytes = reply.bytes(MAX_DOCUMENT_BYTES).await?;
+                blob.verify(&bytes).map(|()| bytes)
+            })
+        })
+        .await
+    }
+
+    /// Sends the rest of a blob, unverified, and stops early if the receiver is dropped.
+    pub async fn download(&self, blob: &Descriptor, mut transfer: Transfer<'_>) -> Result<()> {
+        let mut errors = Vec::new();
+        for (_, session) in self.candidates(false) {
+            let mut failures = 0;
+            let error = loop {
+                let before = transfer.offset;
+                let Err(error) = self.download_from(session, blob, &mut transfer).await else {
+                    return Ok(());
+                };
+                if matches!(error, Error::Unavailable(_)) && transfer.offset > before {
+                    tracing::debug!("resuming {} at byte {}: {error}", blob.digest, transfer.offset);
+                    failures = 0;
+                } else if !matches!(error, Error::Unavailable(_)) || !self.back_off(&mut failures).await {
+                    break error;
+                }
+            };
+            errors.push(error);
+        }
+        Err(combine(errors))
+    }
+
+    async fn download_from(
+        &self,
+        session: &Session,
+        blob: &Descriptor,
+        transfer: &mut Transfer<'_>,
+    ) -> Result<()> {
+        if transfer.offset == blob.size {
+            return Ok(());
+        }
+        let range = HeaderValue::from_str(&format!("bytes={}-", transfer.offset))
+            .ok()
+            .filter(|_| transfer.offset > 0);
+        let headers = range.map(|range| (header::RANGE, range)).into_iter().collect();
+        let mut reply =
+            session.request(Method::GET, &self.url(session, "blobs", &blob.digest), headers).await?;
+        // A server may ignore the range, and start again.
+        let mut position = 0;
+        if reply.response.status() == StatusCode::PARTIAL_CONTENT {
+            let start = reply
+                .header("content-range")
+                .and_then(|range| range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok());
+            position = start
+                .filter(|start| *start <= transfer.offset)
+                .ok_or_else(|| Error::Content("the registry sent a range that was not asked for".into()))?;
+        }
+        while let Some(chunk) = reply.chunk().await? {
+            position += chunk.len() as u64;
+            if position > blob.size {
+                return Err(Error::Content(format!(
+                    "wrong size: the registry sends more than {} bytes",
+                    blob.size
+                )));
+            }
+            if position > transfer.offset {
+                let new = chunk.slice(chunk.len() - (position - transfer.offset) as usize..);
+                if transfer.sink.send(new).await.is_err() {
+                    return Ok(());
+                }
+                transfer.offset = position;
+                (transfer.progress)(position);
+            }
+        }
+        if transfer.offset < blob.size {
+            return Err(Error::Unavailable(format!(
+                "unexpected EOF after {position} of {} bytes",
+                blob.size
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Whether asking again at once may help. The kubelet retries the rest with its own back-off.
+fn is_passing(error: &Error) -> bool {
+    matches!(error, Error::Unavailable(text) if !["dial tcp", "tls:", "timeout", "429"].iter().any(|phrase| text.contains(&format!(": {phrase}"))))
+}
+
+/// The errors of all endpoints as one. That a mirror lacks the image is no news, unless all do.
+fn combine(mut errors: Vec<Error>) -> Error {
+    if !errors.iter().all(|error| matches!(error, Error::NotFound(_))) {
+        errors.retain(|error| !matches!(error, Error::NotFound(_)));
+    }
+    let last = errors
+        .pop()
+        .unwrap_or_else(|| Error::Config("hosts.toml gives no host the needed capability".into()));
+    errors.iter().rev().fold(last, |all, earlier| all.context(format!("{earlier}; the next host")))
+}

@@ -1,0 +1,151 @@
+//! Copies layers over each other, with the result that overlayfs would show, and optionally with the owners
+//! that a user namespace maps them to.
+
+use std::collections::HashMap;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use cri::v1::IdMapping;
+use rustix::fs::{FileType, Timespec, major, minor};
+use rustix::io::Errno;
+
+use crate::layer::stack::is_opaque;
+use crate::layer::tar::{Attributes, Entry, Kind};
+use crate::layer::writer::{OPAQUE_MARKER, TreeWriter, WHITEOUT_PREFIX, is_reserved_xattr};
+use crate::{Error, Result, Snapshotter, UserNamespace};
+
+/// The owner that the kernel shows for an ID without a mapping.
+const OVERFLOW_ID: u32 = 65534;
+/// The kernel's limit for the list of a file's extended attributes, and for each value.
+const MAX_XATTR_BYTES: usize = 64 << 10;
+
+pub fn host_owner(namespace: Option<&UserNamespace>, uid: u32, gid: u32) -> (u32, u32) {
+    let map = |mappings: &[IdMapping], id: u32| {
+        let mapped = mappings.iter().find_map(|mapping| {
+            let offset = id.checked_sub(mapping.container_id).filter(|offset| *offset < mapping.length)?;
+            mapping.host_id.checked_add(offset).filter(|id| *id != u32::MAX)
+        });
+        mapped.unwrap_or(OVERFLOW_ID)
+    };
+    namespace.map_or((uid, gid), |namespace| (map(&namespace.uids, uid), map(&namespace.gids, gid)))
+}
+
+pub struct Copier<'a> {
+    tree: TreeWriter,
+    namespace: Option<&'a UserNamespace>,
+    /// The first path of each file with hard links in the current layer, by inode.
+    linked: HashMap<u64, Vec<u8>>,
+}
+
+impl<'a> Copier<'a> {
+    pub fn new(target: &Path, namespace: Option<&'a UserNamespace>) -> Result<Self> {
+        Ok(Copier {
+            tree: TreeWriter::new(target, Snapshotter::Copy, u64::MAX)?,
+            namespace,
+            linked: HashMap::new(),
+        })
+    }
+
+    pub fn finish(self) -> Result<()> {
+        self.tree.finish().map(drop)
+    }
+
+    pub fn copy_layer(&mut self, layer: &Path) -> Result<()> {
+        self.linked.clear();
+        let mut pending = vec![PathBuf::new()];
+        while let Some(directory) = pending.pop() {
+            let source = layer.join(&directory);
+            let read = |entry: io::Result<fs::DirEntry>| {
+                entry.and_then(|entry| Ok((entry.file_name(), entry.metadata()?)))
+            };
+            let entries =
+                fs::read_dir(&source).and_then(|entries| entries.map(read).collect::<io::Result<Vec<_>>>());
+            let mut entries = entries.map_err(Error::io("listing", &source))?;
+            // Whiteouts go first: the layer may have a new file of the same name.
+            entries.sort_by_key(|(name, _)| !name.as_bytes().starts_with(WHITEOUT_PREFIX));
+            for (name, metadata) in entries.iter().filter(|(name, _)| name != OPAQUE_MARKER) {
+                let path = directory.join(name);
+                if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT_PREFIX) {
+                    self.tree.remove(&[directory.as_os_str().as_bytes(), hidden].join(&b'/'))?;
+                    continue;
+                }
+                let is_whiteout = FileType::from_raw_mode(metadata.mode()) == FileType::CharacterDevice
+                    && metadata.rdev() == 0;
+                if is_whiteout || (metadata.is_dir() && is_opaque(&layer.join(&path))) {
+                    self.tree.remove(path.as_os_str().as_bytes())?;
+                }
+                if !is_whiteout {
+                    self.copy(layer, &path, metadata)?;
+                }
+                if metadata.is_dir() {
+                    pending.push(path);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies one directory without its content.
+    pub fn copy_directory(&mut self, layer: &Path, path: &Path) -> Result<()> {
+        let source = layer.join(path);
+        let metadata = fs::symlink_metadata(&source).map_err(Error::io("reading", &source))?;
+        self.copy(layer, path, &metadata)
+    }
+
+    fn copy(&mut self, layer: &Path, path: &Path, metadata: &Metadata) -> Result<()> {
+        let (source, path) = (layer.join(path), path.as_os_str().as_bytes().to_vec());
+        let has_links = !metadata.is_dir() && metadata.nlink() > 1;
+        let first =
+            has_links.then(|| self.linked.entry(metadata.ino()).or_insert_with(|| path.clone()).clone());
+        let kind = match (first.filter(|first| *first != path), FileType::from_raw_mode(metadata.mode())) {
+            (Some(first), _) => Kind::HardLink(first),
+            (_, FileType::RegularFile) => Kind::File,
+            (_, FileType::Directory) => Kind::Directory,
+            (_, FileType::Symlink) => Kind::Symlink(
+                fs::read_link(&source).map_err(Error::io("reading", &source))?.into_os_string().into_vec(),
+            ),
+            (_, FileType::CharacterDevice) => {
+                Kind::CharDevice(major(metadata.rdev()), minor(metadata.rdev()))
+            }
+            (_, FileType::BlockDevice) => Kind::BlockDevice(major(metadata.rdev()), minor(metadata.rdev())),
+            // A layer has no sockets.
+            _ => Kind::Fifo,
+        };
+        let (uid, gid) = host_owner(self.namespace, metadata.uid(), metadata.gid());
+        let attributes = Attributes {
+            mode: metadata.mode() & 0o7777,
+            uid,
+            gid,
+            modified: Timespec { tv_sec: metadata.mtime(), tv_nsec: metadata.mtime_nsec() },
+            xattrs: xattrs(&source).map_err(Error::io("reading the extended attributes of", &source))?,
+        };
+        // This shares the blocks where the file system can.
+        let mut fill = |file: &mut File| {
+            File::open(&source)
+                .and_then(|mut from| io::copy(&mut from, file))
+                .map(drop)
+                .map_err(Error::io("copying", &source))
+        };
+        self.tree.put(&Entry { path, kind, attributes }, &mut fill)
+    }
+}
+
+fn xattrs(path: &Path) -> rustix::io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let mut names = match rustix::fs::llistxattr(path, &mut [0_u8; 0]) {
+        Ok(0) | Err(Errno::NOTSUP) => return Ok(Vec::new()),
+        length => vec![0_u8; length?],
+    };
+    let length = rustix::fs::llistxattr(path, names.as_mut_slice())?;
+    let mut value = vec![0_u8; MAX_XATTR_BYTES];
+    let wanted =
+        names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty() && !is_reserved_xattr(name));
+    wanted
+        .map(|name| {
+            let length = rustix::fs::lgetxattr(path, name, value.as_mut_slice())?;
+            Ok((name.to_vec(), value[..length].to_vec()))
+        })
+        .collect()
+}

@@ -1,0 +1,195 @@
+//! Opens the store's directory, in whatever state a crash has left it.
+
+use std::fs::{self, File, TryLockError};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::sync::{Arc, Mutex};
+
+use serde::de::DeserializeOwned;
+
+use super::{Shared, State, Store, insert};
+use crate::catalog::Catalog;
+use crate::layout::{FormatRecord, ImageRecord, LayerRecord, Layout, RootfsRecord, VERSION};
+use crate::manifest::ConfigFile;
+use crate::{Config, Digest, Error, Reference, Result, Snapshotter, Usage, files, rootfs};
+
+pub fn open(mut config: Config) -> Result<Store> {
+    let pinned =
+        config.pinned.iter().map(|name| Ok(name.parse::<Reference>()?.to_string())).collect::<Result<_>>()?;
+    let root = fs::DirBuilder::new().recursive(true).mode(0o711).create(&config.root);
+    let root = root.and_then(|()| config.root.canonicalize()).map_err(Error::io("creating", &config.root))?;
+    let lock = File::open(&root).map_err(Error::io("opening", &root))?;
+    lock.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => {
+            Error::Config(format!("another process uses the image store {}", root.display()))
+        }
+        TryLockError::Error(error) => Error::io("locking", &root)(error),
+    })?;
+    let layout = Layout { root };
+    let format = read_format(&layout)?;
+    // A user namespace's root has to reach its root file system. All else is for the node's root only.
+    for directory in [layout.root.clone(), layout.all_rootfs()] {
+        files::create_directory(&directory, 0o711)?;
+    }
+    for directory in [layout.images(), layout.layers(), layout.downloads(), layout.tmp()] {
+        files::create_directory(&directory, 0o700)?;
+    }
+    for name in files::names_in(&layout.tmp())? {
+        rootfs::remove_directory(&layout.tmp().join(name))?;
+    }
+    let mut state = State { catalog: Catalog::new(pinned), ..State::default() };
+    load_layers(&layout, &mut state)?;
+    let stored = format.as_ref().map(|format| format.snapshotter).filter(|_| !state.layers.is_empty());
+    config.snapshotter = choose_snapshotter(config.snapshotter, stored, || rootfs::probe_overlay(&layout))?;
+    let current = FormatRecord { version: VERSION, snapshotter: config.snapshotter };
+    if format.as_ref() != Some(&current) {
+        files::commit_record(&layout.format(), &current)?;
+        layout.root.parent().map_or(Ok(()), files::sync)?;
+    }
+    let outdated = load_images(&layout, &mut state)?;
+    for key in files::names_in(&layout.all_rootfs())? {
+        let record = read_intact::<RootfsRecord>(&layout.rootfs_record(&key))?;
+        state.rootfs.insert(key, record.map(|record| record.stack.layers).unwrap_or_default());
+    }
+    let downloads = files::names_in(&layout.downloads())?;
+    let has_leftovers =
+        !downloads.is_empty() || !state.unused(state.layers.keys().copied().collect()).is_empty();
+    let partial = downloads.iter().filter_map(|name| Digest::from_hex(name.get(..64)?));
+    let finished: Vec<_> = partial.filter(|layer| state.layers.contains_key(layer)).collect();
+    let store = Store(Arc::new(Shared {
+        config,
+        layout,
+        state: Mutex::new(state),
+        writing: Mutex::new(()),
+        _lock: lock,
+    }));
+    finished.into_iter().try_for_each(|layer| store.remove_downloads(layer))?;
+    store.update_records(outdated);
+    if has_leftovers {
+        store.schedule_collection();
+    }
+    Ok(store)
+}
+
+fn read_format(layout: &Layout) -> Result<Option<FormatRecord>> {
+    #[derive(serde::Deserialize)]
+    struct Version {
+        version: u32,
+    }
+    let root = layout.root.display();
+    match files::read_record(&layout.format())? {
+        Some(Version { version: VERSION }) => files::read_record(&layout.format()),
+        Some(Version { version }) => Err(Error::Config(format!(
+            "the image store {root} has format {version}, and this version of Corten reads only {VERSION}; use a newer one"
+        ))),
+        None if files::names_in(&layout.layers()).is_ok_and(|layers| !layers.is_empty()) => {
+            Err(Error::Config(format!(
+                "the image store {root} has layers but no format.json; restore or remove it"
+            )))
+        }
+        None => Ok(None),
+    }
+}
+
+/// `stored` is the snapshotter of the layers, if there are any. `probe` tells why overlayfs does not work.
+fn choose_snapshotter(
+    wanted: Snapshotter,
+    stored: Option<Snapshotter>,
+    probe: impl FnOnce() -> Result<()>,
+) -> Result<Snapshotter> {
+    match (wanted, stored) {
+        (_, Some(stored)) if wanted == Snapshotter::Auto || wanted == stored => Ok(stored),
+        (_, Some(stored)) => Err(Error::Config(format!(
+            "the images are stored for the snapshotter {stored:?}, not {wanted:?}; remove all images before changing it"
+        ))),
+        (Snapshotter::Copy, None) => Ok(Snapshotter::Copy),
+        (_, None) => match probe() {
+            Ok(()) => Ok(Snapshotter::Overlay),
+            // A full disk says nothing about overlayfs.
+            Err(error) if error.is_disk_full() => Ok(Snapshotter::Overlay),
+            Err(error) if wanted == Snapshotter::Overlay => {
+                Err(error.context("overlayfs does not work here"))
+            }
+            Err(error) => {
+                tracing::warn!(
+                    "overlayfs does not work here, so each container gets a copy of its image: {error}"
+                );
+                Ok(Snapshotter::Copy)
+            }
+        },
+    }
+}
+
+/// A damaged record counts as missing.
+fn read_intact<T: DeserializeOwned>(path: &std::path::Path) -> Result<Option<T>> {
+    match files::read_record(path) {
+        Err(Error::Config(why)) => {
+            tracing::warn!("{why}");
+            Ok(None)
+        }
+        other => other,
+    }
+}
+
+fn load_layers(layout: &Layout, state: &mut State) -> Result<()> {
+    for layer in files::names_in(&layout.layers())?.iter().filter_map(|name| Digest::from_hex(name)) {
+        match read_intact::<LayerRecord>(&layout.layer_record(layer))? {
+            Some(record) => {
+                state.layers.insert(layer, Usage { bytes: record.bytes, inodes: record.inodes });
+            }
+            None => crate::layer::remove(layout, layer)?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns the images whose records have names that have moved.
+fn load_images(layout: &Layout, state: &mut State) -> Result<Vec<Digest>> {
+    let mut outdated = Vec::new();
+    for name in files::names_in(&layout.images())? {
+        let path = layout.images().join(&name);
+        if name.ends_with(".new") {
+            files::remove(&path)?;
+        }
+        let Some(id) = name.strip_suffix(".json").and_then(Digest::from_hex) else { continue };
+        let Some(mut record) = read_intact::<ImageRecord>(&path)? else { continue };
+        let is_complete = record.stack.layers.iter().all(|layer| state.layers.contains_key(layer));
+        match ConfigFile::parse(std::mem::take(&mut record.config).into_bytes(), record.stack.layers.len()) {
+            Ok(file) if file.id == id && is_complete => {
+                outdated.extend(insert(&mut state.catalog, id, file.config, record))
+            }
+            _ => tracing::warn!(
+                "the image {id} {:?} is damaged, and must be pulled or imported again",
+                record.names.keys()
+            ),
+        }
+    }
+    Ok(outdated)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Snapshotter::{Auto, Copy, Overlay};
+
+    #[test]
+    fn stored_layers_decide_the_snapshotter_and_then_the_probe() {
+        use std::io::ErrorKind::{InvalidInput, StorageFull};
+        for (wanted, stored, failure, expect) in [
+            (Auto, None, None, Some(Overlay)),
+            (Auto, None, Some(InvalidInput), Some(Copy)),
+            (Auto, None, Some(StorageFull), Some(Overlay)),
+            (Auto, Some(Copy), None, Some(Copy)),
+            (Overlay, None, Some(InvalidInput), None),
+            (Overlay, Some(Copy), None, None),
+            (Copy, None, None, Some(Copy)),
+        ] {
+            let probe =
+                || failure.map_or(Ok(()), |kind| Err(Error::Io { doing: String::new(), error: kind.into() }));
+            assert_eq!(
+                choose_snapshotter(wanted, stored, probe).ok(),
+                expect,
+                "{wanted:?} {stored:?} {failure:?}"
+            );
+        }
+    }
+}
