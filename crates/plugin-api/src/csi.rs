@@ -1,1 +1,3 @@
-//! The node side of the Container Storage Interface.
+//! The node service of the Container Storage Interface.
+
+tonic::include_proto!("csi.v1");
