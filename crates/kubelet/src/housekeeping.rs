@@ -4,21 +4,27 @@
 //! **Invariant.** Only what this kubelet created is touched: sandboxes that name it as their owner,
 //! directories below its root directory, and cgroups below its cgroup root.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::context::Context;
 use crate::log_rotation::files;
 use crate::pods::Pods;
+use crate::volumes::release;
 
 const PERIOD: Duration = Duration::from_secs(60);
 /// The grace period for the containers of an orphaned pod, as upstream.
 const GRACE: Duration = Duration::from_secs(2);
+
+/// The tasks that remove orphans' directories, by pod UID. A driver or an NFS server that hangs holds up only
+/// its own.
+type Removals = BTreeMap<String, AbortOnDropHandle<()>>;
 
 /// Runs from `manifests_listed` until `shutdown`. It must not be started before the pod informer has synced.
 pub async fn run(
@@ -30,8 +36,9 @@ pub async fn run(
     if shutdown.run_until_cancelled(manifests_listed.cancelled()).await.is_none() {
         return;
     }
+    let mut removals = Removals::new();
     loop {
-        once(&context, &pods).await;
+        once(&context, &pods, &mut removals).await;
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
@@ -40,7 +47,7 @@ pub async fn run(
     }
 }
 
-async fn once(context: &Context, pods: &Pods) {
+async fn once(context: &Arc<Context>, pods: &Pods, removals: &mut Removals) {
     let overview = match context.runtime.overview().await {
         Ok(overview) => overview,
         Err(error) => {
@@ -79,29 +86,39 @@ async fn once(context: &Context, pods: &Pods) {
         }
     }
     let orphan = |uid: &str| !claimed(uid) && !alive.contains(&uid.to_owned());
-    directories(context, orphan).await;
+    removals.retain(|_, task| !task.is_finished());
+    let entries = std::fs::read_dir(context.config.root_dir.join("pods")).into_iter().flatten().flatten();
+    for uid in entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).filter(|uid| orphan(uid))
+    {
+        let removal = remove_directories(context.clone(), pods.clone(), uid.clone());
+        removals.entry(uid).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(removal)));
+    }
     if let Some(links) = &context.config.container_logs_dir {
         dangling(links, &context.config.pod_logs_dir);
     }
     groups(context, pods, &alive).await;
 }
 
-async fn directories(context: &Context, orphan: impl Fn(&str) -> bool) {
-    let Ok(entries) = std::fs::read_dir(context.config.root_dir.join("pods")) else { return };
-    for entry in entries.flatten() {
-        let uid = entry.file_name().to_string_lossy().into_owned();
-        if !orphan(&uid) {
-            continue;
-        }
-        if let Err(error) = linux::run_blocking(move || crate::volumes::setup::teardown(&entry.path())).await
-        {
-            tracing::warn!(uid, "removing a pod's directory: {error}");
-            continue;
-        }
-        let Ok(logs) = std::fs::read_dir(&context.config.pod_logs_dir) else { continue };
-        for log in logs.flatten().filter(|l| l.file_name().to_string_lossy().ends_with(&format!("_{uid}"))) {
-            let _ = std::fs::remove_dir_all(log.path());
-        }
+async fn remove_directories(context: Arc<Context>, pods: Pods, uid: String) {
+    // A static pod can come back with the same UID.
+    let check_orphan = || pods.get(&uid).map_or(Ok(()), |_| Err("the pod is back".to_owned()));
+    let removed = async {
+        let turn = Arc::default();
+        check_orphan()?;
+        release::all(&context, &uid, &turn).await?;
+        check_orphan()?;
+        release::teardown(&turn, context.pod_dir(&uid)).await
+    };
+    if let Err(error) = removed.await {
+        tracing::warn!(uid, "removing a pod's directory: {error}");
+        return;
+    }
+    let Ok(logs) = std::fs::read_dir(&context.config.pod_logs_dir) else { return };
+    for log in logs.flatten().filter(|l| l.file_name().to_string_lossy().ends_with(&format!("_{uid}"))) {
+        let _ = std::fs::remove_dir_all(log.path());
+    }
+    if let Some(links) = &context.config.container_logs_dir {
+        dangling(links, &context.config.pod_logs_dir);
     }
 }
 

@@ -22,6 +22,8 @@ use crate::context::{Context, Machine};
 use crate::pod::{admission, spec};
 pub use cache::NodeCache;
 
+/// Tells the attach/detach controller to attach this node's volumes. The kubelet never does that itself.
+const CONTROLLER_ATTACHES: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const RETRY: Duration = Duration::from_millis(200);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(7);
 /// The timeout of runtime calls, so that an unresponsive runtime does not block the status that reports it.
@@ -136,6 +138,8 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
         if let Err(error) = report::report(&context, &identity, &mut reported).await {
             tracing::warn!("reporting the node's status: {error}");
             context.node.record_failure();
+        } else if let Some((status, _)) = &reported {
+            context.csi.confirm_in_use(status.volumes_in_use.as_deref().unwrap_or_default());
         }
         tokio::select! {
             biased;
@@ -199,10 +203,7 @@ pub async fn for_admission(context: &Context, pod: &Pod) -> Result<admission::No
 async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Result<(), String> {
     let config = &context.config;
     let (taints, provided_ip) = (cloud::taints(config), cloud::provided_node_ip(config));
-    let mut annotations = BTreeMap::from([(
-        "volumes.kubernetes.io/controller-managed-attach-detach".to_owned(),
-        "true".to_owned(),
-    )]);
+    let mut annotations = BTreeMap::from([(CONTROLLER_ATTACHES.to_owned(), "true".to_owned())]);
     annotations.extend(provided_ip.clone().map(|ip| (cloud::PROVIDED_NODE_IP.to_owned(), ip)));
     let node = Node {
         metadata: ObjectMeta {
@@ -228,11 +229,14 @@ async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Resul
     let have = there.metadata.labels.unwrap_or_default();
     let missing: BTreeMap<_, _> =
         labels(config).into_iter().filter(|(k, v)| have.get(k) != Some(v)).collect();
-    let annotated_ip = there.metadata.annotations.and_then(|mut all| all.remove(cloud::PROVIDED_NODE_IP));
-    if missing.is_empty() && annotated_ip == provided_ip {
+    let annotated = there.metadata.annotations.unwrap_or_default();
+    let annotations = BTreeMap::from([
+        (cloud::PROVIDED_NODE_IP, provided_ip),
+        (CONTROLLER_ATTACHES, Some("true".to_owned())),
+    ]);
+    if missing.is_empty() && annotations.iter().all(|(key, value)| annotated.get(*key) == value.as_ref()) {
         return Ok(());
     }
-    let annotations = BTreeMap::from([(cloud::PROVIDED_NODE_IP, provided_ip)]);
     let patch = Patch::Merge(tree::json!({"metadata": {"labels": missing, "annotations": annotations}}));
     context.client.patch::<Node>("", &config.node_name, &patch).await.map(drop).map_err(|e| e.chain())
 }

@@ -5,10 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-use api::core::v1::{Container, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
+use api::core::v1::{
+    Container, LocalVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
+};
 use client::Client;
 use kinds::volume_binding::{self as binding, CLAIM_FINALIZER};
 
@@ -17,6 +19,8 @@ use super::{pod_dir, setup};
 use crate::local_path;
 use crate::pod::spec;
 
+/// Where a pod's `local` volumes are, in its directory.
+pub const LOCAL_VOLUMES: &str = "volumes/kubernetes.io~local-volume";
 /// An entry in a [`mark`] directory: the volume was a mount point when the pod got it.
 const WAS_MOUNTED: &str = "was-mounted";
 
@@ -94,7 +98,7 @@ fn fits(volume: &PersistentVolume, name: &str, used: &VolumeUsage) -> Result<(),
     }
 }
 
-fn is_device(volume: &PersistentVolume) -> bool {
+pub fn is_device(volume: &PersistentVolume) -> bool {
     volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
 }
 
@@ -121,27 +125,41 @@ pub async fn check_node_affinity(
     }
 }
 
-/// Prepares a volume and returns its path. With `read_only`, its ownership is not changed.
+/// A `local` volume's path, which differs from the one in its spec if the data directory has moved.
+pub fn local_path_of(
+    root: &Path,
+    volume: &PersistentVolume,
+    source: &LocalVolumeSource,
+) -> Result<PathBuf, String> {
+    Ok(local_path::current_path(root, volume)?.unwrap_or_else(|| source.path.clone().into()))
+}
+
+/// The mount options of an `nfs` or `local` volume. As upstream, the old annotation takes precedence.
+pub fn mount_options(volume: &PersistentVolume, read_only: bool) -> Vec<String> {
+    let annotated = binding::annotation(&volume.metadata, "volume.beta.kubernetes.io/mount-options");
+    let listed = volume.spec.iter().flat_map(|spec| spec.mount_options.iter().flatten());
+    let all: Vec<&str> = annotated.map_or_else(|| listed.map(String::as_str).collect(), |text| vec![text]);
+    let options = all.into_iter().flat_map(|text| text.split(',')).chain(read_only.then_some("ro"));
+    options.filter(|option| !option.is_empty()).map(str::to_owned).collect()
+}
+
+/// Prepares a volume that needs no mount, and returns its path. With `read_only`, its ownership is not changed.
 pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool) -> Result<PathBuf, String> {
     let Some(spec) = &volume.spec else { return Err("the volume has no source".into()) };
     if let Some(source) = &spec.host_path {
         return setup::host_path(source).map(|()| PathBuf::from(&source.path));
     }
     let Some(source) = &spec.local else {
-        return Err("this type of persistent volume is not supported: use a local or hostPath volume, or the storage class local-path".into());
+        return Err("this type of persistent volume is not supported: use a CSI driver, an nfs, local or hostPath volume, or the storage class local-path".into());
     };
-    let path = local_path::current_path(root, volume)?.unwrap_or_else(|| source.path.clone().into());
+    let path = local_path_of(root, volume, source)?;
     let found = fs::metadata(&path).map_err(|_| format!("path {path:?} does not exist"))?;
     if is_device(volume) {
         let device = found.file_type().is_block_device();
         return if device { Ok(path) } else { Err(format!("{} is not a block device", path.display())) };
     }
     if !found.is_dir() {
-        return Err(
-            "a Filesystem volume must be a directory, not a device: mount the device on the node and \
-             use that directory"
-                .into(),
-        );
+        return Err(format!("{} is neither a directory nor a block device", path.display()));
     }
     let done = mark(&pod_dir(root, spec::uid(pod)), volume);
     let note = |word: &str| {
@@ -157,14 +175,8 @@ pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool
         let mut pods = fs::read_dir(pod_dir(root, "")).into_iter().flatten().flatten();
         pods.any(|other| mark(&other.path(), volume).join(&boot).is_dir())
     };
-    if let Some(group) = setup::fs_group(pod).filter(|_| !read_only && !is_in_use()) {
-        let context = spec::spec(pod).security_context.as_ref();
-        let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
-        let right = found.gid() == group && found.mode() & 0o2770 == 0o2770;
-        if policy != Some("OnRootMismatch") || !right {
-            setup::apply_fs_group(&path, group)
-                .map_err(|e| format!("changing the group of {} to {group}: {e}", path.display()))?;
-        }
+    if setup::fs_group(pod).is_some() && !read_only && !is_in_use() {
+        setup::give_to_pod(pod, &path)?;
     }
     if is_mounted(&path)? {
         note(WAS_MOUNTED)?;
@@ -175,9 +187,7 @@ pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool
 /// The marker directory, at the path where upstream mounts a local volume. It records that the pod uses the
 /// volume, and that `fsGroup` has been applied.
 fn mark(pod_dir: &Path, volume: &PersistentVolume) -> PathBuf {
-    pod_dir
-        .join("volumes/kubernetes.io~local-volume")
-        .join(volume.metadata.name.as_deref().unwrap_or_default())
+    pod_dir.join(LOCAL_VOLUMES).join(volume.metadata.name.as_deref().unwrap_or_default())
 }
 
 /// Checks before each container start that the volume's disk is still there. Otherwise the container would
@@ -185,11 +195,12 @@ fn mark(pod_dir: &Path, volume: &PersistentVolume) -> PathBuf {
 pub fn check_disk(pod_dir: &Path, volume: &PersistentVolume) -> Result<(), String> {
     let Some(source) = volume.spec.as_ref().and_then(|spec| spec.local.as_ref()) else { return Ok(()) };
     let root = pod_dir.ancestors().nth(2).unwrap_or(pod_dir);
-    let path = &local_path::current_path(root, volume)?.unwrap_or_else(|| source.path.clone().into());
+    let path = &local_path_of(root, volume, source)?;
     if !path.exists() {
         return Err(format!("path {path:?} does not exist"));
     }
-    if mark(pod_dir, volume).join(WAS_MOUNTED).exists() && !is_mounted(path)? {
+    let marks = mark(pod_dir, volume);
+    if marks.join(WAS_MOUNTED).exists() && !is_mounted(path)? && !is_mounted(&marks)? {
         return Err(format!("the disk that this pod used at {} is no longer mounted", path.display()));
     }
     Ok(())
@@ -223,9 +234,19 @@ pub fn devices(
     container.volume_devices.iter().flatten().map(device).collect()
 }
 
-/// Whether a pod uses a claim read-only.
+/// Whether a pod uses a claim, or an inline NFS or CSI volume, read-only.
 pub fn is_read_only(volume: &Volume) -> bool {
-    volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only == Some(true))
+    let claim = volume.persistent_volume_claim.as_ref().and_then(|source| source.read_only);
+    let inline =
+        volume.nfs.as_ref().and_then(|it| it.read_only).or(volume.csi.as_ref().and_then(|it| it.read_only));
+    claim.or(inline) == Some(true)
+}
+
+/// Whether a claim is read-only in all of the pod's volumes that name it. They share one mount.
+pub fn is_read_only_in_pod(pod: &Pod, volume: &Volume) -> bool {
+    let claim = binding::claim_name(pod, volume);
+    let all = spec::spec(pod).volumes.iter().flatten();
+    all.filter(|other| binding::claim_name(pod, other) == claim).all(is_read_only)
 }
 
 #[cfg(test)]

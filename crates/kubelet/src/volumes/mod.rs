@@ -2,16 +2,22 @@
 //!
 //! [`payload`] computes a volume's files (pure), and [`atomic_writer`] writes them so that a reader sees
 //! either the old or the new ones. [`setup`] creates the directories and mounts, [`claims`] resolves
-//! PersistentVolumes, and [`mounts`] builds a container's mounts. The layout is upstream's:
+//! PersistentVolumes, [`nfs`] and [`local`] mount file systems, [`mounts`] builds a container's mounts, and
+//! [`release`] removes it all. CSI has a module of its own. The layout is upstream's:
 //! `<root>/pods/<uid>/volumes/kubernetes.io~<plugin>/<name>`.
 
 pub mod atomic_writer;
 pub mod claims;
 pub mod env_files;
+pub mod local;
 pub mod mounts;
+pub mod nfs;
 pub mod payload;
 pub(crate) mod pinned_path;
+pub mod program;
+pub mod release;
 pub mod remove;
+pub mod selinux;
 pub mod setup;
 pub mod size;
 pub mod stats;

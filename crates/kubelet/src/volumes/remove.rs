@@ -12,10 +12,11 @@ use nix::fcntl::OFlag;
 /// Directories below this depth are moved to the top, and removed from there.
 const MAX_DEPTH: usize = 32;
 
-/// Removes a directory recursively, without following symlinks.
+/// Removes a directory recursively, without following symlinks. It fails at a mount below `path`, even at one
+/// that appears meanwhile.
 pub fn tree(path: &Path) -> io::Result<()> {
     let top = OpenDirectory::new(path)?;
-    let mut removal = Removal { top: &top.path, moved: 0 };
+    let mut removal = Removal { top: &top.path, mount_id: top.mount_id()?, moved: 0 };
     loop {
         let before = removal.moved;
         removal.empty(&top.path, 0)?;
@@ -28,19 +29,26 @@ pub fn tree(path: &Path) -> io::Result<()> {
 /// An open directory, with a short `/proc/self/fd` path that stays valid if its name is replaced.
 struct OpenDirectory {
     path: PathBuf,
-    _held: File,
+    held: File,
 }
 
 impl OpenDirectory {
     fn new(path: &Path) -> io::Result<OpenDirectory> {
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
         let held = File::options().read(true).custom_flags(flags.bits()).open(path)?;
-        Ok(OpenDirectory { path: format!("/proc/self/fd/{}", held.as_raw_fd()).into(), _held: held })
+        Ok(OpenDirectory { path: format!("/proc/self/fd/{}", held.as_raw_fd()).into(), held })
+    }
+
+    /// Unlike the device number, this also tells a bind mount from the file system around it.
+    fn mount_id(&self) -> io::Result<Option<String>> {
+        let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", self.held.as_raw_fd()))?;
+        Ok(info.lines().find(|line| line.starts_with("mnt_id:")).map(str::to_owned))
     }
 }
 
 struct Removal<'a> {
     top: &'a Path,
+    mount_id: Option<String>,
     moved: u64,
 }
 
@@ -65,6 +73,10 @@ impl Removal<'_> {
             return self.lift(&path);
         }
         let inner = OpenDirectory::new(&path)?;
+        if inner.mount_id()? != self.mount_id {
+            let message = format!("{} is a mount point", entry.file_name().display());
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
+        }
         self.empty(&inner.path, depth + 1)?;
         fs::remove_dir(path)
     }
@@ -83,6 +95,23 @@ impl Removal<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nothing_is_removed_through_a_mount() {
+        if !linux::is_root() {
+            return;
+        }
+        let dir = tempfile::tempdir().expect("tempdir");
+        let (top, data) = (dir.path().join("top"), dir.path().join("data"));
+        for made in [top.join("a/volume"), data.join("kept")] {
+            fs::create_dir_all(made).expect("a directory");
+        }
+        linux::mount::bind(&data, &top.join("a/volume"), Default::default()).expect("a mount");
+        let removed = tree(&top);
+        linux::mount::unmount_below(&top).expect("unmounted");
+        assert_eq!(removed.expect_err("it has a mount").to_string(), "volume is a mount point");
+        assert!(data.join("kept").exists());
+    }
 
     #[test]
     fn any_depth_and_no_link() {

@@ -14,9 +14,22 @@ use super::VolumeType;
 use super::pinned_path::PinnedPath;
 use crate::pod::{resources, spec};
 
-fn io(doing: &str, path: &Path) -> impl Fn(io::Error) -> String {
+/// For `map_err`.
+pub(crate) fn io(doing: &str, path: &Path) -> impl Fn(io::Error) -> String + use<> {
     let text = format!("{doing} {}", path.display());
     move |e| format!("{text}: {e}")
+}
+
+/// The path as the mount table has it. The last component is not accessed: it may be a dead mount.
+pub fn resolve_parent(path: &Path) -> PathBuf {
+    let resolved = || Some(fs::canonicalize(path.parent()?).ok()?.join(path.file_name()?));
+    resolved().unwrap_or_else(|| path.to_owned())
+}
+
+/// Whether `path` is a mount point. Does not block on a dead mount.
+pub fn is_mounted(path: &Path) -> Result<bool, String> {
+    let real = resolve_parent(path);
+    Ok(linux::mount::list_mounts().map_err(|e| e.chain())?.iter().any(|mount| mount.target == real))
 }
 
 /// The pod's `fsGroup`.
@@ -123,6 +136,19 @@ pub fn host_path(source: &HostPathVolumeSource) -> Result<(), String> {
     }
 }
 
+/// Applies the pod's `fsGroup`, if it has one, as its `fsGroupChangePolicy` says.
+pub fn give_to_pod(pod: &Pod, path: &Path) -> Result<(), String> {
+    let Some(group) = fs_group(pod) else { return Ok(()) };
+    let context = spec::spec(pod).security_context.as_ref();
+    let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
+    let is_right = |found: fs::Metadata| found.gid() == group && found.mode() & 0o2770 == 0o2770;
+    if policy == Some("OnRootMismatch") && fs::metadata(path).is_ok_and(is_right) {
+        return Ok(());
+    }
+    apply_fs_group(path, group)
+        .map_err(|e| format!("changing the group of {} to {group}: {e}", path.display()))
+}
+
 /// Applies `fsGroup` recursively to a volume's existing content.
 pub fn apply_fs_group(path: &Path, group: u32) -> io::Result<()> {
     unless_fixed(own_levels(path, group, 256))
@@ -164,10 +190,13 @@ fn own_levels(path: &Path, group: u32, levels: usize) -> io::Result<()> {
 }
 
 /// Unmounts a pod's mounts and removes its directory. It fails rather than deleting through a mount that
-/// remains.
+/// remains, and while the pod has CSI volumes, which only their driver may unmount.
 pub fn teardown(pod_dir: &Path) -> Result<(), String> {
     if !pod_dir.exists() {
         return Ok(());
+    }
+    if super::release::has_csi_volumes(pod_dir) {
+        return Err(format!("{} still has CSI volumes", pod_dir.display()));
     }
     let text = |e: linux::Error| e.chain();
     linux::mount::unmount_below(pod_dir).map_err(text)?;

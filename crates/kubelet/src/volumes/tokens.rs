@@ -87,6 +87,15 @@ impl Tokens {
     /// Returns a valid token for a pod's service account, bound to the pod, and the time at which to call
     /// again.
     pub async fn get(&self, pod: &Pod, key: &TokenKey) -> Result<(String, Timestamp), String> {
+        self.token(pod, key).await.map(|(token, again)| (token.text, again))
+    }
+
+    /// Like [`Tokens::get`], but returns the time at which the token expires.
+    pub async fn get_with_expiry(&self, pod: &Pod, key: &TokenKey) -> Result<(String, Timestamp), String> {
+        self.token(pod, key).await.map(|(token, _)| (token.text, token.expires))
+    }
+
+    async fn token(&self, pod: &Pod, key: &TokenKey) -> Result<(Token, Timestamp), String> {
         let id = (spec::uid(pod).to_owned(), key.clone());
         let now = self.clock.now();
         let (old, (answer, asked)) = {
@@ -95,9 +104,9 @@ impl Tokens {
             if let Some((token, _)) =
                 held.token.as_ref().filter(|(t, asked)| t.is_fresh(now, asked.elapsed()))
             {
-                return Ok((token.text.clone(), token.refresh_at()));
+                return Ok((token.clone(), token.refresh_at()));
             }
-            let old = held.token.as_ref().filter(|(t, _)| now < t.expires).map(|(t, _)| t.text.clone());
+            let old = held.token.as_ref().filter(|(t, _)| now < t.expires).map(|(t, _)| t.clone());
             (old, held.next.get_or_insert_with(|| (self.request(pod, key), Instant::now())).clone())
         };
         let answer =
@@ -107,7 +116,7 @@ impl Tokens {
             *held = CacheEntry { token: new.or(held.token.take()), next: None };
         }
         match (answer.unwrap_or_else(|_| Err("failed to fetch token: no response yet".into())), old) {
-            (Ok(token), _) => Ok((token.text.clone(), token.refresh_at())),
+            (Ok(token), _) => Ok((token.clone(), token.refresh_at())),
             (Err(error), Some(old)) => {
                 tracing::warn!(pod = spec::full_name(pod), "a token could not be renewed: {error}");
                 Ok((old, now.checked_add(RETRY_DELAY).unwrap_or(now)))

@@ -5,15 +5,23 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use api::core::v1::{Container, Pod, Volume};
+use api::core::v1::{Container, PersistentVolume, Pod, Volume};
 use cri::v1;
 use kinds::volume_binding::claim_name;
 
 use super::Worker;
+use crate::csi;
 use crate::pod::env_file::EnvFiles;
 use crate::pod::spec;
+use crate::volumes::local::LocalMount;
+use crate::volumes::stats::{self, Source};
 use crate::volumes::usage::VolumeUsage;
-use crate::volumes::{self, atomic_writer, claims, mounts, payload, setup};
+use crate::volumes::{self, atomic_writer, claims, mounts, nfs, payload, release, selinux, setup};
+
+/// Upstream's names of volume plugins.
+const NFS: &str = "kubernetes.io/nfs";
+const LOCAL: &str = "kubernetes.io/local-volume";
+const HOST_PATH: &str = "kubernetes.io/host-path";
 
 impl Worker {
     /// Runs `work` on a blocking thread. It is for all access to the user's disks or to files that containers
@@ -29,8 +37,9 @@ impl Worker {
         self.on_disk(move || volumes::env_files::read(&container, &all)).await
     }
 
-    /// Adopts the volume files that an earlier kubelet wrote for a pod that is still running.
+    /// Adopts the volumes that an earlier kubelet set up for a pod that is still running.
     pub(super) fn adopt_files(&mut self, pod: &Pod) {
+        self.context.csi.adopt(spec::uid(pod));
         let all = spec::spec(pod).volumes.iter().flatten();
         for volume in
             all.filter(|volume| volumes::volume_type(volume).is_some_and(volumes::VolumeType::is_files))
@@ -54,8 +63,14 @@ impl Worker {
         let sources = self.context.objects.resolve(pod).await;
         let (facts, budget, used) = (self.context.facts(ips), payload::budget(), VolumeUsage::by(pod));
         let (mut missing, mut stale) = (self.find_claims(pod, &used).await.err(), None);
+        let mut of_drivers = Vec::new();
         for volume in spec::spec(pod).volumes.iter().flatten().filter(|volume| used.has(&volume.name)) {
             let name = &volume.name;
+            if let Some(request) = csi::Request::of(pod, volume, self.claims.get(name)).map(Arc::new) {
+                csi::want(&self.context, request.clone());
+                of_drivers.push((volume, request));
+                continue;
+            }
             let is_made = self.volumes.contains_key(name);
             let made = if volumes::volume_type(volume).is_some_and(volumes::VolumeType::is_files) {
                 self.tokens(pod, volume).await.and_then(|tokens| {
@@ -82,7 +97,45 @@ impl Worker {
                 }
             }
         }
-        missing.map_or(Ok(stale), Err)
+        missing.map_or(Ok(()), Err)?;
+        self.wait_for_drivers(pod, of_drivers).await.map(|()| stale)
+    }
+
+    /// Waits for the pod's CSI volumes. Their tasks report their own failures.
+    async fn wait_for_drivers(
+        &mut self,
+        pod: &Pod,
+        mut wanted: Vec<(&Volume, Arc<csi::Request>)>,
+    ) -> Result<(), String> {
+        wanted.retain(|(volume, _)| !self.volumes.contains_key(&volume.name));
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let context = self.context.clone();
+        let waited = context.csi.wait_until_ready(&Vec::from_iter(wanted.iter().map(|(_, it)| &**it))).await;
+        let mut unmounted = Vec::new();
+        for (volume, request) in wanted {
+            let Some(path) = context.csi.path(&request) else {
+                unmounted.push(volume.name.as_str());
+                continue;
+            };
+            self.volumes.insert(volume.name.clone(), path);
+            context.volume_stats.add(pod, volume, Source::Driver(request));
+        }
+        let unmounted = format!("unmounted volumes=[{}]", unmounted.join(" "));
+        match waited {
+            Ok(()) => Ok(()),
+            Err(csi::WaitError::Timeout) => Err(format!(
+                "Unable to attach or mount volumes: {unmounted}: timed out waiting for the condition"
+            )),
+            Err(csi::WaitError::AttachmentLimit) => {
+                let message =
+                    format!("Node has reached its volume attachment limit, rejecting pod. {unmounted}");
+                self.reject(pod, "VolumeAttachmentLimitExceeded", &message);
+                self.wake.notify_one();
+                Err(message)
+            }
+        }
     }
 
     /// Gets the tokens of a projected volume, and schedules a sync for the earliest renewal.
@@ -121,17 +174,62 @@ impl Worker {
 
     /// Sets up a volume and returns its path; `None` for an image volume or an unresolved claim.
     async fn set_up(&self, pod: &Arc<Pod>, volume: &Volume) -> Result<Option<PathBuf>, String> {
-        let path = if let Some(found) = self.claims.get(&volume.name).cloned() {
-            let (context, pod, read_only) = (self.context.clone(), pod.clone(), claims::is_read_only(volume));
-            self.on_disk(move || claims::set_up(&context.config.root_dir, &pod, &found, read_only)).await
+        let (bound, started) = (self.claims.get(&volume.name), tokio::time::Instant::now());
+        let (plugin, path) = if let Some(bound) = bound {
+            let plugin = match &bound.spec {
+                Some(spec) if spec.nfs.is_some() => NFS,
+                Some(spec) if spec.local.is_some() => LOCAL,
+                _ => HOST_PATH,
+            };
+            (plugin, self.set_up_claim(pod, volume, bound).await)
+        } else if let Some(source) = &volume.nfs {
+            let options = Vec::from_iter(claims::is_read_only(volume).then(|| "ro".to_owned()));
+            (NFS, nfs::mount(&self.context.pod_dir(spec::uid(pod)), &volume.name, source, &options).await)
         } else if let Some(source) = volume.host_path.clone() {
-            self.on_disk(move || setup::host_path(&source).map(|()| source.path.into())).await
+            (HOST_PATH, self.on_disk(move || setup::host_path(&source).map(|()| source.path.into())).await)
         } else if claim_name(&**pod, volume).is_some() || volume.image.is_some() {
             return Ok(None);
         } else {
-            self.directory(pod, volume)
+            return self.directory(pod, volume).map(Some);
         };
-        path.map(Some)
+        stats::observe_operation(&self.context, plugin, "volume_mount", path.is_ok(), started);
+        let path = path?;
+        if plugin != HOST_PATH && !bound.is_some_and(claims::is_device) {
+            self.context.volume_stats.add(pod, volume, Source::FileSystem(path.clone()));
+        }
+        Ok(Some(path))
+    }
+
+    async fn set_up_claim(
+        &self,
+        pod: &Arc<Pod>,
+        volume: &Volume,
+        bound: &PersistentVolume,
+    ) -> Result<PathBuf, String> {
+        let (root, read_only) =
+            (self.context.config.root_dir.clone(), claims::is_read_only_in_pod(pod, volume));
+        let name = bound.metadata.name.as_deref().unwrap_or_default();
+        if let Some(source) = bound.spec.as_ref().and_then(|spec| spec.nfs.as_ref()) {
+            let options = claims::mount_options(bound, read_only);
+            return nfs::mount(&self.context.pod_dir(spec::uid(pod)), name, source, &options).await;
+        }
+        let (inspected, below) = (bound.clone(), root.clone());
+        let Some(mount) = self.on_disk(move || LocalMount::of(&below, &inspected)).await else {
+            let (pod, bound) = (pod.clone(), bound.clone());
+            return self.on_disk(move || claims::set_up(&root, &pod, &bound, read_only)).await;
+        };
+        if !mount.ignored_options.is_empty() {
+            let message = format!(
+                "The mount options {} of volume {name:?} are ignored, because it is a directory: mount its file \
+                 system with them",
+                mount.ignored_options.join(",")
+            );
+            self.context.events.pod(pod, true, "MountOptionsIgnored", &message);
+        }
+        // The pod's deletion must not interrupt mkfs or fsck.
+        let (turn, mounting) =
+            (self.disk_turn.clone().lock_owned().await, mount.set_up(root, pod.clone(), read_only));
+        tokio::spawn(async move { (mounting.await, turn).0 }).await.map_err(|error| error.to_string())?
     }
 
     fn directory(&self, pod: &Pod, volume: &Volume) -> Result<PathBuf, String> {
@@ -157,7 +255,10 @@ impl Worker {
             let mut claimed =
                 container.volume_mounts.iter().flatten().filter_map(|mount| found.get(&mount.name));
             claimed.try_for_each(|volume| claims::check_disk(&dir, volume))?;
-            mounts::volume_mounts(&pod, &container, &dir, &paths, &images, &variables, can_recurse)
+            let mut all =
+                mounts::volume_mounts(&pod, &container, &dir, &paths, &images, &variables, can_recurse)?;
+            selinux::mark(&mut all, &pod, &container, &found, &paths);
+            Ok(all)
         })
         .await
     }
@@ -166,15 +267,11 @@ impl Worker {
     pub(super) async fn release_volumes(&mut self, pod: &Pod) -> Result<(), String> {
         self.volumes.clear();
         self.claims.clear();
-        let dir = self.context.pod_dir(spec::uid(pod));
-        for part in ["volume-subpaths", "volumes"] {
-            self.teardown(dir.join(part)).await?;
-        }
-        Ok(())
+        release::all(&self.context, spec::uid(pod), &self.disk_turn).await
     }
 
     /// See [`setup::teardown`].
     pub(super) async fn teardown(&self, dir: PathBuf) -> Result<(), String> {
-        self.on_disk(move || setup::teardown(&dir)).await
+        release::teardown(&self.disk_turn, dir).await
     }
 }

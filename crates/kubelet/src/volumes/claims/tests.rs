@@ -1,4 +1,4 @@
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use super::*;
 use tree::{Value, json};
@@ -107,6 +107,15 @@ fn a_directory_belongs_to_the_pods_group() {
 }
 
 #[test]
+fn the_annotation_overrides_the_mount_options() {
+    let mut volume = volume(json!({"mountOptions": ["hard", "nfsvers=4.1,noatime"]}));
+    assert_eq!(mount_options(&volume, true), ["hard", "nfsvers=4.1", "noatime", "ro"]);
+    volume.metadata.annotations =
+        Some([("volume.beta.kubernetes.io/mount-options".into(), "a,,b".into())].into());
+    assert_eq!(mount_options(&volume, false), ["a", "b"]);
+}
+
+#[test]
 fn sources() {
     let dir = tempfile::tempdir().expect("tempdir");
     let pod = pod(json!({"containers": []}));
@@ -116,10 +125,10 @@ fn sources() {
         assert!(got.to_string_lossy().contains(expect), "{got:?}");
     };
     check(json!({"local": {"path": "/nowhere/at/all"}}), "path \"/nowhere/at/all\" does not exist");
-    check(json!({"local": {"path": "/dev/null"}}), "must be a directory, not a device");
+    check(json!({"local": {"path": "/dev/null"}}), "is neither a directory nor a block device");
     check(json!({"local": {"path": dir.path()}, "volumeMode": "Block"}), "is not a block device");
     check(json!({"hostPath": {"path": dir.path().join("new"), "type": "Directory"}}), "is not a directory");
     check(json!({"hostPath": {"path": dir.path().join("new"), "type": "DirectoryOrCreate"}}), "/new");
     assert!(dir.path().join("new").is_dir());
-    check(json!({"csi": {"driver": "d", "volumeHandle": "h"}}), "is not supported");
+    check(json!({"fc": {}}), "is not supported");
 }

@@ -1,0 +1,249 @@
+//! Decides the next calls to a driver for one volume.
+
+use std::collections::BTreeMap;
+
+use super::layout::{StagingArea, Target};
+
+/// What the kubelet knows about a staging or target path. Unless it is `Absent`, the driver must undo it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Presence {
+    #[default]
+    Absent,
+    /// A call to set it up is running, or ended without a clear result.
+    Attempted,
+    /// It was found on disk after a restart, or its setup or removal is incomplete.
+    Unconfirmed,
+    Present,
+}
+
+impl Presence {
+    /// The state during a call that sets the path up.
+    pub fn attempt(self) -> Presence {
+        if self == Presence::Absent { Presence::Attempted } else { self }
+    }
+
+    /// Whether the path can be forgotten after the driver has refused a setup for good. A path that once was
+    /// set up stays, whatever a later call says.
+    pub fn is_undone_by_refusal(self) -> bool {
+        self == Presence::Attempted
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Demand {
+    /// Found on disk. The pod may be running, so nothing is done until it is wanted or released.
+    #[default]
+    Unknown,
+    Wanted,
+    /// The pod's containers have stopped.
+    Released,
+}
+
+/// One pod's use of the volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Publication {
+    pub presence: Presence,
+    pub demand: Demand,
+    /// `ReadWriteOncePod`.
+    pub is_exclusive: bool,
+    /// Whether containers may start. No later failure takes this back.
+    pub is_ready: bool,
+    pub needs_republish: bool,
+    pub needs_size_check: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct VolumeState {
+    /// Inline volumes are neither attached nor staged.
+    pub is_inline: bool,
+    /// Has no `Absent` entries.
+    pub staging: BTreeMap<StagingArea, Presence>,
+    pub publications: BTreeMap<Target, Publication>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Action {
+    Unpublish(Target),
+    Unstage(StagingArea),
+    /// Reports that another pod has the `ReadWriteOncePod` volume.
+    Refuse(Target),
+    /// Waits for the attachment, and stages with this pod's parameters.
+    Stage(Target),
+    Publish(Target),
+    Expand(Target),
+}
+
+impl VolumeState {
+    /// Releases a pod's publications, and returns whether it had any.
+    pub fn release(&mut self, pod_uid: &str) -> bool {
+        let mut had_any = false;
+        self.publications.retain(|target, publication| {
+            if target.pod_uid != pod_uid {
+                return true;
+            }
+            had_any = true;
+            (publication.demand, publication.is_ready) = (Demand::Released, false);
+            publication.presence != Presence::Absent
+        });
+        had_any
+    }
+
+    /// Records that nothing is left at a target.
+    pub fn mark_absent(&mut self, target: &Target) {
+        match self.publications.get_mut(target) {
+            Some(publication) if publication.demand == Demand::Wanted => {
+                publication.presence = Presence::Absent;
+            }
+            _ => _ = self.publications.remove(target),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.staging.is_empty() && self.publications.is_empty()
+    }
+}
+
+/// The actions that are possible now, most urgent first. They are independent: one that keeps failing does
+/// not hold up the others.
+pub fn plan(state: &VolumeState) -> Vec<Action> {
+    let mut actions = Vec::new();
+    for (target, publication) in &state.publications {
+        match publication.demand {
+            Demand::Unknown => {}
+            Demand::Released => actions.push(Action::Unpublish(target.clone())),
+            Demand::Wanted => actions.extend(next_step(state, target, publication)),
+        }
+    }
+    let is_needed = |area: &StagingArea| state.publications.keys().any(|t| t.staging_area() == *area);
+    actions.extend(state.staging.keys().filter(|area| !is_needed(area)).cloned().map(Action::Unstage));
+    actions.sort();
+    actions
+}
+
+fn next_step(state: &VolumeState, target: &Target, publication: &Publication) -> Option<Action> {
+    let is_held_by_another = || {
+        let mut all = state.publications.iter();
+        all.any(|(other, held)| other.pod_uid != target.pod_uid && held.presence != Presence::Absent)
+    };
+    let is_staged = state.is_inline || state.staging.get(&target.staging_area()) == Some(&Presence::Present);
+    let action =
+        if publication.is_exclusive && publication.presence == Presence::Absent && is_held_by_another() {
+            Action::Refuse
+        } else if !is_staged {
+            Action::Stage
+        } else if publication.presence != Presence::Present || publication.needs_republish {
+            Action::Publish
+        } else if publication.needs_size_check {
+            Action::Expand
+        } else {
+            return None;
+        };
+    Some(action(target.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Demand::{Released, Unknown, Wanted};
+    use super::Presence::{Absent, Attempted, Present, Unconfirmed};
+    use super::*;
+
+    /// The pods are named a, b and so on.
+    fn state(staging: Presence, pods: &[(Demand, Presence)]) -> VolumeState {
+        let publication = |(name, &(demand, presence)): (char, &(Demand, Presence))| {
+            let target = Target { pod_uid: name.into(), name: "pv".into(), is_block: false };
+            (target, Publication { demand, presence, ..Publication::default() })
+        };
+        VolumeState {
+            is_inline: false,
+            staging: (staging != Absent).then_some((StagingArea::Filesystem, staging)).into_iter().collect(),
+            publications: ('a'..).zip(pods).map(publication).collect(),
+        }
+    }
+
+    fn planned(state: &VolumeState) -> String {
+        let text = |action: Action| match action {
+            Action::Unstage(_) => "unstage".to_owned(),
+            Action::Unpublish(target) => format!("unpublish {}", target.pod_uid),
+            Action::Refuse(target) => format!("refuse {}", target.pod_uid),
+            Action::Stage(target) => format!("stage {}", target.pod_uid),
+            Action::Publish(target) => format!("publish {}", target.pod_uid),
+            Action::Expand(target) => format!("expand {}", target.pod_uid),
+        };
+        Vec::from_iter(plan(state).into_iter().map(text)).join(", ")
+    }
+
+    #[test]
+    fn pods_share_the_staging_and_uncertain_results_are_undone() {
+        for (staging, pods, expect) in [
+            (Absent, vec![], ""),
+            (Absent, vec![(Wanted, Absent)], "stage a"),
+            (Attempted, vec![(Wanted, Absent)], "stage a"),
+            (Present, vec![(Wanted, Absent)], "publish a"),
+            (Present, vec![(Wanted, Attempted)], "publish a"),
+            (Present, vec![(Wanted, Present)], ""),
+            (Present, vec![(Wanted, Present), (Wanted, Absent)], "publish b"),
+            (Present, vec![(Wanted, Absent), (Released, Present)], "unpublish b, publish a"),
+            (Present, vec![(Released, Attempted)], "unpublish a"),
+            (Present, vec![], "unstage"),
+            (Attempted, vec![], "unstage"),
+            // After a restart.
+            (Unconfirmed, vec![], "unstage"),
+            (Unconfirmed, vec![(Unknown, Unconfirmed)], ""),
+            (Unconfirmed, vec![(Wanted, Unconfirmed)], "stage a"),
+            (Present, vec![(Wanted, Unconfirmed), (Unknown, Unconfirmed)], "publish a"),
+            (Unconfirmed, vec![(Released, Unconfirmed), (Unknown, Unconfirmed)], "unpublish a"),
+        ] {
+            assert_eq!(planned(&state(staging, &pods)), expect, "{staging:?} {pods:?}");
+        }
+    }
+
+    #[test]
+    fn read_write_once_pod_admits_one_pod() {
+        for (pods, expect) in [
+            ([(Wanted, Absent), (Wanted, Absent)], "publish a, publish b"),
+            ([(Wanted, Attempted), (Wanted, Absent)], "refuse b, publish a"),
+            ([(Wanted, Present), (Wanted, Absent)], "refuse b"),
+            ([(Unknown, Unconfirmed), (Wanted, Absent)], "refuse b"),
+            ([(Released, Present), (Wanted, Absent)], "unpublish a, refuse b"),
+        ] {
+            let mut state = state(Present, &pods);
+            state.publications.values_mut().for_each(|publication| publication.is_exclusive = true);
+            assert_eq!(planned(&state), expect, "{pods:?}");
+        }
+    }
+
+    #[test]
+    fn a_published_volume_is_refreshed_on_request() {
+        for (needs_republish, needs_size_check, expect) in
+            [(true, true, "publish a"), (false, true, "expand a"), (false, false, "")]
+        {
+            let mut state = state(Present, &[(Wanted, Present)]);
+            for publication in state.publications.values_mut() {
+                (publication.needs_republish, publication.needs_size_check) =
+                    (needs_republish, needs_size_check);
+            }
+            assert_eq!(planned(&state), expect);
+        }
+    }
+
+    #[test]
+    fn inline_volumes_are_not_staged_and_block_volumes_have_their_own_area() {
+        assert_eq!(
+            planned(&VolumeState { is_inline: true, ..state(Absent, &[(Wanted, Absent)]) }),
+            "publish a"
+        );
+        let mut state = state(Present, &[]);
+        let block = Target { pod_uid: "a".into(), name: "pv".into(), is_block: true };
+        state.publications.insert(block, Publication { demand: Wanted, ..Publication::default() });
+        assert_eq!(planned(&state), "unstage, stage a");
+    }
+
+    #[test]
+    fn a_pod_that_was_never_published_is_released_at_once() {
+        let mut state = state(Present, &[(Wanted, Absent), (Wanted, Attempted)]);
+        assert_eq!(["a", "b", "c"].map(|pod| state.release(pod)), [true, true, false]);
+        assert_eq!(planned(&state), "unpublish b");
+        state.mark_absent(&Target { pod_uid: "b".into(), name: "pv".into(), is_block: false });
+        assert_eq!(planned(&state), "unstage");
+    }
+}

@@ -1,0 +1,116 @@
+//! Marks the mounts that the runtime relabels with the container's SELinux context. The runtime ignores the
+//! mark on a node without SELinux.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use api::core::v1::{Container, PersistentVolume, Pod, Volume};
+use cri::v1;
+
+use super::{VolumeType, claims, setup, volume_type};
+use crate::pod::spec;
+
+/// Upstream's rules. `has_labels` says whether a driver's file system supports labels.
+fn is_relabelled(
+    volume: &Volume,
+    bound: Option<&PersistentVolume>,
+    has_labels: impl FnOnce() -> bool,
+) -> bool {
+    let bound = bound.and_then(|bound| bound.spec.as_ref());
+    match volume_type(volume) {
+        // A label on a host path would take it away from the node's own services.
+        Some(own) => own != VolumeType::HostPath,
+        None if claims::is_read_only(volume) => false,
+        None if volume.csi.is_some() || bound.is_some_and(|spec| spec.csi.is_some()) => has_labels(),
+        None => bound.is_some_and(|spec| spec.local.is_some()),
+    }
+}
+
+/// Whether the file system that holds `path` is mounted with `seclabel`.
+fn has_labels(mounts: &[linux::mount::Mount], path: &Path) -> bool {
+    let above = mounts.iter().filter(|mount| path.starts_with(&mount.target));
+    let holder = above.max_by_key(|mount| mount.target.as_os_str().len());
+    holder.is_some_and(|it| it.options.iter().chain(&it.super_options).any(|option| option == "seclabel"))
+}
+
+/// `mounts` are in the order of the container's `volumeMounts`. As upstream, only a volume's first mount is
+/// marked.
+pub fn mark(
+    mounts: &mut [v1::Mount],
+    pod: &Pod,
+    container: &Container,
+    bound: &BTreeMap<String, PersistentVolume>,
+    paths: &BTreeMap<String, PathBuf>,
+) {
+    let mut seen = BTreeSet::new();
+    for (mount, name) in mounts.iter_mut().zip(container.volume_mounts.iter().flatten().map(|it| &it.name)) {
+        let volume = spec::spec(pod).volumes.iter().flatten().find(|volume| volume.name == *name);
+        let Some((volume, path)) = volume.zip(paths.get(name)).filter(|_| seen.insert(name)) else {
+            continue;
+        };
+        let supports =
+            || has_labels(&linux::mount::list_mounts().unwrap_or_default(), &setup::resolve_parent(path));
+        mount.selinux_relabel = is_relabelled(volume, bound.get(name), supports);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::json;
+
+    use super::*;
+
+    #[test]
+    fn volumes_of_the_pod_are_relabelled_and_shared_ones_are_not() {
+        let claim =
+            |read_only: bool| json!({"persistentVolumeClaim": {"claimName": "c", "readOnly": read_only}});
+        let (local, csi) =
+            (json!({"local": {"path": "/a"}}), json!({"csi": {"driver": "d", "volumeHandle": "h"}}));
+        let nfs = json!({"nfs": {"server": "s", "path": "/a"}});
+        for (mut volume, bound, supports, expect) in [
+            (json!({"emptyDir": {}}), None, false, true),
+            (json!({"secret": {}}), None, false, true),
+            (json!({"configMap": {"name": "c"}}), None, false, true),
+            (json!({"projected": {}}), None, false, true),
+            (json!({"downwardAPI": {}}), None, false, true),
+            (json!({"hostPath": {"path": "/"}}), None, true, false),
+            (nfs.clone(), None, true, false),
+            (json!({"csi": {"driver": "d"}}), None, true, true),
+            (json!({"csi": {"driver": "d", "readOnly": true}}), None, true, false),
+            (claim(false), Some(&local), false, true),
+            (claim(true), Some(&local), true, false),
+            (claim(false), Some(&csi), true, true),
+            (claim(false), Some(&csi), false, false),
+            (claim(false), Some(&nfs), true, false),
+            (claim(false), Some(&json!({"hostPath": {"path": "/"}})), true, false),
+        ] {
+            volume["name"] = json!("v");
+            let parsed: Volume = tree::from_value(&volume).expect("a volume");
+            let bound =
+                bound.map(|spec| tree::from_value(json!({"metadata": {}, "spec": spec})).expect("a volume"));
+            assert_eq!(is_relabelled(&parsed, bound.as_ref(), || supports), expect, "{volume} {bound:?}");
+        }
+    }
+
+    #[test]
+    fn the_nearest_mount_decides() {
+        let mounts =
+            linux::mount::parse("1 0 8:1 / / rw - xfs a rw,seclabel\n2 1 0:9 / /share rw - nfs4 b rw\n");
+        assert_eq!(
+            ["/shared", "/share", "/share/a"].map(|it| has_labels(&mounts, it.as_ref())),
+            [true, false, false]
+        );
+    }
+
+    #[test]
+    fn a_volume_is_marked_once() {
+        let wanted = ["a", "b", "a"].map(|name| json!({"name": name, "mountPath": "/m"}));
+        let pod = json!({"spec": {"containers": [{"name": "c", "volumeMounts": wanted}],
+            "volumes": [{"name": "a", "emptyDir": {}}, {"name": "b", "hostPath": {"path": "/"}}]}});
+        let pod: Pod = tree::from_value(pod).expect("a pod");
+        let paths = ["a", "b"].map(|name| (name.to_owned(), PathBuf::from("/p"))).into();
+        let mut mounts: [v1::Mount; 3] = Default::default();
+        mark(&mut mounts, &pod, &spec::spec(&pod).containers[0], &BTreeMap::new(), &paths);
+        assert_eq!(mounts.map(|mount| mount.selinux_relabel), [true, false, false]);
+    }
+}
