@@ -6,6 +6,7 @@ use api::core::v1::{Node, NodeCondition, NodeStatus};
 use api::resource::Quantity;
 use client::Patch;
 use jiff::{SignedDuration, Timestamp};
+use kinds::core::resources::is_extended;
 use tree::{Value, json};
 
 use super::heartbeat;
@@ -36,7 +37,7 @@ fn plan(
     let old = standing.map_or(there, |(said, _)| said);
     let new = status(old);
     let recent = standing.is_some_and(|(_, at)| now.duration_since(*at) < longest);
-    if recent && !differs(old, &new) && extended_changes(there).is_empty() {
+    if recent && !differs(old, &new) && extended_changes(there, &new).is_empty() {
         return None;
     }
     let rebooted = standing.is_none() && !boot_id(old).is_empty() && boot_id(old) != boot_id(&new);
@@ -59,10 +60,19 @@ fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
     still(a) != still(b)
 }
 
-/// Whether a condition was overwritten, as the node controller does when heartbeats stop, or the addresses or
-/// the port differ, as after a restore from an older snapshot.
+/// A resource's capacity and allocatable.
+fn amounts<'a>(status: &'a NodeStatus, name: &str) -> [Option<&'a Quantity>; 2] {
+    [&status.capacity, &status.allocatable].map(|all| all.as_ref()?.get(name))
+}
+
+/// Whether a condition was overwritten, as the node controller does when heartbeats stop, or the addresses, the
+/// port or the devices differ, as after a restore from an older snapshot.
 fn is_contradicted(said: &NodeStatus, there: &NodeStatus) -> bool {
     if said.addresses != there.addresses || said.daemon_endpoints != there.daemon_endpoints {
+        return true;
+    }
+    let mut devices = said.capacity.iter().flat_map(BTreeMap::keys).filter(|name| is_extended(name));
+    if devices.any(|name| amounts(said, name) != amounts(there, name)) {
         return true;
     }
     let there = there.conditions.as_deref().unwrap_or_default();
@@ -70,13 +80,14 @@ fn is_contradicted(said: &NodeStatus, there: &NodeStatus) -> bool {
     !said.conditions.iter().flatten().all(stands)
 }
 
-/// The extended resources whose `allocatable` differs from their `capacity`. They are advertised by writing
-/// `capacity`, and are fully allocatable. `None` means that the resource was removed.
-fn extended_changes(there: &NodeStatus) -> BTreeMap<&str, Option<&Quantity>> {
+/// The extended resources whose `allocatable` differs from their `capacity`, except those of device plugins,
+/// which are in `own`. They are advertised by writing `capacity`, and are fully allocatable. `None` means that
+/// the resource was removed.
+fn extended_changes<'a>(there: &'a NodeStatus, own: &NodeStatus) -> BTreeMap<&'a str, Option<&'a Quantity>> {
     let (capacity, allocatable) = (there.capacity.as_ref(), there.allocatable.as_ref());
     let names = capacity.into_iter().chain(allocatable).flat_map(BTreeMap::keys);
     names
-        .filter(|name| kinds::core::resources::is_extended(name))
+        .filter(|name| is_extended(name) && amounts(own, name) == [None, None])
         .map(|name| (name.as_str(), capacity.and_then(|all| all.get(name))))
         .filter(|(name, wanted)| allocatable.and_then(|all| all.get(*name)) != *wanted)
         .collect()
@@ -92,7 +103,7 @@ fn patch(there: &NodeStatus, new: &NodeStatus) -> Result<Value, String> {
             list.push(json!({"$patch": "replace"}));
         }
     }
-    for (name, amount) in extended_changes(there) {
+    for (name, amount) in extended_changes(there, new) {
         patch["allocatable"][name] = json!(amount.map(|amount| amount.0.as_str()));
     }
     Ok(json!({"status": patch}))
@@ -105,6 +116,9 @@ pub async fn report(
     identity: &Identity,
     reported: &mut Option<LastReport>,
 ) -> Result<(), String> {
+    if let Some((said, _)) = reported {
+        context.devices.plugins.forget_expired(said).await;
+    }
     let name = &context.config.node_name;
     let longest = SignedDuration::try_from(context.config.node_status_report_frequency).unwrap_or_default();
     let current = |old: &NodeStatus| status::status(context, identity, old);
@@ -190,5 +204,13 @@ mod tests {
         let there = NodeStatus { capacity: Some(dongles), ..said.clone() };
         assert_eq!(written(&there, Some(&reported), &said, 1), Some(false));
         assert_eq!(patch(&there, &said), Ok(json!({"status": {"allocatable": {"example.com/dongle": "4"}}})));
+
+        // A device plugin's resource is not fully allocatable while a device is unhealthy.
+        let healthy = BTreeMap::from([("example.com/dongle".to_owned(), Quantity("3".into()))]);
+        let own = NodeStatus { allocatable: Some(healthy), ..there.clone() };
+        let reported = (own.clone(), at(0));
+        assert_eq!(written(&own, Some(&reported), &own, 1), None);
+        assert_eq!(written(&said, Some(&reported), &own, 1), Some(false));
+        assert_eq!(patch(&there, &own), Ok(json!({"status": {"allocatable": {"example.com/dongle": "3"}}})));
     }
 }

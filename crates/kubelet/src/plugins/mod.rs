@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::context::Context;
+use crate::devices::{device_plugin, dra};
 use registration::Handler;
 use watcher::{Sockets, Watcher};
 
@@ -47,14 +48,16 @@ impl Handler for Arc<Context> {
     async fn register(&self, kind: PluginType, plugin: &Plugin) -> Result<(), String> {
         match kind {
             PluginType::Csi => crate::csi::register(self, plugin).await,
-            PluginType::Dra | PluginType::Device => Err("devices are not supported".into()),
+            PluginType::Dra => dra::register(self, plugin),
+            PluginType::Device => device_plugin::register(self, plugin).await,
         }
     }
 
     async fn deregister(&self, kind: PluginType, plugin: &Plugin) {
         match kind {
             PluginType::Csi => crate::csi::deregister(self, plugin).await,
-            PluginType::Dra | PluginType::Device => {}
+            PluginType::Dra => dra::deregister(self, plugin),
+            PluginType::Device => device_plugin::deregister(self, plugin),
         }
     }
 }
@@ -70,9 +73,7 @@ pub fn create_directory(context: &Context, name: &str) -> PathBuf {
 
 /// Runs until `stop`. Plugins are not deregistered then, because the next kubelet takes them over.
 pub async fn run(context: Arc<Context>, stop: CancellationToken) {
-    for name in ["plugins", DEVICE_PLUGINS_DIR, POD_RESOURCES_DIR] {
-        create_directory(&context, name);
-    }
+    create_directory(&context, "plugins");
     let registry = create_directory(&context, REGISTRY_DIR);
     stop.run_until_cancelled(follow(registry, context)).await;
 }
