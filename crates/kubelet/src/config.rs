@@ -30,6 +30,8 @@ pub struct Config {
     pub hostname: String,
     /// The parent of the pod directories (`--root-dir`).
     pub root_dir: PathBuf,
+    /// The path that marks this kubelet's sandboxes, if `root_dir` is only a link to it.
+    pub sandbox_owner: Option<PathBuf>,
     /// The directory of pod logs (`podLogsDir`).
     pub pod_logs_dir: PathBuf,
     /// The directory of the legacy symlinks to container logs; `None` disables them.
@@ -149,6 +151,7 @@ impl Config {
             node_name: node_name.to_owned(),
             hostname: node_name.to_owned(),
             root_dir: "/var/lib/kubelet".into(),
+            sandbox_owner: None,
             pod_logs_dir: "/var/log/pods".into(),
             container_logs_dir: Some("/var/log/containers".into()),
             log_rotation: LogRotation::default(),

@@ -144,7 +144,7 @@ impl Context {
 
     /// The annotation value that marks a sandbox as this kubelet's.
     pub fn owner(&self) -> String {
-        self.config.root_dir.to_string_lossy().into_owned()
+        self.config.sandbox_owner.as_ref().unwrap_or(&self.config.root_dir).to_string_lossy().into_owned()
     }
 
     /// A pod's DNS settings, with warnings.

@@ -9,6 +9,7 @@ pub mod dual_stack;
 pub mod history_options;
 pub mod invitation;
 pub mod known_servers;
+pub mod mounts;
 pub mod node_ips;
 pub mod options;
 pub mod pid_file;

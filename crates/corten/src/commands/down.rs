@@ -103,6 +103,7 @@ fn purge(directory: &Directory) -> Result<()> {
     // Data outside the directory first, since the directory records where it is.
     wiring::volumes::purge(directory)?;
     wiring::pod_logs::purge(directory)?;
+    wiring::kubelet_root::remove_link(directory)?;
     // Removed only if it is empty.
     let _ = std::fs::remove_dir(directory.manifests());
     for file in remove_all_but_the_last(directory)? {

@@ -257,6 +257,7 @@ async fn start_node(
         progress
             .wait_with_notices("iptables", lock, None, network::open_firewall(directory, settings, parts))
             .await?;
+        super::kubelet_root::prepare(directory);
         pod_logs::prepare(directory, parts);
         let node = node::start(directory, settings, clients, runtime, world, parts);
         let log = || match &settings.container_runtime_endpoint {

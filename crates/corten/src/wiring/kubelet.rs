@@ -108,7 +108,7 @@ fn check_reserved(config: &kubelet::Config) -> Result<()> {
 /// The configuration without the user's settings.
 fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
     let mut config = kubelet::Config::new(&settings.node_name);
-    config.root_dir = directory.kubelet();
+    super::kubelet_root::configure(&mut config, directory);
     pod_logs::configure(&mut config, directory);
     let named = std::fs::read_to_string(&config.resolver_config).unwrap_or_default();
     if named.lines().any(|line| line.trim() == RESOLVED_STUB) && Path::new(RESOLVED).exists() {

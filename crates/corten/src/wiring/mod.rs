@@ -11,6 +11,7 @@ mod history;
 pub mod joined_nodes;
 mod kubeconfigs;
 pub mod kubelet;
+pub mod kubelet_root;
 mod leases;
 mod manifests;
 mod metrics;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use nix::unistd::{AccessFlags, access};
 
+use super::kubelet_root;
 use super::node::Parts;
 use crate::cluster::Directory;
 use crate::cluster::problems::{Problem, Problems};
@@ -31,7 +32,7 @@ fn private(directory: &Directory) -> PathBuf {
 }
 
 /// Why the default data directory does not use `/var/log`.
-fn obstacle() -> Option<Problem> {
+fn obstacle(directory: &Directory) -> Option<Problem> {
     let warning = |why: String, remedy: String| {
         Some(Problem::warning(
             SUBJECT,
@@ -40,7 +41,7 @@ fn obstacle() -> Option<Problem> {
         ))
     };
     // Upstream's kubelet deletes the logs of all pods that it does not know.
-    if entries(Path::new(OTHER_KUBELET)).next().is_some() {
+    if entries(Path::new(OTHER_KUBELET)).next().is_some() && !kubelet_root::is_linked(directory) {
         let remedy = format!("if that kubelet is gone, remove {OTHER_KUBELET} and restart Corten");
         return warning("another kubelet uses this machine, and would delete them".to_owned(), remedy);
     }
@@ -51,10 +52,11 @@ fn obstacle() -> Option<Problem> {
 
 /// Sets the kubelet's log directories.
 pub fn configure(config: &mut kubelet::Config, directory: &Directory) {
-    (config.pod_logs_dir, config.container_logs_dir) = match directory.is_default() && obstacle().is_none() {
-        true => (SHARED.into(), Some(LINKS.into())),
-        false => (private(directory), None),
-    };
+    (config.pod_logs_dir, config.container_logs_dir) =
+        match directory.is_default() && obstacle(directory).is_none() {
+            true => (SHARED.into(), Some(LINKS.into())),
+            false => (private(directory), None),
+        };
 }
 
 /// Moves the logs of existing pods to the location that the kubelet will use. Call it before the kubelet
@@ -65,7 +67,7 @@ pub fn prepare(directory: &Directory, parts: &Parts) {
     }
     let (problems, pods) = (Problems::of(directory), directory.kubelet().join("pods"));
     let (mut from, mut to) = (private(directory), PathBuf::from(SHARED));
-    let obstacle = obstacle();
+    let obstacle = obstacle(directory);
     if let Some(problem) = &obstacle {
         problems.report(problem);
         std::mem::swap(&mut from, &mut to);

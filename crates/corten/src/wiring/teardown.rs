@@ -52,6 +52,7 @@ pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<D
     runtime::remove_cni_file(directory)?;
     super::network::remove(directory, settings).await?;
     unmount_volumes(directory).context("unmounting the pods' volumes")?;
+    super::kubelet_root::remove(directory)?;
     cgroups::remove_cgroups(settings).context("removing the pods' cgroups")?;
     Ok(())
 }
@@ -176,7 +177,7 @@ fn unmount_volumes(directory: &Directory) -> Result<()> {
             let real = root.canonicalize()?;
             let mut mounts = linux::mount::mounts_below(&real)?;
             mounts.retain(|mount| is_of_pod(mount, &real));
-            linux::mount::unmount_all(&mounts)?;
+            crate::cluster::mounts::unmount_or_detach(&mounts)?;
         }
     }
     Ok(())

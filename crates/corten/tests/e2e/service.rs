@@ -31,7 +31,7 @@ esac
 const SET_UP: &str = r#"set -e
 mkdir "$0/upper" "$0/work"
 mount -t overlay -o "lowerdir=/etc,upperdir=$0/upper,workdir=$0/work" etc /etc
-mount -t tmpfs run /run; mount -t tmpfs log /var/log
+mount -t tmpfs run /run; mount -t tmpfs log /var/log; mount -t tmpfs lib /var/lib
 rm -rf /etc/corten /etc/systemd/system/corten.service
 mkdir -p /run/systemd/system /etc/systemd/system /etc/corten/config.yaml.d
 ip link set lo up

@@ -63,8 +63,12 @@ impl Locations {
         Locations { data_dir: data_dir.to_owned() }
     }
 
-    /// The volumes of the data directory whose kubelet has this root directory, `D/kubelet`.
+    /// The volumes of the data directory whose kubelet has this root directory: `D/kubelet`, or upstream's path
+    /// as a link to it.
     pub fn of_kubelet(root: &Path) -> Locations {
+        let target =
+            Some(root).filter(|root| *root == "/var/lib/kubelet").and_then(|root| root.read_link().ok());
+        let root = &target.map_or_else(|| root.to_owned(), |target| root.with_file_name(target));
         Locations::new(root.parent().unwrap_or(root))
     }
 

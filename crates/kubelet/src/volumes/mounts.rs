@@ -59,6 +59,11 @@ pub fn volume_mounts(
             subpath::prepare(path, &part, &target, propagation != v1::MountPropagation::PropagationPrivate)
                 .map_err(|e| format!("{e} for volumeMount {name:?} of container {:?}", container.name))?
         };
+        // containerd 1.6 checks that the mount is shared without resolving links, such as `/var/lib/kubelet`.
+        let host_path = match propagation {
+            v1::MountPropagation::PropagationPrivate => host_path,
+            _ => host_path.canonicalize().unwrap_or(host_path),
+        };
         let source = spec::spec(pod).volumes.iter().flatten().find(|v| &v.name == name);
         // As upstream, volumes that the kubelet writes are read-only in containers, and so are read-only
         // claims.

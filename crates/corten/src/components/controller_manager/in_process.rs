@@ -72,6 +72,7 @@ mod tests {
             node_monitor_grace_period: Duration::from_secs(40),
             namespace_deletion_delay: Duration::ZERO,
             time_zone: linux::time::time_zone(),
+            remove_host_path: config(&settings()).unwrap().remove_host_path,
             ..controllers::Config::default()
         };
         assert_eq!(format!("{:?}", config(&settings()).unwrap()), format!("{expect:?}"));

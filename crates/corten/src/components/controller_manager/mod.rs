@@ -1,6 +1,7 @@
 //! `corten kube-controller-manager`: the standalone controller manager.
 
 mod controller_flags;
+mod host_path;
 pub mod in_process;
 mod service_accounts;
 mod signing;
@@ -123,6 +124,7 @@ impl Flags {
             disable_force_detach_on_timeout: self.disable_force_detach_on_timeout,
             terminated_pod_gc_threshold: self.terminated_pod_gc_threshold,
             time_zone: linux::time::time_zone(),
+            remove_host_path: Some(host_path::REMOVE),
             ..controllers::Config::default()
         };
         self.signing.apply(&mut config)?;

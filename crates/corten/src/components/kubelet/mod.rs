@@ -419,6 +419,11 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             let (world, shutdown) = (world.clone(), shutdown.clone());
             tokio::spawn(certificates::renew_serving(cert_dir, node, addresses, world, shutdown));
         }
+        if linux::is_root()
+            && let Err(error) = crate::cluster::mounts::make_shared(&config.root_dir)
+        {
+            tracing::warn!("the mounts of CSI drivers will not reach pods: {error:#}");
+        }
         let kubelet = metrics::build_kubelet(config, client, &server, renewals, &world)
             .await
             .context("starting the kubelet")?;
