@@ -10,7 +10,8 @@ use anyhow::{Context, Result, bail};
 use api::core::v1::Taint;
 use kubelet::Config;
 use kubelet::config::{
-    Authorization, GracefulShutdown, LogRotation, PriorityGroup, SwapBehavior, Verification,
+    Authorization, DEFAULT_IDS_PER_POD, GracefulShutdown, LogRotation, PriorityGroup, SwapBehavior,
+    Verification,
 };
 use serde::Deserialize;
 
@@ -113,6 +114,12 @@ struct File {
     system_reserved: Option<BTreeMap<String, String>>,
     enforce_node_allocatable: Option<Vec<String>>,
     memory_swap: Option<MemorySwap>,
+    cpu_manager_policy: String,
+    cpu_manager_policy_options: BTreeMap<String, String>,
+    cpu_manager_reconcile_period: Option<String>,
+    #[serde(rename = "reservedSystemCPUs")]
+    reserved_system_cpus: String,
+    user_namespaces: UserNamespaces,
     shutdown_grace_period: Option<String>,
     shutdown_grace_period_critical_pods: Option<String>,
     shutdown_grace_period_by_pod_priority: Option<Vec<PeriodByPriority>>,
@@ -122,6 +129,12 @@ struct File {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct MemorySwap {
     swap_behavior: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct UserNamespaces {
+    ids_per_pod: Option<i64>,
 }
 
 #[derive(Default, Deserialize)]
@@ -214,6 +227,30 @@ fn set_shutdown(file: &File, shutdown: &mut GracefulShutdown) -> Result<()> {
     shutdown.check().map_err(anyhow::Error::msg)
 }
 
+/// Swap, the CPU manager and user namespaces.
+fn set_resources(file: &File, config: &mut Config) -> Result<()> {
+    match file.memory_swap.as_ref().and_then(|swap| swap.swap_behavior.as_deref()) {
+        None | Some("") => {}
+        Some("NoSwap") => config.swap_behavior = SwapBehavior::NoSwap,
+        Some("LimitedSwap") => config.swap_behavior = SwapBehavior::LimitedSwap,
+        Some(other) => bail!("memorySwap.swapBehavior {other:?}: give NoSwap or LimitedSwap"),
+    }
+    let cpus = &mut config.cpu_manager;
+    cpus.set_policy(&file.cpu_manager_policy).map_err(anyhow::Error::msg)?;
+    cpus.set_options(&file.cpu_manager_policy_options).map_err(anyhow::Error::msg)?;
+    cpus.set_reserved(&file.reserved_system_cpus).map_err(anyhow::Error::msg)?;
+    let period = file.cpu_manager_reconcile_period.as_deref();
+    set_duration(&mut cpus.reconcile_period, period, "cpuManagerReconcilePeriod")?;
+    if let Some(given) = file.user_namespaces.ids_per_pod.filter(|ids| *ids != 0) {
+        // The first range is the node's own, so one of 2^31 would leave no whole one.
+        let ids = i32::try_from(given).ok().and_then(|ids| u32::try_from(ids).ok());
+        config.ids_per_pod = ids.filter(|ids| ids.is_multiple_of(DEFAULT_IDS_PER_POD)).with_context(|| {
+            format!("userNamespaces.idsPerPod {given}: give a positive multiple of {DEFAULT_IDS_PER_POD} below 2^31")
+        })?;
+    }
+    Ok(())
+}
+
 fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<ProcessSettings> {
     let file: File = decode_with(
         text,
@@ -227,12 +264,7 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<ProcessSet
         config.cgroup_driver =
             name.parse().map_err(|error| anyhow::anyhow!("cgroupDriver {name:?}: {error}"))?;
     }
-    match file.memory_swap.as_ref().and_then(|swap| swap.swap_behavior.as_deref()) {
-        None | Some("") => {}
-        Some("NoSwap") => config.swap_behavior = SwapBehavior::NoSwap,
-        Some("LimitedSwap") => config.swap_behavior = SwapBehavior::LimitedSwap,
-        Some(other) => bail!("memorySwap.swapBehavior {other:?}: give NoSwap or LimitedSwap"),
-    }
+    set_resources(&file, config)?;
     set_shutdown(&file, &mut config.shutdown)?;
     let times = [
         file.authentication.webhook.cache_ttl.as_deref(),

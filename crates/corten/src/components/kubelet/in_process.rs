@@ -33,6 +33,7 @@ pub const COMPONENT: Component = Component {
         (&["port"], PORT),
         (&["cgroup-root"], CGROUP_ROOT),
         (&["kubelet-cgroups", "system-cgroups"], ONE_PROCESS),
+        (&["oom-score-adj"], "all components share one process; set OOMScoreAdjust in its systemd unit"),
         (&["rotate-server-certificates"], CERTIFICATES),
         (
             &["cert-dir", "client-ca-file", "rotate-certificates", "tls-cert-file", "tls-private-key-file"],
@@ -242,6 +243,11 @@ mod tests {
             "feature-gates=HPAScaleToZero=true",
             "cgroup-driver=systemd",
             "read-only-port=0",
+            "reserved-cpus=0",
+            "reserved-cpus=0 cpu-manager-policy=static",
+            "reserved-cpus=0 cpu-manager-policy=static cpu-manager-policy-options=full-pcpus-only=true",
+            "image-credential-provider-config=/a image-credential-provider-bin-dir=/b image-credential-provider-bin-dir=/c",
+            "image-credential-provider-bin-dir=/a image-credential-provider-config=/b image-credential-provider-config=/c",
         ];
         assert_no_flag_is_ignored::<Flags>(&COMPONENT, &samples, |arguments| {
             // The first takes one value only. The others check the host, and set nothing.

@@ -10,6 +10,7 @@ mod kernel;
 pub mod metrics;
 mod node_flags;
 mod reservations;
+mod resource_flags;
 mod serving_certificate;
 mod unsupported_fields;
 
@@ -37,6 +38,9 @@ use crate::text::read;
 use configuration::ProcessSettings;
 use credentials::Credentials;
 
+/// Upstream's: below every pod's, so that the kernel kills the kubelet last.
+const DEFAULT_OOM_SCORE_ADJ: i32 = -999;
+
 #[derive(Args)]
 pub struct Flags {
     #[command(flatten)]
@@ -47,6 +51,8 @@ pub struct Flags {
     eviction: EvictionFlags,
     #[command(flatten)]
     node: node_flags::NodeFlags,
+    #[command(flatten)]
+    resources: resource_flags::ResourceFlags,
     #[command(flatten)]
     absent: UnsupportedFlags<KubeletTable>,
     #[command(flatten)]
@@ -184,6 +190,9 @@ pub struct Flags {
     /// Do not start on a machine that has swap [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     fail_swap_on: Option<bool>,
+    /// The oom_score_adj of this process, from -1000 to 1000 [default: -999, where permitted]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    oom_score_adj: Option<i32>,
     /// How often the node's status is computed [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = crate::flags::positive_duration)]
     node_status_update_frequency: Option<Duration>,
@@ -281,6 +290,7 @@ fn apply_flags(
     flags.features.check_unused("the kubelet")?;
     config.reserved = reserved(&flags)?.unwrap_or(config.reserved);
     asked.fail_swap_on = flags.fail_swap_on.unwrap_or(asked.fail_swap_on);
+    asked.oom_score_adj = flags.oom_score_adj.or(asked.oom_score_adj);
     asked.rotate_certificates = flags.rotate_certificates.unwrap_or(asked.rotate_certificates);
     asked.protect_kernel_defaults = flags.protect_kernel_defaults.unwrap_or(asked.protect_kernel_defaults);
     flags.eviction.apply(&mut config.eviction).map_err(anyhow::Error::msg)?;
@@ -367,6 +377,7 @@ fn apply_flags(
             entries.map(|text| taint("--register-with-taints", text)).collect::<Result<_>>()?;
     }
     flags.node.apply(&mut config)?;
+    flags.resources.apply(&mut config)?;
     Ok((config, asked))
 }
 
@@ -389,6 +400,12 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let (mut config, asked) = configure(flags)?;
         check_host(&asked)?;
         oom_score::adjust(asked.oom_score_adj)?;
+        if asked.oom_score_adj.is_none()
+            && let Err(error) = linux::process::set_oom_score_adj(None, DEFAULT_OOM_SCORE_ADJ)
+        {
+            // Lowering a score needs CAP_SYS_RESOURCE, which a container often lacks.
+            tracing::debug!("keeping the inherited OOM score: {}", error.chain());
+        }
 
         let credentials = Credentials {
             kubeconfig,

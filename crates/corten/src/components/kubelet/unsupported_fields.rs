@@ -11,8 +11,6 @@ pub const UNSUPPORTED: &[&str] = &[
     "registryBurst",
     "enableDebuggingHandlers",
     "enableContentionProfiling",
-    "cpuManagerPolicy",
-    "cpuManagerPolicyOptions",
     "memoryManagerPolicy",
     "topologyManagerPolicy",
     "topologyManagerScope",
@@ -30,7 +28,6 @@ pub const UNSUPPORTED: &[&str] = &[
     "iptablesDropBit",
     "containerLogMaxWorkers",
     "configMapAndSecretChangeDetectionStrategy",
-    "reservedSystemCPUs",
     "showHiddenMetricsForVersion",
     "kernelMemcgNotification",
     "enableSystemLogQuery",
@@ -44,7 +41,6 @@ pub const UNSUPPORTED: &[&str] = &[
     "localStorageCapacityIsolation",
     "imageServiceEndpoint",
     "failCgroupV1",
-    "userNamespaces",
 ];
 
 /// Values of those fields that match this kubelet's behaviour, and are accepted.
@@ -57,7 +53,6 @@ pub const ACCEPTED_VALUES: &[(&str, &str)] = &[
     ("enableDebugFlagsHandler", "false"),
     ("enableSystemLogQuery", "false"),
     ("enableControllerAttachDetach", "true"),
-    ("cpuManagerPolicy", "\"none\""),
     ("memoryManagerPolicy", "\"None\""),
     ("topologyManagerPolicy", "\"none\""),
     ("cpuCFSQuotaPeriod", "\"100ms\""),
@@ -82,7 +77,6 @@ pub const IGNORED: &[(&str, &str)] = &[
     ("kubeAPIBurst", NO_RATE_LIMIT),
     ("eventRecordQPS", NO_RATE_LIMIT),
     ("eventBurst", NO_RATE_LIMIT),
-    ("cpuManagerReconcilePeriod", "the CPU manager is not supported"),
     ("volumeStatsAggPeriod", "volume statistics have no aggregation period"),
     ("maxOpenFiles", "the limit is raised to the hard limit at startup"),
     ("kubeReservedCgroup", LIMITS),
