@@ -94,7 +94,6 @@ const OF_KUBELET: FlagRules = &[
     ("authentication-token-webhook", Only(&["true"], "tokens are always checked with the API server")),
     ("cloud-config", Ignored(Text, CLOUD)),
     ("containerd", Ignored(Text, "there is no cAdvisor; --container-runtime-endpoint names the runtime")),
-    ("cpu-manager-policy", Only(&["none"], "the CPU manager is not supported")),
     ("enforce-node-allocatable", Only(&["pods"], "only the cgroup of all pods gets limits")),
     ("event-burst", Ignored(Integer, NO_RATE_LIMIT)),
     ("event-qps", IgnoredUnless(Integer, &["0"], NO_RATE_LIMIT)),

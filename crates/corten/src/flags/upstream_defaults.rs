@@ -36,7 +36,6 @@ const KUBELET: &[FieldDefault] = &[
     ("registryBurst", "10", PULL_RATE),
     ("registryPullQPS", "5", PULL_RATE),
     ("topologyManagerScope", r#""container""#, ""),
-    ("userNamespaces.idsPerPod", "65536", ""),
 ];
 
 const PROXY: &[FieldDefault] = &[
