@@ -121,6 +121,14 @@ pub struct NodeOptions {
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub private_registry: Option<PathBuf>,
+    /// The configuration of image credential provider plugins: a file, or a directory of them
+    #[arg(long, value_name = "PATH")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// The directory of those plugins
+    #[arg(long, value_name = "DIR")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// The cgroup driver [default: the container runtime's; for the built-in containerd, systemd where it
     /// runs]
     #[arg(long, value_name = "DRIVER")]

@@ -136,9 +136,14 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
     }
     settings.control_plane = saved_settings::overlay(&settings.control_plane, &flags.control_plane)?;
     let (node, acme_ca) = (&mut settings.node, &mut settings.control_plane.acme_ca_file);
-    for path in
-        [&mut node.resolv_conf, &mut node.default_local_storage_path, &mut node.private_registry, acme_ca]
-    {
+    for path in [
+        &mut node.resolv_conf,
+        &mut node.default_local_storage_path,
+        &mut node.private_registry,
+        &mut node.image_credential_provider_config,
+        &mut node.image_credential_provider_bin_dir,
+        acme_ca,
+    ] {
         *path = path.as_ref().map(std::path::absolute).transpose()?;
     }
     // A flag overrides the file, which overrides the saved settings.

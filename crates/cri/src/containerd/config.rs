@@ -183,6 +183,8 @@ impl Config {
         set(&cri, "sandbox_image", self.sandbox_image.as_str().into());
         set(&cri, "restrict_oom_score_adj", self.restrict_oom_score_adj.into());
         set(&cri, "max_concurrent_downloads", self.max_concurrent_downloads.into());
+        // By default containerd drops the limits of huge pages.
+        set(&cri, "disable_hugetlb_controller", false.into());
         set(&cri, "enable_unprivileged_ports", true.into());
         set(&cri, "enable_unprivileged_icmp", true.into());
         set(&cri, "disable_tcp_service", true.into());

@@ -3,7 +3,7 @@
 //! In order of increasing precedence: the defaults of `up`, the file of `--kubelet-arg config=FILE`, the
 //! flags of `up`, and the other arguments.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use clap::ValueEnum as _;
@@ -80,9 +80,20 @@ pub fn config(settings: &Settings, mut config: Config) -> Result<Config> {
 fn presets(settings: &Settings) -> Vec<Preset> {
     let node = &settings.node;
     let list = |items: &[String]| Some(items.join(",")).filter(|list| !list.is_empty());
+    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let chosen = [
         ("--max-pods", "max-pods", node.max_pods.map(|pods| pods.to_string())),
-        ("--resolv-conf", "resolv-conf", node.resolv_conf.as_ref().map(|file| file.display().to_string())),
+        ("--resolv-conf", "resolv-conf", path(&node.resolv_conf)),
+        (
+            "--image-credential-provider-config",
+            "image-credential-provider-config",
+            path(&node.image_credential_provider_config),
+        ),
+        (
+            "--image-credential-provider-bin-dir",
+            "image-credential-provider-bin-dir",
+            path(&node.image_credential_provider_bin_dir),
+        ),
         ("--system-reserved", "system-reserved", list(&node.system_reserved)),
         ("--allowed-unsafe-sysctls", "allowed-unsafe-sysctls", list(&settings.allowed_unsafe_sysctls)),
     ];
