@@ -39,7 +39,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("diagnosis", "api apimachinery client kinds network scheduler tree"),
     ("dashboard", "apimachinery client diagnosis history kubectl streaming tree"),
     ("cri", "linux"),
-    ("image-store", "cri http-plumbing linux tls"),
+    ("image-store", "client cri linux tls"),
     ("runtime", "apimachinery cri image-store linux oci streaming systemd tree unix-grpc"),
     ("network", "api apimachinery client exposition linux tree"),
     ("ingress", "api apimachinery client exposition go-compat tls tree"),
