@@ -203,6 +203,21 @@ mod tests {
     }
 
     #[test]
+    fn a_volume_is_mounted_once() {
+        let Some((name, _)) = HugePages::read(Path::new(POOLS)).capacity().next() else { return };
+        if !linux::is_root() {
+            return;
+        }
+        let (dir, mut amounts) = (tempfile::tempdir().expect("tempdir"), json!({}));
+        amounts[name.as_str()] = json!("1Gi");
+        let pod = pod(json!({}), &[amounts]);
+        let mounted = [(); 2].map(|()| mount(&pod, MEDIUM, dir.path()));
+        let kind = nix::sys::statfs::statfs(dir.path()).map(|found| found.filesystem_type());
+        linux::mount::unmount(dir.path()).expect("unmount");
+        assert_eq!((mounted, kind), ([Ok(true), Ok(false)], Ok(nix::sys::statfs::HUGETLBFS_MAGIC)));
+    }
+
+    #[test]
     fn a_volume_has_a_size_that_the_pod_requests() {
         let (small, large) = (json!({"hugepages-2Mi": "2Mi"}), json!({"hugepages-1Gi": "1Gi"}));
         let (one, both) = (pod(json!({}), std::slice::from_ref(&small)), pod(json!({}), &[small, large]));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use apimachinery::codec::yaml;
 use serde::{Deserialize, Deserializer};
 
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
@@ -11,10 +12,8 @@ const CONFIG_GROUP: &str = "kubelet.config.k8s.io/";
 const PLUGIN_GROUP: &str = "credentialprovider.kubelet.k8s.io/";
 
 #[derive(Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(deny_unknown_fields)]
 struct File {
-    api_version: String,
-    kind: String,
     #[serde(default)]
     providers: Vec<ProviderConfig>,
 }
@@ -122,8 +121,15 @@ impl ProviderConfig {
     }
 }
 
-fn parse(text: &str) -> Result<Vec<ProviderConfig>, String> {
-    let value = apimachinery::codec::yaml::settings(text).map_err(|error| error.to_string())?;
+fn parse(bytes: &[u8]) -> Result<Vec<ProviderConfig>, String> {
+    let mut value =
+        yaml::text_of(bytes).and_then(|text| yaml::settings(&text)).map_err(|error| error.to_string())?;
+    let [version, kind] =
+        ["apiVersion", "kind"].map(|key| value.as_object_mut().and_then(|all| all.remove(key)));
+    let has_version = version.is_some_and(|it| it.as_str().is_some_and(|it| is_version_of(CONFIG_GROUP, it)));
+    if !has_version || kind != Some("CredentialProviderConfig".into()) {
+        return Err(format!("it is not a CredentialProviderConfig of {CONFIG_GROUP}v1"));
+    }
     // The decoder's error would repeat the value, which may be a secret.
     let is_text = |value: &tree::Value| value.as_str().is_some();
     let all = |list: &tree::Value, is_valid: &dyn Fn(&tree::Value) -> bool| {
@@ -139,9 +145,6 @@ fn parse(text: &str) -> Result<Vec<ProviderConfig>, String> {
         }
     }
     let file: File = tree::from_value(value).map_err(|error| error.to_string())?;
-    if file.kind != "CredentialProviderConfig" || !is_version_of(CONFIG_GROUP, &file.api_version) {
-        return Err(format!("it is not a CredentialProviderConfig of {CONFIG_GROUP}v1"));
-    }
     for provider in &file.providers {
         provider.check().map_err(|why| format!("provider {:?}: {why}", provider.name))?;
     }
@@ -163,8 +166,8 @@ pub fn load(path: &Path) -> Result<Vec<ProviderConfig>, String> {
     }
     let mut all: Vec<ProviderConfig> = Vec::new();
     for file in &files {
-        let text = std::fs::read_to_string(file).map_err(|error| reading(file, error.to_string()))?;
-        for provider in parse(&text).map_err(|why| reading(file, why))? {
+        let bytes = std::fs::read(file).map_err(|error| reading(file, error.to_string()))?;
+        for provider in parse(&bytes).map_err(|why| reading(file, why))? {
             if all.iter().any(|other| other.name == provider.name) {
                 return Err(reading(file, format!("the provider {:?} is defined twice", provider.name)));
             }
@@ -200,9 +203,10 @@ providers:
 
     #[test]
     fn mistakes_are_named_without_secrets() {
-        assert_eq!(parse(SAMPLE).expect("valid")[0].default_cache_duration.0.as_secs(), 12 * 3600);
+        assert_eq!(parse(SAMPLE.as_bytes()).expect("valid")[0].default_cache_duration.0.as_secs(), 12 * 3600);
         for (old, new, expect) in [
             ("kind: Cred", "kind: Other", "not a CredentialProviderConfig"),
+            (SAMPLE, "", "not a CredentialProviderConfig"),
             ("name: ecr", "name: ../ecr", "must be a file name"),
             ("kubelet.k8s.io/v1\n", "kubelet.k8s.io/v2\n", "apiVersion \""),
             ("kubelet.k8s.io/v1\n", "kubelet.k8s.io/v1beta1\n", "tokenAttributes: apiVersion"),
@@ -218,7 +222,7 @@ providers:
             ("Account: true", "Account: false", "needs requireServiceAccount"),
             ("[a.example/role]", "[a, a]", "listed twice"),
         ] {
-            let error = parse(&SAMPLE.replace(old, new)).err().unwrap_or_default();
+            let error = parse(SAMPLE.replace(old, new).as_bytes()).err().unwrap_or_default();
             assert!(error.contains(expect) && !error.contains("314159"), "{new}: {error}");
         }
     }
