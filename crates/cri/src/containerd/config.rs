@@ -185,6 +185,8 @@ impl Config {
         set(&cri, "max_concurrent_downloads", self.max_concurrent_downloads.into());
         // By default containerd drops the limits of huge pages.
         set(&cri, "disable_hugetlb_controller", false.into());
+        // DRA drivers pass devices by CDI, which is off by default in containerd 1.7.
+        set(&cri, "enable_cdi", true.into());
         set(&cri, "enable_unprivileged_ports", true.into());
         set(&cri, "enable_unprivileged_icmp", true.into());
         set(&cri, "disable_tcp_service", true.into());
