@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Deserialize;
+use tokio::sync::oneshot;
 
 use crate::layer::tar::{Kind, TarReader, components, shown};
 use crate::layer::{LayerDigests, compression};
@@ -60,14 +61,20 @@ impl Store {
 
     /// Like [`Store::import`], and counts in `read` the bytes read from the file. The file may be a pipe.
     pub async fn import_counting(&self, path: &Path, read: Arc<AtomicU64>) -> Result<Vec<String>> {
-        let imported = Box::pin(self.import_archive(path, read)).await;
+        let (release, released) = oneshot::channel();
+        let imported = Box::pin(self.import_archive(path, read, release)).await;
         if let Err(error) = &imported {
-            self.clean_up_after(error).await;
+            self.clean_up_after(error, released).await;
         }
         imported.map_err(|error| error.context(format!("importing {}", path.display())))
     }
 
-    async fn import_archive(&self, path: &Path, read: Arc<AtomicU64>) -> Result<Vec<String>> {
+    async fn import_archive(
+        &self,
+        path: &Path,
+        read: Arc<AtomicU64>,
+        release: oneshot::Sender<()>,
+    ) -> Result<Vec<String>> {
         let path = path.to_owned();
         let scan = move |store: &Store| {
             let input = File::open(&path).map_err(|error| Error::Io { doing: "opening it".into(), error })?;
@@ -85,7 +92,7 @@ impl Store {
         for image in &images {
             layers.extend(image.file.diff_ids.iter().copied().zip(image.layers.iter().copied()));
         }
-        let lease = self.lease(&Vec::from_iter(layers.keys().copied()));
+        let lease = self.lease(&Vec::from_iter(layers.keys().copied()), release);
         // Each reader has its own handle, so that the temporary file goes before the last layer is flushed.
         let reader = move |extent| ExtentReader { content: content.clone(), extent };
         let layers: Vec<_> = layers

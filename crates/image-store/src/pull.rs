@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cri::v1::AuthConfig;
 use futures::{StreamExt as _, TryStreamExt as _};
 use linux::run_blocking;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::layer::LayerDigests;
 use crate::manifest::{ConfigFile, Descriptor, Document, MAX_NESTING, Manifest, Platform};
@@ -29,14 +29,20 @@ impl Store {
     /// Pulls an image for this machine's platform. The registry is asked even if the store has the image.
     pub async fn pull(&self, name: &str, auth: Option<AuthConfig>) -> Result<Arc<Image>> {
         let reference: Reference = name.parse()?;
-        let pulled = Box::pin(self.pull_reference(&reference, auth)).await;
+        let (release, released) = oneshot::channel();
+        let pulled = Box::pin(self.pull_reference(&reference, auth, release)).await;
         if let Err(error) = &pulled {
-            self.clean_up_after(error).await;
+            self.clean_up_after(error, released).await;
         }
         pulled.map_err(|error| error.context(format!("failed to pull and unpack image \"{reference}\"")))
     }
 
-    async fn pull_reference(&self, reference: &Reference, auth: Option<AuthConfig>) -> Result<Arc<Image>> {
+    async fn pull_reference(
+        &self,
+        reference: &Reference,
+        auth: Option<AuthConfig>,
+        release: oneshot::Sender<()>,
+    ) -> Result<Arc<Image>> {
         let unresolved = |error: Error| error.context(format!("failed to resolve reference \"{reference}\""));
         let names = |digest| vec![reference.to_string(), reference.with_digest(digest).to_string()];
         let owned = reference.clone();
@@ -73,7 +79,7 @@ impl Store {
             .await
             .map_err(|error| error.context("the image's configuration"))?;
         let file = ConfigFile::parse(config, manifest.layers.len())?;
-        let lease = self.lease(&file.diff_ids);
+        let lease = self.lease(&file.diff_ids, release);
         // The largest take longest, so they start first.
         let mut layers: Vec<_> = manifest.layers.iter().zip(&file.diff_ids).collect();
         layers.sort_by_key(|(blob, _)| std::cmp::Reverse(blob.size));

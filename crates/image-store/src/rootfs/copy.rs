@@ -38,6 +38,7 @@ pub struct Copier<'a> {
     namespace: Option<&'a UserNamespace>,
     /// The first path of each file with hard links in the current layer, by inode.
     linked: HashMap<u64, Vec<u8>>,
+    xattr_buffer: Vec<u8>,
 }
 
 impl<'a> Copier<'a> {
@@ -46,6 +47,7 @@ impl<'a> Copier<'a> {
             tree: TreeWriter::new(target, Snapshotter::Copy, u64::MAX)?,
             namespace,
             linked: HashMap::new(),
+            xattr_buffer: vec![0; 2 * MAX_XATTR_BYTES],
         })
     }
 
@@ -120,7 +122,8 @@ impl<'a> Copier<'a> {
             uid,
             gid,
             modified: Timespec { tv_sec: metadata.mtime(), tv_nsec: metadata.mtime_nsec() },
-            xattrs: xattrs(&source).map_err(Error::io("reading the extended attributes of", &source))?,
+            xattrs: xattrs(&source, &mut self.xattr_buffer)
+                .map_err(Error::io("reading the extended attributes of", &source))?,
         };
         // This shares the blocks where the file system can.
         let mut fill = |file: &mut File| {
@@ -133,18 +136,17 @@ impl<'a> Copier<'a> {
     }
 }
 
-fn xattrs(path: &Path) -> rustix::io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-    let mut names = match rustix::fs::llistxattr(path, &mut [0_u8; 0]) {
-        Ok(0) | Err(Errno::NOTSUP) => return Ok(Vec::new()),
-        length => vec![0_u8; length?],
+fn xattrs(path: &Path, buffer: &mut [u8]) -> rustix::io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let (names, value) = buffer.split_at_mut(MAX_XATTR_BYTES);
+    let length = match rustix::fs::llistxattr(path, &mut *names) {
+        Err(Errno::NOTSUP) => 0,
+        length => length?,
     };
-    let length = rustix::fs::llistxattr(path, names.as_mut_slice())?;
-    let mut value = vec![0_u8; MAX_XATTR_BYTES];
     let wanted =
         names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty() && !is_reserved_xattr(name));
     wanted
         .map(|name| {
-            let length = rustix::fs::lgetxattr(path, name, value.as_mut_slice())?;
+            let length = rustix::fs::lgetxattr(path, name, &mut *value)?;
             Ok((name.to_vec(), value[..length].to_vec()))
         })
         .collect()

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
 use super::{State, Store};
 use crate::{Digest, Error, Result, files, layer};
 
@@ -16,6 +18,7 @@ const RETENTION: Duration = Duration::from_secs(3600);
 pub(crate) struct Lease {
     pub store: Store,
     layers: Vec<Digest>,
+    _released: oneshot::Sender<()>,
 }
 
 impl Drop for Lease {
@@ -48,12 +51,13 @@ impl State {
 }
 
 impl Store {
-    pub(crate) fn lease(&self, layers: &[Digest]) -> Arc<Lease> {
+    /// `released` is dropped with the lease.
+    pub(crate) fn lease(&self, layers: &[Digest], released: oneshot::Sender<()>) -> Arc<Lease> {
         let mut state = self.state();
         for layer in layers {
             *state.leases.entry(*layer).or_default() += 1;
         }
-        Arc::new(Lease { store: self.clone(), layers: layers.to_vec() })
+        Arc::new(Lease { store: self.clone(), layers: layers.to_vec(), _released: released })
     }
 
     pub(super) fn schedule_collection(&self) {
@@ -73,10 +77,13 @@ impl Store {
     }
 
     /// After a failed pull or import: on a full disk, gives back the space that it took.
-    pub(crate) async fn clean_up_after(&self, error: &Error) {
-        if error.is_disk_full()
-            && let Err(error) = self.blocking(Store::collect_garbage).await
-        {
+    pub(crate) async fn clean_up_after(&self, error: &Error, released: oneshot::Receiver<()>) {
+        if !error.is_disk_full() {
+            return;
+        }
+        // The threads of the other layers hold the lease until they have stopped.
+        let _ = released.await;
+        if let Err(error) = self.blocking(Store::collect_garbage).await {
             tracing::warn!("{error}");
         }
     }

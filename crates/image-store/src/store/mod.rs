@@ -65,8 +65,9 @@ impl State {
 
 /// The right to create one layer.
 pub(crate) struct LayerClaim {
-    lease: Arc<Lease>,
+    /// Dropped before the lease, so that a layer without a lease can always be collected.
     _lock: OwnedMutexGuard<()>,
+    lease: Arc<Lease>,
 }
 
 impl LayerClaim {
