@@ -1,0 +1,35 @@
+//! The runtime's settings.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use crate::network;
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// For what survives a reboot: the records of sandboxes and containers, and exit codes.
+    pub root: PathBuf,
+    /// For what does not: OCI bundles, pinned namespaces, and the monitor's socket. Pods with a user
+    /// namespace need the permission to search (`o+x`) every directory above this one.
+    pub state: PathBuf,
+    /// Where the CRI is served.
+    pub socket: PathBuf,
+    pub images: image_store::Config,
+    /// The OCI runtime (`runc` or `crun`) of pods without a RuntimeClass.
+    pub default_handler: PathBuf,
+    /// The OCI runtime of each named handler.
+    pub handlers: BTreeMap<String, PathBuf>,
+    pub systemd_cgroup: bool,
+    pub network: network::Config,
+    /// Directories of CDI specs. A later one overrides an earlier one.
+    pub cdi_dirs: Vec<PathBuf>,
+    pub monitor: MonitorCommand,
+}
+
+/// A command that calls [`crate::monitor::main`] with the arguments that follow `args`.
+#[derive(Debug, Clone)]
+pub struct MonitorCommand {
+    pub program: PathBuf,
+    pub args: Vec<OsString>,
+}

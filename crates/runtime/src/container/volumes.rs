@@ -1,0 +1,145 @@
+//! Prepares the sources of a container's bind mounts on the host.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use cri::v1::{self, MountPropagation};
+use linux::mount::{Bind, Propagation};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
+
+use super::create::Draft;
+use crate::error::{Context as _, Error, Result};
+use crate::files;
+use crate::spec::mounts::{self, Mount};
+
+/// The CRI's mounts, and where they leave room, the pod's files and the volumes that the image declares.
+pub fn prepare(draft: &Draft, read_only_rootfs: bool) -> Result<Vec<Mount>> {
+    let wanted = &draft.config.mounts;
+    let propagates = wanted.iter().any(|mount| mount.propagation() != MountPropagation::PropagationPrivate);
+    let table = if propagates { linux::mount::list_mounts()? } else { Vec::new() };
+    let mut all = Vec::new();
+    for (index, mount) in wanted.iter().enumerate() {
+        let source = match &draft.image_volumes[index] {
+            Some(source) => source.clone(),
+            None => {
+                let source = host_source(Path::new(&mount.host_path))?;
+                mounts::check_propagation(mount, &source, &table)?;
+                map_ids(draft, index, mount, source)?
+            }
+        };
+        all.push(Mount::from_cri(mount, source, draft.supports_recursive_read_only)?);
+    }
+    let is_free = |all: &[Mount], new: &Mount| all.iter().all(|mount| mount.destination != new.destination);
+    for mount in draft.sandbox.shared_mounts(read_only_rootfs) {
+        all.extend(is_free(&all, &mount).then_some(mount));
+    }
+    for (index, path) in draft.image.config.volumes.iter().enumerate() {
+        let mount = Mount::private_bind(path, draft.task.record_dir.join(format!("volumes/{index}")), false);
+        if is_free(&all, &mount) {
+            create_declared(draft, &mount).at("creating the image's volume", &mount.destination)?;
+            all.push(mount);
+        }
+    }
+    Ok(all)
+}
+
+/// A missing path is created as a directory, as by containerd.
+fn host_source(path: &Path) -> Result<PathBuf> {
+    if !path.is_absolute() {
+        return Err(Error::invalid(format!("the host path {path:?} of a mount is not absolute")));
+    }
+    if files::optional(fs::metadata(path)).at("reading", path)?.is_none() {
+        files::create_dir(path, 0o755)?;
+    }
+    path.canonicalize().at("resolving", path)
+}
+
+/// Mounts `source` into the bundle with mapped IDs, if `mount` asks for that. runc 1.1 would ignore the
+/// mappings.
+fn map_ids(draft: &Draft, index: usize, mount: &v1::Mount, source: PathBuf) -> Result<PathBuf> {
+    if mount.uid_mappings.is_empty() && mount.gid_mappings.is_empty() {
+        return Ok(source);
+    }
+    let namespaces = &draft.sandbox.namespaces;
+    let are_the_pods = namespaces
+        .id_mappings
+        .is_some_and(|ids| mount.uid_mappings == [ids.uids] && mount.gid_mappings == [ids.gids]);
+    let Some(user_namespace) = namespaces.open_user()?.filter(|_| are_the_pods) else {
+        return Err(Error::invalid(format!(
+            "the ID mappings of the mount {} are not the pod's",
+            mount.container_path
+        )));
+    };
+    let dir = draft.task.bundle.join("mounts");
+    files::create_dir(&dir, 0o711)?;
+    let target = dir.join(index.to_string());
+    if source.is_dir() { fs::create_dir(&target) } else { File::create(&target).map(drop) }
+        .at("creating", &target)?;
+    linux::idmap::bind(&source, &target, user_namespace.as_fd())?;
+    // Nothing that is mounted or unmounted below the target may reach the source.
+    linux::mount::set_propagation(&target, Propagation::Slave, false)?;
+    // As in runc and crun, mounts below the source are visible, but not mapped.
+    let mut below = if source.is_dir() { linux::mount::mounts_below(&source)? } else { Vec::new() };
+    below.retain(|path| *path != source && !path.starts_with(&draft.node.layout.state));
+    for path in
+        below.iter().filter(|path| !below.iter().any(|other| other != *path && path.starts_with(other)))
+    {
+        let inner = target.join(path.strip_prefix(&source).unwrap_or(path));
+        linux::mount::bind(
+            path,
+            &inner,
+            Bind { recursive: true, propagation: Some(Propagation::Slave), read_only: false },
+        )?;
+    }
+    Ok(target)
+}
+
+/// A volume starts as a copy of the image's directory. It is not on overlayfs, which `dockerd` in a pod needs.
+fn create_declared(draft: &Draft, mount: &Mount) -> io::Result<()> {
+    fs::create_dir_all(mount.source.parent().unwrap_or(&mount.source))?;
+    match files::optional(files::resolve_in_root(&draft.rootfs, &mount.destination))? {
+        Some(content) if content.is_dir() => copy_tree(&content, &mount.source),
+        Some(_) => Err(io::ErrorKind::NotADirectory.into()),
+        None => {
+            files::create_dir(&mount.source, 0o755).map_err(io::Error::other)?;
+            let root =
+                draft.sandbox.namespaces.id_mappings.map(|ids| (ids.uids.host_id, ids.gids.host_id)).unzip();
+            lchown(&mount.source, root.0, root.1)
+        }
+    }
+}
+
+/// Keeps owners, modes and times, and follows no link. Devices, FIFOs and sockets are left out.
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let (mut pending, mut copied) = (vec![(from.to_owned(), to.to_owned())], Vec::new());
+    while let Some((from, to)) = pending.pop() {
+        let metadata = fs::symlink_metadata(&from)?;
+        if metadata.is_dir() {
+            fs::create_dir(&to)?;
+            for entry in fs::read_dir(&from)? {
+                let name = entry?.file_name();
+                pending.push((from.join(&name), to.join(name)));
+            }
+        } else if metadata.is_symlink() {
+            symlink(fs::read_link(&from)?, &to)?;
+        } else if metadata.is_file() {
+            fs::copy(&from, &to)?;
+        } else {
+            continue;
+        }
+        copied.push((to, metadata));
+    }
+    for (path, metadata) in copied {
+        lchown(&path, Some(metadata.uid()), Some(metadata.gid()))?;
+        if !metadata.is_symlink() {
+            fs::set_permissions(&path, metadata.permissions())?;
+        }
+        let time = Timespec { tv_sec: metadata.mtime(), tv_nsec: metadata.mtime_nsec() };
+        let times = Timestamps { last_access: time, last_modification: time };
+        rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+    }
+    Ok(())
+}

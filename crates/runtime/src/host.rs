@@ -1,0 +1,59 @@
+//! What this machine allows a container to have.
+
+use std::path::Path;
+
+use linux::cgroup::{Cgroups, Version};
+
+use crate::error::{Context as _, Result};
+
+#[derive(Debug, Clone, Default)]
+pub struct Host {
+    pub boot_id: String,
+    /// Those of this process, without `CAP_`.
+    pub capabilities: Vec<&'static str>,
+    /// Without CAP_SYS_RESOURCE, a score cannot go below our own.
+    pub min_oom_score_adj: i64,
+    pub is_cgroup_v2: bool,
+    pub can_limit_swap: bool,
+    pub has_hugetlb: bool,
+    pub has_apparmor: bool,
+    pub enforces_selinux: bool,
+    /// Linux 5.12, for recursively read-only and ID-mapped mounts.
+    pub has_mount_setattr: bool,
+    pub has_user_namespaces: bool,
+    pub is_in_user_namespace: bool,
+}
+
+impl Host {
+    pub fn detect(cgroups: &Cgroups) -> Result<Host> {
+        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
+        let held = rustix::thread::capabilities(None).context("reading our capabilities")?.effective.bits();
+        let names = crate::spec::CAPABILITIES.split(' ').enumerate();
+        let capabilities: Vec<_> =
+            names.filter(|(bit, _)| held >> bit & 1 == 1).map(|(_, name)| name).collect();
+        let is_in_user_namespace =
+            !matches!(read("/proc/self/uid_map").split(' ').next_back(), Some("" | "4294967295"));
+        let can_lower_score = capabilities.contains(&"SYS_RESOURCE") && !is_in_user_namespace;
+        let own_score = read("/proc/self/oom_score_adj").parse().unwrap_or(0);
+        let release = read("/proc/sys/kernel/osrelease");
+        let kernel: Vec<u32> =
+            release.split(['.', '-']).take(2).filter_map(|part| part.parse().ok()).collect();
+        Ok(Host {
+            boot_id: linux::sysctl::read("kernel/random/boot_id")?,
+            capabilities,
+            min_oom_score_adj: if can_lower_score { -1000 } else { own_score },
+            is_cgroup_v2: cgroups.version() == Version::V2,
+            can_limit_swap: cgroups.can_limit_swap(),
+            has_hugetlb: cgroups.controllers()?.iter().any(|name| name == "hugetlb"),
+            has_apparmor: read("/sys/module/apparmor/parameters/enabled") == "Y"
+                && Path::new("/sys/kernel/security/apparmor").exists()
+                && linux::program::find("apparmor_parser").is_some()
+                // In a container, the profiles are the host's to manage.
+                && std::env::var_os("container").is_none(),
+            enforces_selinux: read("/sys/fs/selinux/enforce") == "1",
+            has_mount_setattr: kernel[..] >= [5, 12][..],
+            has_user_namespaces: !matches!(&*read("/proc/sys/user/max_user_namespaces"), "" | "0"),
+            is_in_user_namespace,
+        })
+    }
+}

@@ -1,0 +1,93 @@
+//! The first process of a PID namespace that containers share. They can look into it through `/proc`, so it
+//! is a container like them: without privileges, in a root that holds only its program.
+
+use cri::v1;
+
+use super::Sandbox;
+use crate::error::{Context as _, Error, Result};
+use crate::files;
+use crate::monitor::protocol::ContainerOptions;
+use crate::node::Node;
+use crate::spec::{self, PidNamespace, seccomp::Seccomp, user::User};
+
+/// As in upstream's pause image.
+const NOBODY: u32 = 65535;
+/// As containerd: the pod ends with this process, so it is killed last.
+const OOM_SCORE_ADJ: i64 = -998;
+const CPU_SHARES: i64 = 2;
+
+impl Sandbox {
+    /// The PID namespace of the pod. Its process is started for the first container that needs it.
+    pub async fn pid_namespace(&self, node: &Node) -> Result<PidNamespace> {
+        let options = self.security_context().and_then(|security| security.namespace_options.as_ref());
+        if options.is_some_and(|options| options.pid() == v1::NamespaceMode::Node) {
+            return Ok(PidNamespace::Host);
+        }
+        let _start = self.pause_start.lock().await;
+        if !self.pause.state().is_launched {
+            self.write_pause_bundle(node)?;
+            let started = self.pause.start(node, false, false, ContainerOptions::default()).await;
+            started.context("starting the pod's pause process")?;
+        }
+        let pid =
+            self.pause.pid().ok_or_else(|| Error::wrong_state("the pod's pause process is not running"))?;
+        Ok(PidNamespace::Join(pid))
+    }
+
+    fn write_pause_bundle(&self, node: &Node) -> Result<()> {
+        // `/run` is usually mounted `noexec`, so the root is a file system of its own.
+        let rootfs = self.namespaces.dir.join("pause");
+        files::create_dir(&self.pause.bundle, 0o711)?;
+        files::create_dir(&rootfs, 0o755)?;
+        linux::mount::tmpfs(&rootfs, Some(1 << 20), 0o755)?;
+        files::write(&rootfs.join("pause"), &oci::pause::program().context("the pause program")?, 0o755)?;
+        let ids = self.namespaces.id_mappings;
+        let owner = ids.map(|ids| (ids.uids.host_id, ids.gids.host_id)).unzip();
+        std::os::unix::fs::chown(&rootfs, owner.0, owner.1).at("changing the owner of", &rootfs)?;
+
+        let security = v1::LinuxContainerSecurityContext {
+            capabilities: Some(v1::Capability {
+                drop_capabilities: vec!["ALL".into()],
+                ..Default::default()
+            }),
+            readonly_rootfs: true,
+            no_new_privs: true,
+            ..Default::default()
+        };
+        let resources = v1::LinuxContainerResources {
+            cpu_shares: CPU_SHARES,
+            oom_score_adj: OOM_SCORE_ADJ,
+            ..Default::default()
+        };
+        let config = v1::ContainerConfig {
+            command: vec!["/pause".into()],
+            linux: Some(v1::LinuxContainerConfig {
+                resources: Some(resources),
+                security_context: Some(security),
+            }),
+            ..Default::default()
+        };
+        let id = ids.map_or(NOBODY, |ids| NOBODY.min(ids.uids.length.min(ids.gids.length) - 1));
+        let mut spec = spec::build(spec::Input {
+            config: &config,
+            image: &Default::default(),
+            host: &node.host,
+            pod: &self.pod(),
+            rootfs: &rootfs,
+            cgroup: &self.pause.cgroup,
+            pid_namespace: PidNamespace::Private,
+            user: User { uid: id, gid: id, additional_gids: Vec::new() },
+            mounts: Vec::new(),
+            devices: Vec::new(),
+            seccomp: Seccomp::Unconfined,
+            apparmor: None,
+            cdi: Default::default(),
+        })?;
+        // `/proc/1/root` must not offer what is masked in the containers.
+        if let Some(mounts) = spec["mounts"].as_array_mut() {
+            mounts.retain(|mount| mount["destination"] == "/proc" || mount["destination"] == "/dev");
+            mounts[0]["options"] = serde_json::json!(["nosuid", "noexec", "nodev", "subset=pid"]);
+        }
+        self.pause.write_spec(&spec)
+    }
+}

@@ -1,0 +1,117 @@
+//! The mounts of a container.
+
+use std::path::{Path, PathBuf};
+
+use cri::v1::{self, MountPropagation};
+use serde::Serialize;
+
+use crate::error::{Error, Result};
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Mount {
+    pub destination: PathBuf,
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub source: PathBuf,
+    pub options: Vec<String>,
+}
+
+impl Mount {
+    fn new(destination: &str, kind: &str, source: impl Into<PathBuf>, options: &str) -> Mount {
+        Mount {
+            destination: Path::new("/").join(destination),
+            kind: kind.to_owned(),
+            source: source.into(),
+            options: options.split(',').map(str::to_owned).collect(),
+        }
+    }
+
+    pub fn private_bind(destination: &str, source: PathBuf, read_only: bool) -> Mount {
+        Mount::new(
+            destination,
+            "bind",
+            source,
+            if read_only { "rbind,rprivate,ro" } else { "rbind,rprivate,rw" },
+        )
+    }
+
+    /// A mount that the CRI asks for, from `source`.
+    pub fn from_cri(mount: &v1::Mount, source: PathBuf, supports_recursive_read_only: bool) -> Result<Mount> {
+        let path = &mount.container_path;
+        let propagation = match mount.propagation() {
+            MountPropagation::PropagationPrivate => "rprivate",
+            MountPropagation::PropagationHostToContainer => "rslave",
+            MountPropagation::PropagationBidirectional => "rshared",
+        };
+        let access = match (mount.readonly, mount.recursive_read_only) {
+            (false, false) => "rw",
+            (true, false) => "ro",
+            (true, true) if propagation == "rprivate" && supports_recursive_read_only => "rro",
+            // The kubelet looks for this prefix.
+            (true, true) if propagation == "rprivate" => {
+                return Err(Error::failed(format!(
+                    "RROUnsupported: the runtime handler cannot mount {path} recursively read-only"
+                )));
+            }
+            (_, true) => {
+                return Err(Error::invalid(format!(
+                    "the recursively read-only mount {path} must be read-only and have no propagation"
+                )));
+            }
+        };
+        Ok(Mount::new(path, "bind", source, &format!("rbind,{propagation},{access}")))
+    }
+}
+
+/// Fails unless mounts can propagate as `mount` asks. `source` has no links.
+pub fn check_propagation(mount: &v1::Mount, source: &Path, table: &[linux::mount::Mount]) -> Result<()> {
+    let holders = table.iter().filter(|holder| source.starts_with(&holder.target));
+    let holder = holders.max_by_key(|holder| holder.target.components().count());
+    let is_slave =
+        |holder: &linux::mount::Mount| holder.propagation.iter().any(|it| it.starts_with("master:"));
+    let needed = match mount.propagation() {
+        MountPropagation::PropagationPrivate => return Ok(()),
+        _ if holder.is_some_and(|holder| holder.is_shared()) => return Ok(()),
+        MountPropagation::PropagationHostToContainer if holder.is_some_and(is_slave) => return Ok(()),
+        MountPropagation::PropagationHostToContainer => "shared or slave",
+        MountPropagation::PropagationBidirectional => "shared",
+    };
+    let target = holder.map_or(Path::new("/"), |holder| &holder.target);
+    Err(Error::failed(format!("path {source:?} is mounted on {target:?} but it is not a {needed} mount")))
+}
+
+/// The default mounts that nothing replaces, then the others, parents first. `binds_sys` is for a user
+/// namespace that does not own the network namespace, and so cannot mount sysfs.
+pub fn arrange(mut mounts: Vec<Mount>, cdi: Vec<Mount>, privileged: bool, binds_sys: bool) -> Vec<Mount> {
+    for mount in cdi {
+        mounts.retain(|other| other.destination != mount.destination);
+        mounts.push(mount);
+    }
+    mounts.sort_by_key(|mount| mount.destination.components().count());
+    let access = if privileged { "rw" } else { "ro" };
+    let sys = match binds_sys {
+        true => Mount::new("/sys", "bind", "/sys", "rbind,rro,nosuid,nodev,noexec"),
+        false => Mount::new("/sys", "sysfs", "sysfs", &format!("nosuid,noexec,nodev,{access}")),
+    };
+    let mut all = vec![
+        Mount::new("/proc", "proc", "proc", "nosuid,noexec,nodev"),
+        Mount::new("/dev", "tmpfs", "tmpfs", "nosuid,strictatime,mode=755,size=65536k"),
+        Mount::new("/dev/pts", "devpts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5"),
+        Mount::new("/dev/mqueue", "mqueue", "mqueue", "nosuid,noexec,nodev"),
+        sys,
+        Mount::new("/sys/fs/cgroup", "cgroup", "cgroup", &format!("nosuid,noexec,nodev,relatime,{access}")),
+    ];
+    let is_mounted = |path: &Path| mounts.iter().any(|mount| mount.destination == path);
+    let replaces_dev = is_mounted(Path::new("/dev"));
+    all.retain(|mount| {
+        !(is_mounted(&mount.destination) || replaces_dev && mount.destination.starts_with("/dev"))
+    });
+    all.extend(mounts);
+    all
+}
+
+pub fn rootfs_propagation(mounts: &[Mount]) -> Option<&'static str> {
+    let is_used =
+        |wanted: &&str| mounts.iter().flat_map(|mount| &mount.options).any(|option| option == wanted);
+    ["rshared", "rslave"].into_iter().find(is_used)
+}

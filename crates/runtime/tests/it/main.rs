@@ -1,0 +1,8 @@
+//! Tests of the runtime against a real runc, with everything in a temporary directory. The pod network is a
+//! CNI plugin that only reports an address.
+
+mod fixture;
+mod lifecycle;
+mod recovery;
+mod security;
+mod streams;
