@@ -106,7 +106,7 @@ async fn remove_directories(context: Arc<Context>, pods: Pods, uid: String) {
     let removed = async {
         let turn = Arc::default();
         check_orphan()?;
-        release::all(&context, &uid, &turn).await?;
+        release::all(&context, &uid, &turn, PERIOD * 10).await?;
         check_orphan()?;
         release::teardown(&turn, context.pod_dir(&uid)).await
     };

@@ -58,9 +58,9 @@ pub fn plan(claim: &PersistentVolumeClaim, volume_size: Quantity, history: &Hist
         });
     }
     let size = storage(status.allocated_resources.as_ref());
-    let modes = claim.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
-    let is_for_every_node = modes.into_iter().any(|mode| mode == "ReadWriteMany")
-        && annotation(&claim.metadata, NOT_REQUIRED).is_none();
+    let mut modes = claim.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
+    let is_for_every_node =
+        modes.any(|mode| mode == "ReadWriteMany") && annotation(&claim.metadata, NOT_REQUIRED).is_none();
     match progress.map(String::as_str) {
         Some("NodeResizePending" | "NodeResizeInProgress") => {
             Some(Expansion { size, updates_claim: true, tracks_progress: true })

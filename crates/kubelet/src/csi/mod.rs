@@ -148,7 +148,7 @@ impl Csi {
             self.path(request).is_none() && self.volumes().get(&request.id).is_some_and(|it| it.is_over_limit)
         };
         let is_ready = || requests.iter().all(|request| self.path(request).is_some());
-        self.wait_for(|| is_ready() || requests.iter().any(is_over_limit)).await;
+        self.wait_for(POD_TIMEOUT, || is_ready() || requests.iter().any(is_over_limit)).await;
         match is_ready() {
             true => Ok(()),
             false if requests.iter().any(is_over_limit) => Err(WaitError::AttachmentLimit),
@@ -156,8 +156,8 @@ impl Csi {
         }
     }
 
-    async fn wait_for(&self, condition: impl Fn() -> bool) -> bool {
-        let (mut progress, deadline) = (self.progress.subscribe(), Instant::now() + POD_TIMEOUT);
+    async fn wait_for(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {
+        let (mut progress, deadline) = (self.progress.subscribe(), Instant::now() + timeout);
         while !condition() {
             if tokio::time::timeout_at(deadline, progress.changed()).await.is_err() {
                 return false;
@@ -179,9 +179,9 @@ impl Csi {
     }
 
     /// Waits until a released pod's volumes are unpublished, and removes their directories.
-    pub async fn wait_until_released(&self, pod_uid: &str) -> Result<(), String> {
+    pub async fn wait_until_released(&self, pod_uid: &str, timeout: Duration) -> Result<(), String> {
         let is_left = |volume: &Volume| volume.state.publications.keys().any(|it| it.pod_uid == pod_uid);
-        if !self.wait_for(|| !self.volumes().values().any(is_left)).await {
+        if !self.wait_for(timeout, || !self.volumes().values().any(is_left)).await {
             return Err("a CSI driver has not unpublished the pod's volume yet".into());
         }
         let (layout, pod_uid) = (self.layout.clone(), pod_uid.to_owned());

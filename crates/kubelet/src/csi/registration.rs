@@ -7,7 +7,7 @@ use api::storage::v1::CSIDriver;
 use apimachinery::names;
 use client::{Informer, ListParams};
 use tokio::sync::watch;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::DropGuard;
 
 use super::driver::Driver;
 use super::node_info::{self, NodeInfo};
@@ -105,7 +105,7 @@ pub async fn register(context: &Arc<Context>, plugin: &Plugin) -> Result<(), Str
     let info = read_info(&driver).await?;
     let _turn = drivers.writing.lock().await;
     node_info::write(context, &plugin.name, Some(&info)).await?;
-    let stop: CancellationToken = csi.stop.child_token();
+    let stop = csi.stop.child_token();
     tokio::spawn(stop.clone().run_until_cancelled_owned(follow_limit(context.clone(), plugin.name.clone())));
     drivers.remove(plugin);
     drivers.registered().push((driver, stop.drop_guard()));

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::Volume;
 use super::attachment::InUse;
 use super::expand_plan::History;
-use super::layout::{Target, VolumeId};
+use super::layout::VolumeId;
 use super::plan::{self, Action};
 use super::request::Request;
 use crate::context::Context;
@@ -129,7 +129,7 @@ impl Task {
         };
         if let Err(Failure::Error { step, message }) = &result {
             let message = format!("{step} failed for volume {name:?} : {message}");
-            tracing::warn!(pod = target.map(|target: &Target| target.pod_uid.as_str()), "{message}");
+            tracing::warn!(pod = target.map(|target| target.pod_uid.as_str()), "{message}");
             report(event_reason(step), &message);
         }
         // Most size checks find nothing to do. An expansion is counted where it happens.

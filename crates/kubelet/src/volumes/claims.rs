@@ -168,7 +168,8 @@ pub fn set_up(root: &Path, pod: &Pod, volume: &PersistentVolume, read_only: bool
     // Marker directories survive a reboot, but their pods may not.
     let boot = linux::sysinfo::boot_id().unwrap_or_default();
     if done.is_dir() {
-        return note(&boot).map(|()| path);
+        // Upstream's kubelet mounts the volume there, and a marker would land in it.
+        return if is_mounted(&done)? { Ok(path) } else { note(&boot).map(|()| path) };
     }
     // As upstream, ownership is not changed while another pod uses the volume.
     let is_in_use = || {

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Mutex;
 
@@ -20,8 +21,13 @@ pub fn has_csi_volumes(pod_dir: &Path) -> bool {
     [POD_MOUNTS, POD_DEVICES].iter().any(|part| pod_dir.join(part).exists())
 }
 
-/// Can be called again after a failure.
-pub(crate) async fn all(context: &Context, pod_uid: &str, turn: &Arc<Mutex<()>>) -> Result<(), String> {
+/// Can be called again after a failure. `timeout` limits the wait for CSI drivers, whose work goes on.
+pub(crate) async fn all(
+    context: &Context,
+    pod_uid: &str,
+    turn: &Arc<Mutex<()>>,
+    timeout: Duration,
+) -> Result<(), String> {
     let directory = context.pod_dir(pod_uid);
     context.volume_stats.forget(pod_uid);
     // These bind mounts would keep the other volumes busy.
@@ -34,7 +40,7 @@ pub(crate) async fn all(context: &Context, pod_uid: &str, turn: &Arc<Mutex<()>>)
         for path in Vec::from_iter(plugins.map(|entry| entry.path()).filter(|it| !it.ends_with(POD_MOUNTS))) {
             teardown(turn, path).await?;
         }
-        context.csi.wait_until_released(pod_uid).await?;
+        context.csi.wait_until_released(pod_uid, timeout).await?;
         context.tokens.forget(pod_uid);
     }
     teardown(turn, directory.join("volumes")).await

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::core::v1::{Container, PersistentVolume, Pod, Volume};
 use cri::v1;
@@ -18,6 +19,8 @@ use crate::volumes::stats::{self, Source};
 use crate::volumes::usage::VolumeUsage;
 use crate::volumes::{self, atomic_writer, claims, mounts, nfs, payload, release, selinux, setup};
 
+/// How long a terminated pod's worker waits for CSI drivers before it looks at other work, such as a shutdown.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Upstream's names of volume plugins.
 const NFS: &str = "kubernetes.io/nfs";
 const LOCAL: &str = "kubernetes.io/local-volume";
@@ -267,7 +270,7 @@ impl Worker {
     pub(super) async fn release_volumes(&mut self, pod: &Pod) -> Result<(), String> {
         self.volumes.clear();
         self.claims.clear();
-        release::all(&self.context, spec::uid(pod), &self.disk_turn).await
+        release::all(&self.context, spec::uid(pod), &self.disk_turn, RELEASE_TIMEOUT).await
     }
 
     /// See [`setup::teardown`].
