@@ -250,7 +250,10 @@ fn dra_failures(node: &TestNode, dra: &TestPlugin) {
     }
     node.create(faults.iter().flat_map(|(name, ..)| [claim(name), pod_with_claim(name, name)]));
     node.create([claim("cdi"), pod_with_claim("cdi", "cdi"), pod_with_limit("extended", DRA_RESOURCE, 1)]);
-    node.create([pod_with_claim("sharer", "shared")]);
+    let mut job = pod_with_claim("job", "job");
+    job["spec"]["restartPolicy"] = json!("Never");
+    job["spec"]["containers"][0]["command"] = json!(["true"]);
+    node.create([pod_with_claim("sharer", "shared"), claim("job"), job]);
     node.until_ready("sharer");
     node.until_ready("extended");
     assert_eq!(dra.calls("Prepare extended").len(), 1);
@@ -262,6 +265,11 @@ fn dra_failures(node: &TestNode, dra: &TestPlugin) {
     // A runtime without CDI gets a warning, and one with CDI cannot resolve the device.
     let warning = node.until_warning("cdi", "e2e.example/dev=first");
     assert!(!warning.contains("second"), "{warning}");
+
+    step("a pod succeeds once its claim is unprepared, and keeps its devices' last health");
+    node.until_pod("job", "{.status.phase}", "Succeeded");
+    assert_eq!(dra.calls("Unprepare job").len(), 1);
+    node.until_pod("job", HEALTH, "dra.e2e.example/pool/a Unhealthy too hot");
 
     step("a shared claim is unprepared after its last pod, until that succeeds");
     node.delete("shared dra-silence");

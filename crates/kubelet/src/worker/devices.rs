@@ -40,7 +40,7 @@ impl Worker {
         if admission::state(pod, !observed.sandboxes.is_empty()) != AdmissionState::New {
             return Ok(());
         }
-        let allocate = async {
+        let allocate = Box::pin(async {
             let mut last_reason = String::new();
             loop {
                 match device_plugin::allocate(&context, pod).await {
@@ -56,13 +56,13 @@ impl Worker {
                 }
                 let _ = tokio::time::timeout(ADMISSION_RETRY, self.wake.notified()).await;
             }
-        };
+        });
         let mut desired = self.desired.clone();
         let ended = async { drop(desired.wait_for(|d| d.is_ending() || d.shutdown.is_some()).await) };
         let allocated = tokio::select! {
             biased;
             () = ended => return Err(Step::Again),
-            allocated = Box::pin(allocate) => allocated,
+            allocated = allocate => allocated,
         };
         allocated.map_err(|why| {
             self.reject_for_devices(pod, &why);
