@@ -12,7 +12,7 @@ pub fn inputs(target: &Target) -> Vec<(&'static str, Vec<u8>)> {
     let objects = || [json(), [("empty", Vec::new())].into()].concat();
     match target.name {
         "protobuf" => protobuf(),
-        "json" => objects(),
+        "json" | "image_manifest" => objects(),
         "yaml" => [objects(), yaml()].concat(),
         "selectors" => selectors(),
         "patch" => patches(),

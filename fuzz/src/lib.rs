@@ -5,7 +5,8 @@
 //! too large to commit. Besides not panicking, a target checks properties of accepted input: a decoded value
 //! round-trips, and a selector's text parses to an equal selector.
 //!
-//! Targets use no network, and no files except for the store of [`targets::request`].
+//! Targets use no network, and no files except for the store of [`targets::request`] and the temporary
+//! directory that an image layer is unpacked into.
 
 pub mod hostile_inputs;
 pub mod targets;

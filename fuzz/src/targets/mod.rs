@@ -7,6 +7,7 @@ mod deltas;
 mod etcd_calls;
 mod fields_v1;
 mod headers;
+mod images;
 mod json;
 mod json_path;
 mod kubelet;
@@ -48,6 +49,8 @@ pub const ALL: &[Target] = &[
     Target { name: "database", run: database::run },
     Target { name: "etcd_calls", run: etcd_calls::run },
     Target { name: "deltas", run: deltas::run },
+    Target { name: "image_layer", run: images::layer },
+    Target { name: "image_manifest", run: images::manifest },
 ];
 
 /// A kind as an object names it.
