@@ -3,6 +3,7 @@
 //! An archive can be a pipe, and its manifest usually comes last. So its files are first copied to one
 //! temporary file without a name.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
@@ -26,6 +27,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 const MAX_ZSTD_WINDOW: u64 = 1 << 31;
 const MAX_MEMBERS: usize = 100_000;
 const MAX_NAME_BYTES: usize = 1024;
+/// For all manifests and configurations together, which are held in memory.
+const MAX_DOCUMENTS_BYTES: u64 = 256 << 20;
 
 /// Where a file's content is in the temporary file.
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +46,7 @@ enum Member {
 struct Archive {
     content: Arc<File>,
     members: BTreeMap<Vec<u8>, Member>,
+    documents_bytes: Cell<u64>,
 }
 
 /// One image of an archive.
@@ -160,7 +164,7 @@ impl Archive {
             members.extend(member.map(|member| (components(&entry.path).join(&b'/'), member)));
             next = tar.next_entry()?;
         }
-        Ok(Archive { content: Arc::new(content), members })
+        Ok(Archive { content: Arc::new(content), members, documents_bytes: Cell::new(0) })
     }
 
     fn find(&self, name: &str) -> Result<Extent> {
@@ -179,6 +183,10 @@ impl Archive {
         let Extent { offset, size } = self.find(name)?;
         if size > MAX_DOCUMENT_BYTES {
             return Err(Error::Limit(format!("{name} is larger than {MAX_DOCUMENT_BYTES} bytes")));
+        }
+        self.documents_bytes.update(|sum| sum + size);
+        if self.documents_bytes.get() > MAX_DOCUMENTS_BYTES {
+            return Err(Error::Limit("its manifests and configurations exceed 256 MiB".into()));
         }
         let mut bytes = vec![0; size as usize];
         self.content.read_exact_at(&mut bytes, offset).map_err(Error::io("reading", Path::new(name)))?;

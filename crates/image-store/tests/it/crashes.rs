@@ -1,4 +1,4 @@
-//! Pulls in a child process, which can be killed and can have its own environment.
+//! Kills and power cuts. Some pulls run in a child process, which can also have its own environment.
 
 use std::fs;
 use std::path::Path;
@@ -88,6 +88,30 @@ async fn a_kill_at_each_step_leaves_the_whole_image_or_none() {
         );
         store.remove_rootfs("a").await.unwrap();
         fs::remove_dir_all(store.root()).unwrap();
+    }
+}
+
+/// A copy of a mounted disk has only what was flushed, as after a power cut.
+#[tokio::test]
+async fn an_image_that_is_listed_is_on_the_disk() {
+    let Some(mut node) = Node::new() else { return };
+    let run = |line: &str| {
+        let output = Command::new("sh").args(["-ec", line]).current_dir(node.path("")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    run("truncate -s 16M disk; mkfs.ext4 -q disk; mkdir live; mount -o loop disk live");
+    let store = Store::open(config_in(&node.path("live"))).await.unwrap();
+    // Few files are flushed one by one, and many with the whole file system.
+    for count in [3, 300] {
+        let layer = (0..count).fold(Tar::new(), |tar, index| tar.file(&format!("files/{index}"), "content"));
+        node.import(&store, &TestImage::new([layer]).docker_archive(&format!("a:{count}"))).await.unwrap();
+        run(&format!("cp disk disk-{count}; mkdir cut-{count}; mount -o loop disk-{count} cut-{count}"));
+    }
+    drop(store);
+    for count in [3, 300] {
+        node.config = config_in(&node.path(&format!("cut-{count}")));
+        let root = mount(&node.open().await, "a", &format!("a:{count}")).await;
+        assert!((0..count).all(|index| fs::read(root.join(format!("files/{index}"))).unwrap() == b"content"));
     }
 }
 
