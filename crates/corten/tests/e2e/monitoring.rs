@@ -53,6 +53,20 @@ metadata: {name: web}
 spec: {podSelector: {matchLabels: {app: web}}, ingress: [{ports: [{port: 80}]}]}
 "#;
 
+/// The starts of lines in the kubelet's `/metrics`.
+const OF_EVERY_NODE: &[&str] = &[
+    "kubelet_certificate_manager_server_ttl_seconds ",
+    "process_cpu_seconds_total ",
+    "process_resident_memory_bytes ",
+    "rest_client_request_duration_seconds_bucket{",
+    "rest_client_requests_total{code=\"200\"",
+];
+const OF_A_WORKER: &[&str] = &[
+    "kubelet_certificate_manager_client_expiration_renew_errors 0",
+    "kubelet_certificate_manager_client_ttl_seconds ",
+    "kubelet_server_expiration_renew_errors 0",
+];
+
 /// The metric's name is the label `__name__`. As in Prometheus, an empty label is absent.
 type Labels = BTreeMap<String, String>;
 
@@ -216,12 +230,13 @@ fn missing(query: &Query, series: &BTreeSet<Labels>) -> Vec<String> {
 
 #[test]
 fn the_monitoring_example_names_only_metrics_that_exist() {
-    let Some(lan) = Lan::new(&["a", "b"]) else { return };
-    let [a, b] = &lan.hosts[..] else { unreachable!() };
-    step("two servers, one of them with a problem");
+    let Some(lan) = Lan::new(&["a", "b", "c"]) else { return };
+    let [a, b, c] = &lan.hosts[..] else { unreachable!() };
+    step("two servers, one of them with a problem, and a worker");
     a.found(&[]);
     std::fs::write(b.dir.join("images/damaged.tar"), "no archive").unwrap();
     b.join(&a.token(&["--control-plane"])).has(&["node b is Ready"]);
+    c.join(&a.token(&[])).has(&["node c is Ready"]);
 
     step("the example's account reads metrics, and cannot reach containers");
     let manifest = |name: &str| format!("{EXAMPLE}/manifests/{name}");
@@ -247,9 +262,21 @@ fn the_monitoring_example_names_only_metrics_that_exist() {
     });
     assert_eq!(
         series.iter().filter(|labels| labels["__name__"] == "up").count(),
-        8,
-        "four jobs on two servers"
+        11,
+        "four jobs on two servers, and three on the worker"
     );
+
+    step("the process adds what kube-prometheus reads of it to the kubelet's metrics");
+    for (node, names) in [("a", OF_EVERY_NODE.to_vec()), ("c", [OF_EVERY_NODE, OF_A_WORKER].concat())] {
+        let page = a.kubectl(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/metrics")], "").ok().out;
+        for name in names {
+            assert!(page.lines().any(|line| line.starts_with(name)), "{node} lacks {name}");
+        }
+        let mut families = BTreeSet::new();
+        for name in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+            assert!(families.insert(name), "{node} has {name} twice");
+        }
+    }
 
     step("a wrong name would be noticed");
     for (expression, templates) in [
