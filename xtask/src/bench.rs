@@ -6,6 +6,7 @@ mod dashboard;
 pub mod etcd;
 mod history;
 mod kubectl;
+mod nodes;
 mod proxy;
 mod server;
 mod servers;
@@ -56,15 +57,17 @@ pub fn build() -> Result<()> {
     execute(&mut command("cargo", &["build", "--release", "-p", "corten", "-p", "testkit"]))
 }
 
-/// Runs the named benchmarks, or all; after `dashboard`, `etcd`, `kubectl`, `proxy`, `servers` or `traffic`, that
-/// module's. `--no-build` uses the programs in
-/// `target/release` as they are, and `--dist` uses the one that [`crate::dist`] has built.
+/// Runs the named benchmarks, or all; after `dashboard`, `etcd`, `kubectl`, `kubelet`, `proxy`, `runtime`,
+/// `servers` or `traffic`, that module's. `--no-build` uses the programs in `target/release` as they are, and
+/// `--dist` uses the one that [`crate::dist`] has built.
 pub fn run(words: &[String]) -> Result<()> {
     match words {
         [first, rest @ ..] if first == "dashboard" => return dashboard::run(rest),
         [first, rest @ ..] if first == "etcd" => return etcd::run(rest),
         [first, rest @ ..] if first == "kubectl" => return kubectl::run(rest),
+        [first, rest @ ..] if first == "kubelet" => return nodes::kubelet::run(rest),
         [first, rest @ ..] if first == "proxy" => return proxy::run(rest),
+        [first, rest @ ..] if first == "runtime" => return nodes::runtime::run(rest),
         [first, rest @ ..] if first == "servers" => return servers::run(rest),
         [first, rest @ ..] if first == "traffic" => return traffic::run(rest),
         _ => {}

@@ -119,15 +119,21 @@ impl Testbed {
         Ok(NAME)
     }
 
-    fn server(&self) -> SocketAddr {
+    pub fn server(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.port).into()
     }
 
     /// Runs the load generator to completion, and returns its result.
     pub fn load(&self, args: &[&str]) -> Result<Value> {
-        let mut load = command(LOAD, &["--server", &self.server().to_string(), "--pki"]);
-        load.arg(self.path("pki")).args(args);
-        result(&mut load)
+        result(&mut self.load_command(args))
+    }
+
+    /// The load generator beside the program, or else the release build.
+    pub fn load_command(&self, args: &[&str]) -> Command {
+        let beside = self.program.with_file_name("load");
+        let mut load = Command::new(if beside.is_file() { beside } else { LOAD.into() });
+        load.args(["--server", &self.server().to_string(), "--pki"]).arg(self.path("pki")).args(args);
+        load
     }
 
     /// The command for a standalone API server over the named store, with the cluster's certificates.
