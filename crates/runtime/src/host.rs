@@ -26,6 +26,8 @@ pub struct Host {
 
 impl Host {
     pub fn detect(cgroups: &Cgroups) -> Result<Host> {
+        let probe = crate::files::resolve_in_root(Path::new("/"), Path::new("/"));
+        probe.context("the built-in container runtime needs Linux 5.6 or later: openat2")?;
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
         let held = rustix::thread::capabilities(None).context("reading our capabilities")?.effective.bits();
         let names = crate::spec::CAPABILITIES.split(' ').enumerate();

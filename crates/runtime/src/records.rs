@@ -91,6 +91,9 @@ pub struct ContainerRecord {
     /// Without a PID namespace of its own, a container's other processes outlive its first one.
     #[prost(bool, tag = "8")]
     pub shares_pids: bool,
+    /// The status names the image by its first tag, and a list as the request did.
+    #[prost(string, tag = "9")]
+    pub requested_image: String,
 }
 
 /// Exists from the end of a sandbox's setup until it is stopped.
@@ -222,10 +225,11 @@ mod tests {
             stdin: true,
             stdin_once: true,
             shares_pids: true,
+            requested_image: "i".into(),
         };
         check_record(
             container,
-            b"\x08\x01\x12\x03\x0a\x01c\x1a\x01s\x20\x0f\x28\x01\x30\x01\x38\x01\x40\x01",
+            b"\x08\x01\x12\x03\x0a\x01c\x1a\x01s\x20\x0f\x28\x01\x30\x01\x38\x01\x40\x01\x4a\x01i",
         );
         check_json(
             Readiness { boot_id: "b".into(), ips: vec![[10, 42, 0, 2].into()] },

@@ -206,6 +206,7 @@ impl Draft {
             stdin: config.stdin,
             stdin_once: config.stdin_once,
             shares_pids: self.pid_namespace != PidNamespace::Private,
+            requested_image: config.image.as_ref().map(|spec| spec.image.clone()).unwrap_or_default(),
         };
         records::write_record(&task.record_dir, &record)?;
         Ok(record)

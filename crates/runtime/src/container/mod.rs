@@ -144,6 +144,9 @@ impl Container {
         }
         remove_bundle(&self.task).await?;
         *is_released = true;
+        let unsaved_exit = self.task.state().exit.filter(|_| !self.task.record_dir.join("exit").exists());
+        // The disk was full when the monitor tried. If it still is, stopping the pod must not fail.
+        let _ = unsaved_exit.map(|exit| records::write_json(&self.task.record_dir.join("exit"), &exit));
         // Nothing waits for the disk.
         let dirs = [node.layout.sandbox_record(&self.sandbox.id), self.task.record_dir.clone()];
         node.operations.spawn(run_blocking(move || {
@@ -214,7 +217,8 @@ impl Container {
     }
 
     pub fn summary(&self) -> v1::Container {
-        let status = &self.record().status;
+        let record = self.record();
+        let status = &record.status;
         v1::Container {
             id: status.id.clone(),
             pod_sandbox_id: self.sandbox.id.clone(),
@@ -222,7 +226,7 @@ impl Container {
             image: status
                 .image
                 .clone()
-                .map(|image| v1::ImageSpec { image: status.image_id.clone(), ..image }),
+                .map(|image| v1::ImageSpec { image: record.requested_image.clone(), ..image }),
             image_ref: status.image_id.clone(),
             image_id: status.image_id.clone(),
             state: self.state().into(),

@@ -3,7 +3,7 @@
 //! It starts the OCI runtime, holds the containers' pipes and terminals, writes their logs, and records how
 //! they exit. It has one thread and no timer. It exits once it has neither a process nor a connection.
 //!
-//! `server.rs` is the event loop, `process.rs` one container or exec process, and `client.rs` the runtime's
+//! `server/` is the event loop, `process.rs` one container or exec process, and `client.rs` the runtime's
 //! side of `protocol.rs`.
 
 pub(crate) mod client;

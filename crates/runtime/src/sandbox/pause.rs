@@ -15,6 +15,10 @@ const NOBODY: u32 = 65535;
 /// As containerd: the pod ends with this process, so it is killed last.
 const OOM_SCORE_ADJ: i64 = -998;
 const CPU_SHARES: i64 = 2;
+/// `/proc/1/root/proc` must not offer what the kubelet hides in the containers.
+const MASKED: &str =
+    "acpi asound interrupts kcore keys latency_stats sched_debug scsi timer_list timer_stats";
+const READ_ONLY: &str = "bus fs irq sys sysrq-trigger";
 
 impl Sandbox {
     /// The PID namespace of the pod. Its process is started for the first container that needs it.
@@ -45,6 +49,7 @@ impl Sandbox {
         let owner = ids.map(|ids| (ids.uids.host_id, ids.gids.host_id)).unzip();
         std::os::unix::fs::chown(&rootfs, owner.0, owner.1).at("changing the owner of", &rootfs)?;
 
+        let in_proc = |names: &str| names.split(' ').map(|name| format!("/proc/{name}")).collect();
         let security = v1::LinuxContainerSecurityContext {
             capabilities: Some(v1::Capability {
                 drop_capabilities: vec!["ALL".into()],
@@ -52,6 +57,8 @@ impl Sandbox {
             }),
             readonly_rootfs: true,
             no_new_privs: true,
+            masked_paths: in_proc(MASKED),
+            readonly_paths: in_proc(READ_ONLY),
             ..Default::default()
         };
         let resources = v1::LinuxContainerResources {
@@ -83,10 +90,9 @@ impl Sandbox {
             apparmor: None,
             cdi: Default::default(),
         })?;
-        // `/proc/1/root` must not offer what is masked in the containers.
+        // It needs neither `/sys` nor terminals.
         if let Some(mounts) = spec["mounts"].as_array_mut() {
             mounts.retain(|mount| mount["destination"] == "/proc" || mount["destination"] == "/dev");
-            mounts[0]["options"] = serde_json::json!(["nosuid", "noexec", "nodev", "subset=pid"]);
         }
         self.pause.write_spec(&spec)
     }

@@ -37,7 +37,7 @@ async fn a_pod_runs_logs_and_stops() {
     let failed = client.exec_sync(&id[..12], &shell("echo no >&2; exit 5"), Duration::ZERO).await.unwrap();
     assert_eq!((failed.exit_code, &failed.stderr[..]), (5, &b"no\n"[..]));
     let missing = client.exec_sync(&id, &["missing".into()], Duration::ZERO).await.unwrap_err();
-    assert!(missing.to_string().contains("executable file not found"), "{missing}");
+    assert!(missing.to_string().contains("not found in $PATH"), "{missing}");
     let late = client.exec_sync(&id, &shell("sleep 4321; true"), Duration::from_secs(1)).await.unwrap_err();
     assert_eq!(late.code(), Code::DeadlineExceeded);
     eventually("the command is killed", async || {
@@ -107,7 +107,7 @@ async fn each_way_to_end_has_its_reason() {
     let missing = v1::ContainerConfig { command: vec!["missing".into()], ..container("missing", "") };
     let id = node.create(&pod, missing).await.unwrap();
     let error = node.client.start_container(&id).await.unwrap_err().to_string();
-    assert!(error.contains("executable file not found"), "{error}");
+    assert!(error.contains("not found in $PATH"), "{error}");
     assert_eq!(outcome(&id).await, (128, "StartError".into()));
     assert_eq!(texts(&node.path("logs/missing.log")), [""; 0]);
 

@@ -125,7 +125,7 @@ async fn exec_carries_streams_and_exit_codes() {
     let (.., result) =
         Session::open(&url(vec!["missing".into()], PIPES).await, PIPES, false).await.finish().await;
     assert!(
-        matches!(&result, Err(Failure::Server(text)) if text.contains("executable file not found")),
+        matches!(&result, Err(Failure::Server(text)) if text.contains("not found in $PATH")),
         "{result:?}"
     );
 

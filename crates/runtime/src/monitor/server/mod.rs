@@ -1,6 +1,8 @@
 //! The monitor's event loop. After each event, [`Monitor::update`] brings a process and its connections in
 //! line with their buffers.
 
+mod requests;
+
 use std::collections::BTreeMap;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -14,11 +16,12 @@ use rustix::io::Errno;
 use rustix::process::WaitOptions;
 use tokio::time::Instant;
 
+use self::requests::owns_stdin;
 use super::poll::{self, Source};
 use super::process::Process;
-use super::protocol::{self, Hello, Kind, Reply, Request};
+use super::protocol::{self, Kind, Reply};
 use super::report;
-use crate::error::{Context as _, Error, Result};
+use crate::error::{Context as _, Result};
 use crate::records::{self, Exit};
 
 const LISTENER: u64 = 0;
@@ -182,81 +185,6 @@ impl Monitor {
         }
     }
 
-    fn handle(&mut self, key: u64, kind: Kind, payload: &[u8]) -> Result<()> {
-        let Some(connection) = self.connections.get_mut(&key) else { return Ok(()) };
-        let request = || serde_json::from_slice(payload).context("the monitor does not know the request");
-        let process = match connection.role {
-            Role::New => return self.handle_first(key, request()?),
-            Role::Client(process) => self.processes.get_mut(&process),
-            Role::Watcher | Role::Closing => None,
-        };
-        let Some(process) = process else { return Ok(()) };
-        if kind == Kind::Stdin {
-            connection.has_sent_stdin = true;
-            process.push_input(payload);
-            return Ok(());
-        }
-        match request()? {
-            Request::Resize { width, height } => process.resize(width, height),
-            Request::CloseStdin if owns_stdin(process) => process.close_stdin(),
-            Request::CloseStdin => self.reply_and_close(key, &Reply::Done),
-            _ => return Err(Error::invalid("this request must be the first on its connection")),
-        }
-        Ok(())
-    }
-
-    fn handle_first(&mut self, key: u64, request: Request) -> Result<()> {
-        match request {
-            Request::Watch => {
-                let containers = self.processes.values().filter(|process| process.launch.container.is_some());
-                let hello = Hello {
-                    version: protocol::VERSION,
-                    pid: std::process::id(),
-                    containers: containers.map(|process| process.launch.id.clone()).collect(),
-                    exits: self.unsaved_exits.clone(),
-                };
-                self.set_role(key, Role::Watcher);
-                self.reply(key, &Reply::Hello(hello));
-            }
-            Request::Launch(launch) => {
-                if launch.container.is_some() && self.container(&launch.id).is_ok() {
-                    return Err(Error::wrong_state("the container is already running"));
-                }
-                let process = self.new_key();
-                self.launch_times.insert(process, Instant::now());
-                self.processes.insert(process, Process::spawn(*launch, &self.cgroups));
-                self.set_role(key, Role::Client(process));
-            }
-            Request::Attach { id } => {
-                let process = self.container(&id)?.0;
-                self.set_role(key, Role::Client(process));
-                self.reply(key, &Reply::Done);
-            }
-            Request::Signal { id, signal } => {
-                // It may just have exited.
-                if let Ok((_, process)) = self.container(&id) {
-                    process.signal(signal)?;
-                }
-                self.reply_and_close(key, &Reply::Done);
-            }
-            Request::ReopenLog { id } => {
-                self.container(&id)?.1.log.as_mut().map_or(Ok(()), |log| log.reopen())?;
-                self.reply_and_close(key, &Reply::Done);
-            }
-            Request::CloseStdin | Request::Resize { .. } => {
-                return Err(Error::invalid("no process is attached"));
-            }
-        }
-        Ok(())
-    }
-
-    fn container(&mut self, id: &str) -> Result<(u64, &mut Process)> {
-        let found = self.processes.iter_mut().find(|(_, process)| process.is_container(id));
-        found
-            .map(|(key, process)| (*key, process))
-            .ok_or_else(|| Error::wrong_state("the container is not running"))
-    }
-
     fn set_role(&mut self, key: u64, role: Role) {
         let Some(connection) = self.connections.get_mut(&key) else { return };
         if let Role::Client(old) = std::mem::replace(&mut connection.role, role)
@@ -418,9 +346,4 @@ impl Monitor {
         self.tell_watchers(&reply);
         launching_client.into_iter().for_each(|client| self.reply_and_close(client, &reply));
     }
-}
-
-/// Whether the end of a client's input closes the process's stdin. Otherwise it detaches the client.
-fn owns_stdin(process: &Process) -> bool {
-    process.launch.container.as_ref().is_none_or(|container| container.stdin_once && !process.launch.tty)
 }
