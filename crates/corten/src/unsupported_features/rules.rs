@@ -53,9 +53,10 @@ const POD_ANNOTATIONS: [AnnotationRule; 14] = [
 
 const CONTAINER_SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
-const MOUNT_IT_YOURSELF: &str = "mount the storage on the node and use a local or hostPath volume";
+const MOUNT_IT_YOURSELF: &str =
+    "use its CSI driver, or mount the storage on the node and use a local or hostPath volume";
 
-/// The volume types of v1.36 that the kubelet does not mount, other than `csi`, `nfs` and `gitRepo`.
+/// The volume types of v1.36 that the kubelet does not mount, other than `gitRepo`.
 const STORAGE_TYPES: [&str; 18] = [
     "awsElasticBlockStore",
     "azureDisk",
@@ -161,13 +162,6 @@ pub fn persistent_volume(volume: &Value) -> Vec<String> {
         found.push(format!(
             "{name} is not supported, and pods that use this volume do not start: {MOUNT_IT_YOURSELF}"
         ));
-    }
-    let has_options = items(&spec["mountOptions"]).next().is_some()
-        || annotation(volume, "volume.beta.kubernetes.io/mount-options").is_some();
-    if has_options && !spec["local"].is_null() {
-        let message = "mount options are not supported, and the volume has those of the node's file system: mount \
-                       it on the node with these options";
-        found.push(message.into());
     }
     found
 }
@@ -316,8 +310,7 @@ mod tests {
             ("", json!({"local": {}}), ""),
             ("", json!({"hostPath": {}}), ""),
             ("", json!({"awsElasticBlockStore": {}}), "awsElasticBlockStore is not supported"),
-            ("", json!({"local": {}, "mountOptions": ["ro"]}), "mount options"),
-            ("volume.beta.kubernetes.io/mount-options=ro", json!({"local": {}}), "mount options"),
+            ("", json!({"local": {}, "mountOptions": ["ro"]}), ""),
             ("pv.beta.kubernetes.io/gid=5", json!({"local": {}}), "supplementalGroups"),
         ];
         check(persistent_volume, table);
