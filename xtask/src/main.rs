@@ -33,6 +33,8 @@ cargo xtask bench [--no-build] [--dist] [MEASURE...] benchmark startup, requests
 cargo xtask bench dashboard [--program FILE]             benchmark the dashboard in a browser
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    benchmark Corten's etcd against upstream's
 cargo xtask bench kubectl [--program FILE]               benchmark kubectl beside upstream's
+cargo xtask bench kubelet [--upstream DIR] [--small]     benchmark the kubelet: CSI volumes, and the cost of probed pods
+cargo xtask bench runtime [--upstream DIR --etcd FILE]   benchmark the built-in runtime beside containerd
 cargo xtask bench proxy [--upstream FILE] [MODE...]      benchmark kube-proxy with 10,000 Services
 cargo xtask bench servers [--upstream DIR --etcd FILE]   benchmark three servers and their failover
 cargo xtask bench traffic [--traefik FILE] [MEASURE...]  benchmark the Ingress and NetworkPolicy

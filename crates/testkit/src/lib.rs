@@ -9,6 +9,8 @@
 //! `bin/bare.rs` is a baseline for the same load: a server that only moves bytes, at a cost that no API
 //! server on these libraries can avoid.
 //!
+//! [`pod_starts`] and [`csi_driver`] serve the benchmarks of a node.
+//!
 //! [`keys`] is load on an etcd, Corten's or upstream's (`bin/keys.rs`).
 //!
 //! [`binding`] measures the scheduler and the API server in one process (`bin/binding.rs`).
@@ -22,11 +24,13 @@
 pub mod binding;
 pub mod collections;
 pub mod connection;
+pub mod csi_driver;
 pub mod custom_resources;
 pub mod hollow;
 pub mod keys;
 pub mod nodes;
 pub mod pod_objects;
+pub mod pod_starts;
 pub mod pods;
 pub mod requests;
 pub mod rollout;

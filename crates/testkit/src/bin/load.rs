@@ -161,6 +161,14 @@ enum Command {
         #[arg(long, default_value_t = 20)]
         count: usize,
     },
+    /// Create the pods of a JSON array in batches, and time each batch until it runs
+    StartPods {
+        file: PathBuf,
+        #[arg(long, default_value_t = 1)]
+        batch: usize,
+    },
+    /// Run a CSI node driver for the kubelet with this root directory, until it is stopped
+    CsiDriver { root: PathBuf, name: String },
     /// Start pods and leave them running
     Hold {
         #[arg(long)]
@@ -212,6 +220,8 @@ fn main() -> Result<()> {
             Command::Policy(load) => custom_resources::policy(&target, load).await,
             Command::Start { repeat, program } => start::run(&target, &program, repeat).await,
             Command::Pods { endpoint, image, count } => pods::run(&target, &endpoint, &image, count).await,
+            Command::StartPods { file, batch } => testkit::pod_starts::run(&target, &file, batch).await,
+            Command::CsiDriver { root, name } => testkit::csi_driver::run(&root, &name).await,
             Command::Hold { image, count } => pods::hold(&target, &image, count).await,
         }
     })?;
