@@ -51,6 +51,8 @@ pub const TESTS: &[Package] = &[
     package("iproute2", &["ip"], "network namespaces for the tests"),
     package("etcd-server", &["etcd"], "the API server over upstream's etcd"),
     package("etcd-client", &["etcdctl"], "comparison with upstream's etcdctl"),
+    package("docker-registry", &["docker-registry"], "a registry for the tests of pulls"),
+    package("e2fsprogs", &["mkfs.ext4"], "disks for the tests of images and volumes"),
     package("pebble", &["pebble", "pebble-challtestsrv"], "an ACME server for the Ingress's tests"),
     package("openssl", &["openssl"], "keys and certificates for kubectl's tests"),
     package("dbus-daemon", &["dbus-daemon"], "a private bus for the test of node shutdown"),

@@ -137,12 +137,19 @@ enum Command {
     /// Run an etcd server on Corten's store
     #[command(disable_help_flag = true)]
     Etcd(components::etcd::Flags),
+    /// Run the built-in container runtime, for any kubelet
+    Runtime(commands::runtime::Flags),
 }
 
 fn main() -> ExitCode {
     // First of all: it must start fast, and it keeps the user's umask and limits.
     if let Some(arguments) = commands::kubectl::own_arguments(std::env::args_os()) {
         return commands::kubectl::run(arguments);
+    }
+    // It stays for the life of the containers, so it touches none of the memory that the rest needs.
+    if std::env::args_os().nth(1).is_some_and(|command| command == wiring::runtime::builtin::MONITOR_COMMAND)
+    {
+        return runtime::monitor::main(std::env::args_os().skip(2));
     }
     end_quietly_without_a_reader();
     let_no_others_write();
@@ -209,6 +216,7 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::KubeScheduler(flags) => components::scheduler::run(*flags),
         Command::Kubelet(flags) => components::kubelet::run(*flags),
         Command::KubeProxy(flags) => components::proxy::run(flags),
+        Command::Runtime(flags) => commands::runtime::run(flags),
         Command::Etcd(flags) => components::etcd::run(flags),
     }
 }

@@ -17,6 +17,7 @@ mod error;
 mod files;
 mod handler;
 mod host;
+mod image_tools;
 pub mod monitor;
 pub mod network;
 mod node;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cri::image_tools::image_tools_server::ImageToolsServer;
 use cri::v1::image_service_server::ImageServiceServer;
 use cri::v1::runtime_service_server::RuntimeServiceServer;
 use futures::StreamExt as _;
@@ -45,7 +46,13 @@ impl Runtime {
         let runtime =
             RuntimeServiceServer::new(Service(node.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let images = ImageServiceServer::new(image_store::ImageService::new(node.images.clone(), crate::now));
-        Ok(Runtime { router: Router::default().with(runtime).with(images), node, listener, _guard: guard })
+        let tools = ImageToolsServer::new(crate::image_tools::ImageToolsService(node.images.clone()));
+        Ok(Runtime {
+            router: Router::default().with(runtime).with(images).with(tools),
+            node,
+            listener,
+            _guard: guard,
+        })
     }
 
     /// A client whose calls do not leave this process.

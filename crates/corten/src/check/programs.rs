@@ -37,7 +37,9 @@ enum Observation {
 pub async fn examine(target: Target<'_>) -> Vec<Finding> {
     let manager = PackageManager::of_machine();
     let endpoint = target.settings.and_then(|settings| settings.container_runtime_endpoint.as_deref());
-    let programs = preflight::required(endpoint.is_none()).map(|wanted| async move {
+    let runtime =
+        crate::wiring::runtime::expected(target.directory, target.settings, &Default::default(), None);
+    let programs = preflight::required(runtime).into_iter().map(|wanted| async move {
         let observed = match linux::program::find(wanted.program) {
             None => Observation::Missing,
             Some(_) if target.is_quick && !QUICK.contains(&wanted.program) => Observation::Present,
@@ -46,6 +48,9 @@ pub async fn examine(target: Target<'_>) -> Vec<Finding> {
         program_finding(wanted, &observed, manager)
     });
     let plugins = async {
+        if !preflight::needs_cni_plugins(runtime) {
+            return None;
+        }
         let directory = preflight::cni_directory();
         let observed = match &directory {
             None => Observation::Missing,
@@ -53,10 +58,10 @@ pub async fn examine(target: Target<'_>) -> Vec<Finding> {
             // Without CNI_COMMAND a plugin prints its versions.
             Some(directory) => run(&directory.join("bridge"), &[]).await,
         };
-        plugins_finding(&directory.unwrap_or_default(), &observed, manager)
+        Some(plugins_finding(&directory.unwrap_or_default(), &observed, manager))
     };
     let (mut findings, plugins) = tokio::join!(futures::future::join_all(programs), plugins);
-    findings.push(plugins);
+    findings.extend(plugins);
     findings.extend(endpoint.map(runtime_finding));
     findings
 }

@@ -31,6 +31,7 @@ const CREATED_BY_CLUSTER: &[&str] = &[
     "corten.node-key.new",
     "corten.pid",
     "corten.reserve",
+    "corten.runtime",
     "corten.state",
     "dns.json",
     "dns.json.new",

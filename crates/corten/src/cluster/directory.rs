@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::dual_stack::NodeIps;
 use super::invitation::InvitedNode;
-use super::options::{ControlPlaneOptions, Feature, NodeOptions, PodNetworkMode};
+use super::options::{ContainerRuntime, ControlPlaneOptions, Feature, NodeOptions, PodNetworkMode};
 use super::ranges::Ranges;
 use super::s3_options::S3Options;
 use super::s3_secrets::S3Secrets;
@@ -104,6 +104,9 @@ pub struct Settings {
     /// A mode that a worker has learned, and does not use yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_pod_network: Option<PodNetworkMode>,
+    /// The runtime without `--runtime`: the default when the node was created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initial_runtime: Option<ContainerRuntime>,
     /// The file of `--config`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<PathBuf>,
@@ -136,6 +139,12 @@ impl Settings {
     /// Whether Corten connects the pods, and not a CNI plugin of the user's.
     pub fn has_own_pod_network(&self) -> bool {
         self.pod_network() != PodNetworkMode::None
+    }
+
+    /// The runtime that Corten runs; `None` with an external one, and on a witness.
+    pub fn own_runtime(&self) -> Option<ContainerRuntime> {
+        let runtime = self.node.runtime.or(self.initial_runtime).unwrap_or(ContainerRuntime::Containerd);
+        (self.container_runtime_endpoint.is_none() && !self.is_witness()).then_some(runtime)
     }
 
     pub fn node_ips(&self) -> NodeIps {
@@ -370,6 +379,20 @@ impl Directory {
     }
     pub fn containerd_socket(&self) -> PathBuf {
         self.containerd().join("containerd.sock")
+    }
+    pub fn builtin_runtime(&self) -> PathBuf {
+        self.root.join("corten.runtime")
+    }
+    pub fn builtin_runtime_socket(&self) -> PathBuf {
+        self.builtin_runtime().join("cri.sock")
+    }
+    /// The CRI endpoint of the node's runtime.
+    pub fn runtime_endpoint(&self, settings: &Settings) -> String {
+        let own = match settings.own_runtime() {
+            Some(ContainerRuntime::Builtin) => self.builtin_runtime_socket(),
+            _ => self.containerd_socket(),
+        };
+        settings.container_runtime_endpoint.clone().unwrap_or_else(|| format!("unix://{}", own.display()))
     }
     pub fn kubelet(&self) -> PathBuf {
         self.root.join("kubelet")

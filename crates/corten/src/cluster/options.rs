@@ -40,6 +40,14 @@ pub enum CgroupDriver {
     Systemd,
 }
 
+/// A container runtime that Corten runs itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum ContainerRuntime {
+    Builtin,
+    Containerd,
+}
+
 /// How pods reach those of other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
@@ -100,6 +108,11 @@ pub struct NodeOptions {
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_local_storage_path: Option<PathBuf>,
+    /// The container runtime. Changing it restarts the node's pods [default: builtin; containerd on a node of
+    /// an earlier release, or with containerd drop-ins]
+    #[arg(long, value_name = "NAME")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<ContainerRuntime>,
     /// Add a runtime handler for RuntimeClasses. runc, crun, nvidia and runsc are found on PATH
     #[arg(long, value_name = "NAME=PROGRAM")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -108,11 +121,11 @@ pub struct NodeOptions {
     #[arg(long, value_name = "NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_runtime: Option<String>,
-    /// The snapshotter of containerd [default: overlayfs, or native where that cannot be mounted]
+    /// How images become file systems [default: overlayfs, or native where that cannot be mounted]
     #[arg(long, value_name = "NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshotter: Option<String>,
-    /// The image of pod sandboxes [default: a built-in one]
+    /// The image of pod sandboxes, with containerd [default: a built-in one]
     #[arg(long, value_name = "IMAGE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_image: Option<String>,
@@ -129,8 +142,7 @@ pub struct NodeOptions {
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_credential_provider_bin_dir: Option<PathBuf>,
-    /// The cgroup driver [default: the container runtime's; for the built-in containerd, systemd where it
-    /// runs]
+    /// The cgroup driver [default: that of --container-runtime-endpoint, or else systemd where it runs]
     #[arg(long, value_name = "DRIVER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cgroup_driver: Option<CgroupDriver>,

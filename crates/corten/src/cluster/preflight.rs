@@ -1,10 +1,12 @@
 //! The preflight check: the programs that a cluster needs, and how to install missing ones.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use linux::program::find;
+
+use super::options::ContainerRuntime;
 
 /// A required program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,21 +15,35 @@ pub struct Requirement {
     pub purpose: &'static str,
 }
 
-/// Needed on every node.
-const NODE: &[Requirement] = &[
-    Requirement { program: "nft", purpose: "sets up Services and masquerading" },
-    Requirement { program: "iptables", purpose: "sets up the host ports of pods" },
-];
-
-/// Needed where no container runtime endpoint is given.
+const NFT: Requirement = Requirement { program: "nft", purpose: "sets up Services and masquerading" };
+const IPTABLES: Requirement = Requirement { program: "iptables", purpose: "sets up the host ports of pods" };
+const RUNC: Requirement = Requirement { program: "runc", purpose: "starts each container" };
 const CONTAINERD: &[Requirement] = &[
     Requirement { program: "containerd", purpose: "runs the containers" },
     Requirement { program: "ctr", purpose: "imports images" },
-    Requirement { program: "runc", purpose: "starts each container" },
+    RUNC,
 ];
 
-pub fn required(own_containerd: bool) -> impl Iterator<Item = Requirement> {
-    NODE.iter().chain(if own_containerd { CONTAINERD } else { &[] }).copied()
+/// The programs of a node. `runtime` is `None` for an external one.
+pub fn required(runtime: Option<ContainerRuntime>) -> Vec<Requirement> {
+    match runtime {
+        Some(ContainerRuntime::Builtin) if can_use_crun() => {
+            vec![NFT, Requirement { program: "crun", ..RUNC }]
+        }
+        Some(ContainerRuntime::Builtin) => vec![NFT, RUNC],
+        Some(ContainerRuntime::Containerd) => [&[NFT, IPTABLES], CONTAINERD].concat(),
+        None => vec![NFT, IPTABLES],
+    }
+}
+
+/// crun refuses a machine that has both versions of cgroups mounted.
+pub fn can_use_crun() -> bool {
+    find("crun").is_some() && !Path::new("/sys/fs/cgroup/unified/cgroup.procs").exists()
+}
+
+/// The built-in runtime does the work of the reference plugins itself.
+pub fn needs_cni_plugins(runtime: Option<ContainerRuntime>) -> bool {
+    runtime != Some(ContainerRuntime::Builtin)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,9 +110,11 @@ pub fn cni_directory() -> Option<PathBuf> {
 ///
 /// # Errors
 /// If anything is missing, or the user is not root.
-pub fn check(root: bool, own_containerd: bool) -> Result<()> {
-    let missing = Vec::from_iter(required(own_containerd).filter(|wanted| find(wanted.program).is_none()));
-    let complaint = complaint(root, &missing, cni_directory().is_some(), PackageManager::of_machine());
+pub fn check(root: bool, runtime: Option<ContainerRuntime>) -> Result<()> {
+    let mut missing = required(runtime);
+    missing.retain(|wanted| find(wanted.program).is_none());
+    let has_cni = !needs_cni_plugins(runtime) || cni_directory().is_some();
+    let complaint = complaint(root, &missing, has_cni, PackageManager::of_machine());
     match complaint {
         Some(text) => bail!("{text}"),
         None => Ok(()),

@@ -1,6 +1,7 @@
 //! Reads and resets the settings in `D/cluster.json` by flag name.
 
 use anyhow::{Result, bail};
+use clap::ValueEnum as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -14,9 +15,11 @@ pub const FIXED: [&str; 4] = ["cluster-cidr", "service-cluster-ip-range", "node-
 /// These locate the cluster's data and pods, so they stay set when removed from the configuration file.
 const STICKY: [&str; 3] = ["etcd-", "encryption-provider-config", "container-runtime-endpoint"];
 
-/// Whether a key returns to its default when it is removed from the configuration file.
+/// Whether a key returns to its default when it is removed from the configuration file. `runtime` does not,
+/// because that would restart the pods.
 pub fn follows_the_file(key: &str) -> bool {
-    is_s3(key) || (!FIXED.contains(&key) && !STICKY.iter().any(|start| key.starts_with(start)))
+    is_s3(key)
+        || (key != "runtime" && !FIXED.contains(&key) && !STICKY.iter().any(|start| key.starts_with(start)))
 }
 
 /// These keys have k3s's names, but nothing to do with the external etcd.
@@ -52,6 +55,9 @@ pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
     }
     if key == "node-ip" {
         return Some(vec![settings.node_ips().to_string()]);
+    }
+    if let Some(runtime) = settings.own_runtime().filter(|_| key == "runtime") {
+        return Some(Vec::from_iter(runtime.to_possible_value().map(|value| value.get_name().to_owned())));
     }
     if key == "pod-network" {
         return Some(vec![settings.pod_network().to_string()]);

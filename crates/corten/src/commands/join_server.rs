@@ -59,7 +59,11 @@ pub fn prepare(
             "a witness runs no pods, so it takes none of a node's settings except --node-name and --node-ip"
         );
     }
-    crate::cluster::preflight::check(true, !witness && runtime.container_runtime_endpoint.is_none())?;
+    if !witness {
+        let endpoint = runtime.container_runtime_endpoint.as_deref();
+        let own = crate::wiring::runtime::expected(directory, kept.as_ref(), &flags.node, endpoint);
+        crate::cluster::preflight::check(true, own)?;
+    }
     let name = settings::node_name(
         flags.node_name.as_deref().or(kept.as_ref().map(|kept| kept.node_name.as_str())),
     )?;

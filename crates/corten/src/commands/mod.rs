@@ -24,6 +24,7 @@ pub mod logs;
 pub mod node;
 pub mod recover;
 pub mod reference;
+pub mod runtime;
 mod secret_flags;
 mod server_tokens;
 mod settings;

@@ -16,8 +16,16 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Data", &["snapshot", "image"]),
     ("Tools", &["kubectl", "kubeadm", "etcdctl", "etcdutl"]),
     (
-        "Standalone components, with upstream's flags",
-        &["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"],
+        "Standalone components",
+        &[
+            "etcd",
+            "kube-apiserver",
+            "kube-controller-manager",
+            "kube-scheduler",
+            "kubelet",
+            "kube-proxy",
+            "runtime",
+        ],
     ),
     ("Other", &["version", "completion"]),
 ];

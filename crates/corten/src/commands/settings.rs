@@ -224,6 +224,7 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         created_with: Feature::OPT_IN_AFTER_UPGRADE.into(),
         default_pod_network: Some(flags.cluster_pod_network.unwrap_or(PodNetworkMode::Auto)),
         next_pod_network: None,
+        initial_runtime: Some(crate::wiring::runtime::default_for_new_node(directory, &flags.node)),
         config: None,
         keys_from_file: Vec::new(),
     })

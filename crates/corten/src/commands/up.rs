@@ -35,10 +35,9 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
     let kept = directory.settings().ok().flatten();
     let endpoint = flags.runtime.container_runtime_endpoint.as_ref();
-    preflight::check(
-        nix::unistd::geteuid().is_root(),
-        endpoint.is_none() && kept.as_ref().is_none_or(runs_containerd),
-    )?;
+    let runtime =
+        wiring::runtime::expected(&directory, kept.as_ref(), &flags.node, endpoint.map(String::as_str));
+    preflight::check(nix::unistd::geteuid().is_root(), runtime)?;
     endpoint.map_or(Ok(()), |endpoint| preflight::check_runtime_endpoint(endpoint))?;
     if let Some(pid) = pid_file::running(&directory.pid_file())? {
         bail!(
@@ -59,12 +58,8 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 
 /// Fails if this machine lacks a prerequisite of these settings.
 pub fn check_machine(settings: &Settings) -> Result<()> {
-    preflight::check(nix::unistd::geteuid().is_root(), runs_containerd(settings))?;
+    preflight::check(nix::unistd::geteuid().is_root(), settings.own_runtime())?;
     settings.container_runtime_endpoint.as_deref().map_or(Ok(()), preflight::check_runtime_endpoint)
-}
-
-fn runs_containerd(settings: &Settings) -> bool {
-    settings.container_runtime_endpoint.is_none() && !settings.is_witness()
 }
 
 fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {

@@ -43,7 +43,7 @@ pub struct StartFlags {
 /// The container runtime's and the kubelet's flags that `up` and `join` share beside [`NodeOptions`].
 #[derive(Args, Clone, Debug, Default)]
 pub struct RuntimeFlags {
-    /// Use this container runtime instead of starting a containerd: unix:///run/containerd/containerd.sock
+    /// Use this container runtime instead of running one: unix:///run/containerd/containerd.sock
     #[arg(long, value_name = "URL")]
     pub container_runtime_endpoint: Option<String>,
     /// Pull a registry's images from a mirror: docker.io=http://127.0.0.1:5000 ("_default" for all others)

@@ -78,7 +78,7 @@ async fn begin(
     let node_parts = node::Parts { tracker: parts.clone(), failed: failure, shutdown: shutdown.clone() };
 
     // containerd takes longest, so it begins first.
-    let runtime = runtime::start(directory, settings, &node_parts)?;
+    let runtime = runtime::start(directory, settings, &node_parts).await?;
 
     let mut pki = pki::store::Store::open(&directory.pki())?;
     if let Some(seconds) = settings.certificate_validity {
@@ -233,7 +233,7 @@ async fn join(
     let world = World::real();
     let (failure, failed) = tokio::sync::mpsc::channel(8);
     let node_parts = node::Parts { tracker: parts.clone(), failed: failure, shutdown: shutdown.clone() };
-    let runtime = runtime::start(directory, settings, &node_parts)?;
+    let runtime = runtime::start(directory, settings, &node_parts).await?;
     let clients = node::Clients::invited(directory, settings, &world, &node_parts, progress)?;
     let client = clients.kubelet.clone();
     let cluster = Cluster { server: None, store: None, parts: parts.clone(), failed };
@@ -262,6 +262,9 @@ async fn start_node(
         let node = node::start(directory, settings, clients, runtime, world, parts);
         let log = || match &settings.container_runtime_endpoint {
             Some(endpoint) => format!("see the log of the runtime at {endpoint}"),
+            None if settings.own_runtime() == Some(crate::cluster::options::ContainerRuntime::Builtin) => {
+                format!("corten logs{} shows its progress", directory.as_flag())
+            }
             None => format!("its log is {}", directory.containerd().join("containerd.log").display()),
         };
         progress.wait_with_notices("the container runtime and its images", log, None, node).await?

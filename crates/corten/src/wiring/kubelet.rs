@@ -114,9 +114,7 @@ fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
     if named.lines().any(|line| line.trim() == RESOLVED_STUB) && Path::new(RESOLVED).exists() {
         config.resolver_config = RESOLVED.into();
     }
-    let own_runtime = || format!("unix://{}", directory.containerd_socket().display());
-    config.container_runtime_endpoint =
-        settings.container_runtime_endpoint.clone().unwrap_or_else(own_runtime);
+    config.container_runtime_endpoint = directory.runtime_endpoint(settings);
     config.cluster_dns = vec![settings.ranges.dns_address()];
     config.cluster_domain = settings.cluster_domain.clone();
     config.port = settings.kubelet_port;

@@ -142,6 +142,7 @@ pub async fn start(
     // Before the kubelet: after a reboot it starts pods at once.
     runtime::import_images(directory, settings, &runtime).await?;
     let mut config = super::kubelet::config(directory, settings, &endpoint)?;
+    config.in_process_runtime = runtime.in_process();
     super::cgroups::configure(&mut config, settings).await?;
     if settings.server.is_some() {
         let [_, serving] = own_certificates(directory, settings, world);

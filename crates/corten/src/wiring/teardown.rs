@@ -1,4 +1,4 @@
-//! Removes what a cluster has set up on the machine: containers, containerd, rules, bridge, mounts and
+//! Removes what a cluster has set up on the machine: containers, the runtime, rules, bridge, mounts and
 //! cgroups.
 
 use std::collections::BTreeSet;
@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 use super::{cgroups, runtime};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
+use crate::cluster::options::ContainerRuntime;
 
 /// Every containerd of the machine has its shims' sockets here.
 const SHIM_SOCKETS: &str = "/run/containerd/s";
@@ -29,18 +30,10 @@ const PARALLEL_REMOVALS: usize = 8;
 pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<Duration>) -> Result<()> {
     network::cni::sweep(&super::network::cni_config(directory, settings));
     if uses_own_containerd(directory, settings) {
-        let remove = |client| remove_pods(client, |_| true, max_grace);
-        let removed = with_own_containerd(directory, settings, remove).await;
-        let abandoned = end_shims(&directory.containerd_socket());
-        remove_sandbox_files(&directory.containerd_socket(), removed.iter().flatten().chain(&abandoned));
-        // On a full disk containerd can do nothing. The network stays, since containerd needs it to remove
-        // its sandboxes later.
-        if removed.is_err() {
-            cgroups::remove_cgroups(settings).context("killing the pods, which containerd could not stop")?;
-        }
-        removed.context(
-            "the pods were killed, and the rest is left for the next corten down: removing containers",
-        )?;
+        remove_containerd_pods(directory, settings, max_grace).await?;
+    }
+    if directory.builtin_runtime().exists() {
+        remove_builtin_pods(directory, settings, max_grace).await?;
     }
     if let Some(client) = external_runtime(settings).await {
         let removed =
@@ -57,6 +50,42 @@ pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<D
     Ok(())
 }
 
+pub async fn remove_containerd_pods(
+    directory: &Directory,
+    settings: &Settings,
+    max_grace: Option<Duration>,
+) -> Result<()> {
+    let remove = |client| remove_pods(client, |_| true, max_grace);
+    let removed = with_own_containerd(directory, settings, remove).await;
+    let abandoned = end_shims(&directory.containerd_socket());
+    remove_sandbox_files(&directory.containerd_socket(), removed.iter().flatten().chain(&abandoned));
+    // On a full disk containerd can do nothing. The network stays, since containerd needs it to remove
+    // its sandboxes later.
+    if removed.is_err() {
+        cgroups::remove_cgroups(settings).context("killing the pods, which containerd could not stop")?;
+    }
+    removed.context(
+        "the pods were killed, and the rest is left for the next corten down: removing containers",
+    )?;
+    Ok(())
+}
+
+/// Also ends the runtime's monitor.
+pub async fn remove_builtin_pods(
+    directory: &Directory,
+    settings: &Settings,
+    max_grace: Option<Duration>,
+) -> Result<()> {
+    let stop = async |client| kubelet::stop_pods(&client, |_| true, max_grace).await;
+    if let Err(error) = runtime::builtin::run_during(directory, settings, stop).await {
+        eprintln!("warning: a pod could not be stopped gracefully, and is killed: {error:#}");
+    }
+    let config = runtime::builtin::base_config(directory, settings);
+    ::runtime::teardown(config).await.context("removing the built-in runtime's pods")?;
+    let bridge = super::network::cni_config(directory, settings).bridge;
+    ::runtime::network::remove_host_ports(&bridge).await.context("removing the pods' host ports")
+}
+
 /// Stops the cluster's pods gracefully and removes nothing, for a machine that shuts down. Its kubelet must
 /// not be running.
 pub async fn stop_pods(
@@ -67,6 +96,10 @@ pub async fn stop_pods(
     if uses_own_containerd(directory, settings) {
         let stop = |client| async move { kubelet::stop_pods(&client, |_| true, max_grace).await };
         with_own_containerd(directory, settings, stop).await.context("stopping the pods")?;
+    }
+    if settings.own_runtime() == Some(ContainerRuntime::Builtin) {
+        let stop = async |client| kubelet::stop_pods(&client, |_| true, max_grace).await;
+        runtime::builtin::run_during(directory, settings, stop).await.context("stopping the pods")?;
     }
     if let Some(client) = external_runtime(settings).await {
         let stopped =
@@ -86,15 +119,18 @@ fn pod_uids(directory: &Directory) -> BTreeSet<String> {
         .collect()
 }
 
-/// Also true after a switch to another runtime, while containers of the built-in one remain.
+/// Also true after a switch to another runtime, while containers of containerd remain.
 fn uses_own_containerd(directory: &Directory, settings: &Settings) -> bool {
-    let tasks = directory.containerd().join("state/io.containerd.runtime.v2.task/k8s.io");
     directory.containerd().join("root").exists()
-        && (settings.container_runtime_endpoint.is_none() || entries(&tasks).next().is_some())
+        && (settings.own_runtime() == Some(ContainerRuntime::Containerd) || has_containerd_tasks(directory))
+}
+
+pub fn has_containerd_tasks(directory: &Directory) -> bool {
+    entries(&directory.containerd().join("state/io.containerd.runtime.v2.task/k8s.io")).next().is_some()
 }
 
 /// Runs the cluster's containerd for the duration of `work`.
-async fn with_own_containerd<T, F: Future<Output = Result<T, cri::Error>>>(
+pub async fn with_own_containerd<T, F: Future<Output = Result<T, cri::Error>>>(
     directory: &Directory,
     settings: &Settings,
     work: impl Fn(cri::Client) -> F,

@@ -108,7 +108,7 @@ fn in_a_network_of_its_own() {
 
     step("before the first start, behind a VPN");
     ip("link set lo up");
-    check().ok().has(&["warning: routes: there is no IPv4 default route", "ok: kernel", "ok: containerd"]);
+    check().ok().has(&["warning: routes: there is no IPv4 default route", "ok: kernel", "ok: nft"]);
     ip("link add tun0 up type bridge");
     ip(&format!("addr add {HOST}/8 dev tun0"));
     for half in ["0.0.0.0/1", "128.0.0.0/1"] {
@@ -222,10 +222,8 @@ fn in_a_network_of_its_own() {
     c.kubectl(&["create", "service", "clusterip", "mine", "--tcp=53", "--clusterip", DNS]).ok();
 
     step("down leaves no rule");
-    let nat = || run(Command::new(find("iptables").unwrap()).args(["-t", "nat", "-S"]), "").ok().out;
-    assert!(nat().contains("CNI-DN-"), "{}", nat());
+    assert!(nft("list tables").contains("corten-ports-"), "{}", nft("list tables"));
     corten(&["down"]).ok();
-    assert!(!nat().contains("CNI-"), "{}", nat());
     let rules = nft("list ruleset");
     assert!(!rules.contains("corten") && !rules.contains(PODS), "{rules}");
 }

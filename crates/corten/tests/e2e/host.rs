@@ -1,7 +1,7 @@
 //! Tests a cluster on a host with a firewall, a changing address, a power loss and a full disk.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use super::cluster::{
@@ -90,15 +90,16 @@ fn a_cluster_starts_on_a_full_disk_and_over_files_that_were_left_empty() {
     let network = network::cni::names(&c.dir).table;
     let lease = c.dir.join("ipam").join(&network).join(address);
     let sandbox = fs::read_to_string(&lease).unwrap().lines().next().unwrap().to_owned();
-    let result = Path::new("/var/lib/cni/results").join(format!("{network}-{sandbox}-eth0"));
-    for file in [&lease, &result] {
+    let record = c.dir.join(format!("corten.runtime/network/{sandbox}.json"));
+    for file in [&lease, &record] {
         fs::File::options().write(true).truncate(true).open(file).unwrap();
     }
 
     step("no byte is free");
     std::io::copy(&mut std::io::repeat(1), &mut fs::File::create(c.dir.join("all")).unwrap()).unwrap_err();
     c.up().ok();
-    assert!(!lease.exists() && !result.exists());
+    assert!(!lease.exists());
     c.kubectl(&["delete", "pod", "p"]).ok();
+    assert!(!record.exists());
     c.corten(&["down"], &[]).ok();
 }

@@ -9,7 +9,8 @@ use nix::unistd::Pid;
 
 use super::application::{SHOP, deploy, pods};
 use super::cluster::{
-    CORTEN, Cluster, busybox_archive, container_processes, etcd_servers, eventually, free_port, run, step,
+    CORTEN, Cluster, IMAGE, busybox_archive, container_processes, etcd_servers, eventually, free_port, run,
+    step,
 };
 
 fn stop(c: &Cluster, signal: Signal) {
@@ -35,7 +36,7 @@ fn state(c: &Cluster) -> String {
 fn ids(c: &Cluster) -> Vec<String> {
     c.words("shop", "pods", "{.items[*].status.containerStatuses[0].containerID}")
         .iter()
-        .map(|id| id.trim_start_matches("containerd://").to_owned())
+        .map(|id| id.trim_start_matches("corten://").to_owned())
         .collect()
 }
 
@@ -300,21 +301,38 @@ fn machine() {
     let dir = c.dir.to_str().unwrap().to_owned();
     let port = free_port().to_string();
     step("no containerd");
-    // In a private mount namespace, where containerd is not executable.
-    let hide = "for file in /usr/bin/containerd /usr/local/bin/containerd; do
-        if [ -e $file ]; then mount --bind /dev/null $file || exit 99; fi; done; exec \"$@\"";
+    // In a private mount namespace, where containerd, iptables and the CNI plugins are not executable.
+    let hide =
+        "for file in /usr/bin/containerd /usr/local/bin/containerd /usr/sbin/iptables /usr/lib/cni/*; do
+        if [ -e $file ]; then mount --bind /dev/null $file || exit 99; fi; done";
     let args = ["up", "--data-dir", &dir, "--secure-port", &port, "--detach"];
-    let said = run(
-        Command::new("unshare")
-            .args(["--mount", "--propagation", "private", "sh", "-c", hide, "sh", CORTEN])
-            .args(args),
-        "",
-    );
-    said.fails().has(&[
+    let without_them = |script: &str| {
+        let mut command = Command::new("unshare");
+        command.args([
+            "--mount",
+            "--propagation",
+            "private",
+            "sh",
+            "-c",
+            &format!("{hide}; {script}"),
+            "sh",
+            CORTEN,
+        ]);
+        run(command.args(args), "")
+    };
+    without_them(r#""$@" --runtime containerd"#).fails().has(&[
         "this machine lacks what a cluster needs",
         "- containerd: runs the containers (Debian package containerd)",
         "apt-get install --no-install-recommends containerd",
     ]);
+    step("the built-in runtime needs none of them");
+    let kubectl = r#""$1" kubectl --kubeconfig "$4/admin.conf""#;
+    let pod = format!(
+        "run p --rm -i --restart=Never --image {IMAGE} -- curl -sSfk https://kubernetes.default/healthz"
+    );
+    let down = r#"code=$?; "$1" down --data-dir "$4" && exit $code"#;
+    let account = "wait --for=create serviceaccount/default";
+    without_them(&format!(r#""$@" && {kubectl} {account} && {kubectl} {pod} --retry 30 --retry-all-errors --retry-delay 1; {down}"#)).ok().has(&["ok"]);
     step("not root");
     let said = run(Command::new("setpriv").args(["--reuid=65534", "--clear-groups", CORTEN]).args(args), "");
     if !said.err.contains("Permission denied") {

@@ -72,14 +72,13 @@ fn recovery() {
     killed(&c);
     ends(&c);
     replaced(&c);
-    runtime_killed(&c);
     deleted(&c);
 }
 
 fn container(c: &Cluster, pod: &str) -> String {
     let id = c.field("shop", &format!("pod/{pod}"), "{.status.containerStatuses[0].containerID}").ok().out;
-    id.strip_prefix("containerd://")
-        .unwrap_or_else(|| panic!("{id:?} is no container of containerd"))
+    id.strip_prefix("corten://")
+        .unwrap_or_else(|| panic!("{id:?} is no container of the built-in runtime"))
         .to_owned()
 }
 
@@ -161,24 +160,6 @@ fn replaced(c: &Cluster) {
     let after = pods(c);
     assert_eq!((after.len(), after.contains(&before[0])), (3, false), "{before:?} became {after:?}");
     assert!(after.contains(&before[1]) && after.contains(&before[2]), "{before:?} became {after:?}");
-}
-
-fn runtime_killed(c: &Cluster) {
-    step("a killed containerd comes back, and no container is restarted");
-    let pod = pods(c).remove(0);
-    let before = container(c, &pod);
-    let file = c.dir.join("containerd/containerd.pid");
-    let pid = || std::fs::read_to_string(&file).ok()?.trim().parse::<i32>().ok();
-    let old = pid().unwrap();
-    kill(Pid::from_raw(old), Signal::SIGKILL).unwrap();
-    eventually("another containerd", || match pid() {
-        Some(new) if new != old => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
-    eventually("exec works again", || c.sh("shop", &pod, "echo here").is("here"));
-    c.until_field("shop", "nodes", "{.items[0].status.conditions[?(@.type==\"Ready\")].status}", "True");
-    assert_eq!(container(c, &pod), before);
-    c.field("shop", &format!("pod/{pod}"), RESTARTS).is("0").unwrap();
 }
 
 fn deleted(c: &Cluster) {

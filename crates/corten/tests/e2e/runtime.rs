@@ -1,4 +1,4 @@
-//! The container runtime: the built-in containerd with its registries, drop-ins and snapshotters, and an
+//! containerd: the cluster's own with its registries, drop-ins and snapshotters, and an
 //! external one.
 //!
 //! Each test has a network namespace of its own, so that a pull which falls back to the real registry goes
@@ -19,7 +19,7 @@ use super::cluster::{
 };
 use super::registry::Registry;
 
-fn isolated(test: impl FnOnce() + Send) {
+pub fn isolated(test: impl FnOnce() + Send) {
     // An external etcd is unreachable from a private network namespace.
     if can_run_cluster() && etcd_servers().is_none() {
         let test = || {
@@ -31,7 +31,7 @@ fn isolated(test: impl FnOnce() + Send) {
 }
 
 /// The recorded problems, one JSON object a line.
-fn problems(c: &Cluster) -> String {
+pub fn problems(c: &Cluster) -> String {
     let files = fs::read_dir(c.dir.join("corten.state/problems")).into_iter().flatten().flatten();
     files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect::<Vec<_>>().join("\n")
 }
@@ -70,11 +70,11 @@ fn down_gracefully(c: &Cluster) {
 }
 
 /// A small image with an ID of its own.
-fn small_image(name: &str) -> oci::Image {
+pub fn small_image(name: &str) -> oci::Image {
     oci::pause(name).unwrap().env("NAME", name)
 }
 
-fn gzip(bytes: &[u8]) -> Vec<u8> {
+pub fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(bytes).unwrap();
     encoder.finish().unwrap()
@@ -84,7 +84,7 @@ fn zstd(bytes: &[u8]) -> Vec<u8> {
     ruzstd::encoding::compress_to_vec(bytes, ruzstd::encoding::CompressionLevel::Fastest)
 }
 
-fn write(path: PathBuf, content: impl AsRef<[u8]>) -> String {
+pub fn write(path: PathBuf, content: impl AsRef<[u8]>) -> String {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(&path, content).unwrap();
     path.display().to_string()

@@ -113,7 +113,7 @@ spec:
     )
 }
 
-/// `corten kubelet` as the node `second`, beside the cluster's own and on its containerd.
+/// `corten kubelet` as the node `second`, beside the cluster's own and on its runtime.
 fn second_kubelet(c: &Cluster, logind: &FakeLogind) -> BackgroundProcess {
     let (home, dir) = (c.home.display(), c.dir.display());
     let settings: serde_json::Value =
@@ -122,7 +122,7 @@ fn second_kubelet(c: &Cluster, logind: &FakeLogind) -> BackgroundProcess {
     let config = format!(
         "apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
-containerRuntimeEndpoint: unix://{dir}/containerd/containerd.sock
+containerRuntimeEndpoint: unix://{dir}/corten.runtime/cri.sock
 cgroupRoot: /corten-{id}/second
 podLogsDir: {home}/logs
 address: 127.0.0.1
@@ -184,7 +184,7 @@ fn pods_stop_before_a_shutdown_and_resume_when_it_is_cancelled() {
     logind.prepare_for_shutdown(true);
     logind.until_locks(0);
     for id in &ids {
-        assert_eq!(container_processes(id.trim_start_matches("containerd://")), [0; 0], "{id}");
+        assert_eq!(container_processes(id.trim_start_matches("corten://")), [0; 0], "{id}");
     }
     let journal = std::fs::read_to_string(c.home.join("journal")).unwrap();
     let line = |text: &str| journal.lines().position(|line| line == text).expect(text);

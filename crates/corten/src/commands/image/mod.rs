@@ -119,13 +119,12 @@ impl Node {
         let settings = directory
             .settings()?
             .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
-        let own = directory.containerd_socket();
+        let endpoint = directory.runtime_endpoint(&settings);
+        let own = Path::new(endpoint.trim_start_matches("unix://"));
         // If the caller lacks permission, the connection attempt reports that.
         if settings.container_runtime_endpoint.is_none() && matches!(own.try_exists(), Ok(false)) {
             bail!("the container runtime is not running (no socket {}): corten up starts it", own.display());
         }
-        let endpoint =
-            settings.container_runtime_endpoint.clone().unwrap_or(format!("unix://{}", own.display()));
         let client = cri::Client::connect(&endpoint).await?;
         Ok(Node { images: Images::at(client.path()), directory, settings, client })
     }

@@ -11,7 +11,7 @@ use crate::cluster::Directory;
 use crate::cluster::problems::{Problem, Problems};
 
 /// Imports those that the runtime does not have in this form yet. `external` is its socket, unless it is the
-/// cluster's own. A bad archive is reported, and keeps neither the others nor the node from starting.
+/// cluster's containerd. A bad archive is reported, and keeps neither the others nor the node from starting.
 pub async fn import(directory: &Directory, images: &Images, external: Option<&Path>) -> Result<()> {
     let listing = std::fs::read_dir(directory.images())
         .with_context(|| format!("listing {}", directory.images().display()))?;

@@ -23,6 +23,7 @@ const RETRY: Duration = Duration::from_secs(1);
 pub fn refuse_containerd_flags(node: &NodeOptions) -> Result<()> {
     for (flag, is_given) in [
         ("--snapshotter", given(&node.snapshotter).is_some()),
+        ("--runtime", node.runtime.is_some()),
         ("--runtime-handler", node.runtime_handler.iter().any(|flag| !flag.is_empty())),
         ("--default-runtime", given(&node.default_runtime).is_some()),
         ("--pause-image", given(&node.pause_image).is_some()),
@@ -30,7 +31,7 @@ pub fn refuse_containerd_flags(node: &NodeOptions) -> Result<()> {
     ] {
         if is_given {
             bail!(
-                "{flag} configures the built-in containerd, and cannot be used with --container-runtime-endpoint; \
+                "{flag} configures Corten's own runtime, and cannot be used with --container-runtime-endpoint; \
                  set it in that runtime's configuration (--reset {} forgets it)",
                 flag.trim_start_matches('-')
             );
@@ -96,7 +97,7 @@ async fn connect(client: &cri::Client) -> Result<(RuntimeKind, tree::Value)> {
             Err(error) if error.is_unimplemented() => bail!(
                 "{} does not serve the CRI v1 ({error}). Docker's containerd has it switched off: remove \"cri\" from \
                  disabled_plugins in /etc/containerd/config.toml and run `systemctl restart containerd`. Or leave \
-                 --container-runtime-endpoint out, and Corten starts a containerd of its own",
+                 --container-runtime-endpoint out, and Corten runs its own runtime",
                 client.path().display()
             ),
             Err(_) => tokio::time::sleep(RETRY).await,

@@ -54,11 +54,9 @@ pub fn requested_default(node: &NodeOptions, is_known: impl Fn(&str) -> bool) ->
     }
 }
 
-/// crun starts a container faster, but refuses a machine that has both versions of cgroups mounted.
+/// crun starts a container faster than runc.
 pub fn fastest(handlers: &BTreeMap<String, PathBuf>) -> Option<&PathBuf> {
-    let is_hybrid = Path::new("/sys/fs/cgroup/unified/cgroup.procs").exists();
-    let order = if is_hybrid { ["runc", "crun"] } else { ["crun", "runc"] };
-    order.iter().find_map(|name| handlers.get(*name))
+    handlers.get("crun").filter(|_| crate::cluster::preflight::can_use_crun()).or(handlers.get("runc"))
 }
 
 /// Creates a RuntimeClass for each well-known handler that this server has, or that any node reports. A class

@@ -1,14 +1,17 @@
-//! The container runtime of `up` and `join`: our own containerd or the user's, and the images that it starts
-//! with.
+//! The container runtime of `up` and `join`: the built-in one, a containerd of our own or the user's runtime,
+//! and the images that it starts with.
 
 mod archives;
+pub mod builtin;
+mod choice;
 mod cni_directories;
 mod cni_file;
 mod config;
 mod external_runtime;
-mod handlers;
+pub mod handlers;
 mod registries;
 mod remedies;
+mod switch;
 mod trial_sandbox;
 
 use std::path::Path;
@@ -17,6 +20,7 @@ use anyhow::{Context, Result};
 use cri::containerd::{Containerd, Images};
 use network::cni;
 
+pub use choice::{default_for_new_node, expected};
 pub use cni_directories::SUBJECT as CNI_DIRECTORIES;
 pub use cni_file::remove as remove_cni_file;
 pub use config::{pause_image, teardown_configs};
@@ -25,7 +29,7 @@ pub use registries::forget_mirrors;
 use super::network::cni_config;
 use super::node::Parts;
 use crate::cluster::directory::Settings;
-use crate::cluster::options::NodeOptions;
+use crate::cluster::options::{ContainerRuntime, NodeOptions};
 use crate::cluster::problems::{Problem, Problems};
 use crate::cluster::{Directory, preflight};
 
@@ -38,19 +42,24 @@ const OOM_SCORE: i32 = -999;
 /// The container runtime of a node that is starting.
 pub struct Runtime {
     client: cri::Client,
-    /// `None` with `--container-runtime-endpoint`.
-    own: Option<OwnContainerd>,
+    backend: Backend,
     parts: Parts,
 }
 
-struct OwnContainerd {
-    handle: cri::containerd::Handle,
-    config: cri::containerd::Config,
+enum Backend {
+    Builtin(image_store::Store),
+    Containerd(Box<cri::containerd::Handle>, Box<cri::containerd::Config>),
+    External,
 }
 
 impl Runtime {
     pub fn endpoint(&self) -> String {
         format!("unix://{}", self.client.path().display())
+    }
+
+    /// The client of the built-in runtime, whose calls need no socket.
+    pub fn in_process(&self) -> Option<cri::Client> {
+        matches!(self.backend, Backend::Builtin(_)).then(|| self.client.clone())
     }
 }
 
@@ -58,7 +67,18 @@ impl Runtime {
 pub fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
     match &settings.container_runtime_endpoint {
         Some(_) => external_runtime::refuse_containerd_flags(&settings.node),
-        None => config::plan(directory, &settings.node, &settings.registry_mirrors).map(drop),
+        None => check(directory, Some(settings)).map(drop),
+    }
+}
+
+/// Checks the settings of a runtime that Corten runs, and returns its problems.
+fn check(directory: &Directory, settings: Option<&Settings>) -> Result<Vec<Problem>> {
+    let defaults = NodeOptions::default();
+    let (node, mirrors) = settings.map_or((&defaults, &[][..]), |it| (&it.node, &it.registry_mirrors[..]));
+    match expected(directory, settings, node, None) {
+        Some(ContainerRuntime::Builtin) => builtin::check(directory, node, mirrors),
+        Some(ContainerRuntime::Containerd) => Ok(config::plan(directory, node, mirrors)?.problems),
+        None => Ok(Vec::new()),
     }
 }
 
@@ -68,29 +88,36 @@ pub fn problems(directory: &Directory, settings: Option<&Settings>) -> Vec<Probl
     if let Some(settings) = settings.filter(|settings| settings.container_runtime_endpoint.is_some()) {
         return external_runtime::unused_settings(directory, settings).into_iter().collect();
     }
-    let defaults = NodeOptions::default();
-    let (node, mirrors) = settings.map_or((&defaults, &[][..]), |it| (&it.node, &it.registry_mirrors[..]));
-    match config::plan(directory, node, mirrors) {
-        Ok(plan) => plan.problems,
-        Err(error) => vec![Problem::error(
-            "containerd configuration",
-            format!("{error:#}"),
-            "correct it; the node does not start until then",
-        )],
-    }
+    check(directory, settings).unwrap_or_else(|error| {
+        let remedy = "correct it; the node does not start until then";
+        vec![Problem::error("runtime configuration", format!("{error:#}"), remedy)]
+    })
 }
 
-/// Starts containerd, unless another runtime is given.
-pub fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Result<Runtime> {
+/// Returns whether it worked. It does not without CAP_SYS_RESOURCE, as in most containers.
+pub fn lower_oom_score() -> bool {
+    linux::process::set_oom_score_adj(None, OOM_SCORE).is_ok()
+}
+
+/// Starts the runtime, unless an external one is given.
+pub async fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Result<Runtime> {
     cni::sweep(&cni_config(directory, settings));
-    // It fails without CAP_SYS_RESOURCE, as in most containers.
-    let can_lower_oom_score = linux::process::set_oom_score_adj(None, OOM_SCORE).is_ok();
+    let can_lower_oom_score = lower_oom_score();
+    let runtime = |client, backend| Ok(Runtime { client, backend, parts: parts.clone() });
+    let is_builtin = settings.own_runtime() == Some(ContainerRuntime::Builtin);
+    if !is_builtin {
+        switch::leave_builtin(directory, settings).await?;
+    }
     if let Some(endpoint) = &settings.container_runtime_endpoint {
         external_runtime::refuse_containerd_flags(&settings.node)?;
-        return Ok(Runtime { client: cri::Client::lazy(endpoint)?, own: None, parts: parts.clone() });
+        return runtime(cri::Client::lazy(endpoint)?, Backend::External);
     }
     // The last start may have used another runtime.
     cni_file::remove(directory)?;
+    if is_builtin {
+        let (client, images) = builtin::start(directory, settings, parts).await?;
+        return runtime(client, Backend::Builtin(images));
+    }
     let config::Plan { mut config, hosts, mut problems } =
         config::plan(directory, &settings.node, &settings.registry_mirrors)?;
     config::choose_cni(&mut config, settings);
@@ -107,7 +134,7 @@ pub fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Resul
     let handle = containerd.handle();
     let shutdown = parts.shutdown.clone();
     parts.spawn_vital("running containerd", async move { Ok(containerd.run(shutdown).await?) });
-    Ok(Runtime { client: handle.client(), own: Some(OwnContainerd { handle, config }), parts: parts.clone() })
+    runtime(handle.client(), Backend::Containerd(Box::new(handle), Box::new(config)))
 }
 
 /// Creates the RuntimeClasses of the well-known handlers.
@@ -140,9 +167,14 @@ fn link_reference_plugins(folder: &Path) -> Result<()> {
 /// Gets the runtime ready for pods: imports the pause image and the archives of `D/images`, and reports what
 /// does not work.
 pub async fn import_images(directory: &Directory, settings: &Settings, runtime: &Runtime) -> Result<()> {
-    let Runtime { client, own, parts } = runtime;
-    let Some(OwnContainerd { handle, config }) = own else {
-        return external_runtime::prepare(directory, settings, client, parts).await;
+    let Runtime { client, backend, parts } = runtime;
+    let (handle, config) = match backend {
+        Backend::Containerd(handle, config) => (handle, &**config),
+        Backend::External => return external_runtime::prepare(directory, settings, client, parts).await,
+        Backend::Builtin(store) => {
+            switch::enter_builtin(directory, settings, store).await?;
+            return archives::import(directory, &Images::at(client.path()), Some(client.path())).await;
+        }
     };
     handle.ready().await.context("starting containerd")?;
     let images = Images::new(config);
