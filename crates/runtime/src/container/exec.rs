@@ -41,6 +41,7 @@ impl Container {
         files::write(&path, process.to_string().as_bytes(), 0o600)?;
         let mut launch = self.task.launch_request(&["exec", "--process", &path.to_string_lossy()], &name);
         launch.command.extend(tty.then(|| "--tty".to_owned()));
+        launch.oom_score_adj = process["oomScoreAdj"].as_i64().and_then(|score| score.try_into().ok());
         let request = Request::Launch(Box::new(Launch { tty, stdin, kill_on_disconnect, ..launch }));
         match Connection::open(&node.layout, &request).await? {
             (_, Reply::Exited { exit, .. }) => {

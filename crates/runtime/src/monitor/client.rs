@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::process::Stdio;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -14,6 +15,8 @@ use crate::MonitorCommand;
 use crate::error::{Context as _, Error, Result};
 use crate::files::{self, SocketPath};
 use crate::records::Layout;
+
+const HELLO_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub enum Event {
     Stdout(Vec<u8>),
@@ -107,7 +110,8 @@ pub async fn watch(layout: &Layout) -> Result<Option<(Connection, Hello)>> {
         Err(error) if matches!(error.kind(), NotFound | ConnectionRefused) => return Ok(None),
         other => other.context("connecting to the container monitor")?,
     };
-    match connection.ask(&Request::Watch).await {
+    let hello = tokio::time::timeout(HELLO_TIMEOUT, connection.ask(&Request::Watch)).await;
+    match hello.at("the container monitor does not respond on", &layout.monitor_socket())? {
         Ok(Reply::Hello(hello)) if hello.version <= protocol::VERSION => Ok(Some((connection, hello))),
         // It was about to exit.
         Err(_) if Connection::connect(layout).await.is_err() => Ok(None),

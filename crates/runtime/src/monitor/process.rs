@@ -64,11 +64,19 @@ impl Process {
             Ok((log, launcher)) => (process.log, process.launcher) = (log, Some(launcher)),
             Err(error) => process.fail(&error),
         }
+        process.set_oom_score(process.launcher.as_ref().map(|launcher| launcher.pid));
         process
     }
 
     pub fn is_container(&self, id: &str) -> bool {
         self.launch.container.is_some() && self.launch.id == id
+    }
+
+    fn set_oom_score(&self, pid: Option<i32>) {
+        if let Some((pid, score)) = pid.zip(self.launch.oom_score_adj) {
+            // It may have exited.
+            let _ = linux::process::set_oom_score_adj(Some(pid as u32), score);
+        }
     }
 
     fn fail(&mut self, error: &Error) {
@@ -89,6 +97,8 @@ impl Process {
         self.stdin = source(streams.stdin.filter(|_| self.launch.stdin), poll::STDIN);
         self.outputs = [source(streams.stdout, poll::STDOUT), source(streams.stderr, poll::STDERR)];
         self.pid = Some(pid);
+        // Again, in case the OCI runtime had already forked.
+        self.set_oom_score(self.pid);
         Some(Start { pid, started_at: self.launched_at })
     }
 

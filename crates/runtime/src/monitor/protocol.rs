@@ -70,6 +70,8 @@ pub struct Launch {
     pub container: Option<ContainerOptions>,
     /// For an exec process.
     pub kill_on_disconnect: bool,
+    /// For an exec process. With crun it would keep the monitor's score, and never be killed.
+    pub oom_score_adj: Option<i32>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -146,7 +148,8 @@ mod tests {
             r#"[{"type":"Watch"},{"type":"Launch","id":"c","program":"/runc","options":["--root","/r"],"#,
             r#""command":["run"],"scratch":"/b/init","tty":false,"stdin":true,"container":{"record_dir":"/c","#,
             r#""log":"/0.log","cgroup":"/pod/c","stdin_once":true,"shares_pids":false},"#,
-            r#""kill_on_disconnect":false},{"type":"Attach","id":"c"},{"type":"Signal","id":"c","signal":15},"#,
+            r#""kill_on_disconnect":false,"oom_score_adj":null},"#,
+            r#"{"type":"Attach","id":"c"},{"type":"Signal","id":"c","signal":15},"#,
             r#"{"type":"ReopenLog","id":"c"},{"type":"CloseStdin"},{"type":"Resize","width":80,"height":24}]"#,
         );
         let parsed: Vec<Request> = serde_json::from_str(requests).unwrap();

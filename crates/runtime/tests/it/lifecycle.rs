@@ -213,3 +213,24 @@ async fn import_with_volume(node: &Fixture) {
     assert!(tar.status().unwrap().success());
     node.images().import(&dir.join("image.tar")).await.unwrap();
 }
+
+/// crun does not set the score of an exec process. This OCI runtime fails unless it has been given the score.
+#[tokio::test]
+async fn an_exec_process_does_not_keep_the_monitors_oom_score() {
+    let Some(mut node) = Fixture::new().await else { return };
+    let wait =
+        "timeout 30 sh -c \"until grep -qx 777 /proc/$$/oom_score_adj; do sleep 0.02; done\" || exit 1";
+    let runc = linux::program::find("runc").unwrap();
+    let script = format!("case \"$*\" in *' exec '*) {wait};; esac; exec {} \"$@\"", runc.display());
+    crate::fixture::write_program(&node.path("wrapper"), &script);
+    node.stop_runtime().await;
+    node.config.default_handler = node.path("wrapper");
+    node.start_runtime().await;
+    let pod = node.pod(node.pod_config("score")).await;
+    let mut config = container("main", "exec sleep 600");
+    config.linux.as_mut().unwrap().resources =
+        Some(v1::LinuxContainerResources { oom_score_adj: 777, ..Default::default() });
+    let id = node.start(&pod, config).await;
+    assert_eq!(node.exec(&id, "cat /proc/self/oom_score_adj").await, "777\n");
+    node.finish().await;
+}
