@@ -29,7 +29,9 @@ fn start() -> Option<(Driver, Driver, std::path::PathBuf, Cluster)> {
         object("CSIDriver", DISKS, json!({"nodeAllocatableUpdatePeriodSeconds": 10})),
         object("CSIDriver", FILES, files),
     ];
-    apply(&c, drivers.into_iter().chain(["stage", "publish", "expand"].map(secret)));
+    let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": CLASS},
+        "provisioner": DISKS, "allowVolumeExpansion": true});
+    apply(&c, drivers.into_iter().chain([class]).chain(["stage", "publish", "expand"].map(secret)));
     let all = [
         Type::StageUnstageVolume,
         Type::GetVolumeStats,
@@ -244,7 +246,7 @@ fn every_step_survives_a_failure_and_a_killed_kubelet() {
     let Some((mut disks, files, data, c)) = start() else { return };
     let c = &c;
     let broken = Some(Fault::Error(Code::Internal));
-    let steps = [Method::Stage, Method::Publish, Method::Expand, Method::Unpublish, Method::Unstage];
+    let steps = [Method::Stage, Method::Publish, Method::Expand, Method::Unpublish];
     steps.iter().for_each(|method| disks.set_fault(*method, "a", broken));
     // The call fails. Then it takes effect, but the kubelet is killed before the reply. The next one repeats it.
     let survive = |disks: &Driver, method: Method, object: &str, reason: &str| {
@@ -277,6 +279,8 @@ fn every_step_survives_a_failure_and_a_killed_kubelet() {
         "{.status.capacity.storage}{.status.conditions[*].type}{.status.allocatedResourceStatuses.storage}";
     c.until_field("default", "pvc/a", status, "2Gi");
     assert_eq!(c.field("default", "pod/p", "{.status.containerStatuses[0].restartCount}").ok().out, "0");
+    // Not earlier: a volume that a restarted kubelet finds only staged may be unstaged before its pod is known.
+    disks.set_fault(Method::Unstage, "a", broken);
     delete(c, &["p"]);
     survive(&disks, Method::Unpublish, "p", "FailedUnmount");
     until_gone(c, &["p"]);

@@ -14,6 +14,9 @@ pub const DISKS: &str = "disks.e2e.test";
 /// Only publishes.
 pub const FILES: &str = "files.e2e.test";
 
+/// The class of all volumes. It allows their expansion.
+pub const CLASS: &str = "e2e";
+
 pub fn apply(c: &Cluster, objects: impl IntoIterator<Item = Value>) {
     c.apply(&json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(objects)}).to_string());
 }
@@ -29,14 +32,13 @@ pub fn merge(mut base: Value, more: Value) -> Value {
 }
 
 pub fn claim_spec(volume: &Value) -> Value {
-    json!({"volumeName": volume["metadata"]["name"], "storageClassName": "", "resources": {"requests": {"storage": "1Gi"}},
+    json!({"volumeName": volume["metadata"]["name"], "storageClassName": CLASS, "resources": {"requests": {"storage": "1Gi"}},
         "accessModes": volume["spec"]["accessModes"], "volumeMode": volume["spec"]["volumeMode"]})
 }
 
 /// A PersistentVolume and its claim, with the same name.
 pub fn volume(name: &str, spec: Value) -> [Value; 2] {
-    let base =
-        json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "volumeMode": "Filesystem"});
+    let base = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "volumeMode": "Filesystem", "storageClassName": CLASS});
     let volume = object("PersistentVolume", name, merge(base, spec));
     [object("PersistentVolumeClaim", name, claim_spec(&volume)), volume]
 }
@@ -114,6 +116,8 @@ pub fn resize(c: &Cluster, volume: &str, size: &str) {
     let patch = json!({"spec": {"capacity": {"storage": size}}}).to_string();
     let status = json!({"allocatedResources": {"storage": size}, "allocatedResourceStatuses": {"storage": "NodeResizePending"},
         "conditions": [{"type": "FileSystemResizePending", "status": "True"}]});
+    let request = json!({"spec": {"resources": {"requests": {"storage": size}}}}).to_string();
+    c.kubectl(&["patch", "pvc", volume, "-p", &request]).ok();
     patch_status(c, &format!("pvc/{volume}"), status);
     c.kubectl(&["patch", "pv", volume, "-p", &patch]).ok();
 }
