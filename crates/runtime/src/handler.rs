@@ -8,7 +8,7 @@ use cri::v1;
 
 use crate::error::{Context as _, Error, Result};
 use crate::host::Host;
-use crate::records::Layout;
+use crate::node::Node;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -21,8 +21,13 @@ pub struct OciRuntime {
 }
 
 impl OciRuntime {
-    pub fn new(layout: &Layout, program: &Path, systemd_cgroup: bool) -> OciRuntime {
-        let root = layout.state.join("oci").join(program.file_name().unwrap_or_default());
+    pub fn new(node: &Node, program: &Path, systemd_cgroup: bool) -> OciRuntime {
+        let root = node
+            .layout
+            .state
+            .join("oci")
+            .join(&node.host.boot_id)
+            .join(program.file_name().unwrap_or_default());
         OciRuntime { program: program.to_owned(), root, systemd_cgroup }
     }
 

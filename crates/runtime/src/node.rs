@@ -173,6 +173,12 @@ impl Node {
                 warn(linux::run_blocking(move || files::remove_with_mounts(&dir)).await);
             }
         }
+        for (boot_id, dir) in entries(&state.join("oci"))? {
+            if boot_id != self.host.boot_id {
+                warn(files::remove_tree(&dir));
+            }
+        }
+        files::create_dir(&state.join("oci").join(&self.host.boot_id), 0o711)?;
         for key in self.images.rootfs_keys() {
             if self.containers.get(key.split('-').next().unwrap_or_default()).is_err() {
                 warn(self.images.remove_rootfs(&key).await.map_err(Error::from));

@@ -10,7 +10,7 @@
 //!                    pause/       the bundle of the pause process, if there is one
 //! STATE/bundles/ID/config.json    the OCI spec, until the container has exited
 //!                  mounts/        ID-mapped volumes
-//! STATE/oci/PROGRAM/              the state of runc or crun
+//! STATE/oci/BOOT_ID/PROGRAM/      the state of runc or crun, whose PIDs mean nothing after a reboot
 //! ```
 //!
 //! Nothing is synced while a pod starts: after a power cut the pod is gone anyway. A container's files are

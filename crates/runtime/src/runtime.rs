@@ -1,6 +1,7 @@
 //! Starts, runs and tears down the runtime.
 
 use std::fs::{File, TryLockError};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,7 +123,8 @@ fn prepare(dir: &Path) -> Result<std::path::PathBuf> {
 }
 
 async fn lock(path: &Path) -> Result<File> {
-    let file = File::create(path).at("creating", path)?;
+    // Any user who can open it could lock it.
+    let file = File::options().append(true).create(true).mode(0o600).open(path).at("creating", path)?;
     // A child of the last runtime holds the lock between its fork and its exec.
     for _ in 0..50 {
         match file.try_lock() {

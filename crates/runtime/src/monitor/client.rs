@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -127,12 +128,12 @@ pub async fn spawn(layout: &Layout, monitor: &MonitorCommand) -> Result<(Connect
     files::optional(fs::remove_file(&path)).at("removing", &path)?;
     let socket = SocketPath::new(&path).at("creating", &path)?;
     let listener = std::os::unix::net::UnixListener::bind(&socket.path).at("creating", &path)?;
-    fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).at("creating", &path)?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).at("creating", &path)?;
     let mut connection = Connection::connect(layout).await.at("connecting to", &path)?;
     let mut child = command(monitor, super::SERVE)
         .stdin(OwnedFd::from(listener))
         .stdout(Stdio::null())
-        .stderr(File::options().append(true).create(true).open(&log).at("opening", &log)?)
+        .stderr(File::options().append(true).create(true).mode(0o600).open(&log).at("opening", &log)?)
         .spawn()
         .at("starting the container monitor", &monitor.program)?;
     let pid = child.id().unwrap_or_default();

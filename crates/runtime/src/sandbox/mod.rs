@@ -6,6 +6,7 @@ pub mod namespaces;
 mod pause;
 
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -64,6 +65,16 @@ pub fn check_selinux(options: Option<&v1::SeLinuxOption>, node: &Node) -> Result
     Ok(())
 }
 
+/// The OCI runtime enters the user namespace before it opens the container's root.
+fn check_searchable(dir: &Path) -> Result<()> {
+    let is_closed = |dir: &&Path| dir.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 == 0);
+    let Some(closed) = dir.ancestors().find(is_closed) else { return Ok(()) };
+    let closed = closed.display();
+    Err(Error::failed(format!(
+        "a pod with a user namespace must be able to pass through {closed}: chmod o+x it"
+    )))
+}
+
 impl Sandbox {
     fn new(node: &Node, id: &str, record: SandboxRecord, name: Option<Reservation>) -> Result<Sandbox> {
         let dir = node.layout.sandbox_state(id);
@@ -80,7 +91,7 @@ impl Sandbox {
             },
             pause: Arc::new(Task {
                 id: id.to_owned(),
-                oci: OciRuntime::new(&node.layout, Path::new(&record.program), record.systemd_cgroup),
+                oci: OciRuntime::new(node, Path::new(&record.program), record.systemd_cgroup),
                 bundle: dir.join("pause"),
                 record_dir: dir.join("pause"),
                 cgroup: CgroupName::new(parent, id, record.systemd_cgroup),
@@ -127,6 +138,9 @@ impl Sandbox {
         };
         let sandbox = Arc::new(Sandbox::new(&node, &crate::random_id(), record, Some(name))?);
         cgroup::check_parent(sandbox.cgroup_parent(), node.config.systemd_cgroup)?;
+        if sandbox.namespaces.id_mappings.is_some() {
+            [&node.layout.state, node.images.root()].into_iter().try_for_each(check_searchable)?;
+        }
         let settings = Settings::plan(&sandbox.record.config, &sandbox.namespaces, &node.host)?;
         if let Err(error) = sandbox.set_up(&node, settings).await {
             if let Err(error) = sandbox.clone().remove(node.clone()).await {

@@ -1,7 +1,7 @@
 //! The security context, as a process sees it.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
 use cri::v1::{self, NamespaceMode, security_profile::ProfileType};
 
@@ -80,6 +80,11 @@ async fn root_in_a_user_namespace_is_not_the_hosts() {
         let linux = config.linux.as_mut().unwrap();
         linux.security_context.get_or_insert_default().namespace_options = Some(options.clone());
         linux.sysctls = [("kernel.msgmax".into(), "4321".into())].into();
+        let chmod = |mode| fs::set_permissions(node.dir.path(), fs::Permissions::from_mode(mode)).unwrap();
+        chmod(0o700);
+        let error = node.client.run_pod_sandbox(config.clone(), "").await.unwrap_err().to_string();
+        assert!(error.contains("chmod o+x"), "{error}");
+        chmod(0o711);
         let pod = node.pod(config).await;
 
         let script = format!(
