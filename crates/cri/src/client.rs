@@ -122,11 +122,17 @@ impl Events {
     }
 }
 
-/// A stream of container exits from containerd's own event service.
-pub struct Exits(tonic::Streaming<events_v1::Envelope>);
+/// A stream of container exits.
+pub struct Exits(ExitSource);
+
+enum ExitSource {
+    /// containerd's own event service.
+    Containerd(tonic::Streaming<events_v1::Envelope>),
+    Cri(Events),
+}
 
 impl Exits {
-    /// Waits until a container exits. Returns false when containerd closed the stream. Exits of exec
+    /// Waits until a container exits. Returns false when the runtime closed the stream. Exits of exec
     /// processes are ignored.
     pub async fn next(&mut self) -> Result<bool, Error> {
         let fail = |s: tonic::Status| Error::Call {
@@ -134,7 +140,18 @@ impl Exits {
             code: s.code(),
             message: s.message().to_owned(),
         };
-        while let Some(envelope) = self.0.message().await.map_err(fail)? {
+        let envelopes = match &mut self.0 {
+            ExitSource::Containerd(envelopes) => envelopes,
+            ExitSource::Cri(events) => {
+                while let Some(event) = events.next().await? {
+                    if event.container_event_type() == v1::ContainerEventType::ContainerStoppedEvent {
+                        return Ok(true);
+                    }
+                }
+                return Ok(false);
+            }
+        };
+        while let Some(envelope) = envelopes.message().await.map_err(fail)? {
             let value = envelope.event.unwrap_or_default().value;
             let exit = events_v1::TaskExit::decode(value.as_slice()).unwrap_or_default();
             if exit.id == exit.container_id {
@@ -522,13 +539,16 @@ impl Client {
         Ok(Events(stream))
     }
 
-    /// Subscribes to container exits. Fails with runtimes other than containerd. The call has no timeout,
-    /// because containerd responds only at the first exit.
+    /// Subscribes to container exits. Fails with runtimes other than containerd and Corten's. The call has no
+    /// timeout, because containerd responds only at the first exit.
     pub async fn exits(&self) -> Result<Exits, Error> {
+        if self.version().await?.runtime_name == "corten" {
+            return Ok(Exits(ExitSource::Cri(self.events().await?)));
+        }
         let filters = vec!["topic==\"/tasks/exit\",namespace==\"k8s.io\"".to_owned()];
         let mut events = self.events.clone();
         match events.subscribe(events_v1::SubscribeRequest { filters }).await {
-            Ok(answer) => Ok(Exits(answer.into_inner())),
+            Ok(answer) => Ok(Exits(ExitSource::Containerd(answer.into_inner()))),
             Err(status) => Err(self.explain("Subscribe", status).await),
         }
     }
