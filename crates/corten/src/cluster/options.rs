@@ -109,7 +109,7 @@ pub struct NodeOptions {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_local_storage_path: Option<PathBuf>,
     /// The container runtime. Changing it restarts the node's pods [default: builtin; containerd on a node of
-    /// an earlier release, or with containerd drop-ins]
+    /// an earlier release, or with containerd drop-ins or gVisor]
     #[arg(long, value_name = "NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime: Option<ContainerRuntime>,

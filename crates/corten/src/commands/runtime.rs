@@ -40,7 +40,7 @@ pub struct Flags {
     /// How images become file systems [default: overlayfs, or native where that cannot be mounted]
     #[arg(long, value_name = "NAME", value_parser = ["overlayfs", "native"])]
     snapshotter: Option<String>,
-    /// Add a runtime handler for RuntimeClasses. runc, crun, nvidia and runsc are found on PATH
+    /// Add a runtime handler for RuntimeClasses. runc, crun and nvidia are found on PATH
     #[arg(long, value_name = "NAME=PROGRAM")]
     runtime_handler: Vec<String>,
     /// The runtime handler of pods without a RuntimeClass [default: crun, or else runc]
@@ -57,7 +57,7 @@ pub struct Flags {
 fn config(flags: &Flags) -> Result<runtime::Config> {
     let (runtime_handler, default_runtime) = (flags.runtime_handler.clone(), flags.default_runtime.clone());
     let node = NodeOptions { runtime_handler, default_runtime, ..NodeOptions::default() };
-    let handlers = handlers::find(&node)?;
+    let handlers = handlers::find_for_builtin(&node)?;
     let requested = handlers::requested_default(&node, |name| handlers.contains_key(name))?;
     let default = requested.map_or(handlers::fastest(&handlers), |name| handlers.get(name));
     let absolute = |path: &PathBuf| std::path::absolute(path).with_context(|| format!("resolving {path:?}"));

@@ -100,6 +100,8 @@ fn a_cluster_starts_on_a_full_disk_and_over_files_that_were_left_empty() {
     c.up().ok();
     assert!(!lease.exists());
     c.kubectl(&["delete", "pod", "p"]).ok();
-    assert!(!record.exists());
+    eventually("the sandbox is disconnected", || {
+        if record.exists() { Err("its record exists") } else { Ok(()) }
+    });
     c.corten(&["down"], &[]).ok();
 }

@@ -13,6 +13,7 @@ mod plugins;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -57,13 +58,14 @@ fn file_error<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(std::io::E
 pub struct Network {
     config: Config,
     attachments: Attachments,
-    /// Held while the table of host ports is computed and written.
-    host_ports: Mutex<()>,
+    /// The sandboxes that have lost their host ports, and still have a record. This is not stored, because a
+    /// full disk must not keep a pod. The lock is held while the table is computed and written.
+    leaving: Mutex<BTreeSet<String>>,
 }
 
 impl Network {
     pub fn new(config: Config) -> Network {
-        Network { attachments: Attachments::new(&config.state_dir), host_ports: Mutex::default(), config }
+        Network { attachments: Attachments::new(&config.state_dir), leaving: Mutex::default(), config }
     }
 
     /// Why pods cannot be connected yet.
@@ -148,15 +150,15 @@ impl Network {
 
     /// Writes the table of all host ports, without those of `leaving`.
     async fn write_host_ports(&self, network: &BridgeNetwork, leaving: Option<&str>) -> Result<(), Error> {
-        let _turn = self.host_ports.lock().await;
+        let mut left = self.leaving.lock().await;
+        left.extend(leaving.map(str::to_owned));
         let mut all = self.attachments.list();
-        all.retain(|(_, it)| it.network.as_bridge().is_some_and(|other| other.bridge == network.bridge));
-        let (gone, staying): (Vec<_>, Vec<_>) = all.into_iter().partition(|(id, _)| Some(&**id) == leaving);
-        let pods = staying.iter().map(|(_, pod)| (&pod.ips[..], &pod.ports[..]));
-        host_ports::write(&network.bridge, &host_ports::plan(pods)).await?;
-        // Before the next writer reads the files, or it would bring these ports back.
-        gone.into_iter()
-            .try_for_each(|(id, pod)| self.attachments.save(&id, &Attachment { ports: Vec::new(), ..pod }))
+        left.retain(|id| all.iter().any(|(known, _)| known == id));
+        let is_on_bridge =
+            |pod: &Attachment| pod.network.as_bridge().is_some_and(|it| it.bridge == network.bridge);
+        all.retain(|(id, pod)| !left.contains(id) && is_on_bridge(pod));
+        let pods = all.iter().map(|(_, pod)| (&pod.ips[..], &pod.ports[..]));
+        host_ports::write(&network.bridge, &host_ports::plan(pods)).await
     }
 }
 

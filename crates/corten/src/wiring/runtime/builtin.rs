@@ -41,7 +41,7 @@ pub fn snapshotter(name: Option<&str>) -> Option<Snapshotter> {
 /// The configuration without the settings that can be wrong, so that a mistake never blocks a teardown.
 pub fn base_config(directory: &Directory, settings: &Settings) -> runtime::Config {
     let root = directory.builtin_runtime();
-    let handlers = handlers::find(&settings.node).unwrap_or_default();
+    let handlers = handlers::find_for_builtin(&settings.node).unwrap_or_default();
     let conf_dir = if settings.has_own_pod_network() { directory.cni() } else { "/etc/cni/net.d".into() };
     runtime::Config {
         root: root.join("pods"),
@@ -69,7 +69,7 @@ pub fn check(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> R
              use --runtime containerd, or --reset {flag}"
         );
     }
-    let handlers = handlers::find(node)?;
+    let handlers = handlers::find_for_builtin(node)?;
     handlers::requested_default(node, |name| handlers.contains_key(name))?;
     let (_, exposure) = registries::load(directory, node, mirrors)?;
     let drop_ins = Vec::from_iter(drop_in_files(directory)?.iter().map(|file| file.display().to_string()));
@@ -80,7 +80,14 @@ pub fn check(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> R
             "start with --runtime containerd, or remove them; --runtime-handler adds an OCI runtime",
         )
     });
-    Ok(exposure.into_iter().chain(unused).collect())
+    let gvisor = handlers::has_gvisor().then(|| {
+        Problem::warning(
+            "runtime handler runsc",
+            "the built-in runtime cannot run gVisor",
+            "start with --runtime containerd",
+        )
+    });
+    Ok(exposure.into_iter().chain(unused).chain(gvisor).collect())
 }
 
 /// Starts the runtime, and returns its client and its images.
@@ -115,6 +122,13 @@ pub async fn start(
             "snapshotter",
             "overlayfs is not in use; the snapshotter native copies an image for each container",
             "put the data directory on ext4, XFS or btrfs (in a container: on a volume)",
+        ));
+    }
+    if !settings.has_own_pod_network() && preflight::cni_directory().is_none() {
+        problems.push(Problem::warning(
+            preflight::CNI,
+            "the reference plugins are not installed; flannel and others call them",
+            preflight::install_command(preflight::PackageManager::of_machine(), &[preflight::CNI]),
         ));
     }
     problems.iter().for_each(|problem| Problems::of(directory).report(problem));

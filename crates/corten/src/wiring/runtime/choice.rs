@@ -5,15 +5,21 @@ use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::{ContainerRuntime, NodeOptions};
 
-/// The runtime of a new node without `--runtime`: containerd if anything is set up for it.
+/// The runtime of a new node without `--runtime`: containerd if anything is set up for it, or needs it.
 pub fn default_for_new_node(directory: &Directory, node: &NodeOptions) -> ContainerRuntime {
     let has_files = directory.containerd().join("root").exists()
         || !drop_in_files(directory).is_ok_and(|all| all.is_empty());
-    plan_default(has_files, node)
+    plan_default(has_files || super::handlers::has_gvisor() || is_kernel_too_old(), node)
 }
 
-fn plan_default(has_containerd_files: bool, node: &NodeOptions) -> ContainerRuntime {
-    if has_containerd_files || containerd_flag(node).is_some() {
+/// The built-in runtime needs `openat2`, of Linux 5.6.
+fn is_kernel_too_old() -> bool {
+    use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+    openat2(CWD, "/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::empty()).is_err()
+}
+
+fn plan_default(machine_needs_containerd: bool, node: &NodeOptions) -> ContainerRuntime {
+    if machine_needs_containerd || containerd_flag(node).is_some() {
         ContainerRuntime::Containerd
     } else {
         ContainerRuntime::Builtin

@@ -16,12 +16,23 @@ use crate::wiring::node::Parts;
 
 /// The handlers that are looked for on `PATH`, with k3s's names, and their programs.
 const WELL_KNOWN: [(&str, &str); 3] =
-    [("crun", "crun"), ("nvidia", "nvidia-container-runtime"), ("runsc", "runsc")];
+    [("crun", "crun"), ("nvidia", "nvidia-container-runtime"), ("runsc", GVISOR)];
+const GVISOR: &str = "runsc";
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The programs of this node's handlers, by name.
 pub fn find(node: &NodeOptions) -> Result<BTreeMap<String, PathBuf>> {
     plan(&node.runtime_handler, |program| linux::program::find(program))
+}
+
+/// The same for the built-in runtime. gVisor is left out: it needs its shim to put a pod's containers into one
+/// sandbox.
+pub fn find_for_builtin(node: &NodeOptions) -> Result<BTreeMap<String, PathBuf>> {
+    plan(&node.runtime_handler, |program| linux::program::find(program).filter(|_| program != GVISOR))
+}
+
+pub fn has_gvisor() -> bool {
+    linux::program::find(GVISOR).is_some()
 }
 
 fn plan(flags: &[String], find: impl Fn(&Path) -> Option<PathBuf>) -> Result<BTreeMap<String, PathBuf>> {

@@ -144,8 +144,10 @@ pub fn create_classes(
     admin: client::Client,
     parts: &Parts,
 ) {
-    // Another runtime has its own handlers.
-    let own = handlers::find(&settings.node).ok().filter(|_| settings.container_runtime_endpoint.is_none());
+    // containerd 1 does not report its handlers.
+    let own = handlers::find(&settings.node)
+        .ok()
+        .filter(|_| settings.own_runtime() == Some(ContainerRuntime::Containerd));
     handlers::create_classes(own.unwrap_or_default().into_keys().collect(), nodes, admin, parts);
 }
 
