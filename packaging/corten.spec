@@ -11,12 +11,14 @@ License: Apache-2.0
 AutoReqProv: no
 Requires: glibc >= @GLIBC@
 Requires: libgcc_s.so.1()(64bit)
-Requires: (containerd or containerd.io or moby-containerd)
 Requires: (runc or containerd.io or moby-runc)
-Requires: (containernetworking-plugins or kubernetes-cni or cni-plugins)
 Requires: nftables
-Requires: (iptables or iptables-nft)
 Recommends: dbus
+Recommends: crun
+Recommends: (iptables or iptables-nft)
+# With less, dnf would remove them from a node that runs on containerd.
+Recommends: (containerd or containerd.io or moby-containerd)
+Recommends: (containernetworking-plugins or kubernetes-cni or cni-plugins)
 
 %description
 The store, the API server, the controllers, the scheduler, the kubelet, the

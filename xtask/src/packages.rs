@@ -30,7 +30,13 @@ const fn package(name: &'static str, programs: &'static [&'static str], why: &'s
     Package { name, programs, why }
 }
 
-/// The packages for a cluster with containers.
+/// The packages for a cluster on the built-in runtime.
+pub const BUILTIN_RUNTIME: &[Package] = &[
+    package("runc", &["runc"], "starts each container"),
+    package("nftables", &["nft"], "Service addresses and masquerading"),
+];
+
+/// The packages for a cluster on either runtime.
 pub const CLUSTER: &[Package] = &[
     package("containerd", &["containerd", "ctr"], "runs the containers"),
     package("runc", &["runc"], "starts each container"),

@@ -24,7 +24,11 @@ pub fn run(args: Vec<String>) -> Result<()> {
     let data = data_directory(&flags);
 
     step("packages", || {
-        packages::install(if sample { &[packages::CLUSTER, packages::SAMPLE] } else { &[packages::CLUSTER] })
+        packages::install(if sample {
+            &[packages::BUILTIN_RUNTIME, packages::SAMPLE]
+        } else {
+            &[packages::BUILTIN_RUNTIME]
+        })
     })?;
     step("build", || {
         let mut build = command("cargo", &["build", "--profile", "quick", "-p", "corten"]);

@@ -43,7 +43,7 @@ pub fn corten(program: &Program, prefix: &Path, zsh_completion: &str) -> Result<
     output(program.command(&["man"]).arg(&manual))?;
     ensure!(manual.join("corten.1").exists(), "`corten man` wrote no corten.1");
     run(command("gzip", &["-9n", "--"]).args(names(&manual)?).current_dir(&manual))?;
-    let more = "A node also needs containerd, runc, the CNI plugins, nftables and iptables.\n";
+    let more = "A node also needs nftables, and crun or runc.\n";
     documents(program, more, &prefix.join("share/doc/corten"))
 }
 
