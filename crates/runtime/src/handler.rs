@@ -37,6 +37,11 @@ impl OciRuntime {
         options
     }
 
+    /// Wrappers, such as NVIDIA's, edit the spec only at `create`, and would pass `run` on unchanged.
+    pub fn can_run_in_one_call(&self) -> bool {
+        self.program.file_name().is_some_and(|name| name == "runc" || name == "crun")
+    }
+
     /// Runs a command that starts no process.
     pub async fn run(&self, args: &[&str]) -> Result<()> {
         output(&self.program, &self.options(), args).await.map(drop)

@@ -92,7 +92,7 @@ impl Task {
         }
     }
 
-    /// Creates and starts the container with one call of the OCI runtime. After an error it has exited.
+    /// Creates and starts the container. After an error it has exited.
     pub async fn start(&self, node: &Node, tty: bool, stdin: bool, options: ContainerOptions) -> Result<()> {
         node.ensure_monitor().await?;
         let options = ContainerOptions {
@@ -100,7 +100,8 @@ impl Task {
             cgroup: self.cgroup.path.clone(),
             ..options
         };
-        let launch = self.launch_request(&["run", "--bundle", &self.bundle.to_string_lossy()], "init");
+        let mut launch = self.launch_request(&["run", "--bundle", &self.bundle.to_string_lossy()], "init");
+        launch.starts_separately = !self.oci.can_run_in_one_call();
         let request = Request::Launch(Box::new(Launch { tty, stdin, container: Some(options), ..launch }));
         self.state.send_modify(|state| state.is_launched = true);
         let reply = timeout(START_TIMEOUT, Connection::open(&node.layout, &request)).await;

@@ -29,6 +29,8 @@ pub struct Streams {
 pub struct Launcher {
     pub pid: i32,
     scratch: PathBuf,
+    /// After `create`: the arguments of the call that is still to come.
+    start: Option<Vec<OsString>>,
     streams: Streams,
     console: Option<(UnixListener, SocketPath)>,
 }
@@ -39,10 +41,19 @@ impl Launcher {
         let mut args: Vec<OsString> = vec![launch.program.clone().into()];
         args.extend(launch.options.iter().map(OsString::from));
         args.extend(["--log-format".into(), "json".into(), "--log".into(), scratch("log").into()]);
-        args.extend(launch.command.iter().map(OsString::from));
-        args.extend(["--detach".into(), "--pid-file".into(), scratch("pid").into()]);
+        let start = launch
+            .starts_separately
+            .then(|| [&args[..], &["start".into(), launch.id.clone().into()]].concat());
+        match &launch.command[..] {
+            [_, options @ ..] if start.is_some() => {
+                args.push("create".into());
+                args.extend(options.iter().map(OsString::from));
+            }
+            command => args.extend(command.iter().map(OsString::from).chain(["--detach".into()])),
+        }
+        args.extend(["--pid-file".into(), scratch("pid").into()]);
 
-        let null = File::options().read(true).write(true).open("/dev/null").context("opening /dev/null")?;
+        let null = open_null()?;
         let (mut ours, mut theirs, mut console) = (Streams::default(), Streams::default(), None);
         if launch.tty {
             let socket = SocketPath::new(&scratch("sock")).at("creating", &scratch("sock"))?;
@@ -59,7 +70,15 @@ impl Launcher {
         let stdio = [&theirs.stdin, &theirs.stdout, &theirs.stderr]
             .map(|fd| fd.as_ref().map_or(null.as_raw_fd(), OwnedFd::as_raw_fd));
         let pid = spawn(launch, args, stdio).at("starting", &launch.program)?;
-        Ok(Launcher { pid, scratch: launch.scratch.clone(), streams: ours, console })
+        Ok(Launcher { pid, scratch: launch.scratch.clone(), start, streams: ours, console })
+    }
+
+    /// Makes the next call, if there is one, after the last has succeeded.
+    pub fn spawn_next(&mut self, launch: &Launch) -> Result<bool> {
+        let Some(args) = self.start.take() else { return Ok(false) };
+        let null = open_null()?;
+        self.pid = spawn(launch, args, [null.as_raw_fd(); 3]).at("starting", &launch.program)?;
+        Ok(true)
     }
 
     /// The PID of the process, once the OCI runtime has exited with `code`.
@@ -95,6 +114,10 @@ impl Drop for Launcher {
             let _ = fs::remove_file(self.scratch.with_extension(extension));
         }
     }
+}
+
+fn open_null() -> Result<File> {
+    File::options().read(true).write(true).open("/dev/null").context("opening /dev/null")
 }
 
 /// The read end and the write end.

@@ -87,6 +87,10 @@ impl Process {
     /// so the OCI runtime's own errors stay out of the log.
     pub fn adopt(&mut self, code: i32, epoll: &Rc<Epoll>, key: u64) -> Option<Start> {
         let mut launcher = self.launcher.take()?;
+        if code == 0 && launcher.spawn_next(&self.launch).inspect_err(|error| self.fail(error)).ok()? {
+            self.launcher = Some(launcher);
+            return None;
+        }
         let pid = launcher.process_id(code).inspect_err(|error| self.fail(error)).ok()?;
         let streams = launcher.take_streams().inspect_err(|error| {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);

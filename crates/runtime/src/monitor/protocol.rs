@@ -62,6 +62,9 @@ pub struct Launch {
     pub options: Vec<String>,
     /// `run` or `exec`, with its options. The monitor adds those for the PID file and the console, and the ID.
     pub command: Vec<String>,
+    /// `create` takes the place of `run`, and `start` follows it.
+    #[serde(default)]
+    pub starts_separately: bool,
     /// With various extensions, the path of temporary files. The monitor removes them, `.json` included.
     pub scratch: PathBuf,
     pub tty: bool,
@@ -146,7 +149,8 @@ mod tests {
     fn version_1_is_unchanged() {
         let requests = concat!(
             r#"[{"type":"Watch"},{"type":"Launch","id":"c","program":"/runc","options":["--root","/r"],"#,
-            r#""command":["run"],"scratch":"/b/init","tty":false,"stdin":true,"container":{"record_dir":"/c","#,
+            r#""command":["run"],"starts_separately":false,"#,
+            r#""scratch":"/b/init","tty":false,"stdin":true,"container":{"record_dir":"/c","#,
             r#""log":"/0.log","cgroup":"/pod/c","stdin_once":true,"shares_pids":false},"#,
             r#""kill_on_disconnect":false,"oom_score_adj":null},"#,
             r#"{"type":"Attach","id":"c"},{"type":"Signal","id":"c","signal":15},"#,

@@ -216,12 +216,15 @@ async fn import_with_volume(node: &Fixture) {
 
 /// crun does not set the score of an exec process. This OCI runtime fails unless it has been given the score.
 #[tokio::test]
-async fn an_exec_process_does_not_keep_the_monitors_oom_score() {
+async fn a_wrapper_sees_create_and_the_containers_oom_score() {
     let Some(mut node) = Fixture::new().await else { return };
     let wait =
         "timeout 30 sh -c \"until grep -qx 777 /proc/$$/oom_score_adj; do sleep 0.02; done\" || exit 1";
     let runc = linux::program::find("runc").unwrap();
-    let script = format!("case \"$*\" in *' exec '*) {wait};; esac; exec {} \"$@\"", runc.display());
+    let script = format!(
+        "echo \"$*\" >>$0.calls; case \"$*\" in *' exec '*) {wait};; esac; exec {} \"$@\"",
+        runc.display()
+    );
     crate::fixture::write_program(&node.path("wrapper"), &script);
     node.stop_runtime().await;
     node.config.default_handler = node.path("wrapper");
@@ -232,5 +235,12 @@ async fn an_exec_process_does_not_keep_the_monitors_oom_score() {
         Some(v1::LinuxContainerResources { oom_score_adj: 777, ..Default::default() });
     let id = node.start(&pod, config).await;
     assert_eq!(node.exec(&id, "cat /proc/self/oom_score_adj").await, "777\n");
+    let calls = fs::read_to_string(node.path("wrapper.calls")).unwrap();
+    let commands = calls.lines().map(|call| call.split(' ').nth(6).unwrap());
+    assert_eq!(Vec::from_iter(commands), ["create", "start", "exec"]);
+    assert_eq!(
+        node.output(&pod, v1::ContainerConfig { tty: true, ..container("short", "echo hi") }).await,
+        ["hi"]
+    );
     node.finish().await;
 }

@@ -329,9 +329,9 @@ impl Monitor {
     }
 
     fn adopt(&mut self, key: u64, launcher_code: i32) {
-        let launched = self.launch_times.remove(&key);
         let Some(process) = self.processes.get_mut(&key) else { return };
         let Some(start) = process.adopt(launcher_code, &self.epoll, key) else { return };
+        let launched = self.launch_times.remove(&key);
         if let Some((code, _)) = self.early_exits.remove(&start.pid).filter(|(_, at)| Some(*at) >= launched) {
             process.exited(code, &self.cgroups);
         }
