@@ -67,12 +67,14 @@ pub async fn features(program: &Path, host: &Host) -> v1::RuntimeHandlerFeatures
     let lists = |list: &serde_json::Value, name: &str| {
         list.as_array().is_some_and(|all| all.iter().any(|it| it == name))
     };
-    // crun has the command since 1.8.6, and user namespaces since long before.
-    let is_crun = program.file_name().is_some_and(|name| name == "crun");
+    // The crun of Debian 12 has both features, but not the command.
+    let is_crun_1_8 = report.is_null()
+        && output(program, &[], &["--version"]).await.is_ok_and(|text| text.starts_with(b"crun version 1.8"));
     v1::RuntimeHandlerFeatures {
-        recursive_read_only_mounts: host.has_mount_setattr && lists(&report["mountOptions"], "rro"),
+        recursive_read_only_mounts: host.has_mount_setattr
+            && (is_crun_1_8 || lists(&report["mountOptions"], "rro")),
         user_namespaces: host.has_mount_setattr
             && host.has_user_namespaces
-            && (is_crun || lists(&report["linux"]["namespaces"], "user")),
+            && (is_crun_1_8 || lists(&report["linux"]["namespaces"], "user")),
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use linux::cgroup::Cgroups;
 use nix::sys::epoll::Epoll;
 use nix::sys::signal::{Signal, kill, killpg};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getpgid, getpgrp};
 use rustix::io::Errno;
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::time::Instant;
@@ -148,7 +148,10 @@ impl Process {
     /// What happens to an exec process whose client is gone.
     pub fn abandon(&mut self) {
         if let Some(pid) = self.pid.map(Pid::from_raw).filter(|_| self.launch.kill_on_disconnect) {
-            let _ = killpg(pid, Signal::SIGKILL);
+            // With crun the leader of its group is a process that has already exited.
+            if let Some(group) = getpgid(Some(pid)).ok().filter(|group| *group != getpgrp()) {
+                let _ = killpg(group, Signal::SIGKILL);
+            }
             let _ = kill(pid, Signal::SIGKILL);
         }
         self.closes_stdin = true;
