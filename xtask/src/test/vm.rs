@@ -3,9 +3,12 @@
 //! The machine is emulated (`tests/vm/testvm`) and slow, so no step asserts a time. Each step sets up the cluster that it
 //! needs, so any of them can be run alone.
 
+mod bare_cluster;
 mod cluster;
 mod guest;
+mod isolation;
 mod kubeadm;
+mod nfs;
 mod policy;
 mod proxy;
 mod removal;
@@ -41,6 +44,10 @@ const STEPS: &[Step] = &[
     ("upgrade", "pods, objects and a volume of the previous release stay", upgrade::from_previous_release),
     ("down", "no new cluster follows `down --purge`", removal::down),
     ("remove", "removing the package removes the service and keeps volumes", removal::remove_package),
+    // These follow the steps that look for leftovers, since their servers and runtimes have files of their own.
+    ("nfs", "NFS volumes are mounted, and a silent server does not hold up a purge", nfs::volumes),
+    ("resources", "OOM scores, huge pages and LimitedSwap", isolation::resources),
+    ("userns", "pods get user namespaces of their own under containerd 2", isolation::user_namespaces),
     ("kubeadm", "upstream's kubeadm and Corten's work with their defaults", kubeadm::with_defaults),
 ];
 
