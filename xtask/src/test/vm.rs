@@ -4,6 +4,7 @@
 //! needs, so any of them can be run alone.
 
 mod bare_cluster;
+mod builtin_runtime;
 mod cluster;
 mod guest;
 mod isolation;
@@ -11,6 +12,7 @@ mod kubeadm;
 mod nfs;
 mod policy;
 mod proxy;
+mod pulls;
 mod removal;
 mod service;
 mod shutdown;
@@ -48,14 +50,23 @@ const STEPS: &[Step] = &[
     ("nfs", "NFS volumes are mounted, and a silent server does not hold up a purge", nfs::volumes),
     ("resources", "OOM scores, huge pages and LimitedSwap", isolation::resources),
     ("userns", "pods get user namespaces of their own under containerd 2", isolation::user_namespaces),
+    ("rt-systemd", "the built-in runtime: limits, restart and reboot", builtin_runtime::with_systemd_driver),
+    ("rt-cgroupfs", "the same with the cgroupfs driver", builtin_runtime::with_cgroupfs_driver),
+    (
+        "rt-confine",
+        "the built-in runtime enforces AppArmor and user namespaces",
+        builtin_runtime::confinement,
+    ),
+    ("rt-pulls", "after a power cut during a pull, an image is absent or whole", pulls::power_cuts),
     ("kubeadm", "upstream's kubeadm and Corten's work with their defaults", kubeadm::with_defaults),
 ];
 
 const USAGE: &str = "\
-cargo xtask test --vm [--program FILE] [--previous FILE] [STEP...]
+cargo xtask test --vm [--program FILE] [--previous FILE] [--runtime NAME] [STEP...]
 
   --program FILE    test this corten instead of building one with the profile ci
   --previous FILE   upgrade from this corten instead of building the previous release
+  --runtime NAME    run the guestbook on this container runtime instead of the default
 
 Without steps, all run in a new guest. Named steps use the guest that an earlier run has left.
 TESTVMS is the directory for images and guests (default: target/vms).
@@ -73,6 +84,7 @@ struct Scenario {
 struct Options {
     program: Option<PathBuf>,
     previous: Option<PathBuf>,
+    runtime: Option<String>,
     steps: Vec<String>,
 }
 
@@ -86,6 +98,7 @@ impl Options {
                 "--vm" => {}
                 "--program" => options.program = Some(file()?),
                 "--previous" => options.previous = Some(file()?),
+                "--runtime" => options.runtime = Some(args.next().context("--runtime needs a name")?.clone()),
                 name if STEPS.iter().any(|step| step.0 == name) => options.steps.push(arg.clone()),
                 other => bail!("{other} is neither a flag nor a step\n\n{}", help()),
             }
@@ -112,7 +125,12 @@ pub fn run(args: &[String]) -> Result<()> {
     let work = target().join("vm-test");
     let files = work.join("files");
     let manifests = files.join("manifests");
-    let scenario = Scenario { guest: Guest::new(&work), program, manifests, previous: options.previous };
+    let scenario = Scenario {
+        guest: Guest::new(&work, options.runtime),
+        program,
+        manifests,
+        previous: options.previous,
+    };
     let (guest, all) = (&scenario.guest, options.steps.is_empty());
     step("the guest", || {
         if all {
@@ -185,7 +203,7 @@ mod tests {
     fn steps_are_chosen_by_name() {
         let parse = |line: &str| Options::parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
         let expected =
-            Options { program: Some("a".into()), previous: None, steps: vec!["reboot".to_owned()] };
+            Options { program: Some("a".into()), steps: vec!["reboot".to_owned()], ..Options::default() };
         assert_eq!(parse("--vm reboot --program a").unwrap(), expected);
         assert!(parse("--vm boot").unwrap_err().to_string().contains("power-cut"));
         assert!(parse("--vm --previous").unwrap_err().to_string().contains("needs a file"));

@@ -20,7 +20,8 @@ pub fn ensure_running(guest: &Guest) -> Result<()> {
         if guest.sh(&format!("test -e {DATA}/cluster.json")).is_err() {
             guest.sh(&format!("mkdir -p {DATA}; cp -r {FILES}/images {FILES}/manifests {DATA}"))?;
         }
-        guest.sh("corten install")?;
+        let flag = guest.runtime.as_ref().map(|name| format!("--runtime {name}")).unwrap_or_default();
+        guest.sh(&format!("corten install {flag}"))?;
     }
     wait_for_pods(guest)
 }
@@ -40,7 +41,8 @@ pub fn ensure_driver(guest: &Guest, driver: &str) -> Result<()> {
 /// one at the same address, and at its next start takes the sandbox for dead. Such pods are started anew.
 pub fn ensure_one_shim_per_pod(guest: &Guest) -> Result<()> {
     for _ in 0..3 {
-        if guest.sh("pgrep -cx containerd-shim")? == PODS.to_string() {
+        // The built-in runtime has none.
+        if [0, PODS].contains(&guest.sh("pgrep -cx containerd-shim || true")?.parse()?) {
             return Ok(());
         }
         println!("    containerd has started a second shim for a pod; starting the pods again");
@@ -53,7 +55,7 @@ pub fn ensure_one_shim_per_pod(guest: &Guest) -> Result<()> {
 /// As the witness's cgroup shows it.
 pub fn cgroup_driver(guest: &Guest) -> Result<&'static str> {
     let cgroup = guest.sh("cat /proc/$(pgrep -xf 'sleep 1000000')/cgroup")?;
-    Ok(if cgroup.ends_with(".scope") { "systemd" } else { "cgroupfs" })
+    Ok(if cgroup.contains(".scope") { "systemd" } else { "cgroupfs" })
 }
 
 /// After a boot the API has the statuses from before it, so the processes themselves are asked too.

@@ -21,12 +21,14 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 pub struct Guest {
     machines: PathBuf,
     work: PathBuf,
+    /// The container runtime of a new guestbook cluster, if not the default.
+    pub runtime: Option<String>,
 }
 
 impl Guest {
-    pub fn new(work: &Path) -> Guest {
+    pub fn new(work: &Path, runtime: Option<String>) -> Guest {
         let machines = std::env::var_os("TESTVMS").map_or_else(|| target().join("vms"), PathBuf::from);
-        Guest { machines, work: work.to_owned() }
+        Guest { machines, work: work.to_owned(), runtime }
     }
 
     fn testvm(&self, args: &[&str]) -> Command {

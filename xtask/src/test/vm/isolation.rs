@@ -59,7 +59,7 @@ fn check_swap(guest: &Guest) -> Result<()> {
 pub fn user_namespaces(Scenario { guest, .. }: &Scenario) -> Result<()> {
     // Debian 13's containerd and runc cannot map the IDs of mounts.
     let path = "PATH=/opt/unstable/usr/bin:/opt/unstable/usr/sbin:$PATH";
-    bare::start(guest, &format!("{path} corten up --detach"))?;
+    bare::start(guest, &format!("{path} corten up --detach --runtime containerd"))?;
     check_user_namespaces(guest)?;
     guest.sh(&format!("{path} corten down --grace-period 0"))?;
     bare::remove(guest)
@@ -70,7 +70,7 @@ pub fn check_user_namespaces(guest: &Guest) -> Result<()> {
     bare::create(guest, "user-namespaces.yaml", &["first", "second"])?;
     let mut ranges = Vec::new();
     for (pod, process) in [("first", "sleep 3601"), ("second", "sleep 3602")] {
-        let on_node: u32 = guest.sh(&format!("ps -o uid= -p $(pgrep -xf '{process}')"))?.parse()?;
+        let on_node: u32 = guest.sh(&format!("stat -c %u /proc/$(pgrep -xf '{process}')"))?.parse()?;
         expect(guest, pod, "id -u; xargs </proc/self/uid_map", &format!("0\n0 {on_node} 65536"))?;
         ranges.push(on_node);
     }

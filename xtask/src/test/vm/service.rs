@@ -10,6 +10,8 @@ use crate::packaging::COMPONENTS;
 /// What `machine-state` printed before the first cluster.
 pub const BASELINE: &str = "/root/baseline";
 
+pub const CRASH: &str = "systemctl kill --kill-whom=main --signal=KILL corten";
+
 pub fn run_installer(guest: &Guest) -> Result<String> {
     guest.sh(&format!("sh {FILES}/packages/install.sh {FILES}/packages"))
 }
@@ -72,7 +74,7 @@ pub fn create_hogs(guest: &Guest) -> Result<()> {
     guest.kubectl(&["create", "--validate=false", "-f", "tests/vm/limits.yaml"]).map(drop)
 }
 
-fn ensure_limits(guest: &Guest) -> Result<()> {
+pub fn ensure_limits(guest: &Guest) -> Result<()> {
     create_hogs(guest)?;
     let ended = eventually("the memory hog has ended", || {
         let path = "jsonpath={.status.containerStatuses[0].state.terminated['exitCode','reason']}";
@@ -83,7 +85,9 @@ fn ensure_limits(guest: &Guest) -> Result<()> {
     ensure!(ended == "137 OOMKilled", "the memory hog ended with {ended}");
     let cgroup = eventually("the CPU hog is throttled", || {
         guest.sh("cd /sys/fs/cgroup$(cut -d: -f3 /proc/$(pgrep -xf 'sh -c while.*')/cgroup)
-                  grep -q '^nr_throttled [1-9]' cpu.stat; pwd")
+                  # crun has a cgroup of its own inside the scope.
+                  [ ${PWD##*/} != container ] || cd ..
+                  grep -qs '^nr_throttled [1-9]' cpu.stat container/cpu.stat; pwd")
     })?;
     // The container's cgroup is the runtime's work, and the pod's above it the kubelet's.
     for directory in [cgroup.clone(), format!("{cgroup}/..")] {
@@ -95,25 +99,29 @@ fn ensure_limits(guest: &Guest) -> Result<()> {
 
 pub fn restart(Scenario { guest, .. }: &Scenario) -> Result<()> {
     cluster::ensure_running(guest)?;
-    let crash = "systemctl kill --kill-whom=main --signal=KILL corten";
     let upgrade = format!("sh {FILES}/packages/install.sh {FILES}/packages");
-    ensure_restarts_keep_containers(guest, &["corten restart", crash, &upgrade])
+    ensure_restarts_keep_containers(guest, &["corten restart", CRASH, &upgrade])
 }
 
 fn ensure_restarts_keep_containers(guest: &Guest, scripts: &[&str]) -> Result<()> {
     cluster::ensure_one_shim_per_pod(guest)?;
     let containers = Containers::of(guest)?;
-    let main_process = || guest.sh("systemctl is-active --quiet corten; systemctl show corten -P MainPID");
     for script in scripts {
-        let old = main_process()?;
-        guest.sh(script)?;
-        eventually(&format!("`{script}` has led to a new process"), || {
-            ensure!(main_process()? != old, "it is still process {old}");
-            Ok(())
-        })?;
+        replace_main_process(guest, script)?;
         containers.ensure_unchanged(guest, &format!("`{script}`"))?;
     }
     Ok(())
+}
+
+/// Runs a script that ends the service's process, and waits until another is ready.
+pub fn replace_main_process(guest: &Guest, script: &str) -> Result<()> {
+    let main_process = || guest.sh("systemctl is-active --quiet corten; systemctl show corten -P MainPID");
+    let old = main_process()?;
+    guest.sh(script)?;
+    eventually(&format!("`{script}` has led to a new process"), || {
+        ensure!(main_process()? != old, "it is still process {old}");
+        Ok(())
+    })
 }
 
 pub fn stop(Scenario { guest, .. }: &Scenario) -> Result<()> {

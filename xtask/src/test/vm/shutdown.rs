@@ -8,12 +8,18 @@ use super::guest::{Guest, eventually};
 
 pub fn reboot(Scenario { guest, .. }: &Scenario) -> Result<()> {
     cluster::ensure_running(guest)?;
+    reboot_with(guest, || cluster::wait_for_pods(guest))
+}
+
+/// Reboots a cluster that has the witness pod.
+pub fn reboot_with(guest: &Guest, wait_for_pods: impl Fn() -> Result<()>) -> Result<()> {
     let boot = guest.sh("cat /proc/sys/kernel/random/boot_id")?;
     cluster::in_witness(guest, "rm -f /data/pre-stop")?;
     let cursor = guest.sh("journalctl --quiet --lines 0 --show-cursor | sed 's/^-- cursor: //'")?;
     let console_length = guest.console()?.len();
     guest.reboot()?;
     wait_for_the_service(guest)?;
+    wait_for_pods()?;
 
     let hooks = cluster::in_witness(guest, "cat /data/pre-stop || true")?;
     ensure!(hooks.contains(&boot), "preStop did not run before the reboot");
@@ -36,7 +42,8 @@ fn is_about_a_leftover(line: &str) -> bool {
         "SIGKILL to PID",
         "Stopping timed out",
         "inhibitor timeout",
-    ]) || has(&["cri-containerd", "libcontainer"]) && has(&["Stopping", "stop running", "stop job"])
+    ]) || has(&["cri-containerd", "libcontainer", "libcrun"])
+        && has(&["Stopping", "stop running", "stop job"])
 }
 
 pub fn power_cut(Scenario { guest, .. }: &Scenario) -> Result<()> {
@@ -45,12 +52,12 @@ pub fn power_cut(Scenario { guest, .. }: &Scenario) -> Result<()> {
     guest.cut_power()?;
     guest.start()?;
     wait_for_the_service(guest)?;
+    cluster::wait_for_pods(guest)?;
     marker.ensure_in_cluster(guest)
 }
 
-fn wait_for_the_service(guest: &Guest) -> Result<()> {
-    eventually("the service has started by itself", || guest.sh("systemctl is-active corten"))?;
-    cluster::wait_for_pods(guest)
+pub fn wait_for_the_service(guest: &Guest) -> Result<()> {
+    eventually("the service has started by itself", || guest.sh("systemctl is-active corten")).map(drop)
 }
 
 #[cfg(test)]
