@@ -257,6 +257,11 @@ impl Directory {
         // Accessible only to root, even if they already exist. containerd leaves images world-readable, and
         // older versions also the volumes that images declare, where a pod can place a setuid-root program.
         for directory in [self.containerd(), self.images(), self.logs(), self.state()] {
+            // A running node has opened it for user namespaces, and has closed what is in it.
+            let is_passable = directory.metadata().is_ok_and(|it| it.mode() & 0o777 == 0o711);
+            if is_passable && directory == self.containerd() {
+                continue;
+            }
             std::fs::create_dir_all(&directory)
                 .and_then(|()| std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o700)))
                 .with_context(|| format!("creating the directory {}", directory.display()))?;

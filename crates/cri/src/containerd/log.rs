@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ const PERIOD: Duration = Duration::from_secs(60);
 /// Opens the log in append mode, so that the writer continues at the start after a truncation.
 pub(super) async fn open(path: &Path) -> io::Result<File> {
     trim(path).await;
-    File::options().create(true).append(true).open(path)
+    File::options().create(true).append(true).mode(0o600).open(path)
 }
 
 /// Rotates the log as needed while `work` runs.
@@ -46,7 +47,12 @@ async fn trim(path: &Path) {
 async fn copy_to_backup(path: &Path) -> io::Result<()> {
     // The log can have any size after containerd ran unsupervised.
     let mut end = last(path, 2 * MAX_SIZE)?;
-    let mut copy = File::create(path.with_extension("log.1"))?;
+    let mut copy = File::options()
+        .create(true)
+        .write(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path.with_extension("log.1"))?;
     while io::copy(&mut end.by_ref().take(CHUNK_SIZE), &mut copy)? == CHUNK_SIZE {
         tokio::task::yield_now().await;
     }

@@ -7,6 +7,7 @@ mod choice;
 mod cni_directories;
 mod cni_file;
 mod config;
+mod containerd_access;
 mod external_runtime;
 pub mod handlers;
 mod registries;
@@ -179,6 +180,12 @@ pub async fn import_images(directory: &Directory, settings: &Settings, runtime: 
         }
     };
     handle.ready().await.context("starting containerd")?;
+    let version = client.version().await?.runtime_version;
+    if let Err(error) = containerd_access::open_for_user_namespaces(&directory.containerd(), &version) {
+        tracing::warn!(
+            "pods with user namespaces will not start: setting the modes in containerd's directory: {error}"
+        );
+    }
     let images = Images::new(config);
     if config.sandbox_image == PAUSE && client.image_status(PAUSE).await?.is_none() {
         let file = directory.containerd().join("pause.tar");
