@@ -45,7 +45,7 @@ fn checked(id: i64) -> Result<u32> {
         .ok_or_else(|| Error::invalid(format!("the user or group ID {id} is not between 0 and {}", i32::MAX)))
 }
 
-/// A number is an ID, even if somebody has it as a name: `runAsNonRoot` relies on that.
+/// A number is an ID, even if a user has it as a name: `runAsNonRoot` relies on that.
 fn number(text: &str) -> Option<Result<u32>> {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
