@@ -218,7 +218,7 @@ impl Kubelet {
         let until = stop.clone();
         tasks.spawn(async move { services.run(until).await });
         tasks.spawn(crate::plugins::run(context.clone(), stop.clone()));
-        tasks.spawn(crate::csi::run(context.clone(), pods.clone(), stop.clone()));
+        tasks.spawn(crate::csi::run(context.clone(), stop.clone()));
         tasks.spawn(crate::devices::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(pleg::run(context.clone(), pods.clone(), stop.clone()));
         tasks.spawn(crate::log_rotation::run(context.clone(), pods.clone(), stop.clone()));

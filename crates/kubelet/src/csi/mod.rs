@@ -32,7 +32,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::context::Context;
-use crate::pods::Pods;
 use crate::volumes::setup::is_mounted;
 use attachment::InUse;
 use layout::{Layout, Target, VolumeId};
@@ -210,7 +209,7 @@ pub fn want(context: &Arc<Context>, request: Arc<Request>) {
 }
 
 /// Starts the tasks of the reconstructed volumes, and stops all tasks at `stop`.
-pub async fn run(context: Arc<Context>, _pods: Pods, stop: CancellationToken) {
+pub async fn run(context: Arc<Context>, stop: CancellationToken) {
     let csi = &context.csi;
     let _stop_tasks = csi.stop.clone().drop_guard();
     attachment::follow_node(&context);

@@ -53,6 +53,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_node_of_an_earlier_release_keeps_containerd_until_it_is_told_otherwise() {
+        let ranges = crate::cluster::ranges::plan(None, None, &[]).unwrap();
+        let kept: Settings = tree::from_value(tree::json!({
+            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "none",
+            "advertiseAddress": "192.0.2.1", "ranges": ranges,
+        }))
+        .unwrap();
+        let directory = Directory::new("/nowhere".as_ref()).unwrap();
+        for (runtime, endpoint, expect) in [
+            (None, None, Some(ContainerRuntime::Containerd)),
+            (Some(ContainerRuntime::Builtin), None, Some(ContainerRuntime::Builtin)),
+            (None, Some("unix:///run/crio/crio.sock"), None),
+        ] {
+            let flags = NodeOptions { runtime, ..NodeOptions::default() };
+            assert_eq!(expected(&directory, Some(&kept), &flags, endpoint), expect);
+        }
+    }
+
+    #[test]
     fn a_node_that_is_set_up_for_containerd_gets_it() {
         let node = |snapshotter: &str, pause_image: &str| NodeOptions {
             snapshotter: Some(snapshotter.into()),
