@@ -204,7 +204,10 @@ mod tests {
                 "error: ctr: not installed; it imports images\n  fix: sudo apk add containerd-ctr",
             ),
         ] {
-            let wanted = preflight::required(true).find(|wanted| wanted.program == program).unwrap();
+            let wanted = preflight::required(Some(crate::cluster::options::ContainerRuntime::Containerd))
+                .into_iter()
+                .find(|wanted| wanted.program == program)
+                .unwrap();
             assert_findings(&[program_finding(wanted, &observed, Some(PackageManager::Apk))], &[expect]);
         }
     }
