@@ -142,7 +142,7 @@ pub struct NodeOptions {
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_credential_provider_bin_dir: Option<PathBuf>,
-    /// The cgroup driver [default: that of --container-runtime-endpoint, or else systemd where it runs]
+    /// The cgroup driver. An external runtime has its own [default: systemd where it runs]
     #[arg(long, value_name = "DRIVER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cgroup_driver: Option<CgroupDriver>,

@@ -3,6 +3,7 @@
 
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use apimachinery::quantity::Quantity;
@@ -112,7 +113,8 @@ impl Attachments {
     pub fn save(&self, id: &str, attachment: &Attachment) -> Result<(), Error> {
         let (path, temporary) = (self.path(id), self.0.join(format!("{id}.new")));
         let write = || {
-            std::fs::create_dir_all(&self.0)?;
+            // A CNI configuration may hold a token.
+            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
             std::fs::write(&temporary, serde_json::to_vec(attachment)?)?;
             std::fs::rename(&temporary, &path)
         };
