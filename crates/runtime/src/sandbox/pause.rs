@@ -83,7 +83,7 @@ impl Sandbox {
             rootfs: &rootfs,
             cgroup: &self.pause.cgroup,
             pid_namespace: PidNamespace::Private,
-            user: User { uid: id, gid: id, additional_gids: Vec::new() },
+            user: User { uid: id, gid: id, ..User::default() },
             mounts: Vec::new(),
             devices: Vec::new(),
             seccomp: Seccomp::Unconfined,

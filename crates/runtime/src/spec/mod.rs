@@ -116,7 +116,7 @@ pub fn build(input: Input<'_>) -> Result<Value> {
         "terminal": config.tty,
         "user": user,
         "args": arguments(config, image)?,
-        "env": environment(config, image, &pod.hostname, &input.cdi.env),
+        "env": environment(config, image, &pod.hostname, &user, &input.cdi.env),
         "cwd": Path::new("/").join(cwd.map_or("", String::as_str)),
         "capabilities": capabilities,
         "noNewPrivileges": security.no_new_privs,
@@ -180,6 +180,7 @@ fn environment(
     config: &v1::ContainerConfig,
     image: &ImageConfig,
     hostname: &str,
+    user: &User,
     cdi: &[String],
 ) -> Vec<String> {
     let mut all = vec![DEFAULT_PATH.to_owned()];
@@ -197,7 +198,12 @@ fn environment(
         merged.resize(merged.len().max(position + 1), entry);
         merged[position] = entry;
     }
-    merged.into_iter().filter(|entry| entry.contains('=')).cloned().collect()
+    let mut merged: Vec<String> = merged.into_iter().filter(|entry| entry.contains('=')).cloned().collect();
+    // runc does this itself, but crun not for a user that the image lacks.
+    if !merged.iter().any(|entry| entry.starts_with("HOME=")) {
+        merged.push(format!("HOME={}", user.home.as_deref().unwrap_or("/")));
+    }
+    merged
 }
 
 fn namespaces(pod: &Pod, pid: &PidNamespace, has_cgroup_namespace: bool) -> Vec<Value> {

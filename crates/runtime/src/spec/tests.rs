@@ -117,9 +117,14 @@ fn the_command_and_the_environment_build_on_the_image() {
     }
     assert!(arguments(&Default::default(), &Default::default()).is_err());
     let envs = vec![v1::KeyValue { key: "A".into(), value: b"x=y".to_vec() }];
-    let all =
-        environment(&v1::ContainerConfig { envs, ..Default::default() }, &image, "web", &strings("B=cdi"));
-    assert_eq!(all, strings("PATH=/image HOSTNAME=web A=x=y B=cdi"));
+    let config = v1::ContainerConfig { envs, ..Default::default() };
+    for (user, cdi, home) in
+        [("web", "B=cdi", "/srv"), ("5", "B=cdi", "/"), ("web", "B=cdi HOME=/own", "/own")]
+    {
+        let user = user::resolve(&Default::default(), user, "web:x:1:1:Web:/srv:/bin/sh", "").unwrap();
+        let all = environment(&config, &image, "web", &user, &strings(cdi));
+        assert_eq!(all, strings(&format!("PATH=/image HOSTNAME=web A=x=y B=cdi HOME={home}")));
+    }
 }
 
 #[test]

@@ -12,6 +12,9 @@ pub struct User {
     pub gid: u32,
     /// Includes `gid`, so that a setgid program cannot shed it.
     pub additional_gids: Vec<u32>,
+    /// From `/etc/passwd`.
+    #[serde(skip)]
+    pub home: Option<String>,
 }
 
 impl User {
@@ -28,13 +31,15 @@ struct Entry<'a> {
     id: u32,
     /// A user's group, or a group's members.
     fourth_field: &'a str,
+    home: Option<&'a str>,
 }
 
 fn entries(file: &str) -> impl Iterator<Item = Entry<'_>> {
     file.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
         let mut fields = line.trim().split(':');
         let (name, id) = (fields.next()?, fields.nth(1)?.parse().ok()?);
-        Some(Entry { name, id, fourth_field: fields.next().unwrap_or_default() })
+        let fourth_field = fields.next().unwrap_or_default();
+        Some(Entry { name, id, fourth_field, home: fields.nth(1).filter(|home| !home.is_empty()) })
     })
 }
 
@@ -90,7 +95,8 @@ pub fn resolve(
             checked(entry.ok_or_else(|| missing("group", &group, "/etc/group"))?.id.into())?
         }
     };
-    let mut resolved = User { uid, gid, additional_gids: vec![gid] };
+    let home = account.as_ref().and_then(|account| account.home).map(str::to_owned);
+    let mut resolved = User { uid, gid, additional_gids: vec![gid], home };
     let policy = v1::SupplementalGroupsPolicy::try_from(security.supplemental_groups_policy);
     let policy = policy.map_err(|_| Error::invalid("the policy for supplemental groups is unknown"))?;
     if let Some(account) = account.filter(|_| policy == v1::SupplementalGroupsPolicy::Merge) {
