@@ -14,7 +14,19 @@ use crate::{kubelet, manifests, runtime};
 
 /// What kubeadm and the kubelet create in the kubelet's directory. The records of who may use a pulled image
 /// stay, as the images do.
-const KUBELET_ENTRIES: [&str; 5] = ["pods", "pki", "config.yaml", "instance-config.yaml", runtime::ARCHIVE];
+const KUBELET_ENTRIES: [&str; 11] = [
+    "pods",
+    "plugins",
+    "plugins_registry",
+    "device-plugins",
+    "pod-resources",
+    "cpu_manager_state",
+    "dra_manager_state",
+    "pki",
+    "config.yaml",
+    "instance-config.yaml",
+    runtime::ARCHIVE,
+];
 
 pub async fn run(flags: Reset, host: &Host) -> Result<()> {
     require_root("reset")?;
@@ -48,13 +60,15 @@ pub async fn run(flags: Reset, host: &Host) -> Result<()> {
     let socket = flags.cri_socket.or(configured).filter(|socket| !socket.is_empty());
     remove_pods(host, &socket_url(socket.as_deref().unwrap_or(DEFAULT_CRI_SOCKET))).await?;
     // Otherwise the contents of mounted volumes would be deleted.
-    let pods = host.path(KUBELET_DIR).join("pods");
-    if let Ok(pods) = pods.canonicalize() {
-        linux::mount::unmount_below(&pods)?;
+    for name in KUBELET_ENTRIES {
+        let Ok(entry) = host.path(KUBELET_DIR).join(name).canonicalize() else { continue };
+        if ["pods", "plugins"].contains(&name) {
+            linux::mount::unmount_below(&entry)?;
+        }
         ensure!(
-            linux::mount::mounts_below(&pods)?.is_empty(),
+            linux::mount::mounts_below(&entry)?.is_empty(),
             "volumes are still mounted in {}",
-            pods.display()
+            entry.display()
         );
     }
     println!("[reset] Removing kubeadm's files");
