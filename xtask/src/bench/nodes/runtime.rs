@@ -13,6 +13,7 @@ use crate::run::{output, step};
 
 /// How long the node rests before its memory is read.
 const SETTLE_SECONDS: u64 = 10;
+const FEW_PODS: usize = 20;
 
 pub fn run(words: &[String]) -> Result<()> {
     let options = Options::prepare(words)?;
@@ -38,7 +39,7 @@ fn measure(options: &Options, side: &str) -> Result<Figures> {
     if let ("upstream", Some(directory), Some(etcd)) = (side, &options.upstream, &options.etcd) {
         let cluster = Cluster::start(&options.program, &[])?;
         let _processes = upstream::replace(&cluster, directory, etcd)?;
-        return measure_pods(options, &cluster);
+        return measure_few_pods(options, &cluster).map(|(figures, _)| figures);
     }
     let mirror = format!("--registry-mirror=bench.local={}", registry::URL);
     let cluster = Cluster::start(&options.program, &["--runtime", side, "--max-pods=200", &mirror])?;
@@ -51,13 +52,23 @@ fn measure(options: &Options, side: &str) -> Result<Figures> {
     Ok(figures)
 }
 
-fn measure_pods(options: &Options, cluster: &Cluster) -> Result<Figures> {
-    let (few, many) = options.size((20, 100), (2, 3));
-    let pods = |range: std::ops::Range<usize>| range.map(|index| sleeping_pod(&format!("pod-{index}")));
+fn pods(range: std::ops::Range<usize>) -> impl Iterator<Item = serde_json::Value> {
+    range.map(|index| sleeping_pod(&format!("pod-{index}")))
+}
+
+/// What is compared with upstream's node too. Also returns the PSS.
+fn measure_few_pods(options: &Options, cluster: &Cluster) -> Result<(Figures, f64)> {
+    let few = options.size(FEW_PODS, 2);
     let mut figures = Figures::new();
     add(&mut figures, "one pod created → Running, ms".into(), cluster.start_pods(pods(0..few), 1)?);
     let before = overhead_mib(options, few)?;
     add(&mut figures, format!("PSS of everything but the workloads with {few} pods, MiB"), before);
+    Ok((figures, before))
+}
+
+fn measure_pods(options: &Options, cluster: &Cluster) -> Result<Figures> {
+    let (few, many) = options.size((FEW_PODS, 100), (2, 3));
+    let (mut figures, before) = measure_few_pods(options, cluster)?;
     let millis = cluster.start_pods(pods(few..few + many), many)?;
     add(&mut figures, format!("{many} pods at once, created → Running, ms"), millis);
     let each = (overhead_mib(options, few + many)? - before) / many as f64;
