@@ -100,7 +100,11 @@ pub fn mount_points(path: &Path, nested: &BTreeSet<PathBuf>) -> Result<(), Strin
 
 /// Mounts a tmpfs, and returns false if `path` already was a mount point.
 fn mount_tmpfs(path: &Path, size: Option<u64>) -> linux::Result<bool> {
-    if linux::mount::is_mount_point(path)? {
+    // Each sync of each pod comes here, and the mount table grows with the pods. A tmpfs has its own device.
+    let device = |path: &Path| fs::metadata(path).ok().map(|it| it.dev());
+    let has_own_device =
+        device(path).zip(path.parent().and_then(device)).is_some_and(|(own, parent)| own != parent);
+    if has_own_device || linux::mount::is_mount_point(path)? {
         return Ok(false);
     }
     linux::mount::tmpfs_noswap(path, size, 0o1777).map(|()| true)
