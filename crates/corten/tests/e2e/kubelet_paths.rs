@@ -66,7 +66,8 @@ fn drivers_find_the_kubelet_at_upstreams_paths() {
             kubectl(&format!("exec {name} -- cat /data/f || corten kubectl events")).is("claim")
         });
     };
-    let mounts = || machine.sh("cut -d' ' -f5 /proc/self/mountinfo | grep /kubelet | sort").ok().out;
+    let mounts =
+        || machine.sh("cut -d' ' -f5 /proc/self/mountinfo | grep '^/var/lib/.*kubelet' | sort").ok().out;
     let containers = || kubectl("get pod old -o jsonpath={..containerID}{..restartCount}").ok().out;
     busybox_archive(IMAGE, &machine.path("busybox.tar"));
     machine
