@@ -76,6 +76,12 @@ impl Runtime {
         let _ = std::fs::remove_file(&node.config.socket);
         node.shut_down().await;
     }
+
+    /// Does what [`teardown`] does. That could not follow [`Runtime::run`] in one process, because a task that
+    /// is still ending keeps the image store locked.
+    pub async fn tear_down(self) -> Result<()> {
+        remove_all(&self.node).await
+    }
 }
 
 /// Kills and removes all pods with their mounts, and waits for the monitor to exit. Images stay. Fails if a
@@ -85,6 +91,10 @@ pub async fn teardown(config: Config) -> Result<()> {
         return Ok(());
     }
     let (node, _guard) = open(config).await?;
+    remove_all(&node).await
+}
+
+async fn remove_all(node: &Arc<Node>) -> Result<()> {
     let removals: Vec<_> =
         node.sandboxes.list().into_iter().map(|sandbox| sandbox.remove(node.clone())).collect();
     let results: Vec<_> = futures::stream::iter(removals).buffer_unordered(PARALLEL_REMOVALS).collect().await;

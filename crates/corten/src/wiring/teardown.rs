@@ -76,12 +76,24 @@ pub async fn remove_builtin_pods(
     settings: &Settings,
     max_grace: Option<Duration>,
 ) -> Result<()> {
-    let stop = async |client| kubelet::stop_pods(&client, |_| true, max_grace).await;
-    if let Err(error) = runtime::builtin::run_during(directory, settings, stop).await {
-        eprintln!("warning: a pod could not be stopped gracefully, and is killed: {error:#}");
-    }
     let config = runtime::builtin::base_config(directory, settings);
-    ::runtime::teardown(config).await.context("removing the built-in runtime's pods")?;
+    let warn = |error: &dyn std::fmt::Display| {
+        eprintln!("warning: a pod could not be stopped gracefully, and is killed: {error}");
+    };
+    let removed = match ::runtime::Runtime::build(config.clone()).await {
+        Ok(runtime) => {
+            if let Err(error) = kubelet::stop_pods(&runtime.client(), |_| true, max_grace).await {
+                warn(&error);
+            }
+            runtime.tear_down().await
+        }
+        // As on a full disk, where its socket cannot be created.
+        Err(error) => {
+            warn(&error);
+            ::runtime::teardown(config).await
+        }
+    };
+    removed.context("removing the built-in runtime's pods")?;
     let bridge = super::network::cni_config(directory, settings).bridge;
     ::runtime::network::remove_host_ports(&bridge).await.context("removing the pods' host ports")
 }
@@ -98,8 +110,8 @@ pub async fn stop_pods(
         with_own_containerd(directory, settings, stop).await.context("stopping the pods")?;
     }
     if settings.own_runtime() == Some(ContainerRuntime::Builtin) {
-        let stop = async |client| kubelet::stop_pods(&client, |_| true, max_grace).await;
-        runtime::builtin::run_during(directory, settings, stop).await.context("stopping the pods")?;
+        let runtime = ::runtime::Runtime::build(runtime::builtin::base_config(directory, settings)).await?;
+        kubelet::stop_pods(&runtime.client(), |_| true, max_grace).await.context("stopping the pods")?;
     }
     if let Some(client) = external_runtime(settings).await {
         let stopped =

@@ -135,18 +135,3 @@ pub async fn start(
     parts.tracker.spawn(runtime.run(parts.shutdown.clone()));
     Ok((client, images))
 }
-
-/// Runs the runtime for the duration of `work`.
-pub async fn run_during<T>(
-    directory: &Directory,
-    settings: &Settings,
-    work: impl AsyncFnOnce(cri::Client) -> Result<T, cri::Error>,
-) -> Result<T> {
-    let runtime = runtime::Runtime::build(base_config(directory, settings)).await?;
-    let (client, done) = (runtime.client(), tokio_util::sync::CancellationToken::new());
-    let work = async {
-        let _stop = done.drop_guard_ref();
-        work(client).await
-    };
-    Ok(tokio::join!(runtime.run(done.clone()), work).1?)
-}
