@@ -10,7 +10,6 @@ use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Deserialize;
@@ -59,30 +58,21 @@ struct ArchivedImage {
 
 impl Store {
     /// Imports an archive: a tar file, plain or compressed with gzip or zstd. Returns its images' names.
+    /// The file may be a pipe.
     pub async fn import(&self, path: &Path) -> Result<Vec<String>> {
-        self.import_counting(path, Arc::default()).await
-    }
-
-    /// Like [`Store::import`], and counts in `read` the bytes read from the file. The file may be a pipe.
-    pub async fn import_counting(&self, path: &Path, read: Arc<AtomicU64>) -> Result<Vec<String>> {
         let (release, released) = oneshot::channel();
-        let imported = Box::pin(self.import_archive(path, read, release)).await;
+        let imported = Box::pin(self.import_archive(path, release)).await;
         if let Err(error) = &imported {
             self.clean_up_after(error, released).await;
         }
         imported.map_err(|error| error.context(format!("importing {}", path.display())))
     }
 
-    async fn import_archive(
-        &self,
-        path: &Path,
-        read: Arc<AtomicU64>,
-        release: oneshot::Sender<()>,
-    ) -> Result<Vec<String>> {
+    async fn import_archive(&self, path: &Path, release: oneshot::Sender<()>) -> Result<Vec<String>> {
         let path = path.to_owned();
         let scan = move |store: &Store| {
             let input = File::open(&path).map_err(|error| Error::Io { doing: "opening it".into(), error })?;
-            let archive = Archive::read(store, CountingReader { input, read })?;
+            let archive = Archive::read(store, input)?;
             archive.images().map(|images| (archive.content, images))
         };
         let (content, images) = self.blocking(scan).await?;
@@ -124,7 +114,7 @@ impl Store {
 }
 
 impl Archive {
-    fn read(store: &Store, input: CountingReader) -> Result<Archive> {
+    fn read(store: &Store, input: File) -> Result<Archive> {
         let unreadable = |error: io::Error| Error::Content(error.to_string());
         let mut input = BufReader::with_capacity(BUFFER_BYTES, input);
         if input.fill_buf().map_err(unreadable)?.is_empty() {
@@ -310,19 +300,6 @@ impl Read for ExtentReader {
         let count = self.content.read_at(&mut buffer[..length], self.extent.offset)?;
         self.extent =
             Extent { offset: self.extent.offset + count as u64, size: self.extent.size - count as u64 };
-        Ok(count)
-    }
-}
-
-struct CountingReader {
-    input: File,
-    read: Arc<AtomicU64>,
-}
-
-impl Read for CountingReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.input.read(buffer)?;
-        self.read.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
     }
 }
