@@ -7,3 +7,9 @@ pub const DETACHED: &str = "CORTEN_DETACHED";
 pub fn is_detached() -> bool {
     std::env::var_os(DETACHED).is_some()
 }
+
+/// The path by which this program starts itself. The process name comes from that path, so `/proc/self/exe` is
+/// only for a binary that has been replaced.
+pub fn own_program() -> std::path::PathBuf {
+    std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into())
+}

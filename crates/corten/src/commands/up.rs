@@ -15,7 +15,7 @@ use crate::cluster::directory::Settings;
 use crate::cluster::problems::Problems;
 use crate::cluster::run_record::Log;
 use crate::cluster::{Directory, address, pid_file, preflight, reserve};
-use crate::environment::is_detached;
+use crate::environment::{is_detached, own_program};
 use crate::executor::{self, cancel_on_signal};
 use crate::replication::Restart;
 use crate::service::{Manager, notify, units};
@@ -173,11 +173,8 @@ fn usage(directory: &Directory, settings: &Settings) -> String {
 /// Re-executes this command, and returns only on failure. `moved` means that the node IP changes, which the
 /// certificates, the endpoints and the Node all contain.
 fn start_again(moved: bool) -> std::io::Error {
-    // The process name comes from the path. `/proc/self/exe` works even if the binary was replaced.
-    let program =
-        std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into());
     let mut args = std::env::args_os();
-    std::process::Command::new(program)
+    std::process::Command::new(own_program())
         .arg0(args.next().unwrap_or_default())
         .args(args)
         .envs(moved.then_some((MOVED, "1")))

@@ -20,12 +20,7 @@ pub const MONITOR_COMMAND: &str = "runtime-monitor";
 pub const CDI_DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
 pub fn monitor_command() -> runtime::MonitorCommand {
-    // The process name comes from the path. `/proc/self/exe` works even if the binary was replaced.
-    let program = std::env::current_exe().ok().filter(|path| path.exists());
-    runtime::MonitorCommand {
-        program: program.unwrap_or("/proc/self/exe".into()),
-        args: vec![MONITOR_COMMAND.into()],
-    }
+    runtime::MonitorCommand { program: crate::environment::own_program(), args: vec![MONITOR_COMMAND.into()] }
 }
 
 /// The snapshotter for containerd's name, if the built-in runtime has it.
