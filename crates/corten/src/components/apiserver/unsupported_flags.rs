@@ -64,7 +64,6 @@ const TABLE: FlagRules = &[
     ("kubelet-timeout", Ignored(Duration, "connections to kubelets last as long as their requests")),
     ("kubernetes-service-node-port", Only(&["0"], "the kubernetes Service has no node port")),
     ("lease-reuse-duration-seconds", Ignored(Integer, "storage leases are always reused for 60 seconds")),
-    ("log-flush-frequency", Ignored(Duration, "log lines are written at once")),
     ("log-json-info-buffer-size", Rejected("log lines are written at once")),
     ("log-json-split-stream", Rejected("all logs go to one stream")),
     ("log-text-info-buffer-size", Ignored(Text, "log lines are written at once")),
