@@ -71,7 +71,10 @@ pub struct Change {
     /// Whether the states before and after are kept in full, so that the object can go back to them.
     #[serde(default)]
     pub undoable: bool,
-    /// Why the states cannot be read.
+    /// Whether a controller owns the object.
+    #[serde(default, skip_serializing)]
+    controlled: bool,
+    /// Why the states cannot be read, for example because the user may not change the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// As text, because an object may be nested more deeply than serde allows.
@@ -110,11 +113,11 @@ struct Response {
 pub async fn list(client: &Client, query: &Query) -> Result<Page, Error> {
     let mut page = fetch(client, query, "").await?;
     for mut change in std::mem::take(&mut page.items) {
+        if query.skip_controlled && change.controlled {
+            continue;
+        }
         if change.error.is_none() {
             let (before, after) = change.states()?;
-            if query.skip_controlled && (is_controlled(&before) || is_controlled(&after)) {
-                continue;
-            }
             (change.changed, change.diff) = (changed(&before, &after), diff(&before, &after));
             change.undoable = (&*change.api_version, &*change.resource) != ("v1", "secrets");
             (change.before, change.after) = (None, None);
@@ -122,11 +125,6 @@ pub async fn list(client: &Client, query: &Query) -> Result<Page, Error> {
         page.items.push(change);
     }
     Ok(page)
-}
-
-fn is_controlled(object: &Value) -> bool {
-    let owners = object["metadata"]["ownerReferences"].as_array();
-    owners.is_some_and(|owners| owners.iter().any(|owner| owner["controller"] == true))
 }
 
 /// A page with states instead of diffs. A `revision` selects the changes that made and replaced it.

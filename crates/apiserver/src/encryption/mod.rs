@@ -36,7 +36,7 @@ use etcd::{KeyValue, Store, Transformer};
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
-use self::providers::{Providers, resource_at};
+use self::providers::{DecryptedValue, Providers, resource_at};
 use crate::store_format::keys::ROOT;
 
 pub use self::upkeep::ConfigReader;
@@ -201,10 +201,32 @@ impl Encryption {
 
     /// The reverse of [`Encryption::seal`]. A failure has no effect on health or admission.
     pub(crate) async fn open(&self, key: &[u8], sealed: &Bytes) -> Result<Bytes, String> {
+        self.decrypt(key, sealed).await.map(|opened| opened.plain)
+    }
+
+    /// Brings the result of an earlier [`Encryption::seal`] to today's first provider. Bytes that have it already,
+    /// or that cannot be decrypted, are returned as they are.
+    pub(crate) async fn reseal(&self, key: &[u8], sealed: Bytes) -> Result<Bytes, String> {
+        if !sealed.starts_with(ENCRYPTED.as_bytes()) {
+            return self.seal(key, sealed);
+        }
+        match self.decrypt(key, &sealed).await {
+            Ok(opened) if opened.is_stale => self.seal(key, opened.plain),
+            _ => Ok(sealed),
+        }
+    }
+
+    /// Changes whenever [`Encryption::reseal`] may have new work. `None` while nothing is configured.
+    pub(crate) fn generation(&self) -> Option<u64> {
+        let changes = self.lens.changes.load(Ordering::Acquire);
+        (!self.lens.current.load().is_empty()).then_some(changes)
+    }
+
+    async fn decrypt(&self, key: &[u8], sealed: &Bytes) -> Result<DecryptedValue, String> {
         if let Some(seed) = self.lens.prepare(key, sealed) {
             seed.await;
         }
-        self.lens.current.load().open(key, sealed).map(|opened| opened.plain)
+        self.lens.current.load().open(key, sealed)
     }
 
     /// Call this before reading rules, and pass the result to [`Encryption::check_rules_readable`].

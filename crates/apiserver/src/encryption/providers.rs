@@ -86,6 +86,10 @@ impl Providers {
         Self { rules: rules.collect(), root: root.to_owned(), entropy }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.rules.is_empty()
+    }
+
     pub fn plugins(&self) -> impl Iterator<Item = &Arc<Kms>> {
         self.rules.iter().flat_map(|(_, providers)| providers).filter_map(|provider| match &provider.means {
             Method::Kms(kms) => Some(kms),

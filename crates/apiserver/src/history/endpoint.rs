@@ -1,6 +1,5 @@
-//! `GET /corten/v1/history`: the records that match a query and that the caller may watch, newest first.
-
-use std::collections::BTreeMap;
+//! `GET /corten/v1/history`: the records that match a query and that the caller may watch, newest first. A record
+//! has its states only if the caller may also change the object.
 
 use apimachinery::{codec::json, field, status::Status};
 use bytes::Bytes;
@@ -8,13 +7,13 @@ use http::Response;
 use jiff::Timestamp;
 use tree::{Value, json};
 
+use super::caller::Caller;
 use super::location::{self, Location};
 use super::segment::{self, Change, Header, Kind, Record};
 use super::{History, log, states};
-use crate::authorization::{self, Attributes, Authorizer, Decision};
 use crate::body::Body;
-use crate::request::{Query, UserInfo};
-use crate::{authentication, crd, response, storage};
+use crate::request::Query;
+use crate::{crd, response, storage};
 
 pub const PATH: &str = "/corten/v1/history";
 
@@ -23,8 +22,7 @@ const MAX_LIMIT: usize = 1000;
 /// A page ends early when it has this size.
 const PAGE_BYTES: usize = 4 << 20;
 const MAX_NAMESPACES: usize = 256;
-/// The limit on a request's cached authorization decisions.
-const MAX_DECISIONS: usize = 4096;
+const HIDDEN_STATES: &str = "its values are shown only to users who may update or patch the object";
 
 /// Empty texts match everything.
 struct Filter<'a> {
@@ -84,48 +82,6 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// The user of one request, and what they may watch.
-pub struct Caller<'a> {
-    user: &'a UserInfo,
-    authorizer: &'a Authorizer,
-    /// By group, resource and namespace.
-    decisions: BTreeMap<String, bool>,
-}
-
-impl<'a> Caller<'a> {
-    pub fn new(user: &'a UserInfo, authorizer: &'a Authorizer) -> Self {
-        Self { user, authorizer, decisions: BTreeMap::new() }
-    }
-
-    async fn ask(&self, attributes: &Attributes<'_>) -> Result<Decision, Status> {
-        let decision = self.authorizer.ask(self.user, attributes).await;
-        match decision.reason().failure().filter(|_| !decision.is_allowed()) {
-            Some(why) => Err(Status::internal(why)),
-            None => Ok(decision),
-        }
-    }
-
-    /// `by_name` also tries the permission for the single object.
-    async fn may_watch(&mut self, at: &Location<'_>, by_name: bool) -> Result<bool, Status> {
-        let key = format!("{}/{}/{}", at.group, at.resource, at.namespace);
-        let all = watch(at.group, at.resource, at.namespace, "");
-        let may_watch_all = match self.decisions.get(&key).copied() {
-            Some(known) => known,
-            None => self.ask(&all).await?.is_allowed(),
-        };
-        if self.decisions.len() >= MAX_DECISIONS {
-            self.decisions.clear();
-        }
-        self.decisions.insert(key, may_watch_all);
-        Ok(may_watch_all || (by_name && self.ask(&Attributes { name: at.name, ..all }).await?.is_allowed()))
-    }
-}
-
-fn watch<'a>(group: &'a str, resource: &'a str, namespace: &'a str, name: &'a str) -> Attributes<'a> {
-    let watch = Attributes { is_resource: true, verb: "watch", version: "*", ..Attributes::default() };
-    Attributes { group, resource, namespace, name, ..watch }
-}
-
 #[derive(Default)]
 struct Page {
     /// JSON objects with commas between them.
@@ -146,7 +102,7 @@ impl History {
         catalog: &crd::Catalog,
         query: &Query,
     ) -> Result<Response<Body>, Status> {
-        if caller.user.name == authentication::ANONYMOUS {
+        if caller.is_anonymous() {
             return Err(Status::forbidden("", "history", "", "it is only for authenticated users"));
         }
         let mut filter =
@@ -166,11 +122,7 @@ impl History {
                 filter.namespaces = vec![""];
             }
             for namespace in &filter.namespaces {
-                let attributes = watch(filter.group, filter.resource, namespace, filter.name);
-                let decision = caller.ask(&attributes).await?;
-                if !decision.is_allowed() {
-                    return Err(authorization::forbidden(caller.user, &attributes, decision.reason()));
-                }
+                caller.require_watch(filter.group, filter.resource, namespace, filter.name).await?;
             }
             if built_in.is_some_and(|built_in| !built_in.is_recorded) {
                 page.warnings.push(format!("{} are not recorded", filter.resource));
@@ -201,7 +153,7 @@ impl History {
         let (disk, store) = (&*self.config.disk, self.storage.store());
         let own = Header::ClusterId(store.status().cluster_id);
         // A webhook would be asked about every record that the user may not see.
-        let by_name = !filter.name.is_empty() || !caller.authorizer.has_unlisted_permissions(caller.user);
+        let by_name = !filter.name.is_empty() || !caller.has_unlisted_permissions();
         for name in
             log::list(disk).map_err(failed)?.into_iter().rev().filter(|name| name.first < filter.below)
         {
@@ -248,14 +200,18 @@ impl History {
                 let Some(at) = Location::of(record.key).filter(|at| filter.matches(record, at)) else {
                     continue;
                 };
-                // In this order: a permission in a new namespace must not meet the creation of the old one.
-                if !caller.may_watch(&at, by_name).await? || record.revision < self.namespace_created(&at) {
+                if !caller.may_watch(&at, by_name).await? {
+                    continue;
+                }
+                let shows_states = caller.may_change(&at, by_name).await?;
+                // After the permissions: one in a new namespace must not meet the creation of the old one.
+                if record.revision < self.namespace_created(&at) {
                     continue;
                 }
                 if page.count > 0 {
                     page.items.push(b',');
                 }
-                json::write_value(&self.item(record, &at).await, &mut page.items);
+                json::write_value(&self.item(record, &at, shows_states).await, &mut page.items);
                 (page.count, page.last) = (page.count + 1, record.revision);
             }
         }
@@ -269,7 +225,7 @@ impl History {
         self.storage.store().get(key.as_bytes()).map_or(0, |kv| kv.create_revision)
     }
 
-    async fn item(&self, record: &Record<'_>, at: &Location<'_>) -> Value {
+    async fn item(&self, record: &Record<'_>, at: &Location<'_>, shows_states: bool) -> Value {
         let (action, has_before, has_after) = match record.kind {
             Kind::Created => ("created", false, true),
             Kind::Deleted => ("deleted", true, false),
@@ -290,14 +246,22 @@ impl History {
             (None, Some(it)) => (it.resource.api_version().into(), (&it.resource.kind).into()),
             (None, None) => ("".into(), "".into()),
         };
+        let is_controlled = before.iter().chain(&after).any(has_controller);
+        let (before, after, error) =
+            if shows_states { (before, after, error) } else { (None, None, Some(HIDDEN_STATES.to_owned())) };
         let previous = if record.previous > 0 { record.previous.to_string() } else { String::new() };
         json!({
             "revision": record.revision.to_string(), "previousRevision": previous, "time": time(record.time),
             "action": action, "apiVersion": api_version, "kind": kind, "resource": at.resource,
             "namespace": at.namespace, "name": at.name, "manager": change.manager,
-            "before": before, "after": after, "error": error,
+            "controlled": is_controlled, "before": before, "after": after, "error": error,
         })
     }
+}
+
+fn has_controller(object: &Value) -> bool {
+    let owners = object["metadata"]["ownerReferences"].as_array();
+    owners.is_some_and(|owners| owners.iter().any(|owner| owner["controller"] == true))
 }
 
 fn time(millis: i64) -> String {

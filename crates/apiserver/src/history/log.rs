@@ -13,6 +13,7 @@ const MAX_FILE_BYTES: u64 = 4 << 20;
 const MAX_FILE_MILLIS: i64 = 3_600_000;
 /// What a small file takes on disk.
 const BLOCK_BYTES: u64 = 4096;
+const REPLACEMENT_FILE: &str = "replacement.tmp";
 
 /// A file's name, which lets queries and expiry skip it unread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -137,6 +138,24 @@ impl Log {
             *size += frames.len() as u64;
         }
         self.current = Some(file);
+        Ok(())
+    }
+
+    /// Replaces a file's content. A crash leaves the old or the new content.
+    pub fn replace(&mut self, name: SegmentName, content: &[u8]) -> io::Result<()> {
+        let disk = &*self.config.disk;
+        let file = disk.create(REPLACEMENT_FILE)?;
+        let written = file.write_at(0, content).and_then(|()| file.sync());
+        if let Err(error) = written.and_then(|()| disk.rename(REPLACEMENT_FILE, &name.file())) {
+            // It may be what fills the disk.
+            let _ = disk.remove(REPLACEMENT_FILE);
+            return Err(error);
+        }
+        // This may be a handle of the replaced file.
+        self.current = None;
+        if let Some((_, size)) = self.segments.iter_mut().find(|(other, _)| *other == name) {
+            *size = content.len() as u64;
+        }
         Ok(())
     }
 

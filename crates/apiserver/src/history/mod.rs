@@ -1,17 +1,20 @@
 //! The history of objects, for `corten history` and `corten undo`. It outlives the store's compaction.
 //!
 //! `recorder` follows the store's watch stream, so no write waits for it. `states` reduces each event to what
-//! is kept, `segment` is the file format, and `log` appends and expires the files. `endpoint` serves them.
+//! is kept, `segment` is the file format, and `log` appends and expires the files. `reseal` keeps them encrypted
+//! as the store is. `endpoint` serves them, as far as `caller` allows.
 //!
 //! **Invariants.** Memory does not grow with the number of records: a query scans the files, newest first. A
-//! Secret's values reach no file. Files are never synced: what a crash or a full disk loses is read from the
+//! Secret's values reach no file. Appends are never synced: what a crash or a full disk loses is read from the
 //! store again, and what the store has compacted by then is recorded as a gap.
 
+mod caller;
 mod endpoint;
 mod field_manager;
 mod location;
 mod log;
 mod recorder;
+mod reseal;
 mod segment;
 mod states;
 #[cfg(test)]
@@ -29,7 +32,8 @@ use tokio_util::sync::CancellationToken;
 use self::recorder::Recorder;
 use crate::storage::Storage;
 
-pub(crate) use self::endpoint::{Caller, PATH};
+pub(crate) use self::caller::Caller;
+pub(crate) use self::endpoint::PATH;
 
 /// How long events collect before they are written, and so how late a record's time may be.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -79,6 +83,7 @@ impl History {
     /// fails, and with `None` when it works again.
     pub async fn run(&self, shutdown: &CancellationToken, report: impl Fn(Option<&Error>)) {
         let (mut has_failed, mut checkpoint_at) = (false, Instant::now() + CHECKPOINT_INTERVAL);
+        let (mut sealed, mut reseal_at) = (None, Instant::now());
         let record = async {
             loop {
                 let revision = self.storage.store().revision();
@@ -86,6 +91,12 @@ impl History {
                 if Instant::now() >= checkpoint_at {
                     checkpoint_at = Instant::now() + CHECKPOINT_INTERVAL;
                     result = self.checkpoint().await.and(result);
+                }
+                if Instant::now() >= reseal_at
+                    && let Err(error) = self.reseal(&mut sealed).await
+                {
+                    tracing::warn!("failed to encrypt earlier changes in the history; will retry: {error}");
+                    reseal_at = Instant::now() + CHECKPOINT_INTERVAL;
                 }
                 if result.is_err() || has_failed {
                     has_failed = result.is_err();

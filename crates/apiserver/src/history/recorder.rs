@@ -54,6 +54,10 @@ impl Recorder {
         self.position
     }
 
+    pub fn log(&mut self) -> &mut Log {
+        &mut self.log
+    }
+
     /// Records some of the published events, and returns their size. After an error, drop the recorder.
     pub fn record(&mut self, now: Timestamp) -> Result<usize, Error> {
         let mut bytes = 0;

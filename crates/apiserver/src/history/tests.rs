@@ -75,6 +75,19 @@ impl Fixture {
         self.server = Some(server);
     }
 
+    /// Encrypts ConfigMaps with the first of these keys.
+    async fn restart_with_keys(&mut self, cipher: &str, names: &[&str]) {
+        let keys = names.iter().map(|name| json!({"name": *name, "secret": "MDEyMzQ1Njc4OWFiY2RlZg=="}));
+        let keys = json!({"keys": keys.collect::<Vec<_>>()});
+        let rule = json!({"resources": ["configmaps"], "providers": [Value::from_iter([(cipher, keys)])]});
+        let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": [rule]});
+        let config =
+            encryption::Config { text: Some(file.to_string()), reread: None, prefix: "/registry".into() };
+        let started = Encryption::start(config, &self.store, self.clock.clone(), Arc::new(Counter(1.into())));
+        self.encryption = Some(started.await.unwrap());
+        self.restart();
+    }
+
     fn history(&self) -> &History {
         self.server.as_ref().unwrap().history.as_ref().unwrap()
     }
@@ -233,15 +246,7 @@ async fn the_values_of_secrets_reach_no_file() {
 async fn what_is_encrypted_at_rest_is_encrypted_here() {
     for cipher in ["aesgcm", "aescbc"] {
         let mut fixture = Fixture::new().await;
-        let key = json!({"keys": [{"name": "one", "secret": "MDEyMzQ1Njc4OWFiY2RlZg=="}]});
-        let rule = json!({"resources": ["configmaps"], "providers": [Value::from_iter([(cipher, key)])]});
-        let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": [rule]});
-        let config =
-            encryption::Config { text: Some(file.to_string()), reread: None, prefix: "/registry".into() };
-        let started =
-            Encryption::start(config, &fixture.store, fixture.clock.clone(), Arc::new(Counter(1.into())));
-        fixture.encryption = Some(started.await.unwrap());
-        fixture.restart();
+        fixture.restart_with_keys(cipher, &["one"]).await;
         fixture.create_map("x").await;
         fixture.send(Method::DELETE, &format!("{MAPS}/x"), None).await;
         let page = fixture.query("").await;
@@ -252,6 +257,72 @@ async fn what_is_encrypted_at_rest_is_encrypted_here() {
         fixture.encryption = None;
         fixture.restart();
         assert!(column(&fixture.query("").await, "error")[0].contains("it is encrypted by"));
+    }
+}
+
+#[tokio::test]
+async fn earlier_changes_follow_the_encryption_configuration() {
+    let mut fixture = Fixture::new().await;
+    fixture.create_map("plain").await;
+    fixture.history().finish().await.unwrap();
+    assert!(fixture.files_contain("swordfish"));
+    // Encryption is turned on, a new key comes first, and the old one is removed.
+    for (step, keys) in [&["old"][..], &["new", "old"], &["new"]].into_iter().enumerate() {
+        fixture.restart_with_keys("aesgcm", keys).await;
+        fixture.create_map(&format!("before-{step}")).await;
+        fixture.history().catch_up().await.unwrap();
+        fixture.history().reseal(&mut None).await.unwrap();
+        assert!(!fixture.files_contain("swordfish"));
+        fixture.create_map(&format!("after-{step}")).await;
+        let page = fixture.query("resource=configmaps").await;
+        let words: Vec<_> = page["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|item| item["after"]["data"]["word"].as_str())
+            .collect();
+        assert_eq!((words, &page["warnings"]), (vec![Some("swordfish"); 3 + 2 * step], &json!([])), "{page}");
+    }
+}
+
+#[tokio::test]
+async fn values_are_only_for_users_who_may_change_the_object() {
+    let fixture = Fixture::new().await;
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
+    for name in ["x", "y"] {
+        let metadata = json!({"name": name, "ownerReferences": [owner]});
+        fixture.post(MAPS, json!({"metadata": metadata, "data": {"swordfish": "swordfish"}})).await;
+        fixture.patch(&format!("{MAPS}/{name}"), json!({"data": {"swordfish": "swordfish2"}})).await;
+        fixture.send(Method::DELETE, &format!("{MAPS}/{name}"), None).await;
+    }
+    let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/a";
+    for (user, verb, resource, names, expect) in [
+        ("viewer", "get", "configmaps", vec![], vec![]),
+        ("creator", "create", "configmaps", vec![], vec![]),
+        ("deleter", "delete", "configmaps", vec![], vec![]),
+        ("of-a-subresource", "update", "configmaps/status", vec![], vec![]),
+        ("of-another-kind", "update", "pods", vec![], vec![]),
+        ("of-one", "update", "configmaps", vec!["x"], vec!["x"]),
+        ("updater", "update", "configmaps", vec![], vec!["x", "y"]),
+        ("patcher", "patch", "configmaps", vec![], vec!["x", "y"]),
+    ] {
+        let watch = json!({"apiGroups": [""], "resources": ["configmaps"], "verbs": ["watch"]});
+        let rule =
+            json!({"apiGroups": [""], "resources": [resource], "verbs": [verb], "resourceNames": names});
+        let role = json!({"metadata": {"name": user}, "rules": [watch, rule]});
+        fixture.post(&format!("{rbac}/roles"), role).await;
+        let binding = json!({"metadata": {"name": user}, "roleRef": {"kind": "Role", "name": user},
+            "subjects": [{"kind": "User", "name": user}]});
+        fixture.post(&format!("{rbac}/rolebindings"), binding).await;
+        for (query, count) in [("", 6), ("resource=configmaps&namespace=a&name=y", 3)] {
+            let page = fixture.query_as(UserInfo::new(user, &[]), query).await.unwrap();
+            assert_eq!(column(&page, "kind"), vec!["ConfigMap"; count], "{user} {query}");
+            for item in page["items"].as_array().unwrap().iter() {
+                let is_shown = expect.contains(&item["name"].as_str().unwrap());
+                assert_eq!(item.to_string().contains("swordfish"), is_shown, "{user} {item}");
+                assert!(item["error"].is_null() == is_shown && item["controlled"] == true, "{user} {item}");
+            }
+        }
     }
 }
 
