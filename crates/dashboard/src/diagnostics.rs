@@ -94,6 +94,8 @@ pub async fn history(api: &Api, selection: Selection) -> Result<Response> {
 #[serde(rename_all = "camelCase")]
 pub struct Undo {
     target: Target,
+    /// The object's latest change that the user saw.
+    revision: String,
     /// The revision to return to; absent for the state before the latest change.
     to: Option<String>,
     /// The diff that the user has confirmed; absent for a preview.
@@ -103,9 +105,10 @@ pub struct Undo {
 pub async fn undo(api: &Api, undo: Undo) -> Result<Response> {
     let Target { resource, namespace, name } = undo.target;
     let resource = resource.into();
+    let revisions = history::Revisions { latest: Some(&undo.revision), to: undo.to.as_deref() };
     let mut retries = 0..5;
     loop {
-        let plan = history::plan_undo(&api.client, &resource, &namespace, &name, undo.to.as_deref());
+        let plan = history::plan_undo(&api.client, &resource, &namespace, &name, revisions);
         let plan = plan.await.map_err(history_error)?;
         match &undo.confirmed_diff {
             Some(diff) if *diff == plan.diff => match plan.apply(&api.client).await {

@@ -1,6 +1,8 @@
 //! Shows, edits and creates objects as YAML. This is not left to the page, where large integers would lose digits.
 
 use apimachinery::codec::yaml;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use client::ApiResource;
 use http::Method;
 use serde::{Deserialize, Serialize};
@@ -62,6 +64,27 @@ fn parse(text: &str) -> Result<Vec<Value>> {
     Ok(objects)
 }
 
+/// Plain text under a Secret's `data` is often valid base64 too, and then decodes to bytes that are not text.
+/// Values that `earlier` has already are not reported.
+fn undecodable_values(object: &Value, earlier: &Value) -> Vec<String> {
+    let is_secret = object["apiVersion"] == "v1" && object["kind"] == "Secret";
+    let is_text = |value: &Value| {
+        let bytes = STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default();
+        String::from_utf8(bytes)
+            .is_ok_and(|text| text.chars().all(|c| !c.is_control() || c.is_ascii_whitespace()))
+    };
+    let mut warnings = Vec::new();
+    for (key, value) in object["data"].as_object().filter(|_| is_secret).into_iter().flatten() {
+        if earlier["data"][key.as_str()] != *value && !is_text(value) {
+            warnings.push(format!(
+                "data.{key} is read as base64, and decodes to bytes that are not text. If it is plain text, put it \
+                 under stringData instead."
+            ));
+        }
+    }
+    warnings
+}
+
 pub async fn show(api: &Api, path: &str) -> Result<Response> {
     let (object, _) = api.call(Method::GET, path, &Value::Null).await?;
     let [whole, editable] = [without_managed_fields(&object), editable(&object)].map(|v| yaml::to_string(&v));
@@ -107,7 +130,8 @@ pub async fn edit(api: &Api, edit: Edit) -> Result<Response> {
         match api.call(Method::PUT, &write_path(&edit.path, edit.dry_run), &object).await {
             Err(error) if error.code == 409 && attempts.next().is_some() => {}
             written => {
-                let (written, warnings) = written?;
+                let (written, mut warnings) = written?;
+                warnings.extend(undecodable_values(&written, &live));
                 let diff = history::diff(&editable(&live), &editable(&written));
                 return Ok(json(&json!({ "diff": diff, "warnings": warnings })));
             }
@@ -162,7 +186,10 @@ pub async fn create(api: &Api, create: Create) -> Result<Response> {
             Err(error) => Err(error),
         };
         outcomes.push(match created {
-            Ok((created, warnings)) => Outcome { object: reference(&created), warnings, error: None },
+            Ok((created, mut warnings)) => {
+                warnings.extend(undecodable_values(&created, &Value::Null));
+                Outcome { object: reference(&created), warnings, error: None }
+            }
             Err(error) => {
                 Outcome { object: reference(&object), error: Some(error.message), ..Outcome::default() }
             }

@@ -44,8 +44,14 @@ async fn route_signed_in(dashboard: &Dashboard, session: Arc<Session>, request: 
     match (request.method().as_str(), request.uri().path()) {
         (_, path) if path.starts_with("/k8s/") => forward::request(session, api, request).await,
         ("GET", "/ui/session") => {
-            // Without the cluster, the page still opens and shows that it is disconnected.
-            let user = api.user_name().await.unwrap_or_default();
+            let user = match api.user_name().await {
+                Err(error) if error.code == 401 && matches!(dashboard.audience, Audience::Team { .. }) => {
+                    session.sign_out();
+                    return Err(Error::no_session("The cluster no longer accepts your token."));
+                }
+                // Without the cluster, the page still opens and shows that it is disconnected.
+                user => user.unwrap_or_default(),
+            };
             let access = &session.access;
             Ok(json(&json!({ "user": user, "server": access.server, "namespace": access.namespace })))
         }

@@ -10,7 +10,7 @@ mod undo;
 
 pub use self::diff::diff;
 pub use self::list::{Action, Change, Page, Query, list};
-pub use self::undo::{Undo, plan_undo};
+pub use self::undo::{Revisions, Undo, plan_undo};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

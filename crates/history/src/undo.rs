@@ -6,9 +6,20 @@ use tree::Value;
 use crate::list::{Action, Change, Query, fetch};
 use crate::{Error, diff, restore};
 
+/// The revisions that a user has named for an undo.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Revisions<'a> {
+    /// The latest change that the user saw. The undo is refused if there is a newer one.
+    pub latest: Option<&'a str>,
+    /// Return to the state that this revision left, instead of that before the latest change.
+    pub to: Option<&'a str>,
+}
+
 /// A write that has been planned against one version of the object.
 #[derive(Clone, Debug)]
 pub struct Undo {
+    /// The object's latest change. With [`Revisions::to`], the history may have none.
+    pub revision: Option<String>,
     /// From the live object to what is written. Empty if it already has that state.
     pub diff: String,
     pub warnings: Vec<String>,
@@ -20,14 +31,14 @@ pub struct Undo {
     object: Value,
 }
 
-/// Plans the return to the state that revision `to` left, or else to that before the latest change. Changes that
-/// touch only fields of the cluster, such as a binding, do not count as the latest. Writes nothing.
+/// Plans the return to an earlier state. Changes that touch only fields of the cluster, such as a binding, do not
+/// count as the latest. Writes nothing.
 pub async fn plan_undo(
     client: &Client,
     resource: &ApiResource,
     namespace: &str,
     name: &str,
-    to: Option<&str>,
+    revisions: Revisions<'_>,
 ) -> Result<Undo, Error> {
     let namespace = if resource.namespaced { namespace } else { "" };
     if resource.gvr.group.is_empty() && resource.gvr.resource == "secrets" {
@@ -36,10 +47,12 @@ pub async fn plan_undo(
     if name.is_empty() || (resource.namespaced && namespace.is_empty()) {
         return Err(cannot("an undo needs the object's name and namespace"));
     }
-    if let Some(to) =
-        to.filter(|to| !to.parse::<i64>().is_ok_and(|number| number > 0 && number.to_string() == *to))
-    {
-        return Err(cannot(format!("invalid revision {to:?}: expected a number from the object's history")));
+    let is_number =
+        |text: &&str| text.parse::<i64>().is_ok_and(|number| number > 0 && number.to_string() == *text);
+    if let Some(text) = [revisions.latest, revisions.to].into_iter().flatten().find(|text| !is_number(text)) {
+        return Err(cannot(format!(
+            "invalid revision {text:?}: expected a number from the object's history"
+        )));
     }
     // Read first: a change that comes after this fails the write, instead of being reverted unseen.
     let mut live = get(client, &resource.gvr, namespace, name).await?;
@@ -51,7 +64,8 @@ pub async fn plan_undo(
         limit: 1,
         ..Query::default()
     };
-    let (earlier, mut warnings) = find(client, query, to, live.is_null()).await?;
+    let EarlierState { state: earlier, revision, mut warnings } =
+        earlier_state(client, &query, revisions, &live).await?;
 
     // A state is written in the version in which it was stored.
     let version = earlier["apiVersion"].as_str().and_then(|text| text.rsplit('/').next()).unwrap_or_default();
@@ -77,6 +91,7 @@ pub async fn plan_undo(
         warnings.push("that state is of an earlier object with this name".to_owned());
     }
     Ok(Undo {
+        revision,
         diff: diff(&live, &object),
         warnings,
         resource_version: live["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned(),
@@ -121,33 +136,98 @@ async fn get(client: &Client, gvr: &Gvr, namespace: &str, name: &str) -> Result<
     }
 }
 
-/// The state to return to, and the server's warnings about the time since then.
+struct EarlierState {
+    state: Value,
+    /// The object's latest change.
+    revision: Option<String>,
+    /// The server's, about the time since that state.
+    warnings: Vec<String>,
+}
+
+async fn earlier_state(
+    client: &Client,
+    query: &Query,
+    Revisions { latest: seen, to }: Revisions<'_>,
+    live: &Value,
+) -> Result<EarlierState, Error> {
+    let missing = |revision: Option<&str>, mut warnings: Vec<String>| {
+        let what = revision.map_or("no change".to_owned(), |revision| format!("no revision {revision}"));
+        warnings.insert(0, format!("the history has {what} of {}/{}", query.resource, query.name));
+        cannot(warnings.join("; "))
+    };
+    let (latest, warnings) = find(client, query, "", |change| is_latest(change, seen)).await?;
+    if let Some(seen) = seen {
+        let Some(latest) = &latest else { return Err(missing(Some(seen), warnings)) };
+        // Where the history has a gap, only the object can show that it has changed again.
+        if to.is_none() && !warnings.is_empty() && !has_state(live, &latest.states()?.1) {
+            return Err(cannot(format!("it has changed since revision {seen}; {}", warnings.join("; "))));
+        }
+    }
+    let revision = latest.as_ref().map(|change| change.revision.clone());
+    let (change, warnings) = match to {
+        Some(to) => find(client, query, to, |_| Ok(true)).await?,
+        None => (latest, warnings),
+    };
+    match change {
+        Some(change) => Ok(EarlierState { state: choose(&change, to, live.is_null())?, revision, warnings }),
+        None => Err(missing(to, warnings)),
+    }
+}
+
+/// The newest change that is wanted, and the server's warnings about the time since then.
 async fn find(
     client: &Client,
-    mut query: Query,
-    to: Option<&str>,
-    is_deleted: bool,
-) -> Result<(Value, Vec<String>), Error> {
-    let mut warnings = Vec::new();
+    query: &Query,
+    revision: &str,
+    is_wanted: impl Fn(&Change) -> Result<bool, Error>,
+) -> Result<(Option<Change>, Vec<String>), Error> {
+    let (mut query, mut warnings) = (query.clone(), Vec::new());
     loop {
-        let mut page = fetch(client, &query, to.unwrap_or_default()).await?;
+        let mut page = fetch(client, &query, revision).await?;
         warnings.append(&mut page.warnings);
-        if let Some(change) = page.items.first()
-            && let Some(state) = choose(change, to, is_deleted)?
-        {
-            return Ok((state, warnings));
+        for change in page.items {
+            if is_wanted(&change)? {
+                return Ok((Some(change), warnings));
+            }
         }
         if page.continue_token.is_empty() {
-            let what = to.map_or("no change".to_owned(), |to| format!("no revision {to}"));
-            warnings.insert(0, format!("the history has {what} of {}/{}", query.resource, query.name));
-            return Err(cannot(warnings.join("; ")));
+            return Ok((None, warnings));
         }
         query.continue_token = page.continue_token;
     }
 }
 
-/// The state to return to; `None` to try the change before this one.
-fn choose(change: &Change, to: Option<&str>, is_deleted: bool) -> Result<Option<Value>, Error> {
+/// Whether `object` differs from `state` at most in fields of the cluster. `Null` is an absent object.
+fn has_state(object: &Value, state: &Value) -> bool {
+    if object.is_null() || state.is_null() {
+        return object.is_null() && state.is_null();
+    }
+    diff(&restore::updated(state, object), object).is_empty()
+}
+
+/// For an object's changes from the newest: `false` to try the one before.
+///
+/// # Errors
+/// If the latest change is not the one that the user has `seen`.
+fn is_latest(change: &Change, seen: Option<&str>) -> Result<bool, Error> {
+    if seen == Some(change.revision.as_str()) {
+        return Ok(true);
+    }
+    let (before, after) = change.states()?;
+    if !before.is_null() && has_state(&after, &before) {
+        return Ok(false);
+    }
+    match seen {
+        None => Ok(true),
+        Some(seen) => Err(cannot(format!(
+            "its latest change is revision {}, not {seen}, so nothing was written; look at its history again",
+            change.revision
+        ))),
+    }
+}
+
+/// The state to return to.
+fn choose(change: &Change, to: Option<&str>, is_deleted: bool) -> Result<Value, Error> {
     let (revision, (before, after)) = (&change.revision, change.states()?);
     let state = match (to, change.action) {
         (Some(to), _) if to != revision.as_str() => before,
@@ -166,18 +246,13 @@ fn choose(change: &Change, to: Option<&str>, is_deleted: bool) -> Result<Option<
                 "nothing has changed since the object was created, and an undo never deletes",
             ));
         }
-        (None, Action::Updated)
-            if !before.is_null() && diff(&restore::updated(&before, &after), &after).is_empty() =>
-        {
-            return Ok(None);
-        }
         (None, Action::Updated) => before,
     };
     if !state.is_object() {
         let why = change.error.as_deref().unwrap_or("it is not recorded");
         return Err(cannot(format!("the state at revision {revision} cannot be read: {why}")));
     }
-    Ok(Some(state))
+    Ok(state)
 }
 
 #[cfg(test)]
@@ -186,29 +261,56 @@ mod tests {
 
     use super::*;
 
+    fn pod(spec: Value) -> Value {
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}, "spec": spec})
+    }
+
+    fn revision_9(action: &str, before: &Value, after: &Value) -> Change {
+        let change = json!({"revision": "9", "previousRevision": "8", "time": "", "action": action, "apiVersion": "",
+            "kind": "", "resource": "", "namespace": "", "name": "", "manager": "", "before": before, "after": after});
+        serde_json::from_str(&change.to_string()).unwrap()
+    }
+
     #[test]
-    fn the_state_to_return_to() {
-        let pod = |spec: Value| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}, "spec": spec});
+    fn the_latest_change_must_be_the_one_that_the_user_saw() {
         let (old, new, bound) =
             (pod(json!({"a": 1})), pod(json!({"a": 2})), pod(json!({"a": 1, "nodeName": "n"})));
         let none = Value::Null;
+        for (action, before, after, seen, expect) in [
+            ("updated", &old, &new, None, Some(true)),
+            ("updated", &old, &new, Some("9"), Some(true)),
+            ("updated", &old, &new, Some("8"), None),
+            ("updated", &old, &new, Some("10"), None),
+            ("updated", &old, &bound, None, Some(false)),
+            ("updated", &old, &bound, Some("8"), Some(false)),
+            ("updated", &old, &bound, Some("9"), Some(true)),
+            ("updated", &none, &none, Some("8"), None),
+            ("deleted", &old, &none, Some("8"), None),
+            ("created", &none, &new, Some("8"), None),
+        ] {
+            let change = revision_9(action, before, after);
+            assert_eq!(is_latest(&change, seen).ok(), expect, "{change:?} {seen:?}");
+        }
+    }
+
+    #[test]
+    fn the_state_to_return_to() {
+        let (old, new, none) = (pod(json!({"a": 1})), pod(json!({"a": 2})), Value::Null);
         for (action, before, after, to, is_deleted, expect) in [
-            ("updated", &old, &new, None, false, Ok(Some(&old))),
-            ("updated", &old, &new, None, true, Ok(Some(&new))),
-            ("updated", &old, &new, Some("9"), false, Ok(Some(&new))),
-            ("updated", &old, &new, Some("8"), false, Ok(Some(&old))),
-            ("updated", &old, &bound, None, false, Ok(None)),
+            ("updated", &old, &new, None, false, Ok(&old)),
+            ("updated", &old, &new, None, true, Ok(&new)),
+            ("updated", &old, &new, Some("9"), false, Ok(&new)),
+            ("updated", &old, &new, Some("8"), false, Ok(&old)),
             ("updated", &none, &new, None, false, Err("cannot be read")),
-            ("deleted", &old, &none, None, true, Ok(Some(&old))),
+            ("deleted", &old, &none, None, true, Ok(&old)),
             ("deleted", &old, &none, Some("9"), true, Err("its last state is revision 8")),
             ("created", &none, &new, None, false, Err("never deletes")),
         ] {
-            let change = json!({"revision": "9", "previousRevision": "8", "time": "", "action": action, "apiVersion": "",
-                "kind": "", "resource": "", "namespace": "", "name": "", "manager": "", "before": before, "after": after});
-            match (choose(&serde_json::from_str(&change.to_string()).unwrap(), to, is_deleted), expect) {
-                (Ok(state), Ok(expect)) => assert_eq!(state.as_ref(), expect, "{change} {to:?}"),
+            let change = revision_9(action, before, after);
+            match (choose(&change, to, is_deleted), expect) {
+                (Ok(state), Ok(expect)) => assert_eq!(&state, expect, "{change:?} {to:?}"),
                 (Err(error), Err(expect)) => assert!(error.to_string().contains(expect), "{error}"),
-                (got, _) => panic!("{got:?} for {change} {to:?}"),
+                (got, _) => panic!("{got:?} for {change:?} {to:?}"),
             }
         }
     }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
-use history::Undo;
+use history::{Revisions, Undo};
 
 use super::Output;
 use super::cluster_flags::ClusterFlags;
@@ -18,6 +18,9 @@ pub struct Flags {
     /// The object, which may be deleted
     #[arg(value_name = "KIND/NAME")]
     object: String,
+    /// The latest change that you saw in `corten history`; nothing is written if there is a newer one
+    #[arg(long, value_name = "REVISION")]
+    revision: Option<String>,
     /// Return to the state that this revision left [default: the state before the latest change]
     #[arg(long, value_name = "REVISION")]
     to: Option<String>,
@@ -43,10 +46,13 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let client = runtime.block_on(async { cluster.client("corten-undo") })?;
     let failed = |error: history::Error| anyhow!("{}: {}", flags.object, printable(&error.to_string()));
     let (namespace, to) = (&cluster.access.namespace, flags.to.as_deref());
-    let plan = || runtime.block_on(history::plan_undo(&client, &resource, namespace, &name, to));
-    let undo = plan().map_err(failed)?;
-    let Undo { diff, warnings, resource_version, .. } = &undo;
+    let plan = |latest: Option<&str>| {
+        runtime.block_on(history::plan_undo(&client, &resource, namespace, &name, Revisions { latest, to }))
+    };
+    let undo = plan(flags.revision.as_deref()).map_err(failed)?;
+    let Undo { revision, diff, warnings, resource_version, .. } = &undo;
     if !flags.output.is_json() {
+        println!("{}: {}", flags.object, printable(&heading(revision.as_deref(), to)));
         print!("{}", printable_lines(diff));
         warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
     }
@@ -55,10 +61,12 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         if !flags.yes {
             confirm()?;
         }
-        write(&undo, plan, |undo| runtime.block_on(undo.apply(&client))).map_err(failed)?;
+        write(&undo, || plan(revision.as_deref()), |undo| runtime.block_on(undo.apply(&client)))
+            .map_err(failed)?;
     }
     if flags.output.is_json() {
-        let result = tree::json!({"diff": diff, "warnings": warnings, "resourceVersion": resource_version, "written": writes});
+        let result = tree::json!({"revision": revision, "diff": diff, "warnings": warnings,
+            "resourceVersion": resource_version, "written": writes});
         println!("{}", serde_json::to_string_pretty(&result)?);
     } else if diff.is_empty() {
         println!("{} already has that state", flags.object);
@@ -72,8 +80,16 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+fn heading(latest: Option<&str>, to: Option<&str>) -> String {
+    match (latest, to) {
+        (Some(latest), Some(to)) => format!("from revision {latest} back to revision {to}"),
+        (None, Some(to)) => format!("back to revision {to}"),
+        (latest, None) => format!("undo of revision {}", latest.unwrap_or_default()),
+    }
+}
+
 /// A controller may write a status while the user reads the diff. So a conflict is retried, as long as a new plan
-/// has the diff and the warnings that were shown.
+/// has the revision, the diff and the warnings that were shown.
 fn write(
     shown: &Undo,
     plan: impl Fn() -> Result<Undo, history::Error>,

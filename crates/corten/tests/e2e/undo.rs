@@ -78,9 +78,16 @@ fn changes_are_listed_and_undone() {
     }
 
     step("an undo needs a terminal or --yes");
-    undo("deploy/web").fails().has(&["+      - image: good", "nothing was written"]);
+    let revision = page["items"][0]["revision"].as_str().unwrap();
+    let heading = format!("undo of revision {revision}");
+    undo("deploy/web").fails().has(&[&heading, "+      - image: good", "nothing was written"]);
     has_image("bad");
-    undo("deploy/web --yes").ok();
+
+    step("an undo that names a revision is refused once there is a newer change");
+    let undo_revision = || c.corten(&["undo"], &["deploy/web", "--yes", "--revision", revision]);
+    undo_revision().ok();
+    has_image("good");
+    undo_revision().fails().has(&["its latest change is revision", "nothing was written"]);
     has_image("good");
     undo("secret/web --yes").fails().has(&["no values of Secrets"]);
     undo("deploy/web --to 1 --yes").fails().has(&["no revision 1"]);
@@ -112,10 +119,17 @@ fn changes_are_listed_and_undone() {
     as_nobody("-n default").ok().has(&["no changes"]);
     as_nobody("deploy/web").fails().has(&["cannot watch resource"]);
 
+    step("a viewer sees the changes without their values, also through impersonation");
+    kubectl("create rolebinding viewer --clusterrole=view --serviceaccount=default:nobody");
+    let raw = "get --raw=/corten/v1/history --as=system:serviceaccount:default:nobody";
+    for output in [as_nobody("deploy/web").ok(), as_nobody("--diff -o json").ok(), kubectl(raw)] {
+        let output = output.has(&["kubectl-set", "only to users who may update or patch"]);
+        assert!(!output.out.contains("image"), "{output}");
+    }
+
     step("the history survives a restart");
     c.corten(&["down"], &[]).ok();
     c.up().ok();
-    let revision = page["items"][0]["revision"].as_str().unwrap();
     c.corten(&["undo"], &["deploy/web", "--yes", "--to", revision]).ok();
     has_image("bad");
 

@@ -4,7 +4,7 @@ import { render } from "preact";
 import { useEffect } from "preact/hooks";
 import { Shell } from "./components/shell.js";
 import { Empty, Failure, Loading } from "./components/states.js";
-import { request, sessionKey, signIn } from "./lib/api.js";
+import { discardPage, isDiscarded, request, sessionKey, signIn, signOut } from "./lib/api.js";
 import { useLoad, useStore } from "./lib/hooks.js";
 import { html } from "./lib/html.js";
 import { isAllowed } from "./lib/permissions.js";
@@ -18,6 +18,9 @@ import { ObjectPage } from "./pages/object.js";
 import { OverviewPage } from "./pages/overview.js";
 import { SignInPage } from "./pages/sign-in.js";
 
+/** @type {string | undefined} the first user of this page */
+let firstUser;
+
 async function loadCluster() {
   const [session, hasHistory, seesAll] = await Promise.all([
     request("/ui/session"),
@@ -28,6 +31,9 @@ async function loadCluster() {
     isAllowed({ verb: "list", resource: "pods" }),
     loadResources(),
   ]);
+  firstUser ||= session.user;
+  // Another tab can replace the session.
+  if (session.user && session.user !== firstUser) return discardPage();
   cluster.set({ ...session, hasHistory, seesAll });
 }
 
@@ -54,8 +60,11 @@ function Page() {
 function SignedIn() {
   const { error, loading } = useLoad(loadCluster, []);
   if (useStore(cluster).server) return html`<${Shell}><${Page} /><//>`;
-  return html`<main class="centered">
-    ${error && !loading ? html`<${Failure} error=${error} />` : html`<${Loading} />`}</main>`;
+  if (!error || loading) return html`<main class="centered"><${Loading} /></main>`;
+  return html`<main class="centered"><div class="stack">
+    <${Failure} error=${error} />
+    <button onClick=${() => signOut().catch(() => {})}>Sign out</button>
+  </div></main>`;
 }
 
 function App() {
@@ -66,10 +75,9 @@ function App() {
   useEffect(() => {
     if (code && key && !redeemed.loading) setParameters({ code: "" });
   }, [code, key, redeemed.loading]);
-  if (code && redeemed.loading) return html`<main class="centered"><${Loading} /></main>`;
+  if (useStore(isDiscarded) || (code && redeemed.loading)) return html`<main class="centered"><${Loading} /></main>`;
   return key ? html`<${SignedIn} key=${key} />` : html`<${SignInPage} linkError=${redeemed.error} />`;
 }
 
-// What the previous user was allowed to see must not stay.
-sessionKey.subscribe(() => cluster.set({ ...cluster.value, server: "" }));
+sessionKey.subscribe(() => (sessionKey.value ? cluster.set({ ...cluster.value, server: "" }) : discardPage()));
 render(html`<${App} />`, document.body);

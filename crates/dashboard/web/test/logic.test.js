@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { age, bytes, cores, parseQuantity, toneOf } from "../src/lib/format.js";
+import { defaultContainer, isEventOf, podLimits } from "../src/lib/objects.js";
 import { Rows } from "../src/lib/rows.js";
 import { fieldSelector, podSelector } from "../src/lib/selectors.js";
 import { describeField, fieldAt } from "../src/object/field-path.js";
@@ -69,6 +70,60 @@ test("rows follow lists and changes from several namespaces", () => {
   assert.equal(keys(), "a/y b/x");
 });
 
+test("columns sort by value", () => {
+  for (const sorted of [
+    ["9s", "45s", "2m30s", "10m", "3h5m", "2d"],
+    ["10m", "3h5m"],
+    ["250m", "1", "1500m"],
+    ["10.0.0.9", "10.0.0.10", "10.0.1.2", "<none>"],
+    ["fd00::9", "fd00::a", "fd00::10"],
+    ["v1.9.0", "v1.10.0"],
+  ]) {
+    const rows = new Rows();
+    const sent = sorted.map((cell, index) => ({ cells: [cell], object: { metadata: { name: `${9 - index}` } } }));
+    rows.apply("", { beginsList: true, endsList: true, columns: [{ name: "Value" }], rows: sent }, 0);
+    const shown = rows.select({ sort: "Value", descending: false, search: "" });
+    assert.deepEqual(
+      shown.map(({ cells }) => cells[0]),
+      sorted,
+    );
+  }
+});
+
+test("a pod has a limit only if nothing in it is unlimited", () => {
+  const limited = { resources: { limits: { memory: "64", cpu: "1" } } };
+  for (const [spec, cpu, memory] of [
+    [{ containers: [limited, limited], initContainers: [{}] }, 2, 128],
+    [{ containers: [limited, {}] }, 0, 0],
+    [{ containers: [limited, { resources: { limits: { cpu: "1" } } }] }, 2, 0],
+    [{ containers: [limited], initContainers: [{ restartPolicy: "Always" }] }, 0, 0],
+    [{ containers: [limited], initContainers: [{ restartPolicy: "Always", ...limited }] }, 2, 128],
+    [{ containers: [{}, {}], ...limited }, 1, 64],
+  ]) {
+    assert.deepEqual(podLimits({ spec }), { cpu, memory });
+  }
+});
+
+test("the default container is one that all pods name and have", () => {
+  const pod = (name) => ({
+    metadata: { annotations: { "kubectl.kubernetes.io/default-container": name } },
+    spec: { containers: [{ name: "proxy" }, { name: "app" }] },
+  });
+  const cases = [["app"], ["app", "app"], ["app", "proxy"], ["typo"], [undefined], []];
+  assert.deepEqual(
+    cases.map((names) => defaultContainer(names.map(pod)) ?? ""),
+    ["app", "app", "", "", "", ""],
+  );
+});
+
+test("events of an earlier object with the same name are left out", () => {
+  const metadata = { name: "a", uid: "new", annotations: { "kubernetes.io/config.mirror": "hash" } };
+  const matching = (kind) =>
+    ["new", "old", "a", "hash", undefined].filter((uid) => isEventOf({ involvedObject: { uid } }, { kind, metadata }));
+  assert.deepEqual(matching("Pod"), ["new", "hash", undefined]);
+  assert.deepEqual(matching("Node"), ["new", "a", undefined]);
+});
+
 test("log lines", () => {
   assert.deepEqual(parseLogLine("2030-01-01T02:00:00.5+02:00 \x1b[31mred\x1b[0m\r"), {
     time: "2030-01-01T00:00:00.500000000Z",
@@ -104,6 +159,28 @@ test("the field at the cursor and its documentation", () => {
   assert.equal(describeField(schemas, fieldAt(text, 0)), undefined);
 });
 
+const isNamespaced = ({ kind }) => kind !== "Node";
+
+test("a graph tells objects apart by namespace and group", () => {
+  const pod = (namespace, apiVersion, kind, name) => ({
+    apiVersion: "v1",
+    kind: "Pod",
+    metadata: { namespace, name: "db-0", ownerReferences: [{ apiVersion, kind, name }] },
+    spec: { nodeName: "n", containers: [] },
+  });
+  const pods = [
+    pod("a", "apps/v1", "StatefulSet", "db"),
+    pod("b", "apps/v1", "StatefulSet", "db"),
+    pod("c", "v1", "Node", "n"),
+  ];
+  pods[0].metadata.ownerReferences.push({ apiVersion: "example.com/v1", kind: "StatefulSet", name: "db" });
+  const { columns } = relate({ apiVersion: "v1", kind: "Node", metadata: { name: "n" } }, pods, isNamespaced);
+  assert.deepEqual(
+    columns.map((column) => column.map(({ namespace, name }) => `${namespace}/${name}`).join(" ")),
+    ["a/db a/db b/db", "a/db-0 b/db-0 c/db-0", "/n"],
+  );
+});
+
 test("a graph has what leads to an object and what it uses, but no bystanders", () => {
   const object = (apiVersion, kind, name, spec, metadata) => ({
     apiVersion,
@@ -117,7 +194,7 @@ test("a graph has what leads to an object and what it uses, but no bystanders", 
   });
   const podSpec = { nodeName: "n", containers: [{ envFrom: [{ secretRef: { name: "key" } }] }] };
   const deployment = object("apps/v1", "Deployment", "web", {});
-  const { columns } = relate(deployment, [
+  const others = [
     object("networking.k8s.io/v1", "Ingress", "in", { defaultBackend: { service: { name: "web" } } }),
     object("v1", "Service", "web", { selector: { app: "web" } }),
     object("v1", "Service", "external", {}),
@@ -125,10 +202,11 @@ test("a graph has what leads to an object and what it uses, but no bystanders", 
     object("apps/v1", "ReplicaSet", "web-old", { replicas: 0 }, ownedBy("Deployment", "web")),
     object("v1", "Pod", "web-1", podSpec, ownedBy("ReplicaSet", "web-new")),
     object("v1", "Pod", "bystander", podSpec),
-  ]);
+  ];
+  const { columns } = relate(deployment, others, isNamespaced);
   const expected = ["Ingress/in", "Deployment/web Service/web", "ReplicaSet/web-new", "Pod/web-1", "Node/n Secret/key"];
   assert.deepEqual(
-    columns.map((column) => column.map(({ id }) => id).join(" ")),
+    columns.map((column) => column.map(({ kind, name }) => `${kind}/${name}`).join(" ")),
     expected,
   );
 });

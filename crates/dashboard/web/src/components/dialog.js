@@ -31,6 +31,8 @@ export function Dialog({ label, variant = "", close, children }) {
   useLayoutEffect(() => {
     const [element, opener] = [dialog.current, document.activeElement];
     element?.showModal();
+    // Typing replaces a suggested value.
+    if (document.activeElement instanceof HTMLInputElement) document.activeElement.select();
     return () => {
       element?.close();
       if (opener instanceof HTMLElement) opener.focus();
@@ -50,6 +52,8 @@ export function Dialog({ label, variant = "", close, children }) {
  */
 export function Confirm({ title, verb, danger, wide, disabled, act, close, children }) {
   const { busy, error, run } = useAction();
+  const footer = useRef(/** @type {HTMLElement | null} */ (null));
+  useLayoutEffect(() => void (error && footer.current?.scrollIntoView({ block: "nearest" })), [error]);
   /** @param {Event} event */
   const submit = (event) => {
     event.preventDefault();
@@ -59,7 +63,7 @@ export function Confirm({ title, verb, danger, wide, disabled, act, close, child
     <form onSubmit=${submit}>
       <h2>${title}</h2>
       <div class="dialog-body">${children}<${Messages} error=${error} /></div>
-      <footer>
+      <footer ref=${footer}>
         <button type="button" onClick=${close}>Cancel</button>
         <button class=${danger ? "danger solid" : "primary"} disabled=${busy || disabled}>${verb}${busy && "…"}</button>
       </footer>

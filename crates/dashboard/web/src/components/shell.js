@@ -7,7 +7,7 @@ import { html } from "../lib/html.js";
 import { useMayCreate } from "../lib/permissions.js";
 import { findResource, resources, titleOf } from "../lib/resources.js";
 import { link, route } from "../lib/router.js";
-import { cluster, selectedNamespaces } from "../lib/session.js";
+import { cluster, defaultNamespace } from "../lib/session.js";
 import { Toast } from "./dialog.js";
 import { Icon } from "./icon.js";
 import { NamespacePicker } from "./namespace-picker.js";
@@ -78,8 +78,8 @@ export function Shell({ children }) {
   const main = useRef(/** @type {HTMLElement | null} */ (null));
   const page = useStore(route).segments.slice(0, 3).join("/");
   const problem = useStore(outage);
-  const { user, server, namespace } = cluster.value;
-  const mayCreate = useMayCreate(selectedNamespaces()[0] ?? namespace);
+  const { user, server } = cluster.value;
+  const mayCreate = useMayCreate(defaultNamespace());
   useShortcut("g", () => setPaletteOpen(true));
   useShortcut("/", () => main.current?.querySelector(/** @type {"input"} */ ("input[type=search]"))?.focus());
   useEffect(() => {

@@ -25,7 +25,7 @@ export function Failure({ error }) {
   if (error.code === 403) return html`<${Empty} icon="lock" title="You do not have access">${error.message}<//>`;
   if (error.code === 401) {
     return html`<${Empty} icon="lock" title="The cluster rejects your credentials">
-      They may have expired. Sign out, and sign in with new ones.
+      They may have expired. Renew those of the kubeconfig, and start corten dashboard again.
     <//>`;
   }
   if (error.reason === "Unreachable") {

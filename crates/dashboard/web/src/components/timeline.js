@@ -21,14 +21,16 @@ import { Age, Diff, ObjectLink } from "./widgets.js";
 const PAGE = 50;
 const SEARCH_DEPTH = 40;
 
-/** @param {{target: Target, to?: string, close: () => void}} props */
-function UndoDialog({ target, to, close }) {
-  const preview = useLoad(() => request("/ui/undo", { body: { target, to } }), [to]);
+/** @typedef {{revision: string, to?: string}} Revisions the object's latest change, and the one to return to */
+
+/** @param {Revisions & {target: Target, close: () => void}} props */
+function UndoDialog({ target, revision, to, close }) {
+  const preview = useLoad(() => request("/ui/undo", { body: { target, revision, to } }), []);
   const act = async () => {
-    await request("/ui/undo", { body: { target, to, confirmedDiff: preview.data.diff } });
+    await request("/ui/undo", { body: { target, revision, to, confirmedDiff: preview.data.diff } });
     return `Restored ${target.name}`;
   };
-  const title = to ? `Restore ${target.name} to revision ${to}?` : `Undo the last change to ${target.name}?`;
+  const title = to ? `Restore ${target.name} to revision ${to}?` : `Undo revision ${revision} of ${target.name}?`;
   return html`<${Confirm} wide title=${title} verb=${to ? "Restore" : "Undo"} disabled=${!preview.data?.diff} act=${act}
     close=${close}>
     ${loaded(
@@ -40,18 +42,19 @@ function UndoDialog({ target, to, close }) {
   <//>`;
 }
 
-/** @param {{change: Change, target: Target, isLatest: boolean, isDeleted: boolean}} props */
-function UndoButton({ change, target, isLatest, isDeleted }) {
-  const [isOpen, setOpen] = useState(false);
+/** @param {{change: Change, latest: Change, target: Target}} props */
+function UndoButton({ change, latest, target }) {
+  // Fixed by the click: a newer change makes the server refuse, and never alters what the dialog does.
+  const [asked, setAsked] = useState(/** @type {Revisions | undefined} */ (undefined));
+  const [isLatest, isDeleted] = [change === latest, latest.action === "deleted"];
   const allowed = useAllowed(isDeleted ? action("create", { ...target, name: "" }) : action("update", target));
-  if (!allowed || !change.undoable || change.action === (isLatest ? "created" : "deleted")) return null;
-  return html`<button onClick=${() => setOpen(true)}>
-    <${Icon} name="undo" />${isLatest ? "Undo this change" : "Restore this revision"}</button>
-    ${
-      isOpen &&
-      html`<${UndoDialog} target=${target} to=${isLatest ? undefined : change.revision}
-      close=${() => setOpen(false)} />`
-    }`;
+  const isOffered = allowed && change.undoable && change.action !== (isLatest ? "created" : "deleted");
+  const ask = () => setAsked({ revision: latest.revision, to: isLatest ? undefined : change.revision });
+  return html`${
+    isOffered &&
+    html`<button onClick=${ask}><${Icon} name="undo" />${isLatest ? "Undo this change" : "Restore this revision"}</button>`
+  }
+    ${asked && html`<${UndoDialog} target=${target} ...${asked} close=${() => setAsked(undefined)} />`}`;
 }
 
 /** @param {{change: Change, latest: Change, ofOneObject: boolean}} props `latest` is that of the same object */
@@ -83,11 +86,7 @@ function ChangeItem({ change, latest, ofOneObject }) {
       html`<div class="change-body">
       <${Messages} warnings=${change.error ? [change.error] : []} />
       ${change.diff && html`<${Diff} text=${change.diff} />`}
-      ${
-        target &&
-        html`<${UndoButton} change=${change} target=${target} isLatest=${isLatest}
-        isDeleted=${latest.action === "deleted"} />`
-      }
+      ${target && html`<${UndoButton} change=${change} latest=${latest} target=${target} />`}
     </div>`
     }
   </details>`;

@@ -1,29 +1,21 @@
 // CPU and memory charts from the metrics API. It keeps no past, so they start when the page opens.
 
 import { kubernetes } from "../lib/api.js";
-import { bytes, cores, parseQuantity } from "../lib/format.js";
+import { bytes, cores } from "../lib/format.js";
 import { useLoad, useTick } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
+import { total } from "../lib/objects.js";
 import { Chart } from "./chart.js";
 import { Empty, loaded } from "./states.js";
 
 /** @typedef {import("../lib/api.js").Json} Json */
-/** @typedef {{cpu: number, memory: number}} Amounts */
+/** @typedef {import("../lib/objects.js").Amounts} Amounts */
 
 const INTERVAL_MS = 5000;
 const WINDOW_MS = 15 * 60_000;
 
 /** @type {Map<string, (Amounts & {time: number})[]>} */
 const samplesByPath = new Map();
-
-/**
- * @param {(Json | undefined)[]} lists of resources, such as containers' limits
- * @returns {Amounts}
- */
-export function total(lists) {
-  const sum = (/** @type {string} */ name) => lists.reduce((sum, list) => sum + parseQuantity(list?.[name]), 0);
-  return { cpu: sum("cpu"), memory: sum("memory") };
-}
 
 /** @param {string[]} paths */
 async function sample(paths) {

@@ -36,23 +36,29 @@ export async function signIn(secret) {
 }
 
 export async function signOut() {
-  await send("/ui/session", { method: "DELETE" }).finally(() => {
-    setSessionKey("");
-    // Unfinished edits must not be left for the next user.
-    location.reload();
-  });
+  await send("/ui/session", { method: "DELETE" }).finally(() => setSessionKey(""));
 }
 
-/** @typedef {{method?: string, body?: unknown, contentType?: string, signal?: AbortSignal}} Options */
+/** Whether the page is about to be loaded anew, because its user has left. */
+export const isDiscarded = new Store(false);
+
+/** Nothing that a user typed or was shown may stay in memory for the next one. */
+export function discardPage() {
+  isDiscarded.set(true);
+  location.reload();
+}
+
+/** @typedef {{method?: string, body?: unknown, contentType?: string, accept?: string, signal?: AbortSignal}} Options */
 
 /**
  * @param {string} path
  * @param {Options} options
  * @returns {Promise<any>}
  */
-async function send(path, { body, method = body ? "POST" : "GET", contentType = "application/json", signal }) {
+async function send(path, options) {
+  const { body, method = body ? "POST" : "GET", contentType = "application/json", signal } = options;
   const headers = {
-    accept: "application/json",
+    accept: options.accept ?? "application/json",
     authorization: `Bearer ${sessionKey.value}`,
     "content-type": contentType,
   };
@@ -95,18 +101,23 @@ export function kubernetes(path, options) {
 }
 
 /**
+ * Sends a merge patch. The server refuses it if another object has taken the name of the one with this uid.
  * @param {string} path
- * @param {unknown} body
- * @param {"merge" | "json" | "strategic-merge"} [type]
+ * @param {string} uid
+ * @param {Json} fields
  */
-export function patch(path, body, type = "merge") {
-  return kubernetes(path, { method: "PATCH", body, contentType: `application/${type}-patch+json` });
+export function patch(path, uid, fields) {
+  const body = { metadata: { uid }, ...fields };
+  return kubernetes(path, { method: "PATCH", body, contentType: "application/merge-patch+json" });
 }
 
 /** @param {ApiError} error */
 export function noteFailure(error) {
   if (error.reason === "NoSession") {
     setSessionKey("");
+  } else if (error.code === 401) {
+    // This ends a session whose token has expired.
+    request("/ui/session").catch(() => {});
   } else if (error.reason === "Unreachable" && !outage.value) {
     outage.set(error.message);
     void probeUntilBack();

@@ -112,9 +112,13 @@ export class Rows {
    */
   select({ sort, descending, search }) {
     const index = this.columns.findIndex((column) => column.name === sort);
-    const sortedBy = `${index}${sort}`;
+    // 10m is a duration or a quantity, and only the other cells tell which.
+    const hasDurations =
+      index >= 0 && this.list.some(({ cells }) => /^(\d+[mhdy])*\d+[shdy]$|^\d+h\d+m$/.test(cells[index]));
+    const sortedBy = `${index} ${sort} ${hasDurations}`;
     for (const row of this.list) {
-      if (row.sortKey === undefined || sortedBy !== this.#sortedBy) row.sortKey = this.#sortKey(row, index);
+      if (row.sortKey === undefined || sortedBy !== this.#sortedBy)
+        row.sortKey = this.#sortKey(row, index, hasDurations);
     }
     this.#sortedBy = sortedBy;
     this.list.sort((a, b) => (descending ? -1 : 1) * (compare(a.sortKey, b.sortKey) || compare(a.key, b.key)));
@@ -129,14 +133,28 @@ export class Rows {
   /**
    * @param {Row} row
    * @param {number} index
+   * @param {boolean} hasDurations
    */
-  #sortKey(row, index) {
+  #sortKey(row, index, hasDurations) {
     if (index < 0) return 0;
     const [cell = "", column] = [row.cells[index], this.columns[index]];
     if (column.format === "name") return cell;
-    const numbers = [-cellTime(row, column, index), parseQuantity(cell.split(/[ /%]/)[0])];
-    return numbers.find((number) => !Number.isNaN(number)) ?? cell;
+    const numbers = [
+      -cellTime(row, column, index),
+      hasDurations ? parseAge(cell) : NaN,
+      parseQuantity(cell.split(/[ /%]/)[0]),
+    ];
+    return numbers.find((number) => !Number.isNaN(number)) ?? padded(cell);
   }
+}
+
+/**
+ * Gives all numbers in a text one width, so that addresses and versions sort by value.
+ * @param {string} text
+ */
+function padded(text) {
+  const isIPv6 = /^[\da-f]*(:[\da-f]*){2,}$/.test(text);
+  return text.replace(isIPv6 ? /[\da-f]+/g : /\d+/g, (number) => number.padStart(12, "0"));
 }
 
 /**

@@ -12,3 +12,8 @@ export function selectedNamespaces() {
   if (selection === "*" || (!selection && cluster.value.seesAll)) return [];
   return [...new Set((selection || cluster.value.namespace).split(",").filter(Boolean))];
 }
+
+/** The namespace for new objects: the one that was selected last. */
+export function defaultNamespace() {
+  return selectedNamespaces().at(-1) ?? cluster.value.namespace;
+}

@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 import { Confirm } from "../components/dialog.js";
-import { Notice } from "../components/states.js";
+import { Messages, Notice } from "../components/states.js";
 import { kubernetes, patch } from "../lib/api.js";
 import { counted } from "../lib/format.js";
 import { withValue } from "../lib/hooks.js";
@@ -10,6 +10,7 @@ import { html } from "../lib/html.js";
 import { action, useAllowed } from "../lib/permissions.js";
 import { objectPath } from "../lib/resources.js";
 import { link } from "../lib/router.js";
+import { cluster } from "../lib/session.js";
 import { Drain } from "./drain.js";
 import { RollBack } from "./roll-back.js";
 
@@ -23,7 +24,7 @@ function Scale({ target, object, close }) {
   const [text, setText] = useState(String(object.spec?.replicas ?? ""));
   const replicas = Number(text);
   const act = async () => {
-    await patch(`${objectPath(target)}/scale`, { spec: { replicas } });
+    await patch(`${objectPath(target)}/scale`, object.metadata.uid, { spec: { replicas } });
     return `Scaled ${target.name} to ${counted(replicas, "replica")}`;
   };
   return html`<${Confirm} title="Scale ${target.name}" verb="Scale" danger=${text === "0"} act=${act} close=${close}>
@@ -37,7 +38,7 @@ function Scale({ target, object, close }) {
 function Restart({ target, object, close }) {
   const act = async () => {
     const annotations = { "kubectl.kubernetes.io/restartedAt": new Date().toISOString() };
-    await patch(objectPath(target), { spec: { template: { metadata: { annotations } } } });
+    await patch(objectPath(target), object.metadata.uid, { spec: { template: { metadata: { annotations } } } });
     return `Restarting ${target.name}`;
   };
   return html`<${Confirm} title="Restart ${target.name}?" verb="Restart" disabled=${object.spec.paused} act=${act}
@@ -54,7 +55,8 @@ function Restart({ target, object, close }) {
 function Cordon({ target, object, close }) {
   const [unschedulable] = useState(!object.spec.unschedulable);
   const verb = unschedulable ? "Cordon" : "Uncordon";
-  const act = () => patch(objectPath(target), { spec: { unschedulable } }).then(() => `${verb}ed ${target.name}`);
+  const act = () =>
+    patch(objectPath(target), object.metadata.uid, { spec: { unschedulable } }).then(() => `${verb}ed ${target.name}`);
   return html`<${Confirm} title="${verb} ${target.name}?" verb=${verb} act=${act} close=${close}>
     <p>${
       unschedulable
@@ -64,23 +66,32 @@ function Cordon({ target, object, close }) {
   <//>`;
 }
 
+/**
+ * @param {import("../lib/resources.js").Resource} resource
+ * @returns {string[]} a warning, if a change or a deletion of such an object cannot be undone
+ */
+export function whyIrreversible({ id }) {
+  if (id === "secrets") return ["This cannot be undone, because the history keeps no values of Secrets."];
+  return cluster.value.hasHistory ? [] : ["This cannot be undone, because this cluster keeps no history."];
+}
+
 /** @type {Record<string, string>} */
 const DELETION_RISKS = {
-  namespaces: "Everything in this namespace is deleted with it.",
-  "customresourcedefinitions.apiextensions.k8s.io": "All objects of this kind are deleted with it.",
-  persistentvolumeclaims: "The volume's data may be deleted with it.",
-  persistentvolumes: "The volume's data may be deleted with it.",
+  namespaces: "Everything in this namespace is deleted with it. An undo does not bring that back.",
+  "customresourcedefinitions.apiextensions.k8s.io":
+    "All objects of this kind are deleted with it. An undo does not bring them back.",
+  persistentvolumeclaims: "The volume's data may be deleted with it. An undo does not bring that back.",
+  persistentvolumes: "The volume's data may be deleted with it. An undo does not bring that back.",
+  secrets: "Its values are deleted with it.",
   nodes: "Its pods are deleted with it. Drain it first.",
 };
 
 /** @param {DialogProps} props */
 function Delete({ target: { resource, namespace, name }, object, close }) {
   const [typed, setTyped] = useState("");
-  // An object that takes this one's name while the dialog is open is not deleted.
-  const [uid] = useState(object.metadata.uid);
   const risk = DELETION_RISKS[resource.id];
   const act = async () => {
-    const body = { propagationPolicy: "Background", preconditions: { uid } };
+    const body = { propagationPolicy: "Background", preconditions: { uid: object.metadata.uid } };
     await kubernetes(objectPath({ resource, namespace, name }), { method: "DELETE", body });
     location.hash = link([resource.id]);
     return `Deleted ${name}`;
@@ -89,6 +100,7 @@ function Delete({ target: { resource, namespace, name }, object, close }) {
     disabled=${Boolean(risk) && typed !== name} act=${act} close=${close}>
     <p>${risk ?? `This deletes it${namespace && ` from the namespace ${namespace}`}, with the objects that it owns.`}
       </p>
+    <${Messages} warnings=${whyIrreversible(resource)} />
     ${
       risk &&
       html`<label class="inline">
@@ -121,7 +133,8 @@ export function Actions(props) {
     { verb: "list", resource: "pods" },
     { verb: "create", resource: "pods", subresource: "eviction" },
   ];
-  return html`<div class="actions" role="group" aria-label="Actions">
+  // The key closes an open dialog when another object takes this one's name.
+  return html`<div key=${object.metadata.uid} class="actions" role="group" aria-label="Actions">
     <${Action} ...${props} label="Scale" dialog=${Scale} needs=${[action("patch", target, "scale")]} />
     <${Action} ...${props} label="Restart" dialog=${Restart} needs=${[patchRolling]} />
     <${Action} ...${props} label="Roll back" dialog=${RollBack} needs=${[patchRolling, listRevisions]} />

@@ -71,13 +71,13 @@ function risksOf(pods) {
 }
 
 /** @param {import("./actions.js").DialogProps} props */
-export function Drain({ target, close }) {
+export function Drain({ target, object, close }) {
   const plan = useLoad(() => podsToEvict(target.name), []);
   const [waiting, setWaiting] = useState(/** @type {string[] | undefined} */ (undefined));
   const closed = useMemo(() => new AbortController(), []);
   useEffect(() => () => closed.abort(), []);
   const act = async () => {
-    await patch(objectPath(target), { spec: { unschedulable: true } });
+    await patch(objectPath(target), object.metadata.uid, { spec: { unschedulable: true } });
     const confirmed = new Set(plan.data?.map((pod) => pod.metadata.uid));
     for (;;) {
       const all = await podsToEvict(target.name);

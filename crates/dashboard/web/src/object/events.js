@@ -6,6 +6,7 @@ import { kubernetes } from "../lib/api.js";
 import { useLoad } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { useLiveTable } from "../lib/live-table.js";
+import { isEventOf } from "../lib/objects.js";
 import { findResource } from "../lib/resources.js";
 import { fieldSelector } from "../lib/selectors.js";
 
@@ -33,15 +34,16 @@ function eventItem(event) {
   </li>`;
 }
 
-/** @param {{target: import("../lib/resources.js").Target}} props */
-export function Events({ target: { resource, namespace, name } }) {
+/** @param {{target: import("../lib/resources.js").Target, object: Json}} props */
+export function Events({ target: { resource, namespace, name }, object }) {
   const query = { fieldSelector: fieldSelector({ "involvedObject.kind": resource.kind, "involvedObject.name": name }) };
   const { rows } = useLiveTable(findResource("events"), [namespace], query);
   const scope = namespace && `namespaces/${encodeURIComponent(namespace)}/`;
   const path = `/api/v1/${scope}events?${new URLSearchParams(query)}`;
   /** @type {() => Promise<Json[]>} */
   const load = async () => (await kubernetes(path)).items;
-  return html`<div class="card">${loaded(useLoad(load, [], { refresh: rows.version }), (events) => {
+  return html`<div class="card">${loaded(useLoad(load, [], { refresh: rows.version }), (all) => {
+    const events = all.filter((event) => isEventOf(event, object));
     if (!events.length)
       return html`<${Empty} icon="clock" title="No events">The cluster keeps events for about an hour.<//>`;
     const newestFirst = events.toReversed().sort((a, b) => Date.parse(lastSeen(b)) - Date.parse(lastSeen(a)));

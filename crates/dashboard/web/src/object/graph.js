@@ -4,7 +4,7 @@ import { Empty, loaded } from "../components/states.js";
 import { kubernetes } from "../lib/api.js";
 import { useLoad, useTick } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
-import { collectionPath, findResource, objectLink, targetOf, titleOf } from "../lib/resources.js";
+import { collectionPath, findResource, objectLink, objectPath, targetOf, titleOf } from "../lib/resources.js";
 import { fieldSelector, podSelector } from "../lib/selectors.js";
 import { relate } from "./relations.js";
 
@@ -17,6 +17,7 @@ const NEIGHBOURS = `pods replicasets.apps deployments.apps statefulsets.apps dae
   horizontalpodautoscalers.autoscaling`.split(/\s+/);
 const LIST_LIMIT = 500;
 const MAX_PER_COLUMN = 10;
+const METADATA_ONLY = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io,application/json";
 const BOX = { width: 172, height: 56, across: 210, down: 72 };
 
 /**
@@ -52,6 +53,35 @@ async function loadNeighbours({ resource, namespace, name }, object) {
 }
 
 /**
+ * The graph with the nodes that are drawn. `absences` has a note for those that are named, but were not found.
+ * @param {Target} target
+ * @param {Json} object
+ */
+async function loadGraph(target, object) {
+  const { objects, incomplete } = await loadNeighbours(target, object);
+  const graph = relate(object, objects, (reference) => targetOf(reference)?.resource.namespaced ?? true);
+  const shown = graph.columns.map((column) =>
+    column.filter((node, index) => index < MAX_PER_COLUMN || node.id === graph.focus),
+  );
+  const unlisted = shown.flat().filter((node) => !node.object);
+  const notes = await Promise.all(unlisted.map(absenceOf));
+  return { ...graph, shown, incomplete, absences: new Map(unlisted.map(({ id }, index) => [id, notes[index]])) };
+}
+
+/**
+ * @param {GraphNode} node
+ * @returns {Promise<"" | "missing" | "unknown">}
+ */
+async function absenceOf(node) {
+  const target = targetOf(node);
+  if (!target) return "unknown";
+  return kubernetes(objectPath(target), { accept: METADATA_ONLY }).then(
+    () => "",
+    (error) => (error.code === 404 ? "missing" : "unknown"),
+  );
+}
+
+/**
  * Pods differ at the end of their names, so the middle goes.
  * @param {string} name
  */
@@ -72,9 +102,8 @@ function healthOf({ kind, object }) {
   return isWorkload ? ((status.readyReplicas ?? 0) >= spec.replicas ? "good" : "warn") : "";
 }
 
-/** @param {{graph: ReturnType<typeof relate>, namespace: string}} props */
-function Drawing({ graph: { columns, edges, focus }, namespace }) {
-  const shown = columns.map((column) => column.filter((node, index) => index < MAX_PER_COLUMN || node.id === focus));
+/** @param {{graph: Awaited<ReturnType<typeof loadGraph>>, namespace: string}} props */
+function Drawing({ graph: { columns, shown, edges, focus, absences }, namespace }) {
   const rows = Math.max(...shown.map((column) => column.length));
   const places = shown.flatMap((column, across) =>
     column.map((node, down) => ({ node, x: across * BOX.across, y: (down + (rows - column.length) / 2) * BOX.down })),
@@ -101,11 +130,14 @@ function Drawing({ graph: { columns, edges, focus }, namespace }) {
   return html`<div class="graph-viewport"><div class="graph" style=${size}>
       <svg aria-hidden="true">${curves}</svg>
       ${places.map(({ node, x, y }) => {
-        const target = targetOf({ ...node, namespace: node.object?.metadata.namespace ?? namespace });
+        const target = targetOf(node);
+        const absence = absences.get(node.id) ?? "";
+        const caption = [absence, node.kind, node.namespace !== namespace && node.namespace && `in ${node.namespace}`];
+        const tone = absence === "missing" ? "bad" : healthOf(node);
         const style = { left: `${x}px`, top: `${y}px`, width: `${BOX.width}px`, height: `${BOX.height}px` };
-        return html`<a key=${node.id} class="graph-node ${healthOf(node)}" style=${style} title=${node.name}
+        return html`<a key=${node.id} class="graph-node ${tone} ${absence}" style=${style} title=${node.name}
           aria-current=${node.id === focus ? "true" : undefined} href=${target && objectLink(target)}>
-          <span class="kind">${node.kind}</span> <span>${shortened(node.name)}</span>
+          <span class="kind">${caption.filter(Boolean).join(" ")}</span> <span>${shortened(node.name)}</span>
         </a>`;
       })}
     </div></div>
@@ -114,11 +146,11 @@ function Drawing({ graph: { columns, edges, focus }, namespace }) {
 
 /** @param {{target: Target, object: Json}} props */
 export function Graph({ target, object }) {
-  const result = useLoad(() => loadNeighbours(target, object), [], {
+  const result = useLoad(() => loadGraph(target, object), [], {
     refresh: `${object.metadata.resourceVersion} ${useTick(10_000)}`,
   });
-  return html`<div class="card">${loaded(result, ({ objects, incomplete }) => {
-    const graph = relate(object, objects);
+  return html`<div class="card">${loaded(result, (graph) => {
+    const { incomplete } = graph;
     return html`${
       graph.edges.length
         ? html`<${Drawing} graph=${graph} namespace=${target.namespace} />`
@@ -127,7 +159,7 @@ export function Graph({ target, object }) {
       ${
         incomplete.length > 0 &&
         html`<p class="footnote">
-        Some may be missing, because they are too many or you may not list them: ${incomplete.sort().join(", ")}.
+        Some may not be drawn, because they are too many or you may not list them: ${incomplete.sort().join(", ")}.
         </p>`
       }`;
   })}</div>`;

@@ -6,9 +6,10 @@ import { SearchField, Select, Toggle } from "../components/widgets.js";
 import { counted } from "../lib/format.js";
 import { useStore } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
+import { containerNames, defaultContainer } from "../lib/objects.js";
 import { parameter, route, setParameters } from "../lib/router.js";
 import { MAX_LINES, useLogs } from "./log-stream.js";
-import { containerNames, usePods } from "./pods.js";
+import { usePods } from "./pods.js";
 
 /** @typedef {import("../lib/api.js").Json} Json */
 /** @typedef {import("./log-stream.js").Entry} Entry */
@@ -16,6 +17,8 @@ import { containerNames, usePods } from "./pods.js";
 
 const MAX_STREAMS = 20;
 const SOURCE_COLOURS = 6;
+/** In the address, for pods that have a default container. */
+const ALL_CONTAINERS = "*";
 
 /**
  * @param {string} text
@@ -70,10 +73,11 @@ function download(entries, name) {
 /** @param {{name: string, pods: Json[]}} props */
 function LogViewer({ name, pods }) {
   useStore(route);
-  const [pod, container, search] = ["pod", "container", "q"].map(parameter);
+  const [pod, named, search] = ["pod", "container", "q"].map(parameter);
+  const selected = pods.filter(({ metadata }) => !pod || metadata.name === pod);
+  const container = named === ALL_CONTAINERS ? "" : named || (defaultContainer(selected) ?? "");
   const [previous, raw, times] = ["previous", "raw", "times"].map((name) => parameter(name) === "1");
-  const all = pods
-    .filter(({ metadata }) => !pod || metadata.name === pod)
+  const all = selected
     .flatMap((one) =>
       containerNames(one).map((container) => ({
         namespace: one.metadata.namespace,
@@ -124,7 +128,7 @@ function LogViewer({ name, pods }) {
       ${
         containers.length > 1 &&
         html`<${Select} label="Container" all="All containers" value=${container}
-        options=${containers} set=${setter("container")} />`
+        options=${containers} set=${(/** @type {string} */ name) => setParameters({ container: name || ALL_CONTAINERS })} />`
       }
       <${Toggle} label="Follow" checked=${!frozen} set=${setFollowing} />
       <${Toggle} label="Previous" checked=${previous} set=${setter("previous")} />

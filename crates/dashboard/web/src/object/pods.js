@@ -25,13 +25,3 @@ export function usePods(object) {
   const selected = useLoad(load, [labelSelector], { refresh: rows.version, pauseMs: 1000 });
   return pods ? selected : { data: [object] };
 }
-
-/**
- * @param {Json} pod
- * @returns {string[]}
- */
-export function containerNames({ spec }) {
-  return [...spec.containers, ...(spec.initContainers ?? []), ...(spec.ephemeralContainers ?? [])].map(
-    ({ name }) => name,
-  );
-}

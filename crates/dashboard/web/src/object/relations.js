@@ -1,7 +1,8 @@
 // Finds which objects lead to an object and which it leads to, and arranges them in columns.
 
 /** @typedef {Record<string, any>} Json */
-/** @typedef {{id: string, apiVersion: string, kind: string, name: string, object?: Json}} GraphNode */
+/** @typedef {{apiVersion: string, kind: string, name: string}} Reference */
+/** @typedef {Reference & {id: string, namespace: string, object?: Json}} GraphNode */
 
 /** Kinds from left to right. Those in one string share a column, and unknown kinds go to the first. */
 const COLUMNS = [
@@ -18,7 +19,7 @@ const COLUMNS = [
  * @param {string | undefined} name
  */
 function reference(kind, name, apiVersion = "v1") {
-  return name ? [{ id: `${kind}/${name}`, apiVersion, kind, name }] : [];
+  return name ? [{ apiVersion, kind, name }] : [];
 }
 
 /** @param {Json} spec a pod's */
@@ -53,7 +54,7 @@ function usedByPod(spec) {
  * What an object points to, apart from what it owns.
  * @param {Json} object
  * @param {Json[]} pods
- * @returns {GraphNode[]}
+ * @returns {Reference[]}
  */
 function targetsOf({ apiVersion, kind, metadata, spec = {} }, pods) {
   /** @type {Json[]} */
@@ -80,7 +81,8 @@ function targetsOf({ apiVersion, kind, metadata, spec = {} }, pods) {
     case "gateway.networking.k8s.io/HTTPRoute": {
       const backends = rules.flatMap((rule) => rule.backendRefs ?? []);
       const local = backends.filter(({ namespace = metadata.namespace }) => namespace === metadata.namespace);
-      return local.flatMap((backend) => reference(backend.kind ?? "Service", backend.name));
+      // A reference is resolved by its group, in any version.
+      return local.flatMap(({ group, kind = "Service", name }) => reference(kind, name, group ? `${group}/` : "v1"));
     }
     case "autoscaling/HorizontalPodAutoscaler":
       return reference(spec.scaleTargetRef.kind, spec.scaleTargetRef.name, spec.scaleTargetRef.apiVersion);
@@ -91,10 +93,19 @@ function targetsOf({ apiVersion, kind, metadata, spec = {} }, pods) {
 
 /**
  * @param {Json} focus
- * @param {Json[]} others the objects of its namespace
+ * @param {Json[]} others the objects of its namespace, or a node's pods
+ * @param {(reference: Reference) => boolean} isNamespaced
  * @returns {{columns: GraphNode[][], edges: [string, string][], focus: string}}
  */
-export function relate(focus, others) {
+export function relate(focus, others, isNamespaced) {
+  /** @type {(reference: Reference, origin: Json) => GraphNode} */
+  const nodeOf = ({ apiVersion, kind, name }, origin) => {
+    const namespace = (isNamespaced({ apiVersion, kind, name }) && origin.metadata.namespace) || "";
+    const group = apiVersion.includes("/") ? apiVersion.split("/")[0] : "";
+    return { id: [kind, name, namespace, group].join("/"), apiVersion, kind, namespace, name };
+  };
+  const ownNode = (/** @type {Json} */ object) =>
+    nodeOf({ apiVersion: object.apiVersion, kind: object.kind, name: object.metadata.name }, object);
   /** @type {Map<string, GraphNode>} */
   const nodes = new Map();
   /** @type {Map<string, [string, string]>} */
@@ -109,13 +120,12 @@ export function relate(focus, others) {
     ...others.filter(({ kind, spec, status }) => kind !== "ReplicaSet" || spec.replicas || status?.replicas),
     focus,
   ];
-  const pods = objects.filter(({ kind }) => kind === "Pod");
+  const pods = objects.filter(({ apiVersion, kind }) => apiVersion === "v1" && kind === "Pod");
   for (const object of objects) {
-    const node = { ...reference(object.kind, object.metadata.name, object.apiVersion)[0], object };
+    const node = { ...ownNode(object), object };
     nodes.set(node.id, node);
-    for (const owner of object.metadata.ownerReferences ?? [])
-      connect(reference(owner.kind, owner.name, owner.apiVersion)[0], node);
-    targetsOf(object, pods).forEach((target) => connect(node, target));
+    for (const owner of object.metadata.ownerReferences ?? []) connect(nodeOf(owner, object), node);
+    targetsOf(object, pods).forEach((target) => connect(node, nodeOf(target, object)));
   }
 
   /** @type {(start: string[], direction: 0 | 1) => string[]} */
@@ -128,7 +138,7 @@ export function relate(focus, others) {
     for (const id of found) next.get(id)?.forEach((other) => found.add(other));
     return [...found];
   };
-  const id = `${focus.kind}/${focus.metadata.name}`;
+  const { id } = ownNode(focus);
   const below = reach([id], 0);
   const shown = new Set([...below, ...reach([id, ...below.filter((other) => other.startsWith("Pod/"))], 1)]);
   const columnOf = (/** @type {GraphNode} */ node) => COLUMNS.findIndex((kinds) => kinds.includes(node.kind));

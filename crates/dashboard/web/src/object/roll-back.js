@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { Confirm } from "../components/dialog.js";
 import { loaded } from "../components/states.js";
 import { Age } from "../components/widgets.js";
-import { kubernetes, patch } from "../lib/api.js";
+import { kubernetes } from "../lib/api.js";
 import { useLoad } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { objectPath } from "../lib/resources.js";
@@ -41,7 +41,11 @@ export function RollBack({ target, object, close }) {
   const [index, setIndex] = useState(0);
   const chosen = object.spec.paused ? undefined : revisions.data?.[index];
   const act = async () => {
-    await patch(objectPath(target), [{ op: "replace", path: "/spec/template", value: chosen?.template }], "json");
+    const body = [
+      { op: "test", path: "/metadata/uid", value: object.metadata.uid },
+      { op: "replace", path: "/spec/template", value: chosen?.template },
+    ];
+    await kubernetes(objectPath(target), { method: "PATCH", body, contentType: "application/json-patch+json" });
     return `Rolling ${target.name} back to revision ${chosen?.number}`;
   };
   /** @type {(revision: Revision, position: number) => unknown} */

@@ -1,36 +1,55 @@
 // The Terminal tab. xterm.js runs in a frame, which loads only here and has its own Content-Security-Policy.
 
-import { useRef, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { Empty, loaded } from "../components/states.js";
 import { Select } from "../components/widgets.js";
 import { useStore } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
+import { containerNames, defaultContainer } from "../lib/objects.js";
 import { parameter, route, setParameters } from "../lib/router.js";
-import { containerNames, usePods } from "./pods.js";
+import { usePods } from "./pods.js";
 
-/** @param {{object: import("../lib/api.js").Json}} props */
-export function Terminal({ object }) {
+/** @typedef {import("../lib/api.js").Json} Json */
+
+/**
+ * @param {{object: Json, inUse: {pod?: Json}}} props `inUse` remembers the pod, so that only the user's choice puts
+ *   another in its place, even one with the same name
+ */
+export function Terminal({ object, inUse }) {
   useStore(route);
   const [attempt, setAttempt] = useState(0);
-  // A new pod of the workload must not take the place of the one in use.
-  const inUse = useRef("");
+  const choose = (/** @type {string} */ pod) => {
+    inUse.pod = undefined;
+    setParameters({ pod });
+  };
   return html`<div class="card fill">${loaded(usePods(object), (pods) => {
     const running = pods.filter((pod) => pod.status.phase === "Running");
-    const pod = running.find(({ metadata }) => metadata.name === (parameter("pod") || inUse.current)) ?? running[0];
-    if (!pod) return html`<${Empty} title="No running pod">A terminal needs a container that is running.<//>`;
-    const { namespace, name } = pod.metadata;
-    inUse.current = name;
+    const [first] = [...running.filter(({ metadata }) => !metadata.deletionTimestamp), ...running];
+    const name = parameter("pod") || (inUse.pod ?? first)?.metadata.name;
+    if (!name) return html`<${Empty} title="No running pod">A terminal needs a container that is running.<//>`;
+    const uid = inUse.pod?.metadata.name === name && inUse.pod?.metadata.uid;
+    const pod = pods.find(({ metadata }) => (uid ? metadata.uid === uid : metadata.name === name));
+    if (!pod || !running.includes(pod)) {
+      return html`<${Empty} title="Pod ${name} ${pod ? "is not running" : "is gone"}">${
+        first &&
+        html`<button onClick=${() => choose(first.metadata.name)}>Open a terminal in ${first.metadata.name}</button>`
+      }<//>`;
+    }
+    inUse.pod = pod;
     const containers = containerNames(pod);
-    const container = containers.find((one) => one === parameter("container")) ?? containers[0];
-    const source = `/src/terminal.html?${new URLSearchParams({ namespace, pod: name, container })}`;
+    const container = parameter("container") || (defaultContainer([pod]) ?? containers[0]);
+    const source = `/src/terminal.html?${new URLSearchParams({ namespace: pod.metadata.namespace, pod: name, container })}`;
     return html`<div class="toolbar">
-        <${Select} label="Pod" value=${name} options=${running.map(({ metadata }) => metadata.name)}
-          set=${(/** @type {string} */ pod) => setParameters({ pod })} />
+        <${Select} label="Pod" value=${name} options=${running.map(({ metadata }) => metadata.name)} set=${choose} />
         <${Select} label="Container" value=${container} options=${containers}
           set=${(/** @type {string} */ container) => setParameters({ container })} />
         <button onClick=${() => setAttempt(attempt + 1)}>Reconnect</button>
         <span class="spacer" /><span class="muted">Shift+Tab leaves the terminal</span>
       </div>
-      <iframe class="terminal" title="Terminal" key=${`${source} ${attempt}`} src=${source} />`;
+      ${
+        containers.includes(container)
+          ? html`<iframe class="terminal" title="Terminal" key=${`${source} ${pod.metadata.uid} ${attempt}`} src=${source} />`
+          : html`<${Empty} title="Pod ${name} has no container ${container}">Select another.<//>`
+      }`;
   })}</div>`;
 }

@@ -5,11 +5,12 @@ import { Confirm } from "../components/dialog.js";
 import { Editor } from "../components/editor.js";
 import { Empty, Messages, loaded } from "../components/states.js";
 import { CopyButton, Diff } from "../components/widgets.js";
-import { request } from "../lib/api.js";
+import { isDiscarded, request } from "../lib/api.js";
 import { useAction, useLoad, useRedraw } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { action, useAllowed } from "../lib/permissions.js";
 import { objectPath } from "../lib/resources.js";
+import { whyIrreversible } from "./actions.js";
 import { FieldDocs } from "./field-docs.js";
 
 /**
@@ -18,6 +19,7 @@ import { FieldDocs } from "./field-docs.js";
  */
 const drafts = new Map();
 addEventListener("beforeunload", (event) => {
+  if (isDiscarded.value) return;
   if ([...drafts.values()].some(({ original, edited }) => original !== edited)) event.preventDefault();
 });
 
@@ -80,7 +82,7 @@ export function Yaml({ target, object }) {
       review &&
       html`<${Confirm} wide title="Apply these changes to ${target.name}?" verb="Apply" disabled=${!review.diff}
       act=${apply} close=${() => setReview(undefined)}>
-      <${Messages} warnings=${review.warnings} />
+      <${Messages} warnings=${[...review.warnings, ...whyIrreversible(target.resource)]} />
       <p class="muted">${
         review.diff
           ? "This is the result of a dry run on the server."

@@ -1,14 +1,16 @@
 // Creates objects from YAML or JSON.
 
-import { useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 import { Editor } from "../components/editor.js";
 import { Messages, Notice } from "../components/states.js";
 import { ObjectLink } from "../components/widgets.js";
 import { request } from "../lib/api.js";
+import { counted } from "../lib/format.js";
 import { useAction, useStore, useTitle, withValue } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { loadResources } from "../lib/resources.js";
-import { cluster, selectedNamespaces } from "../lib/session.js";
+import { route } from "../lib/router.js";
+import { defaultNamespace } from "../lib/session.js";
 import { Store } from "../lib/store.js";
 import { FieldDocs } from "../object/field-docs.js";
 
@@ -39,16 +41,34 @@ const draft = new Store("");
 /** @param {{outcome: Outcome, dryRun: boolean}} props */
 function OutcomeNotice({ outcome: { object, warnings, error }, dryRun }) {
   const name = `${object.kind} ${object.name}`;
-  const success = dryRun ? `${name} can be created` : html`Created <${ObjectLink} reference=${object} />`;
+  const where = object.namespace && ` in ${object.namespace}`;
+  const success = dryRun
+    ? `${name} can be created${where}`
+    : html`Created <${ObjectLink} reference=${object} />${where}`;
   return html`<${Notice} tone=${error ? "bad" : "good"}>${error ? `${name}: ${error}` : success}<//>
     <${Messages} warnings=${warnings} />`;
+}
+
+/** @param {{outcomes: Outcome[], dryRun: boolean}} props failures and warnings come first, so that they are in view */
+function Outcomes({ outcomes, dryRun }) {
+  const rank = (/** @type {Outcome} */ { error, warnings }) => (error ? 0 : warnings.length ? 1 : 2);
+  const failed = outcomes.filter(({ error }) => error).length;
+  const count = `${outcomes.length - failed} of ${counted(outcomes.length, "object")} ${dryRun ? "can be " : ""}created`;
+  return html`${
+    outcomes.length > 1 &&
+    html`<${Notice} tone=${failed ? "bad" : "good"}><strong>${count}${failed > 0 && `, ${failed} failed`}</strong><//>`
+  }
+    ${outcomes.toSorted((a, b) => rank(a) - rank(b)).map((outcome) => html`<${OutcomeNotice} outcome=${outcome} dryRun=${dryRun} />`)}`;
 }
 
 export function CreatePage() {
   useTitle("Create");
   const text = useStore(draft);
   const [line, setLine] = useState(0);
-  const [namespace, setNamespace] = useState(selectedNamespaces()[0] ?? cluster.value.namespace);
+  useStore(route);
+  const picked = defaultNamespace();
+  const [namespace, setNamespace] = useState(picked);
+  useLayoutEffect(() => setNamespace(picked), [picked]);
   const [result, setResult] = useState({ outcomes: /** @type {Outcome[]} */ ([]), dryRun: false });
   const { busy, error, run } = useAction();
   /** @param {boolean} dryRun */
@@ -72,7 +92,7 @@ export function CreatePage() {
       </div>
       <div class="outcomes">
         <${Messages} error=${error} />
-        ${result.outcomes.map((outcome) => html`<${OutcomeNotice} outcome=${outcome} dryRun=${result.dryRun} />`)}
+        <${Outcomes} ...${result} />
       </div>
       <div class="with-docs">
         <${Editor} text=${text} setText=${(/** @type {string} */ text) => draft.set(text)} line=${line}

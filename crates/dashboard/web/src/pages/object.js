@@ -1,5 +1,6 @@
 // An object's page: the header with its actions, and the tabs.
 
+import { useMemo } from "preact/hooks";
 import { Empty, ErrorBoundary, Failure, Loading } from "../components/states.js";
 import { Timeline } from "../components/timeline.js";
 import { Status } from "../components/widgets.js";
@@ -41,6 +42,8 @@ export function ObjectPage({ target, tab }) {
   const mayReadLogs = useAllowed(hasPods && { ...onPods, verb: "get", subresource: "log" });
   const mayExec = useAllowed(hasPods && { ...onPods, verb: "create", subresource: "exec" });
   const props = { target, object };
+  // It is kept here, because the tab's content goes away while a pod is replaced.
+  const inUse = useMemo(() => ({}), [tab]);
   /** @type {[id: string, title: string, content: unknown][]} */
   const tabs = [
     ["summary", "Summary", object && html`<${Summary} ...${props} rows=${rows} />`],
@@ -54,7 +57,7 @@ export function ObjectPage({ target, tab }) {
     ],
     ["yaml", "YAML", object && html`<${Yaml} ...${props} />`],
     ["logs", "Logs", object && mayReadLogs && html`<${Logs} ...${props} />`],
-    ["terminal", "Terminal", object && mayExec && html`<${Terminal} ...${props} />`],
+    ["terminal", "Terminal", object && mayExec && html`<${Terminal} ...${props} inUse=${inUse} />`],
   ];
   const content = tabs.find(([id]) => id === tab)?.[2];
   const status = object?.metadata.deletionTimestamp ? "Terminating" : rows.list[0] && rows.cell(rows.list[0], "Status");

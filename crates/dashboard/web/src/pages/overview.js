@@ -3,13 +3,14 @@
 import { Problems } from "../components/problems.js";
 import { Empty, loaded } from "../components/states.js";
 import { Timeline } from "../components/timeline.js";
-import { Usage, total } from "../components/usage.js";
+import { Usage } from "../components/usage.js";
 import { Card, Status } from "../components/widgets.js";
 import { kubernetes, request } from "../lib/api.js";
 import { counted, toneOf } from "../lib/format.js";
 import { useLoad, useStore, useTick, useTitle } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { useLiveTable } from "../lib/live-table.js";
+import { total } from "../lib/objects.js";
 import { findResource } from "../lib/resources.js";
 import { link, route } from "../lib/router.js";
 import { cluster, selectedNamespaces } from "../lib/session.js";

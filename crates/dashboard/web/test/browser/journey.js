@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { request } from "node:http";
 import { browser, corten, eventually, faults, kubectl, openPage, startDashboard, userOf } from "./harness.js";
-import { MARKED_OBJECTS, MARKED_WIDGET, MARKUP, SHOP } from "./manifests.js";
+import { MARKED_OBJECTS, MARKED_WIDGET, MARKUP, SHOP, TWO_CONTAINERS } from "./manifests.js";
 
 const field = (object, path) => kubectl(`get ${object} -o jsonpath={${path}}`);
 const untilField = (object, path, expected) => eventually(() => assert.equal(field(object, path), expected));
@@ -74,6 +74,15 @@ await step("read the logs of both pods, and use the terminal", async () => {
   await terminal.getByText("42healthy").waitFor();
 });
 
+await step("a terminal whose pod is deleted says so, and opens no other by itself", async () => {
+  const pod = await page.getByLabel("Pod", { exact: true }).inputValue();
+  kubectl(`delete pod ${pod}`);
+  await sees(`Pod ${pod} is gone`);
+  assert.equal(await page.locator("iframe").count(), 0);
+  await page.getByRole("button", { name: "Open a terminal in shop-" }).click();
+  await page.frameLocator("iframe").getByText("/ #").first().waitFor();
+});
+
 await step("break it with an edit, which is checked and shown as a diff first", async () => {
   await follows("YAML");
   await button("Edit").click();
@@ -116,7 +125,8 @@ await step("undo", async () => {
 await step("scale, restart and roll back", async () => {
   await visit("deployments.apps/default/shop");
   await button("Scale").click();
-  await page.getByLabel("Replicas").fill("1");
+  await page.getByLabel("Replicas").waitFor();
+  await page.keyboard.type("1");
   await confirms("Scale");
   assert.equal(field("deployment/shop", ".spec.replicas"), "1");
   await button("Restart").click();
@@ -132,6 +142,9 @@ await step("a drain waits for a budget; uncordon", async () => {
   kubectl("rollout status deployment/shop");
   kubectl("create poddisruptionbudget shop --selector=app=shop --min-available=1");
   const node = field("nodes", ".items[0].metadata.name");
+  await visit(`nodes/-/${node}/related`);
+  await page.locator(".graph-node", { hasText: "ReplicaSet in default" }).first().click();
+  await sees("Containers");
   await visit(`nodes/-/${node}`);
   await button("Drain").click();
   await eventually(() => assert.equal(kubectl("get pods -o name").split("\n").length, 1));
@@ -155,6 +168,106 @@ await step("delete, and bring it back", async () => {
   await button("Undo this change").click();
   await confirms("Undo");
   assert.equal(field("service/shop", ".spec.selector.app"), "shop");
+});
+
+await step("an undo is refused if the object changes before it is confirmed", async () => {
+  const set = (value) => kubectl(`patch configmap/race -p {"data":{"key":"${value}"}}`);
+  kubectl("create configmap race --from-literal=key=first");
+  set("second");
+  await visit("configmaps/default/race/history");
+  await button("Undo this change").click();
+  await sees("key: first", "dialog .added");
+  const title = await page.locator("dialog h2").innerText();
+  assert.match(title, /^Undo revision \d+ of race/);
+  // The object ends as it was, so only the revision tells the difference.
+  ["third", "second"].forEach(set);
+  await eventually(async () => assert.equal(await page.locator(".change").count(), 4));
+  assert.equal(await page.locator("dialog h2").innerText(), title);
+  await button("Undo", page.getByRole("dialog")).click();
+  await sees("its latest change is revision", "dialog [role=alert]");
+  assert.equal(field("configmap/race", ".data.key"), "second");
+  await confirms("Cancel");
+});
+
+await step("an action does not reach an object that has taken the name of the one shown", async () => {
+  const create = () => kubectl("create deployment twin --image=none --replicas=0");
+  create();
+  await visit("deployments.apps/default/twin");
+  await button("Scale").click();
+  await page.getByLabel("Replicas").fill("7");
+  await page.route("**/twin/scale", (route) => {
+    kubectl("delete deployment twin");
+    create();
+    return route.continue();
+  });
+  const response = page.waitForResponse("**/twin/scale");
+  await button("Scale", page.getByRole("dialog")).click();
+  assert.equal((await response).ok(), false);
+  await page.unrouteAll();
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  assert.equal(field("deployment/twin", ".spec.replicas"), "0");
+  kubectl("delete deployment twin");
+});
+
+await step("a pod's default container, missing references, and a successor with its name", async () => {
+  const create = () => {
+    kubectl("create -f -", TWO_CONTAINERS);
+    kubectl("wait pod/two --for=condition=Ready --timeout=90s");
+  };
+  create();
+  await visit("pods/default/two/logs");
+  await sees("log of app");
+  assert.equal(await page.getByLabel("Container").inputValue(), "app");
+  await page.getByLabel("Container").selectOption("All containers");
+  await sees("log of proxy");
+  await follows("Related");
+  await sees("missing ConfigMap", ".graph");
+  assert.equal(await page.locator(".graph-node:is(.missing, .unknown)").count(), 1);
+  await follows("Terminal");
+  const terminal = page.frameLocator("iframe");
+  await terminal.getByText("/ #").first().waitFor();
+  await terminal.getByRole("textbox").pressSequentially("echo in-$NAME\n");
+  await terminal.getByText("in-app").waitFor();
+  kubectl("delete pod two");
+  create();
+  await sees("Pod two is gone");
+  await follows("Events");
+  await sees("Scheduled");
+  assert.equal(await page.getByText("Scheduled", { exact: true }).count(), 1);
+  kubectl("delete pod two");
+});
+
+await step("Create follows the top bar, and puts failures and warnings first", async () => {
+  kubectl("create namespace picked");
+  await visit("-/create?ns=default");
+  await page.getByTitle("Select namespaces").click();
+  await page.getByRole("checkbox", { name: "picked", exact: true }).check();
+  await page.keyboard.press("Escape");
+  const secret = (name, data) => JSON.stringify({ apiVersion: "v1", kind: "Secret", metadata: { name }, data });
+  const good = Array.from({ length: 8 }, (_, number) => secret(`s-${number}`, { key: btoa("text\n") }));
+  const all = [...good, secret("plain", { key: "password" }), secret("Invalid", {})];
+  await page.getByLabel("YAML", { exact: true }).fill(all.join("\n"));
+  await button("Create").click();
+  await sees("9 of 10 objects created, 1 failed");
+  const notices = await page.locator(".outcomes .notice").allInnerTexts();
+  assert.match(notices.slice(1, 4).join(), /^Secret Invalid: .*plain in picked,data.key is read as base64/);
+  assert.equal(notices.length, 12);
+  assert.equal(kubectl("get secrets --namespace=picked -o name").split("\n").length, 9);
+});
+
+await step("a Secret warns of plain text under data, and that nothing can be undone", async () => {
+  await visit("secrets/picked/s-0/yaml");
+  await button("Show it").click();
+  await button("Edit").click();
+  await editYaml(/key: .*/, "key: password");
+  await sees("data.key is read as base64", "dialog");
+  await confirms("Cancel");
+  await button("Cancel").click();
+  await button("Delete").click();
+  await sees("This cannot be undone", "dialog");
+  await page.getByLabel("Type its name").fill("s-0");
+  await confirms("Delete");
+  assert.equal(kubectl("get secret/s-0 --namespace=picked --ignore-not-found"), "");
 });
 
 await step("a list is live, and its address holds namespaces, labels, search and order", async () => {
@@ -306,6 +419,9 @@ await step("a read-only user of a team is offered no action", async () => {
       [],
     );
   }
+  await reader.follows("History");
+  await reader.sees("only to users who may update or patch");
+  assert.equal(await readerPage.locator(".diff, .change code").count(), 0);
   await reader.follows("Secrets");
   await reader.sees("You do not have access");
   const named = await readerPage.request.get(team.origin, { headers: { host: "rebound.example" } });
@@ -313,6 +429,44 @@ await step("a read-only user of a team is offered no action", async () => {
   await reader.button("Sign out").click();
   await readerPage.getByLabel("Token").waitFor();
   await readerPage.close();
+  await team.stop();
+});
+
+await step("when a token expires, the sign-in page appears, and the next user finds no draft", async () => {
+  const team = await startDashboard("--listen=127.0.0.1:0");
+  const teamPage = await openPage(`${team.origin}/#/configmaps/default/race/yaml`);
+  const user = userOf(teamPage);
+  const editor = teamPage.getByLabel("YAML", { exact: true });
+  const signIn = async (name) => {
+    kubectl(`create serviceaccount ${name}`);
+    kubectl(`create rolebinding ${name} --clusterrole=edit --serviceaccount=default:${name}`);
+    await teamPage.getByLabel("Token").fill(kubectl(`create token ${name}`));
+    await user.button("Sign in").click();
+    await user.sees(`system:serviceaccount:default:${name}`);
+  };
+  // A token stops working with its account.
+  const expire = (name, provoke) => {
+    kubectl(`delete serviceaccount ${name}`);
+    return eventually(async () => {
+      await provoke();
+      await teamPage.getByLabel("Token").waitFor({ timeout: 3000 });
+    });
+  };
+  await signIn("first");
+  await user.button("Edit").click();
+  await editor.fill("an edit");
+  await user.follows("Create");
+  await user.button("Insert an example").click();
+  await expire("first", () =>
+    teamPage.evaluate('location.hash = location.hash === "#/pods" ? "/jobs.batch" : "/pods"'),
+  );
+  await signIn("second");
+  await user.follows("Create");
+  assert.equal(await editor.inputValue(), "");
+  await user.visit("configmaps/default/race/yaml");
+  await user.sees("Live, without managed fields");
+  await expire("second", () => teamPage.reload());
+  await teamPage.close();
   await team.stop();
 });
 

@@ -101,3 +101,24 @@ export const MARKED_WIDGET = {
   text: MARKUP,
   status: { conditions: [{ type: MARKUP, status: MARKUP, message: MARKUP }, null] },
 };
+
+const sleeper = (name) => ({
+  name,
+  image: IMAGE,
+  command: ["sh", "-c", `echo "log of ${name}"; exec sleep 3600`],
+  env: [{ name: "NAME", value: name }],
+});
+
+/** Its second container is the default one, and it names a ConfigMap that does not exist. */
+export const TWO_CONTAINERS = JSON.stringify({
+  apiVersion: "v1",
+  kind: "Pod",
+  metadata: { name: "two", annotations: { "kubectl.kubernetes.io/default-container": "app" } },
+  spec: {
+    terminationGracePeriodSeconds: 0,
+    containers: [
+      sleeper("proxy"),
+      { ...sleeper("app"), envFrom: [{ configMapRef: { name: "absent", optional: true } }] },
+    ],
+  },
+});
