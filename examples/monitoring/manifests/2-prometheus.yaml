@@ -60,3 +60,19 @@ spec:
   selector: {app: prometheus}
   ports:
   - {name: http, port: 9090, targetPort: http}
+---
+# Prometheus has no login, and its data names every pod of the cluster.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: prometheus
+  namespace: monitoring
+spec:
+  podSelector:
+    matchLabels: {app: prometheus}
+  policyTypes: [Ingress]
+  ingress:
+  - from:
+    - podSelector: {}
+    - namespaceSelector:
+        matchLabels: {prometheus-client: "true"}
