@@ -358,6 +358,11 @@ impl ApiServer {
     ) -> Result<Arc<UserInfo>, Status> {
         let attributes = authorization::Attributes::from(info);
         let may = |user: &UserInfo, wanted: &authorization::Attributes<'_>| {
+            // A permission to act on this one path would open every object that the impersonated user may read.
+            if info.path == history::PATH && wanted.verb.starts_with("impersonate-on:") {
+                let why = "constrained impersonation does not extend to the history".to_owned();
+                return Err(Box::new(authorization::forbidden(user, wanted, &why.into())));
+            }
             self.authorize(user, wanted).map_err(Box::new)
         };
         let taken =

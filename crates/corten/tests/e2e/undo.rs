@@ -25,6 +25,15 @@ kind: Secret
 metadata: {name: web}
 stringData: {password: swordfish}
 ";
+/// Lets the account `nobody` request any path, but no resource, as another account.
+const DEPUTY: &str = "
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: deputy}
+rules:
+- {verbs: ['impersonate-on:serviceaccount:get'], nonResourceURLs: ['*']}
+- {verbs: ['impersonate:serviceaccount'], apiGroups: [authentication.k8s.io], resources: [serviceaccounts]}
+";
 const IMAGE: &str = "{.spec.template.spec.containers[0].image}";
 
 /// Runs `corten undo` on a terminal, and runs kubectl between its question and the reply.
@@ -126,6 +135,14 @@ fn changes_are_listed_and_undone() {
         let output = output.has(&["kubectl-set", "only to users who may update or patch"]);
         assert!(!output.out.contains("image"), "{output}");
     }
+
+    step("impersonation that is constrained to paths does not open the history");
+    c.apply(DEPUTY);
+    kubectl("create clusterrolebinding deputy --clusterrole=deputy --serviceaccount=default:nobody");
+    let as_deputy =
+        |path| c.kubectl(&[&config, "--as=system:serviceaccount:default:other", "get", "--raw", path]);
+    as_deputy("/version").ok();
+    as_deputy("/corten/v1/history").fails().has(&["does not extend to the history"]);
 
     step("the history survives a restart");
     c.corten(&["down"], &[]).ok();
