@@ -88,10 +88,17 @@ fn is_members(path: &Path) -> Result<bool> {
 /// Adds a remedy to the error from opening the store.
 pub fn refused(error: etcd::OpenError, directory: &Path) -> anyhow::Error {
     let error = match error {
-        etcd::OpenError::Damaged { .. } => anyhow::anyhow!(
-            "{error}. No file was changed. `corten snapshot ls` lists the backups of a cluster, and \
-             `corten snapshot restore FILE` restores one"
-        ),
+        etcd::OpenError::Damaged { .. } => {
+            let mut text = format!(
+                "{error}. No file was changed. `corten snapshot ls` lists the backups of a cluster, and \
+                 `corten snapshot restore FILE` restores one"
+            );
+            if error.is_lost_end() {
+                let mark = directory.join(etcd::END_MARK);
+                text += &format!(". To give up only the lost writes instead, delete {}", mark.display());
+            }
+            anyhow!(text)
+        }
         error => error.into(),
     };
     error.context(format!("opening the store in {}", directory.display()))

@@ -11,6 +11,7 @@ use etcd::raft::{
 use etcd::*;
 
 use crate::clients::ClusterView;
+use crate::damage::damage_log_end;
 use crate::random::Random;
 
 pub const HEARTBEAT: Duration = Duration::from_millis(100);
@@ -29,6 +30,8 @@ pub struct Node {
     pub gone: bool,
     /// How often the member has been started.
     pub start_number: u64,
+    /// The process stops after its next step, and the end of its log is damaged.
+    pub damage_is_due: bool,
 }
 
 pub struct Process {
@@ -63,6 +66,8 @@ pub struct Cluster {
     pub cut: BTreeSet<(u64, u64)>,
     /// Refuse membership changes that could lose quorum.
     pub strict: bool,
+    /// A member that has refused its damaged log, and asks to be replaced.
+    pub damaged: Option<u64>,
     outbox: Arc<Mutex<Vec<(u64, OutgoingMessage)>>>,
     flying: BTreeMap<(Duration, u64), (u64, u64, Delivery)>,
     sent: u64,
@@ -112,6 +117,7 @@ impl Cluster {
             weather: NetworkFaults::default(),
             cut: BTreeSet::new(),
             strict: true,
+            damaged: None,
             outbox: Arc::default(),
             flying: BTreeMap::new(),
             sent: 0,
@@ -196,7 +202,9 @@ impl Cluster {
             return Ok(());
         };
         let Some(running) = &mut node.running else { return self.boot(id) };
-        if !running.awake && running.next > now {
+        if node.damage_is_due {
+            node.disk.set_faults(Faults::default());
+        } else if !running.awake && running.next > now {
             return Ok(());
         }
         let step = running.replica.step(now);
@@ -210,7 +218,26 @@ impl Cluster {
                 let pause = Duration::from_millis(self.random.below(3000));
                 self.crash(id, pause);
             }
+        } else if std::mem::take(&mut node.damage_is_due) {
+            return self.stop_and_damage(id);
         }
+        Ok(())
+    }
+
+    /// Stops a member cleanly or kills it, and damages the end of its log. Unless its peers replace it, it
+    /// returns with its intact disk, as if an administrator had restored that.
+    fn stop_and_damage(&mut self, id: u64) -> Result<(), String> {
+        let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
+        let is_clean = self.random.one_in(2);
+        if let Some(running) = node.running.take().filter(|_| is_clean) {
+            running.replica.finish();
+        }
+        node.until = self.now + Duration::from_millis(self.random.below(4000));
+        let refusal = damage_log_end(&node.disk, &mut self.random).map_err(|why| format!("{id:x}: {why}"))?;
+        self.damaged = refusal.is_some().then_some(id);
+        let how = if is_clean { "stopped" } else { "killed" };
+        let outcome = refusal.map_or("nothing is lost".into(), |refusal| refusal.to_string());
+        self.tell(format!("{id:x} is {how}, and the end of its log is damaged: {outcome}"));
         Ok(())
     }
 
@@ -319,7 +346,7 @@ impl Cluster {
         self.weather = NetworkFaults::default();
         self.cut.clear();
         for node in self.nodes.values_mut() {
-            node.until = node.until.min(self.now);
+            (node.until, node.damage_is_due) = (node.until.min(self.now), false);
             node.disk.set_faults(Faults::default());
         }
     }
@@ -333,6 +360,15 @@ fn member(id: u64, peer_url: String) -> Member {
 impl Node {
     fn new(member: Member, start: Start, seed: u64) -> Self {
         let disk = SimDisk::seeded(seed);
-        Node { disk, member, start, running: None, until: Duration::ZERO, gone: false, start_number: 0 }
+        Node {
+            disk,
+            member,
+            start,
+            running: None,
+            until: Duration::ZERO,
+            gone: false,
+            start_number: 0,
+            damage_is_due: false,
+        }
     }
 }

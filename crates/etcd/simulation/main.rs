@@ -23,6 +23,7 @@ mod administrator;
 mod checker;
 mod clients;
 mod cluster;
+mod damage;
 #[allow(dead_code, reason = "only the tests use all of it")]
 #[path = "../tests/it/model.rs"]
 mod model;

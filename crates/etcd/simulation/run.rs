@@ -13,7 +13,7 @@ use etcd::*;
 use crate::administrator::Administrator;
 use crate::checker::{self, EventLog};
 use crate::clients::Clients;
-use crate::cluster::{Cluster, ELECTION, NetworkFaults};
+use crate::cluster::{Cluster, ELECTION, HEARTBEAT, NetworkFaults};
 use crate::random::Random;
 
 /// The cluster must recover within this time after the faults end.
@@ -161,7 +161,7 @@ impl World {
         let pause = Duration::from_millis(self.random.below(4000));
         let now = self.cluster.now;
         let random = &mut self.random;
-        match random.below(13) {
+        match random.below(14) {
             0 | 1 => self.cluster.crash(id, pause),
             2 | 3 => {
                 let node = &self.cluster.nodes[&id];
@@ -209,6 +209,12 @@ impl World {
                 self.cluster.weather =
                     NetworkFaults { lost: one_in(random), late: one_in(random), doubled: one_in(random) };
             }
+            11 => {
+                if let Some(node) = self.cluster.nodes.get_mut(&id) {
+                    // The pause lets the end mark catch up in the last step.
+                    (node.until, node.damage_is_due) = (node.until.max(now + HEARTBEAT), true);
+                }
+            }
             _ => self.begin_change(),
         }
     }
@@ -248,7 +254,20 @@ impl World {
         self.cluster.wake(at);
     }
 
+    /// Asks a peer to replace a member that has refused its log, as that member's process does.
+    fn begin_repair(&mut self, id: u64) {
+        let peer = self.cluster.stores().next().map(|(at, store)| (at, store.clone()));
+        let Some((at, store)) = peer.filter(|_| self.changing.is_none()) else { return };
+        self.changing = Some(Box::pin(async move {
+            store.member_replace(id).await.map(|new| format!("{new:x} replaces the damaged {id:x}"))
+        }));
+        self.cluster.wake(at);
+    }
+
     fn change_members(&mut self) {
+        if let Some(id) = self.cluster.damaged.take() {
+            self.begin_repair(id);
+        }
         if let Some(changing) = &mut self.changing
             && let Poll::Ready(done) = changing.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {

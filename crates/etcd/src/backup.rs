@@ -10,7 +10,7 @@ use crate::log::raft_records::{carried, parts};
 use crate::log::record::{FILE_HEADER, FileHeader};
 use crate::log::recovery;
 use crate::log::segments::Positions;
-use crate::log::{Position, segment_number};
+use crate::log::{Position, segment_name};
 use crate::mvcc::View;
 use crate::mvcc::tree::Tree;
 use crate::snapshot::{Content, Encoder, LogEnd};
@@ -56,13 +56,11 @@ impl Backup {
 
     fn read(disk: &dyn Disk) -> Result<Backup, OpenError> {
         let damaged = |file: &str, what| OpenError::Damaged { file: file.to_owned(), offset: 0, what };
-        let names = recovery::list(disk)?;
-        let (recovered, _) = recovery::read(disk, &names)?;
+        let (recovered, _) = recovery::read(disk)?;
         // A running store overwrites obsolete segments. In the last one, that would pass for a torn write.
-        let last = names.iter().rfind(|name| segment_number(name).is_some());
-        let remaining = recovery::list(disk)?;
-        if let Some(last) = last.filter(|last| !remaining.contains(last)) {
-            return Err(damaged(last, "the file was removed while it was read"));
+        let last = segment_name(recovered.last_segment);
+        if !recovery::list(disk)?.contains(&last) {
+            return Err(damaged(&last, "the file was removed while it was read"));
         }
         let mut view = recovered.view;
         let Some(raft) = recovered.raft else { return Ok(Backup::new(&view, recovered.cluster_id)) };

@@ -112,3 +112,14 @@ pub enum OpenError {
         source: io::Error,
     },
 }
+
+/// The damage of a log that does not reach its end mark.
+pub(crate) const LOST_WRITES: &str = "the log ends here, but later writes were acknowledged";
+
+impl OpenError {
+    /// Whether the log's end is lost and the rest can be replayed. Such a store opens, without the lost writes,
+    /// once its file [`crate::END_MARK`] is removed.
+    pub fn is_lost_end(&self) -> bool {
+        matches!(self, OpenError::Damaged { what: LOST_WRITES, .. })
+    }
+}

@@ -50,6 +50,7 @@ pub use backup::{Backup, restore};
 pub use error::{Error, OpenError};
 pub use kv::{DerivedCache, KeyRange, KeyValue};
 pub use lease::{LeaseGrantResponse, LeaseTimeToLiveResponse, MAX_TTL};
+pub use log::end_mark::END_MARK;
 pub use log::quarantine::{QUARANTINE_DIR, quarantine_store};
 pub use member::{Member, MemberChange, Status, validate_member_url};
 pub use replay::{ReplayError, replay_upstream_requests};

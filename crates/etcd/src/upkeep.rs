@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::disk::Disk;
 use crate::log::raft_records::AppliedState;
 use crate::log::recovery::RecoveredState;
-use crate::log::{Log, Position, segment_name};
+use crate::log::{Log, Position, cut_off, segment_name};
 use crate::mvcc::sequence::Core;
 use crate::mvcc::{Effect, Entry, compact};
 use crate::snapshot::{Content, LogEnd, SnapshotWriter, snapshot_name};
@@ -264,7 +264,9 @@ impl Upkeep {
                 }
                 size => file.truncate(size.saturating_sub(TRUNCATE_STEP_BYTES).max(most)).map(|()| false),
             }),
-            ObsoleteFile::Spares => Ok(!log.spares.remove_one(disk)),
+            ObsoleteFile::Spares if log.spares.remove_one(disk) => Ok(false),
+            // Like spares, they may hold deleted Secrets, which a defragmentation is meant to remove.
+            ObsoleteFile::Spares => cut_off::remove_oldest(disk, 0).map(|()| true),
         };
         match done {
             Ok(true) => {}

@@ -48,6 +48,8 @@ pub struct Step {
     pub busy: bool,
     /// When the next lease expires.
     pub next_expiry: Option<Duration>,
+    /// When a step can move the log's end mark, if that is behind.
+    pub next_mark: Option<Duration>,
 }
 
 type ReplyResult = Result<Reply, Error>;
@@ -93,7 +95,7 @@ impl Writer {
             if self.broken.is_some() {
                 return self.broken.take();
             }
-            let timeout = match (step.busy, step.next_expiry) {
+            let timeout = match (step.busy, step.next_expiry.into_iter().chain(step.next_mark).min()) {
                 (true, _) => Some(Duration::ZERO),
                 (false, Some(at)) => Some(at.saturating_sub(time)),
                 (false, None) => None,
@@ -154,11 +156,12 @@ impl Writer {
             self.core = Core::new(self.core.head.clone(), now);
         }
         let mut handled = 0;
-        let mut busy = false;
+        let (mut busy, mut next_mark) = (false, None);
         if self.broken.is_none() {
             let group = self.sequence(now, &mut handled);
             self.commit(group, now);
             if self.broken.is_none() {
+                next_mark = self.log.mark_end(now);
                 let (log, point) = (&self.log, || SnapshotPoint { end: self.log.end(), raft: None });
                 busy = self.upkeep.step(&self.shared, &mut self.core, log, point, now);
             }
@@ -167,7 +170,7 @@ impl Writer {
             Some(_) => None,
             None => self.core.next_expiry().map(|at| at.max(self.retry)),
         };
-        Step { handled, busy: busy || !self.shared.queue.is_empty(), next_expiry }
+        Step { handled, busy: busy || !self.shared.queue.is_empty(), next_expiry, next_mark }
     }
 
     fn sequence(&mut self, now: Duration, handled: &mut usize) -> Group {

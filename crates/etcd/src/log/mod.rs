@@ -3,10 +3,13 @@
 //! `record` is the file format, and `codec` and `delta` the payloads. [`Log`] appends and syncs, [`Segments`]
 //! reads entries back, and `recovery` replays the log at startup. A segment is preallocated. Unless it is one
 //! of the recycled [`Spares`], it is zero-filled ahead of the write position, so that a sync writes no file
-//! system metadata. When the next segment starts, it is padded or truncated.
+//! system metadata. When the next segment starts, it is padded or truncated. `end_mark` records how far the
+//! log reaches, so that damage to its end is not taken for a torn write.
 
 pub(crate) mod codec;
+pub(crate) mod cut_off;
 mod delta;
+pub(crate) mod end_mark;
 pub(crate) mod import;
 pub(crate) mod quarantine;
 pub(crate) mod raft_records;
@@ -27,6 +30,7 @@ use crate::mvcc::Entry;
 use crate::snapshot::LogEnd;
 use crate::store::Config;
 use delta::{Base, Derivation, Derivations};
+use end_mark::EndMark;
 use record::{Chain, FILE_HEADER, FileHeader, FileKind, HEADER};
 use recovery::RecoveredState;
 pub(crate) use segments::{Position, Segment, Segments};
@@ -111,6 +115,7 @@ pub(crate) struct Log {
     /// See [`Config::delta_bytes`].
     delta_bytes: usize,
     derivations: Derivations,
+    end_mark: EndMark,
 }
 
 impl Log {
@@ -144,6 +149,7 @@ impl Log {
             records: Vec::new(),
             delta_bytes: usize::MAX,
             derivations: Derivations::default(),
+            end_mark: EndMark::default(),
         })
     }
 
@@ -159,12 +165,14 @@ impl Log {
             let (disk, segments) = (Arc::clone(&disk), Arc::clone(&recovered.segments));
             Log::begin(disk, segments, cluster_id, room, number, recovered.chain)
         };
-        begin(segment_bytes)
+        let mut log = begin(segment_bytes)
             // The data that fills the disk may have to be deleted through this store, so start without
             // preallocation. The segment then grows with each write.
             .or_else(|error| if no_space(&error) { begin(0) } else { Err(error) })
             .map(|log| Log { spares: Spares::new(config.spare_files), segment_bytes, delta_bytes, ..log })
-            .map_err(|source| OpenError::Io { doing: "creating a log segment".into(), source })
+            .map_err(|source| OpenError::Io { doing: "creating a log segment".into(), source })?;
+        log.mark_end_durably();
+        Ok(log)
     }
 
     /// Where the next record will go.
@@ -215,8 +223,10 @@ impl Log {
         entries.iter().map(add).collect()
     }
 
-    /// Marks a clean end of the log, so that damage to its last record is detected.
+    /// Marks a clean end of the log, so that damage to its last records is detected.
     pub(crate) fn close(&mut self) -> Result<(), AppendError> {
+        // First, because it needs no space, and because losing only the record below loses nothing.
+        self.mark_end_durably();
         self.write(|log| log.add(CLOSE, |_| {})).map(|_| ())
     }
 

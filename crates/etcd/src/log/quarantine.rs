@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::{fs, io};
 
+use super::cut_off::is_cut_off;
+use super::end_mark::END_MARK;
 use super::recovery::META;
 use super::segment_number;
 use crate::disk::{Disk, RealDisk};
@@ -15,10 +17,16 @@ pub const QUARANTINE_DIR: &str = "damaged";
 pub fn quarantine_store(data: &Path) -> io::Result<()> {
     let (disk, quarantine) = (RealDisk::new(data), data.join(QUARANTINE_DIR));
     fs::create_dir_all(&quarantine)?;
-    // Move in name order, oldest segment first, so that a crash midway leaves a store that is still detected
-    // as damaged.
-    for name in disk.list()? {
-        if name == META || segment_number(&name).or(snapshot_seq(&name)).is_some() {
+    // Move in name order, oldest segment first, but the end mark last, so that a crash midway leaves a store
+    // that is still detected as damaged.
+    let mut names = disk.list()?;
+    names.sort_by_key(|name| name == END_MARK);
+    for name in names {
+        if name == META
+            || name == END_MARK
+            || is_cut_off(&name)
+            || segment_number(&name).or(snapshot_seq(&name)).is_some()
+        {
             fs::rename(data.join(&name), quarantine.join(&name))?;
         }
     }

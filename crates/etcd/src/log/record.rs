@@ -138,6 +138,7 @@ pub(crate) struct FileHeader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileKind {
     Meta,
+    EndMark,
     Segment,
     Snapshot,
 }
@@ -148,7 +149,7 @@ impl FileKind {
     /// Segments have deltas since version 2.
     fn format(self) -> u32 {
         match self {
-            FileKind::Meta | FileKind::Snapshot => 1,
+            FileKind::Meta | FileKind::EndMark | FileKind::Snapshot => 1,
             FileKind::Segment => 2,
         }
     }
@@ -156,6 +157,7 @@ impl FileKind {
     fn magic(self) -> &'static [u8; 8] {
         match self {
             FileKind::Meta => b"corten-m",
+            FileKind::EndMark => b"corten-e",
             FileKind::Segment => b"corten-l",
             FileKind::Snapshot => b"corten-s",
         }

@@ -2,7 +2,7 @@
 //!
 //! States that a crash can cause are accepted: a torn end of the last segment, and files with temporary
 //! names. Any other state is an error that changes nothing: an unknown format version, a hole in the middle
-//! of the log, or a missing file.
+//! of the log, a log that does not reach its [`end_mark`], or a missing file.
 
 use std::io;
 use std::sync::Arc;
@@ -11,11 +11,13 @@ use bytes::Bytes;
 
 use super::codec::Reader;
 use super::delta::Delta;
+use super::end_mark::{self, END_MARK};
 use super::quarantine::QUARANTINE_DIR;
 use super::raft_records::RecoveredRaftLog;
 use super::record::{self, BadHeader, Chain, FILE_HEADER, FileHeader, FileKind, HEADER, Header};
 use super::segments::{Position, Positions};
-use super::{CLOSE, DELTA, ENTRY, HARD, KEPT, MARK, Segment, Segments, create, segment_name, segment_number};
+use super::{CLOSE, DELTA, ENTRY, HARD, KEPT, MARK, Segment, Segments};
+use super::{create, cut_off, no_space, segment_name, segment_number};
 use crate::disk::{Disk, File};
 use crate::error::OpenError;
 use crate::mvcc::{Entry, View};
@@ -72,15 +74,14 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<RecoveredStat
     if !disk.lock().map_err(io_error("locking the data directory"))? {
         return Err(OpenError::Locked);
     }
-    let mut names = list(disk)?;
+    let names = list(disk)?;
     if !names.iter().any(|name| name == META) {
         check_ours(disk, &names)?;
         begin(disk, new_cluster_id)?;
-        names = list(disk)?;
     }
-    let (recovered, Leftovers { torn, oldest }) = read(disk, &names)?;
+    let (recovered, leftovers) = read(disk)?;
     // Nothing has been changed so far. From here on, the directory is known to be valid.
-    finish(disk, &names, recovered.last_segment, torn, oldest, recovered.snapshot)?;
+    finish(disk, &recovered, &leftovers)?;
     Ok(recovered)
 }
 
@@ -88,13 +89,18 @@ pub(crate) fn open(disk: &dyn Disk, new_cluster_id: u64) -> Result<RecoveredStat
 pub(crate) struct Leftovers {
     /// Where to truncate the last segment.
     torn: Option<u64>,
+    /// The last record marks a clean stop, so only unused space follows it.
+    is_closed: bool,
     /// The oldest segment that is still needed.
     oldest: u64,
 }
 
 /// Reads and validates the files of a store, and changes nothing.
-pub(crate) fn read(disk: &dyn Disk, names: &[String]) -> Result<(RecoveredState, Leftovers), OpenError> {
+pub(crate) fn read(disk: &dyn Disk) -> Result<(RecoveredState, Leftovers), OpenError> {
     let FileHeader { cluster_id, number: member_id, .. } = read_meta(disk)?;
+    // The mark of another cluster is left from files that were copied over its directory.
+    let mark = end_mark::read(disk)?.filter(|mark| mark.cluster_id == cluster_id);
+    let names = list(disk)?;
 
     let snapshots: Vec<u64> = names.iter().filter_map(|name| snapshot_seq(name)).collect();
     let Content { view, positions, end: start, raft } = match snapshots.iter().max() {
@@ -126,7 +132,8 @@ pub(crate) fn read(disk: &dyn Disk, names: &[String]) -> Result<(RecoveredState,
 
     let segments = Arc::new(Segments::default());
     let raft = raft.map(RecoveredRaftLog::new);
-    let mut replay = Replay { view, positions, end: start, replayed: 0, raft, buffer: Vec::new() };
+    let mut replay =
+        Replay { view, positions, end: start, replayed: 0, raft, is_closed: false, buffer: Vec::new() };
     let mut torn = None;
     for number in oldest..=last {
         let name = segment_name(number);
@@ -142,7 +149,8 @@ pub(crate) fn read(disk: &dyn Disk, names: &[String]) -> Result<(RecoveredState,
     }
 
     let snapshot = snapshots.iter().max().copied();
-    let Replay { view, positions, end, replayed, raft, .. } = replay;
+    let Replay { view, positions, end, replayed, raft, is_closed, .. } = replay;
+    mark.map_or(Ok(()), |mark| end_mark::check(&mark, end))?;
     *segments.positions() = positions;
     let chain = Chain { salt: 0, next_seq: end.next_seq, prev: end.prev };
     let from_segment = start.position.segment();
@@ -160,7 +168,7 @@ pub(crate) fn read(disk: &dyn Disk, names: &[String]) -> Result<(RecoveredState,
         from_segment,
         raft,
     };
-    Ok((recovered, Leftovers { torn, oldest }))
+    Ok((recovered, Leftovers { torn, is_closed, oldest }))
 }
 
 pub(crate) fn list(disk: &dyn Disk) -> Result<Vec<String>, OpenError> {
@@ -184,7 +192,7 @@ fn check_ours(disk: &dyn Disk, names: &[String]) -> Result<(), OpenError> {
                     return Err(damaged(META, 0, "the file is missing, although a log exists"));
                 }
             }
-            name if segment_number(name).or(snapshot_seq(name)).is_some() => {
+            name if name == END_MARK || segment_number(name).or(snapshot_seq(name)).is_some() => {
                 return Err(damaged(META, 0, "the file is missing, although a log exists"));
             }
             // The directory held a store before a repair, so other files in it are tolerated.
@@ -293,6 +301,8 @@ struct Replay {
     end: LogEnd,
     replayed: u64,
     raft: Option<RecoveredRaftLog>,
+    /// See [`Leftovers::is_closed`].
+    is_closed: bool,
     /// Reused for all segments, because fresh memory costs more than reading into it.
     buffer: Vec<u8>,
 }
@@ -325,6 +335,7 @@ impl Replay {
             return Err(damaged(name, read as u64, "the segment is shorter than its snapshot says"));
         }
         let mut chain = Chain { salt: header.salt(), next_seq: self.end.next_seq, prev: self.end.prev };
+        self.is_closed = false;
         loop {
             let position = Position::new(header.number, at as u64);
             let here = LogEnd { position, next_seq: chain.next_seq, prev: chain.prev };
@@ -341,6 +352,7 @@ impl Replay {
             .ok_or_else(|| damaged(name, at as u64, "a log record is malformed"))?;
             let room = record::encoded_len(record.len);
             at += room;
+            self.is_closed = record.kind == CLOSE;
             self.replayed += room as u64;
         }
         self.end = LogEnd {
@@ -403,18 +415,19 @@ fn synced_later(chain: &Chain, rest: &[u8]) -> bool {
 }
 
 /// Makes the recovered data durable, and removes files left by a crash.
-fn finish(
-    disk: &dyn Disk,
-    names: &[String],
-    last: u64,
-    torn: Option<u64>,
-    oldest: u64,
-    snapshot: Option<u64>,
-) -> Result<(), OpenError> {
+fn finish(disk: &dyn Disk, recovered: &RecoveredState, leftovers: &Leftovers) -> Result<(), OpenError> {
+    let RecoveredState { last_segment: last, snapshot, .. } = *recovered;
+    let Leftovers { torn, is_closed, oldest } = *leftovers;
     let name = segment_name(last);
     let cut = || {
         let file = disk.open(&name)?;
         if let Some(offset) = torn {
+            let kept = if is_closed { Ok(()) } else { cut_off::keep(disk, &*file, last, offset) };
+            match kept {
+                // The data that fills the disk may have to be deleted through this store.
+                Err(error) if no_space(&error) => tracing::warn!(%error, "keeping the torn end of {name}"),
+                kept => kept?,
+            }
             file.truncate(offset)?;
         }
         // If the process was killed, the log's end may be only in the page cache, and readers are about to
@@ -422,7 +435,7 @@ fn finish(
         file.sync()
     };
     cut().map_err(io_error(format!("truncating {name}")))?;
-    for name in names {
+    for name in &list(disk)? {
         let old_segment = segment_number(name).is_some_and(|number| number < oldest);
         let old_snapshot = snapshot_seq(name).is_some_and(|seq| Some(seq) != snapshot);
         if old_segment || old_snapshot || name.ends_with(".tmp") {

@@ -256,10 +256,9 @@ impl Replica {
 
     /// Closes the log. Pending requests get [`Error::Stopped`].
     pub fn finish(mut self) {
-        if self.ended.is_none()
-            && self.unwritten.is_none()
-            && let Err(error) = self.log.close()
-        {
+        if self.ended.is_some() || self.unwritten.is_some() {
+            self.log.mark_end_durably();
+        } else if let Err(error) = self.log.close() {
             tracing::warn!(error = %Error::from(error), "closing the store's log");
         }
     }
@@ -300,7 +299,8 @@ impl Replica {
         self.tell_status();
         let leading = self.leading.as_ref().filter(|leading| leading.ready);
         let leases = leading.and(self.core.next_expiry());
-        let next = leases.map_or(self.next_tick, |at| at.min(self.next_tick)).max(self.retry);
+        let deadlines = leases.into_iter().chain(self.log.mark_end(now));
+        let next = deadlines.fold(self.next_tick, Duration::min).max(self.retry);
         // Requests that did not fit into the last group.
         let more = !self.waiting.is_empty() && leading.is_some_and(|leading| leading.groups.is_empty());
         Step { busy: busy || more || !self.shared.queue.is_empty(), next, ended: self.ended.is_some() }

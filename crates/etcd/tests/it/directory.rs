@@ -113,6 +113,17 @@ fn refuses_what_is_not_its_own_and_changes_nothing() {
 }
 
 #[test]
+fn a_new_store_opens_where_one_was_quarantined() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (store, mut writer) = open(directory.path()).expect("opens");
+    put(&store, &mut writer, "/key", "").expect("put");
+    writer.finish(Duration::ZERO);
+    drop(store);
+    quarantine_store(directory.path()).expect("moves the files");
+    assert_eq!(open(directory.path()).expect("opens").0.revision(), 1);
+}
+
+#[test]
 fn settings_are_kept_and_change_only_as_expected() {
     let directory = tempfile::tempdir().expect("a directory");
     let open = || Store::open(small(), Arc::new(RealDisk::new(directory.path()))).expect("opens");

@@ -92,17 +92,44 @@ fn opens(version: u32, (ending, spare_files): (&str, usize)) {
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).expect("a directory");
         fs::write(&dumped, make(&directory, spare_files)).expect("writes");
+        // The directories stay as they were before there were end marks, which is still valid.
+        fs::rename(directory.join(END_MARK), end_mark(ending)).expect("the end mark");
     }
     let expected = fs::read_to_string(dumped).expect("the dump");
-    let copy = tempfile::tempdir().expect("a directory");
-    for entry in fs::read_dir(&directory).expect("the golden directory") {
-        let entry = entry.expect("an entry");
-        fs::copy(entry.path(), copy.path().join(entry.file_name())).expect("copies");
-    }
+    let copy = copy_of(&directory);
     let (store, mut writer) = Store::open(small(), Arc::new(RealDisk::new(copy.path()))).expect("opens");
     assert_eq!(dump(&store), expected);
     let revision = store.revision();
     assert_eq!(put(&store, &mut writer, "/new", "").expect("put"), revision + 1);
+}
+
+fn copy_of(directory: &Path) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().expect("a directory");
+    for entry in fs::read_dir(directory).expect("the golden directory") {
+        let entry = entry.expect("an entry");
+        fs::copy(entry.path(), copy.path().join(entry.file_name())).expect("copies");
+    }
+    copy
+}
+
+/// The end mark, in its format 1, of a directory with segments of format 2.
+fn end_mark(ending: &str) -> PathBuf {
+    golden().join(format!("v2{ending}.end-of-log-v1"))
+}
+
+#[test]
+fn golden_end_marks_are_honoured() {
+    for (ending, _) in DIRECTORIES {
+        for is_whole in [true, false] {
+            let copy = copy_of(&golden().join(format!("v2{ending}")));
+            fs::copy(end_mark(ending), copy.path().join(END_MARK)).expect("copies");
+            if !is_whole {
+                fs::remove_file(copy.path().join("log-0000000000000006")).expect("the last segment");
+            }
+            let opened = Store::open(small(), Arc::new(RealDisk::new(copy.path())));
+            assert_eq!(opened.is_ok(), is_whole);
+        }
+    }
 }
 
 /// The bytes written must not change within a format version.
@@ -115,6 +142,8 @@ fn writes((ending, spare_files): (&str, usize)) {
     let golden = golden().join(format!("v{VERSION}{ending}"));
     let directory = tempfile::tempdir().expect("a directory");
     make(directory.path(), spare_files);
+    let ours = fs::read(directory.path().join(END_MARK)).expect("the end mark");
+    assert_eq!(ours, fs::read(end_mark(ending)).expect("the golden end mark"));
     for entry in fs::read_dir(&golden).expect("the golden directory") {
         let name = entry.expect("an entry").file_name();
         let (ours, theirs) = (fs::read(directory.path().join(&name)), fs::read(golden.join(&name)));
