@@ -42,6 +42,7 @@ pub(crate) fn start(context: &Context) {
         crons: crons.store().clone(),
         queue: WorkQueue::new(),
         written: WriteTracker::default(),
+        jobs_written: WriteTracker::default(),
     });
     let this = controller.clone();
     crons.add_handler(move |event| this.changed(event));
@@ -68,6 +69,17 @@ struct Controller {
     crons: Store<CronJob>,
     queue: WorkQueue<Key>,
     written: WriteTracker,
+    jobs_written: WriteTracker,
+}
+
+/// Whether a CronJob that forbids concurrent runs could start one beside this Job, which the store does not show
+/// yet, because its status could not be written either.
+fn may_overlap_unseen(cron: &CronJob, job: &Key) -> bool {
+    let mut active = cron.status.iter().flat_map(|status| status.active.iter().flatten());
+    cron.spec.concurrency_policy.as_deref() == Some("Forbid")
+        && job.namespace == namespace(cron)
+        && job.name.rsplit_once('-').is_some_and(|(parent, _)| parent == name(cron))
+        && !active.any(|active| active.name.as_deref() == Some(&*job.name))
 }
 
 impl Controller {
@@ -106,6 +118,9 @@ impl Controller {
             self.written.gone(&key);
             return Ok(());
         };
+        if self.jobs_written.behind(&self.jobs, |job| may_overlap_unseen(&cron, job)) {
+            return Err(Error::Behind(format!("a Job of CronJob {key}")));
+        }
         let jobs = owners::owned(&*cron, &self.jobs);
         let mut status = cron.status.clone().unwrap_or_default();
         if jobs.iter().any(|job| plan::is_unexpected_job(&status, job)) {
@@ -228,6 +243,7 @@ impl Controller {
                 return Err(error).doing(|| format!("creating the Job {}", name(&wanted)));
             }
         };
+        self.jobs_written.note(&made);
         plan::record_start(status, reference(&made), at);
         Ok(())
     }

@@ -396,6 +396,19 @@ async fn forbid_waits_for_a_job_that_the_status_has_missed_but_not_for_one_made_
 }
 
 #[tokio::test(start_paused = true)]
+async fn forbid_waits_for_a_job_that_neither_the_status_nor_the_informer_has() {
+    let fake = World::cluster();
+    fake.put("cronjobs", cron_job(json!({"concurrencyPolicy": "Forbid"})));
+    let world = World::over(fake, &["cronjob"]).await;
+    world.fake.mute("jobs");
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    world.fake.edit("cronjobs", "n", "c", |cron| cron["status"] = json!({}));
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert_eq!(world.count("jobs"), 1);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cron_job_follows_a_clock_that_is_set_forward() {
     let fake = World::cluster();
     fake.put("cronjobs", cron_job(json!({"schedule": "0 0 * * *"})));
