@@ -13,6 +13,7 @@
 //! - `owners`: adoption and release.
 //! - `expectations` and `write_tracker`: no action is repeated because a cache lags.
 //! - `pod_control` and `pods`: creating, deleting and inspecting pods.
+//! - `replacement_backoff`: pods that keep failing are replaced ever more slowly.
 //! - `history`: ControllerRevisions.
 //! - `clock_jumps`: requeueing when the wall clock is set forward.
 //! - `cached_pod` and `workloads`: compact forms of pods and of objects with a pod template.
@@ -30,6 +31,7 @@
 //! # Invariants
 //!
 //! - A controller waits only for the kinds that it uses.
+//! - No controller replaces a pod that keeps failing at full speed, and `podgc` bounds the failed ones.
 //! - No plan grows with a number in an object, such as `replicas`.
 //! - `volume` binds claims and never creates volumes. Provisioners do that.
 
@@ -64,6 +66,7 @@ mod podautoscaler;
 mod podgc;
 mod pods;
 mod registry;
+mod replacement_backoff;
 mod replicaset;
 mod resourceclaim;
 mod resourcequota;

@@ -21,6 +21,7 @@ use crate::cached_pod::Pod;
 use crate::context::{Context, name, uid, write_shared_status};
 use crate::owners::Owner;
 use crate::pod_control::PodControl;
+use crate::replacement_backoff::ReplacementBackoff;
 use crate::workloads::ControllerRevision;
 use crate::{Result, history, owners, pods};
 use failures::Failures;
@@ -39,18 +40,16 @@ pub(crate) fn start(context: &Context) {
     owners::index(all_pods.store());
     owners::index(revisions.store());
     pods::index_by_node(&all_pods);
+    let (recorder, queue) = (context.recorder("daemonset-controller"), WorkQueue::new());
     let controller = Arc::new(Controller {
         context: context.clone(),
-        control: PodControl::new(
-            context.client.clone(),
-            context.recorder("daemonset-controller"),
-            all_pods.store(),
-        ),
+        backoff: ReplacementBackoff::new(context, &recorder, &queue),
+        control: PodControl::new(context.client.clone(), recorder, all_pods.store()),
         sets: sets.store().clone(),
         revisions: revisions.store().clone(),
         pods: all_pods.store().clone(),
         nodes: nodes.store().clone(),
-        queue: WorkQueue::new(),
+        queue,
         failures: Mutex::default(),
     });
     let this = controller.clone();
@@ -100,6 +99,7 @@ pub(crate) fn start(context: &Context) {
 
 struct Controller {
     context: Context,
+    backoff: ReplacementBackoff,
     control: PodControl,
     sets: Store<DaemonSet>,
     revisions: Store<ControllerRevision>,
@@ -121,6 +121,7 @@ impl Controller {
     }
 
     fn pod_changed(&self, event: &Event<Pod>) {
+        self.backoff.see(event, &self.sets, placement::target(event.object()).unwrap_or_default());
         self.control.see(event, &self.sets).into_iter().for_each(|key| self.queue.add(key));
         for ds in owners::affected(event, &self.sets) {
             let min_ready = u64::try_from(plan::min_ready(&ds)).unwrap_or_default();
@@ -222,8 +223,12 @@ impl Controller {
         for (kind, reason, message) in plan.events.drain(..) {
             self.control.recorder.event(seen.ds, kind, reason, message);
         }
+        // A node that waits does not hold up the rolling update of the others.
+        let is_admitted = |node: &String| self.backoff.admit(seen.ds, node, 1) == 1;
+        plan.create.retain(is_admitted);
         if plan.is_empty() && plan::is_rolling(seen.ds) {
             plan = plan::roll(seen);
+            plan.create.retain(is_admitted);
         }
         if plan.is_empty() { Ok(()) } else { self.apply(key, seen, plan).await }
     }

@@ -1,5 +1,7 @@
 //! The pod garbage collector. It deletes pods on nodes that no longer exist, terminating pods that were never
-//! scheduled, and terminated pods above a threshold.
+//! scheduled, terminated pods above a threshold, and all but the newest of those that were [`replaced`].
+
+mod replaced;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -156,16 +158,22 @@ fn plan(
             ended.push(pod);
         }
     }
-    if limit > 0 && ended.len() > limit {
+    if limit == 0 {
+        return plan;
+    }
+    let mut surplus = replaced::surplus(all);
+    let replaced: BTreeSet<_> = surplus.iter().map(|pod| Arc::as_ptr(pod)).collect();
+    ended.retain(|pod| !replaced.contains(&Arc::as_ptr(pod)));
+    if ended.len() > limit {
         ended.sort_by_key(|pod| {
             let evicted = pod.status.as_ref().and_then(|s| s.reason.as_deref()) == Some("Evicted");
             (!evicted, pod.metadata.creation_timestamp.as_ref().map(|time| time.0), name(&***pod).to_owned())
         });
-        let surplus = ended.len() - limit;
-        let taken: BTreeSet<_> = plan.iter().map(|(pod, _)| Arc::as_ptr(pod)).collect();
-        let new = ended.into_iter().take(surplus).filter(|pod| !taken.contains(&Arc::as_ptr(pod)));
-        plan.extend(new.map(|pod| (pod.clone(), Reason::Surplus)));
+        surplus.extend(&ended[..ended.len() - limit]);
     }
+    let taken: BTreeSet<_> = plan.iter().map(|(pod, _)| Arc::as_ptr(pod)).collect();
+    surplus.retain(|pod| !taken.contains(&Arc::as_ptr(pod)));
+    plan.extend(surplus.into_iter().map(|pod| (pod.clone(), Reason::Surplus)));
     plan
 }
 

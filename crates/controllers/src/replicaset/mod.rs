@@ -14,6 +14,7 @@ use crate::cached_pod::Pod;
 use crate::context::{Context, write_status};
 use crate::metrics::Metric;
 use crate::pod_control::PodControl;
+use crate::replacement_backoff::ReplacementBackoff;
 use crate::workloads::ReplicaSet;
 use crate::{Error, Result, owners, pods};
 use plan::Scale;
@@ -41,12 +42,14 @@ fn start_for<K: ReplicaOwner>(context: &Context, queue_name: &'static str, worke
     let all_pods = context.informers.get::<Pod>();
     owners::index(sets.store());
     owners::index(all_pods.store());
+    let (recorder, queue) = (context.recorder(K::CONTROLLER), WorkQueue::new());
     let controller = Arc::new(Controller {
         context: context.clone(),
-        control: PodControl::new(context.client.clone(), context.recorder(K::CONTROLLER), all_pods.store()),
+        backoff: ReplacementBackoff::new(context, &recorder, &queue),
+        control: PodControl::new(context.client.clone(), recorder, all_pods.store()),
         sets: sets.store().clone(),
         pods: all_pods.store().clone(),
-        queue: WorkQueue::new(),
+        queue,
     });
     let this = controller.clone();
     sets.add_handler(move |event| {
@@ -70,6 +73,7 @@ fn start_for<K: ReplicaOwner>(context: &Context, queue_name: &'static str, worke
 
 struct Controller<K> {
     context: Context,
+    backoff: ReplacementBackoff,
     control: PodControl,
     sets: Store<K>,
     pods: Store<Pod>,
@@ -78,6 +82,7 @@ struct Controller<K> {
 
 impl<K: ReplicaOwner> Controller<K> {
     fn pod_changed(&self, event: &Event<Pod>) {
+        self.backoff.see(event, &self.sets, "");
         self.control.see(event, &self.sets).into_iter().for_each(|key| self.queue.add(key));
         // Otherwise a set of thousands of pods would be synced again for every binding.
         if pods::leaves_counts_unchanged(event) {
@@ -115,6 +120,7 @@ impl<K: ReplicaOwner> Controller<K> {
             failure = match plan::scale(&set, &active, &self.related(&owner), now) {
                 Scale::Right => None,
                 Scale::Create(number) => {
+                    let number = self.backoff.admit(&*owner, "", number);
                     let pod = plan::pod(&set, owners::controller_ref(&*owner))?;
                     self.control.expectations.expect_creations(&key, number);
                     self.control.create(&key, &*owner, number, |_| pod.clone()).await.err()

@@ -42,6 +42,7 @@ impl Controller {
 
     async fn act(&self, set: &StatefulSet, act: PodAction) -> Result<()> {
         match act {
+            PodAction::Create(pod, _) if self.backoff.admit(set, name(&*pod), 1) == 0 => Ok(()),
             PodAction::Create(pod, claims) => self.create(set, &pod, claims).await,
             PodAction::Complete(pod, claims) => {
                 self.make(set, &*pod, &claims).await?;

@@ -21,6 +21,7 @@ use crate::context::{Context, name, namespace, write_status};
 use crate::error::ErrorContext;
 use crate::metrics::{Metric, text};
 use crate::owners::Owner;
+use crate::replacement_backoff::ReplacementBackoff;
 use crate::workloads::ControllerRevision;
 use crate::write_tracker::WriteTracker;
 use crate::{Error, Result, history, owners, pods};
@@ -42,15 +43,17 @@ pub(crate) fn start(context: &Context) {
     let revisions = context.informers.get::<ControllerRevision>();
     owners::index(all_pods.store());
     owners::index(revisions.store());
+    let (recorder, queue) = (context.recorder("statefulset-controller"), WorkQueue::new());
     let controller = Arc::new(Controller {
         context: context.clone(),
         client: context.client.clone(),
-        recorder: context.recorder("statefulset-controller"),
+        backoff: ReplacementBackoff::new(context, &recorder, &queue),
+        recorder,
         sets: sets.store().clone(),
         pods: all_pods.store().clone(),
         claims: claims.store().clone(),
         revisions: revisions.store().clone(),
-        queue: WorkQueue::new(),
+        queue,
         sets_written: WriteTracker::default(),
         pods_written: WriteTracker::default(),
         claims_written: WriteTracker::default(),
@@ -90,6 +93,7 @@ pub(crate) fn start(context: &Context) {
 struct Controller {
     context: Context,
     client: Client,
+    backoff: ReplacementBackoff,
     recorder: Recorder,
     sets: Store<StatefulSet>,
     pods: Store<Pod>,
@@ -117,6 +121,7 @@ impl Controller {
     }
 
     fn pod_changed(&self, event: &Event<Pod>) {
+        self.backoff.see(event, &self.sets, name(&**event.object()));
         if let Event::Deleted(pod) = event {
             let key = key_of(&**pod);
             self.pods_written.gone(&key);

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod claims;
+mod failing_pods;
 mod fake;
 mod garbage;
 mod jobs;

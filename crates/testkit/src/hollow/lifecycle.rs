@@ -2,7 +2,7 @@
 //!
 //! Containers run nothing. One whose command is `false` fails as soon as it starts. If the restart policy is
 //! not `Always`, all others succeed after a moment. The rest run until the pod is deleted. `sleep 5` delays a
-//! pod's readiness and its success by five seconds each.
+//! pod's readiness and its success by five seconds each. A pod that sets a sysctl is rejected.
 
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ use tree::{Value, json};
 /// A pod's steps, in order. Some may be skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
+    /// From Pending to Failed, at once.
+    Reject,
     /// From Pending to Running and Ready.
     Start,
     /// Its containers exit.
@@ -32,6 +34,7 @@ pub fn next(pod: &Pod) -> Option<Step> {
     }
     let ends = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) != Some("Always");
     match phase(pod) {
+        "" | "Pending" if is_rejected(pod) => Some(Step::Reject),
         "" | "Pending" => Some(Step::Start),
         "Running" if ends => Some(Step::Finish),
         // The node was considered unreachable, and a controller marked its pods as not ready.
@@ -40,12 +43,19 @@ pub fn next(pod: &Pod) -> Option<Step> {
     }
 }
 
+/// Whether the pod sets a sysctl, of which a hollow node allows none.
+pub fn is_rejected(pod: &Pod) -> bool {
+    let sysctls = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.sysctls.as_ref());
+    sysctls.is_some_and(|sysctls| !sysctls.is_empty())
+}
+
 /// How long a step takes, with jitter from the pod's UID so that a node's pods do not all change at once.
 pub fn duration_of(step: Step, pod: &Pod) -> Duration {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let spread = uid.bytes().fold(0u64, |sum, byte| (sum * 31 + u64::from(byte)) % 1000);
     let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0).max(0).unsigned_abs();
     match step {
+        Step::Reject => Duration::from_millis(10),
         Step::Start => Duration::from_millis(300 + spread) + pause(pod),
         Step::Finish => Duration::from_millis(1500 + spread) + pause(pod),
         Step::Stop => Duration::from_millis((200 + spread / 2).min(grace * 1000)),
@@ -74,6 +84,10 @@ pub fn is_reported(step: Step, pod: &Pod) -> bool {
 /// # Parameters
 /// - `host`, `address`: the node IP and the pod IP
 pub fn status(pod: &Pod, step: Step, now: Timestamp, host: &str, address: &str) -> Value {
+    if step == Step::Reject {
+        let status = json!({"phase": "Failed", "reason": "SysctlForbidden", "message": "Pod was rejected"});
+        return json!({"metadata": {"uid": pod.metadata.uid}, "status": status});
+    }
     let now = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let failed = step == Step::Stop || containers.clone().any(fails);

@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::random::Random;
 use super::state::State;
+use super::workloads::rejected_pods::RejectedPods;
 use super::workloads::{self, CheckContext, UserRequest, Workload};
 use super::world::World;
 
@@ -21,6 +22,8 @@ pub struct Checker {
 struct Inner {
     state: State,
     workloads: Vec<Box<dyn Workload + Send>>,
+    /// Not among the workloads, from which the user requests are drawn.
+    rejected_pods: RejectedPods,
     violation: Option<String>,
 }
 
@@ -34,7 +37,12 @@ impl Checker {
         for kv in there.unwrap_or_default() {
             state.apply(&Event { kind: EventKind::Put, kv, prev: None });
         }
-        let inner = Inner { state, workloads: workloads::all(), violation: None };
+        let inner = Inner {
+            state,
+            workloads: workloads::all(),
+            rejected_pods: RejectedPods::default(),
+            violation: None,
+        };
         let checker = Arc::new(Checker { inner: Mutex::new(inner), broken: CancellationToken::new() });
         let mut changes = world.store.watch(Watch::new(everything).start_revision(from));
         let (world, this) = (world.clone(), checker.clone());
@@ -50,7 +58,7 @@ impl Checker {
 
     fn see(&self, world: &World, event: &Event) {
         let mut inner = self.inner();
-        let Inner { state, workloads, violation } = &mut *inner;
+        let Inner { state, workloads, rejected_pods, violation } = &mut *inner;
         let Some(change) = state.apply(event) else { return };
         let what = match (&change.old, &change.new) {
             (_, None) => "deleted",
@@ -60,8 +68,9 @@ impl Checker {
         world.trace.line(format_args!("#{} {} {} {what}", event.kv.mod_revision, change.plural, change.key));
         let mut request_log = world.network.request_log();
         let context = CheckContext { state, request_log: &request_log, now: world.now() };
-        for workload in workloads {
-            if let Err(wrong) = workload.check(&change, &context)
+        let rate = rejected_pods.check(&change, &context);
+        for checked in workloads.iter_mut().map(|workload| workload.check(&change, &context)).chain([rate]) {
+            if let Err(wrong) = checked
                 && violation.is_none()
             {
                 world.trace.line(format_args!("VIOLATION {wrong}"));

@@ -39,7 +39,7 @@ use checker::Checker;
 use network::FaultRates;
 use random::Random;
 use trace::Trace;
-use workloads::UserRequest;
+use workloads::{UserRequest, rejected_pods};
 use world::{Process, Role, World};
 
 /// Seconds in which the cluster must converge after the faults stop. The longest waits are the backoffs of
@@ -180,7 +180,27 @@ impl Scenario {
             }
             self.settle().await?;
         }
+        if self.random.chance(300) {
+            self.reject_pods().await?;
+        }
         Ok(())
+    }
+
+    /// A round with owners whose pods every node rejects.
+    async fn reject_pods(&self) -> Result<()> {
+        self.world.trace.line(format_args!("nodes reject pods from here"));
+        self.world.network.set_fault_rates(FaultRates { stall: 0, ..self.fault_rates() });
+        for creation in rejected_pods::creations() {
+            self.ask(creation).await?;
+        }
+        sleep(Duration::from_secs(30)).await;
+        self.world.network.stop_faults().await;
+        sleep(Duration::from_secs(180)).await;
+        self.checker.with(rejected_pods::check_count).map_err(anyhow::Error::msg)?;
+        for deletion in rejected_pods::deletions() {
+            self.ask(deletion).await?;
+        }
+        self.settle().await
     }
 
     /// Chooses a subset of faults for a whole round. With all faults at once, nothing gets far enough to fail

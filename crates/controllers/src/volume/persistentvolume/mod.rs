@@ -96,6 +96,7 @@ pub(crate) fn start(context: &Context) {
         pods: all_pods.store().clone(),
         queue: WorkQueue::with_delays(Duration::from_millis(5), RETRY_DELAY),
         deletions: WorkQueue::with_delays(Duration::from_millis(5), RETRY_DELAY),
+        recycler_starts: recycle::RecyclerStarts::default(),
         remove_host_path: context.config.remove_host_path,
     });
     let this = controller.clone();
@@ -142,6 +143,7 @@ struct Controller {
     queue: WorkQueue<Item>,
     /// The `hostPath` volumes whose directories are to be deleted.
     deletions: WorkQueue<Key>,
+    recycler_starts: recycle::RecyclerStarts,
     remove_host_path: Option<RemoveTree>,
 }
 

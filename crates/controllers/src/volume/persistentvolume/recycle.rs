@@ -1,13 +1,15 @@
 //! The recycler for volumes with the `Recycle` policy. It runs a pod that deletes the volume's content, then
 //! makes the volume available again.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api::Read;
 use api::core::v1::{self, PersistentVolume};
 use api::meta::v1::DeleteOptions;
 use client::{Key, Kind, key_of};
 use kinds::volume_binding::{annotation, capacity};
+use tokio::time::Instant;
 use tree::json;
 
 use super::{BY_CLAIM, Controller, EventRecord, Item, RETRY_DELAY, claim_of, is_terminated};
@@ -23,6 +25,20 @@ const RECYCLED_CLAIM_ANNOTATION: &str = "corten.dev/recycles-after";
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
 const SCRUB: &str =
     "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
+
+/// When recycler pods were last created, by volume and claim UID. A pod's end queues its volume, so without
+/// this, one that fails at once would be recreated at once.
+#[derive(Default)]
+pub(super) struct RecyclerStarts(Mutex<BTreeMap<(String, String), Instant>>);
+
+impl RecyclerStarts {
+    /// Those within the last [`RETRY_DELAY`].
+    fn recent(&self) -> MutexGuard<'_, BTreeMap<(String, String), Instant>> {
+        let mut starts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        starts.retain(|_, at| at.elapsed() < RETRY_DELAY);
+        starts
+    }
+}
 
 /// The volume that a pod scrubs.
 pub(super) fn volume_of(pod: &impl Kind) -> Option<&str> {
@@ -124,6 +140,12 @@ impl Controller {
 
     /// Scrubbing is irreversible, so this first confirms with the API server that the volume is unchanged.
     async fn start_scrubber(&self, volume: &PersistentVolume, pod: &v1::Pod) -> Result<()> {
+        let start = (name(volume).to_owned(), claim_uid(volume).to_owned());
+        let last = self.recycler_starts.recent().get(&start).copied();
+        if let Some(last) = last {
+            self.queue.add_after(Item::Volume(key_of(volume)), RETRY_DELAY.saturating_sub(last.elapsed()));
+            return Ok(());
+        }
         let doing = || format!("starting the recycler of {}", name(volume));
         let now = self.client.get::<PersistentVolume>("", name(volume)).await.doing(doing)?;
         if now.metadata.resource_version != volume.metadata.resource_version {
@@ -133,7 +155,11 @@ impl Controller {
             Err(error) if error.is_already_exists() => {
                 Err(Error::Behind(format!("the recycler of {}", name(volume))))
             }
-            answer => answer.map(|_| ()).doing(doing),
+            answer => {
+                answer.doing(doing)?;
+                self.recycler_starts.recent().insert(start, Instant::now());
+                Ok(())
+            }
         }
     }
 }

@@ -11,6 +11,7 @@ mod leadership;
 mod namespace;
 mod ownership;
 mod placement;
+pub mod rejected_pods;
 mod replica_set;
 mod stateful_set;
 
