@@ -75,7 +75,11 @@ pub async fn open(
             tracing::error!("{damage}; asking the other servers to repair this one");
             let replaced = repair::ask_others(&replication.peers, &own.peer_urls, None, Some(&client)).await;
             let ids = replaced.map_err(|why| {
-                anyhow!("{damage}, and the other servers could not repair it ({why:#}). No file was changed")
+                anyhow!(
+                    "{damage}, and the other servers could not repair it ({why:#}). No file was changed. If the \
+                     others make a majority, start them and then this one. Else `corten snapshot restore FILE` \
+                     restores a backup"
+                )
             })?;
             repair::quarantine(&path)?;
             open(Some(ids))?

@@ -283,6 +283,22 @@ async fn damage_is_repaired_by_the_others() {
     assert!(value == FIRST && repaired != before);
     assert!(data.join("damaged/meta").exists() && data.join("notes.txt").exists());
 
+    // The end of the log is lost, and what remains is intact.
+    members.stop().await.unwrap();
+    let files = std::fs::read_dir(&data).unwrap().map(|file| file.unwrap().file_name());
+    let last = files.filter(|name| name.to_string_lossy().starts_with("log-")).max().unwrap();
+    members.start(2, &AUTO);
+    eventually(async || members.read(2, &tls, 2).await).await;
+    members.stop().await.unwrap();
+    for name in std::fs::read_dir(&data).unwrap().map(|file| file.unwrap().file_name()) {
+        if name > last && name.to_string_lossy().starts_with("log-") {
+            std::fs::remove_file(data.join(name)).unwrap();
+        }
+    }
+    members.start(2, &AUTO);
+    let (before, (value, repaired)) = (repaired, eventually(async || members.read(2, &tls, 2).await).await);
+    assert!(value == FIRST && repaired != before);
+
     // Corruption found by a read: data received in a snapshot exists only in the log.
     members.damage(2, FIRST);
     let said = members.read(2, &tls, 2).await.unwrap_err();
