@@ -287,6 +287,14 @@ mod tests {
         super::Cli::command().debug_assert();
     }
 
+    /// Without clap's assertions in the profile, the test above could not fail.
+    #[test]
+    #[should_panic(expected = "logging-format")]
+    fn a_flag_that_is_declared_twice_is_found() {
+        let twice = |command: clap::Command| command.arg(clap::Arg::new("twice").long("logging-format"));
+        super::Cli::command().mut_subcommand("kube-apiserver", twice).debug_assert();
+    }
+
     #[test]
     fn every_visible_command_and_flag_has_help() {
         fn undocumented(command: &clap::Command, path: &str, found: &mut Vec<String>) {
