@@ -117,10 +117,7 @@ pub struct File {
 impl File {
     pub fn parse(text: &str) -> Result<File> {
         let (mut file, mut kinds) = (File::default(), Vec::new());
-        // The error's further lines quote the file, which may hold a token.
-        let documents: Vec<Value> = serde_saphyr::from_multiple(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| anyhow::anyhow!("{}", error.to_string().lines().next().unwrap_or_default()))?;
-        for document in documents.into_iter().filter(|document| !document.is_null()) {
+        for document in crate::yaml::documents(text)? {
             let Value::Object(mut fields) = document else { bail!("a document is not a YAML object") };
             fields.retain(|_, value| !value.is_null());
             let mut take = |name| fields.remove(name).and_then(|it| it.as_str().map(str::to_owned));
@@ -270,7 +267,7 @@ impl Cluster {
         let mut value = serde_json::to_value(self)?;
         value["apiVersion"] = API_VERSION.into();
         value["kind"] = "ClusterConfiguration".into();
-        Ok(serde_saphyr::to_string(&value)?)
+        Ok(crate::yaml::to_string(&value)?)
     }
 }
 

@@ -60,7 +60,7 @@ fn verify(kubeconfig: &str, signature: &str, token: &JoinToken, hashes: &[String
         hmac::verify(&key, signed.as_bytes(), &URL_SAFE_NO_PAD.decode(tag).unwrap_or_default()).is_ok(),
         "cluster-info is not signed with this token: the token's secret is wrong, or this is another cluster"
     );
-    let parsed: Value = serde_saphyr::from_str(kubeconfig).context("reading cluster-info")?;
+    let parsed: Value = crate::yaml::from_str(kubeconfig).context("reading cluster-info")?;
     let field = |name: &str| {
         parsed["clusters"][0]["cluster"][name].as_str().with_context(|| format!("cluster-info lacks {name}"))
     };

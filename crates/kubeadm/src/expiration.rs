@@ -56,13 +56,12 @@ impl Entry {
         let user = current_user(&mut kubeconfig)?;
         user["client-certificate-data"] = STANDARD.encode(&pair.certificate).into();
         user["client-key-data"] = STANDARD.encode(sec1(&pair.key).unwrap_or(pair.key)).into();
-        host.write(&self.path, &serde_saphyr::to_string(&kubeconfig)?, 0o600)
+        host.write(&self.path, &crate::yaml::to_string(&kubeconfig)?, 0o600)
     }
 }
 
-/// The parser's own error would quote the file, which holds a key.
 fn parse(text: &str, path: &str) -> Result<Value> {
-    serde_saphyr::from_str(text).ok().with_context(|| format!("{path} is not valid YAML"))
+    crate::yaml::from_str(text).with_context(|| format!("{path} is not valid YAML"))
 }
 
 fn current_user(kubeconfig: &mut Value) -> Result<&mut Value> {

@@ -93,7 +93,7 @@ pub fn write_manifest(host: &Host, pod: &Value) -> Result<()> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     // The kubelet would run a temporary file in its directory, unless that is hidden.
     let hidden = manifests::path(&format!(".{name}"));
-    host.write(&hidden, &serde_saphyr::to_string(pod)?, 0o600)?;
+    host.write(&hidden, &crate::yaml::to_string(pod)?, 0o600)?;
     let path = manifests::path(name);
     std::fs::rename(host.path(&hidden), host.path(&path)).with_context(|| format!("writing {path}"))
 }

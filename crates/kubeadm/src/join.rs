@@ -41,7 +41,7 @@ pub async fn run(flags: Join, host: &Host) -> Result<()> {
     let cluster = read_cluster(&client, flags.control_plane).await?;
     let kubelet_config = objects::read_entry(&client, "kubelet-config", "kubelet").await?;
     let kubelet_config: serde_json::Map<String, Value> =
-        serde_saphyr::from_str(&kubelet_config).context("reading the cluster's kubelet configuration")?;
+        crate::yaml::from_str(&kubelet_config).context("reading the cluster's kubelet configuration")?;
 
     println!("[preflight] Checking this machine");
     let control_plane = flags.control_plane.then_some(&cluster);
@@ -96,7 +96,7 @@ pub async fn run(flags: Join, host: &Host) -> Result<()> {
 async fn read_cluster(client: &Client, is_control_plane: bool) -> Result<Cluster> {
     let text = objects::read_entry(client, "kubeadm-config", "ClusterConfiguration").await?;
     if !is_control_plane {
-        let all: Value = serde_saphyr::from_str(&text).context("reading the cluster's configuration")?;
+        let all: Value = crate::yaml::from_str(&text).context("reading the cluster's configuration")?;
         let kubernetes_version = all["kubernetesVersion"].as_str().unwrap_or_default().to_owned();
         let named = all["imageRepository"].as_str().filter(|name| !name.is_empty());
         let image_repository = named.unwrap_or(UPSTREAM_REPOSITORY).to_owned();

@@ -32,7 +32,7 @@ pub fn cluster_info(server: &str, authority: &str) -> String {
 
 /// A kubeconfig with these fields in its one cluster and its one user.
 pub(crate) fn with_credentials(cluster: Value, user: Value) -> anyhow::Result<String> {
-    Ok(serde_saphyr::to_string(&json!({
+    Ok(crate::yaml::to_string(&json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{"name": "default", "cluster": cluster}],

@@ -79,7 +79,7 @@ pub fn configure(
         config["resolvConf"] = SYSTEMD_RESOLV_CONF.into();
     }
     host.write(KUBELET_FLAGS, &format!("KUBELET_KUBEADM_ARGS=\"{}\"\n", flags.join(" ")), 0o644)?;
-    host.write(KUBELET_CONFIG, &serde_saphyr::to_string(&config)?, 0o644)?;
+    host.write(KUBELET_CONFIG, &crate::yaml::to_string(&config)?, 0o644)?;
     std::fs::create_dir_all(host.path(MANIFESTS_DIR)).with_context(|| format!("creating {MANIFESTS_DIR}"))
 }
 

@@ -7,7 +7,7 @@
 //! ```text
 //! commands:  init join reset tokens expiration
 //! steps:     discovery preflight runtime kubelet certificates shared_keys members objects
-//! pure:      config manifests token kubeconfig
+//! pure:      config manifests token kubeconfig yaml
 //! ```
 
 mod certificates;
@@ -29,6 +29,7 @@ mod runtime;
 mod shared_keys;
 pub mod token;
 mod tokens;
+mod yaml;
 
 use anyhow::Result;
 

@@ -113,7 +113,7 @@ pub async fn prepare_joins(
             group(NODES),
         ),
         config_map(SYSTEM, "kubeadm-config", json!({"ClusterConfiguration": cluster.to_yaml()?})),
-        config_map(SYSTEM, "kubelet-config", json!({"kubelet": serde_saphyr::to_string(kubelet)?})),
+        config_map(SYSTEM, "kubelet-config", json!({"kubelet": crate::yaml::to_string(kubelet)?})),
         config_map(
             "kube-public",
             "cluster-info",
@@ -179,7 +179,7 @@ pub async fn create_addons(
                 "@CIDRS@",
                 format!("{},{}", network.service_subnet, network.pod_subnet).trim_end_matches(','),
             );
-        apply_all(admin, serde_saphyr::from_multiple(&text)?).await?;
+        apply_all(admin, crate::yaml::documents(&text)?).await?;
     }
     Ok(())
 }
@@ -216,7 +216,7 @@ async fn create_proxy(
         json!({"server": server, "certificate-authority": format!("{SERVICE_ACCOUNT_DIR}/ca.crt")}),
         json!({"tokenFile": format!("{SERVICE_ACCOUNT_DIR}/token")}),
     )?;
-    let data = json!({"config.conf": serde_saphyr::to_string(&config)?, "kubeconfig.conf": kubeconfig});
+    let data = json!({"config.conf": crate::yaml::to_string(&config)?, "kubeconfig.conf": kubeconfig});
     let binding = cluster_binding(
         "kubeadm:node-proxier",
         "system:node-proxier",
@@ -225,7 +225,7 @@ async fn create_proxy(
     apply_all(admin, [config_map(SYSTEM, "kube-proxy", data), binding]).await?;
     allow_reading(admin, "kube-proxy", "configmaps", "kube-proxy", &[BOOTSTRAPPERS]).await?;
     let text = include_str!("objects/kube-proxy.yaml").replace("@IMAGE@", image);
-    let mut objects: Vec<Value> = serde_saphyr::from_multiple(&text)?;
+    let mut objects: Vec<Value> = crate::yaml::documents(&text)?;
     if let Some((label, set)) = label.zip(objects.last_mut()) {
         set["spec"]["template"]["spec"]["nodeSelector"][label] = "true".into();
     }

@@ -81,7 +81,7 @@ pub async fn run(flags: Reset, host: &Host) -> Result<()> {
 
 /// Null if the file is missing or invalid.
 fn read_yaml(host: &Host, path: &str) -> Value {
-    host.read(path).ok().and_then(|text| serde_saphyr::from_str(&text).ok()).unwrap_or_default()
+    host.read(path).ok().and_then(|text| crate::yaml::from_str(&text).ok()).unwrap_or_default()
 }
 
 async fn leave_etcd(host: &Host, pod: &Value, peer: &str) -> Result<bool> {

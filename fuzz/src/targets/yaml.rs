@@ -12,11 +12,6 @@ pub fn run(bytes: &[u8]) {
         return;
     }
     let text = yaml::to_string(&value);
-    // These are line breaks in YAML 1.1, which the writer follows, but ordinary characters to the parser. See
-    // docs/compatibility/api-server.md.
-    if text.contains(['\u{2028}', '\u{2029}']) {
-        return;
-    }
     let (again, duplicate) = yaml::parse(text.as_bytes()).unwrap_or_else(|e| panic!("{e} in\n{text}"));
     assert!(same(&again, &value) && duplicate.is_none(), "{value} is written as\n{text}");
 

@@ -11,7 +11,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 use super::{DataDirFlag, up};
-use crate::cluster::config_file::{self, DEFAULT_FILE, Entry, Value};
+use crate::cluster::config_file::{self, Entry, Value};
 use crate::cluster::s3_secrets;
 
 /// Flags that cannot be keys of the configuration file.
@@ -87,7 +87,7 @@ pub fn parse<F: FromArgMatches>(command: Command, words: &[OsString]) -> Result<
             file.display()
         ),
         Some(file) => config_file::load(file)?,
-        None if which.directory()?.is_default() => config_file::load(DEFAULT_FILE.as_ref())?,
+        None if which.directory()?.is_default() => config_file::load_default()?,
         None => Vec::new(),
     };
     let mut all: Vec<OsString> = Vec::new();
@@ -131,6 +131,10 @@ fn typed_settings(command: &Command, typed: &ArgMatches) -> Result<BTreeMap<Stri
         let mut values = Vec::new();
         for value in typed.get_raw(id).into_iter().flatten() {
             let is_path = names_a_path(flag) && !value.is_empty();
+            if is_path {
+                // A shell leaves `--flag=~/x` as it is.
+                config_file::literal_path(&value.to_string_lossy()).with_context(|| format!("--{key}"))?;
+            }
             let value = if is_path { std::path::absolute(value)?.into_os_string() } else { value.to_owned() };
             values.push(value.to_string_lossy().into_owned());
         }
@@ -173,13 +177,9 @@ fn read_entry<'a>(command: &'a Command, entry: &Entry) -> Result<(&'a str, Vec<S
     let is_switch = matches!(flag.get_action(), ArgAction::SetTrue);
     for value in &mut values {
         if is_switch || flag.get_value_names().is_some_and(|names| names.iter().any(|name| name == "BOOL")) {
-            *value = match value.to_lowercase().as_str() {
-                "true" | "yes" | "on" => "true".to_owned(),
-                "false" | "no" | "off" => "false".to_owned(),
-                _ => bail!("{written}: expected true or false, not {value:?}"),
-            };
+            *value = config_file::boolean(value).context(written.to_owned())?.to_string();
         } else if names_a_path(flag) && !value.is_empty() {
-            *value = entry.path(value).to_string_lossy().into_owned();
+            *value = entry.path(value).context(written.to_owned())?.to_string_lossy().into_owned();
         }
     }
     let alone = without_requirements(command).mut_args(|arg| arg.required(false)).no_binary_name(true);
@@ -273,6 +273,8 @@ mod tests {
             ("max-pods+: 1", "max-pods takes one value, not a list"),
             ("disable: [dsn]", "possible values: dns"),
             ("detach: maybe", "expected true or false"),
+            ("snapshot-dir: ~/x", "c.yaml:1: snapshot-dir: ~/x: `~` and variables are not expanded"),
+            ("data-dir: $HOME/x", "give the full path"),
             ("config: other.yaml", "can only be given on the command line"),
         ] {
             // Also if a flag overrides the entry.

@@ -1,6 +1,7 @@
 //! Parses a manifest into objects.
 
-use apimachinery::codec::{json, yaml};
+use apimachinery::codec::json;
+use apimachinery::codec::yaml::{self, Scalars};
 use serde_json::value::RawValue;
 use tree::Value;
 
@@ -40,10 +41,7 @@ fn documents(text: &str, is_json: bool) -> Result<Vec<(usize, Value)>, String> {
                 for raw in texts {
                     let offset = raw.get().as_ptr().addr() - text.as_ptr().addr();
                     let line = text[..offset].matches('\n').count() + 1;
-                    let (value, duplicates) = json::parse(raw.get().as_bytes()).map_err(|e| e.to_string())?;
-                    if let Some(duplicate) = duplicates.first() {
-                        return Err(format!("the document at line {line} has a {duplicate}"));
-                    }
+                    let (value, _) = json::parse(raw.get().as_bytes()).map_err(|e| e.to_string())?;
                     documents.push((line, value));
                 }
                 return Ok(documents);
@@ -52,44 +50,14 @@ fn documents(text: &str, is_json: bool) -> Result<Vec<(usize, Value)>, String> {
             Err(_) => {}
         }
     }
-    for (line, document) in split_yaml(text) {
-        // Parsed again at its offset in the file, so that the error has the file's line numbers.
-        let value = strict_yaml(document).or_else(|_| strict_yaml(&("\n".repeat(line - 1) + document)))?;
-        if !value.is_null() {
-            documents.push((line, value));
+    for document in yaml::documents(text, Scalars::Resolved).map_err(|error| error.to_string())? {
+        // The last duplicate key wins, as with kubectl. But a second object would replace the first.
+        if let Some((_, line, _)) = document.entries.iter().filter(|(key, ..)| key == "kind").nth(1) {
+            return Err(format!("line {line}: key \"kind\" already set; put a line --- between objects"));
         }
+        documents.push((document.line, document.value));
     }
     Ok(documents)
-}
-
-fn strict_yaml(document: &str) -> Result<Value, String> {
-    match yaml::parse(document.as_bytes()).map_err(|error| error.to_string())? {
-        (value, None) => Ok(value),
-        (_, Some(duplicates)) => Err(yaml::as_warnings(&duplicates).join("; ")),
-    }
-}
-
-/// Cuts before each `---` and after each `...`. YAML allows neither at the start of a line within a document.
-fn split_yaml(text: &str) -> Vec<(usize, &str)> {
-    let mut documents = Vec::new();
-    let (mut start, mut first_line, mut offset, mut has_content) = (0, 1, 0, false);
-    for (index, line) in text.split_inclusive('\n').enumerate() {
-        let is_marker = |marker: &str| {
-            line.strip_prefix(marker).is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace))
-        };
-        if is_marker("---") && has_content {
-            documents.push((first_line, &text[start..offset]));
-            (start, first_line) = (offset, index + 1);
-        }
-        offset += line.len();
-        has_content |= !line.trim().is_empty() && !line.trim_start().starts_with(['#', '%']);
-        if is_marker("...") {
-            documents.push((first_line, &text[start..offset]));
-            (start, first_line, has_content) = (offset, index + 2, false);
-        }
-    }
-    documents.push((first_line, &text[start..]));
-    documents
 }
 
 /// Adds an object, or the items of a list.
@@ -157,6 +125,8 @@ mod tests {
             ("# head\n---\n<a>--- # next\n---\n\n---\n<b>---", "ab"),
             ("%YAML 1.1\n---\n<a>...\n<b>...\n", "ab"),
             ("<a>data: |\n  ---\n  x\n--- {b}\n", "ab"),
+            ("<a>---# joined\n\u{feff}<b>", "ab"),
+            ("<a>metadata: {name: b}\ndata: '{\n}'", "b"),
             ("{a}\n{b}", "ab"),
             ("{a}\n---\n{b}", "ab"),
             ("apiVersion: v1\nkind: List\nitems: [{a}, {apiVersion: v1, kind: List, items: [{b}]}]", "ab"),
@@ -175,14 +145,13 @@ mod tests {
             ("<a>---\n<b>kind: Pod\n", false, "line 8: key \"kind\" already set"),
             ("<a><b>", false, "already set"),
             ("{a}\n{kind: Pod}\n", false, "line 2"),
-            ("<a>---\nreplicas: 1\n", false, "line 4 has no kind"),
+            ("<a>---\nreplicas: 1\n", false, "line 5 has no kind"),
             ("apiVersion: v1\nkind: Pod\nmetadata: {generateName: a}", false, "has no metadata.name"),
             ("apiVersion: v1\nkind: Pod\nmetadata: {name: 1}", false, "quote it"),
             ("apiVersion: v1\nkind: Pod\nmetadata: {name: a, namespace: no}", false, "quote it"),
             ("apiVersion: v1\nkind: List\nitems: [{a}, 5]", false, "item 2 that is not a Kubernetes object"),
             ("[{a}]", true, "is not a Kubernetes object"),
             ("{a}\n{\"kind\": ", true, "invalid JSON"),
-            ("{a}\n{\"kind\": 1, \"kind\": 2}", true, "line 2 has a duplicate field"),
         ] {
             let error = read(text, is_json).expect_err(text);
             assert!(error.contains(expect), "{text}: {error}");

@@ -81,7 +81,7 @@ fn read(file: &str) -> Value {
     if file.ends_with(".json") {
         serde_json::from_str(&text).unwrap()
     } else {
-        serde_saphyr::from_str(&text).unwrap()
+        serde_json::to_value(apimachinery::codec::yaml::parse(text.as_bytes()).unwrap().0).unwrap()
     }
 }
 

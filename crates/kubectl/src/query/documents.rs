@@ -78,6 +78,7 @@ fn parse_json_stream(text: &str, documents: &mut Vec<Value>) -> Result<(), Strin
 
 /// `lines_before` is the number of lines of the file that come before `text`.
 fn parse_yaml_stream(text: &str, lines_before: usize, documents: &mut Vec<Value>) -> Result<(), String> {
+    let text = &*yaml::with_last_break(text);
     let mut parse = |document: &str, lines_before: usize| {
         let parsed = yaml::parse_file(document, lines_before);
         parsed

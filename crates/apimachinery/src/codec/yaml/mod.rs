@@ -10,11 +10,18 @@ use tree::Value;
 use super::{DecodedObject, Error, normal_form};
 use crate::schema::{Schema, TypeId};
 
+mod cursor;
 mod document;
 mod line_parser;
 mod plain_scalar;
+mod scalar_text;
+mod stream;
+mod tokens;
 mod write;
 
+use document::Options;
+pub use document::{Document, Scalars};
+pub use stream::documents;
 pub use write::to_string;
 
 /// The first line of the message about duplicate keys. One line per key follows.
@@ -40,13 +47,14 @@ pub fn as_warnings(said: &str) -> Vec<&str> {
     }
 }
 
-/// Parses one document into a JSON value and a message about its duplicate keys. The last duplicate wins.
+/// Parses the first document into a JSON value and a message about its duplicate keys. The last duplicate wins.
 pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
     let text = text_of(bytes)?;
     if let Some(value) = line_parser::read(&text) {
         return Ok((value, None));
     }
-    document::read(first_document(&text))
+    let document = document::read(&text, Options::default())?;
+    Ok((document.value, document.duplicates))
 }
 
 /// Parses one document of a user's file, which has `lines_before` lines before it. The document may be larger
@@ -54,8 +62,16 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Option<String>), Error> {
 pub fn parse_file(text: &str, lines_before: usize) -> Result<Value, Error> {
     match line_parser::read(text) {
         Some(value) => Ok(value),
-        None => document::read_from(text, Some(lines_before)).map(|(value, _)| value),
+        None => {
+            let options = Options { lines_before, is_file: true, ..Options::default() };
+            Ok(document::read(text, options)?.value)
+        }
     }
+}
+
+/// Ends the last line, as upstream does when it cuts a file into documents. A `|` scalar there gains a line break.
+pub fn with_last_break(text: &str) -> Cow<'_, str> {
+    if text.is_empty() || text.ends_with('\n') { text.into() } else { format!("{text}\n").into() }
 }
 
 /// Whether a document contains this word literally, in any supported encoding. This is much cheaper than
@@ -98,23 +114,6 @@ fn drop_nulls(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(drop_nulls),
         _ => {}
     }
-}
-
-/// Everything after the first document is ignored.
-fn first_document(text: &str) -> &str {
-    let (mut length, mut begun) = (0, false);
-    for line in text.split_inclusive('\n') {
-        let marker = line
-            .strip_prefix("---")
-            .is_some_and(|rest| rest.bytes().next().is_none_or(|next| next.is_ascii_whitespace()));
-        if marker && begun {
-            break;
-        }
-        let content = line.trim_start_matches('\u{feff}').trim_start();
-        begun |= !content.is_empty() && !content.starts_with(['#', '%']);
-        length += line.len();
-    }
-    &text[..length]
 }
 
 #[cfg(test)]

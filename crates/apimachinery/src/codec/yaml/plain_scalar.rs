@@ -42,6 +42,39 @@ pub(super) fn resolve(text: &str) -> Option<PlainScalar> {
     })
 }
 
+/// Resolves a scalar that has the tag `!!null`, `!!bool`, `!!int` or `!!float`. `None` if it is not of that type.
+pub(super) fn resolve_as(tag: &str, text: &str) -> Option<PlainScalar> {
+    match (tag, resolve(text)?) {
+        ("float", PlainScalar::Integer(number)) => Some(PlainScalar::Float(number as f64)),
+        ("null", plain @ PlainScalar::Null)
+        | ("bool", plain @ PlainScalar::Bool(_))
+        | ("int", plain @ PlainScalar::Integer(_))
+        | ("float", plain @ PlainScalar::Float(_)) => Some(plain),
+        _ => None,
+    }
+}
+
+/// The string for `!!binary`. Go's JSON encoder replaces each byte that is not UTF-8.
+pub(super) fn binary(bytes: &[u8]) -> String {
+    bytes
+        .utf8_chunks()
+        .map(|chunk| chunk.valid().to_owned() + &"\u{fffd}".repeat(chunk.invalid().len()))
+        .collect()
+}
+
+/// A float as a key: upstream prints it with single precision, in Go's format `g`.
+pub(super) fn float_key(number: f64) -> String {
+    let number = number as f32;
+    match format!("{number:e}")
+        .split_once('e')
+        .and_then(|(digits, power)| Some((digits, power.parse().ok()?)))
+    {
+        Some((_, -4..6i32)) => number.to_string(),
+        Some((digits, power)) => format!("{digits}e{power:+03}"),
+        None => number.to_string().to_lowercase().replace("inf", ".inf").replace("nan", ".nan"),
+    }
+}
+
 /// The JSON value of `text`, which was resolved to `plain`.
 pub(super) fn value(plain: Option<PlainScalar>, text: &str) -> Result<Value, String> {
     Ok(match plain {

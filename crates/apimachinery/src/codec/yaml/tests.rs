@@ -58,6 +58,80 @@ fn values_mean_what_they_mean_upstream() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// Each line has a document, and the JSON that `sigs.k8s.io/yaml` gives for it, unless it rejects it.
+#[test]
+fn syntax_is_read_as_upstream_reads_it() {
+    for line in include_str!("syntax.jsonl").lines() {
+        let row: Value = serde_json::from_str(line).unwrap();
+        let ours = parse(row[0].as_str().unwrap().as_bytes()).map(|(value, _)| value);
+        assert_eq!(ours.as_ref().ok(), row.get(1), "{line}: {ours:?}");
+    }
+}
+
+/// Upstream refuses these. They are JSON or YAML 1.2, and have only one meaning.
+#[test]
+fn what_editors_and_json_writers_produce_is_accepted() {
+    for (text, expect) in [
+        (r#"a: "\/ \ud83d\ude00""#, json!({"a": "/ \u{1f600}"})),
+        ("a: [http://b/?c=d]", json!({"a": ["http://b/?c=d"]})),
+        ("a: 1\n\t\n\t# b\nc:\n-\td\n", json!({"a": 1, "c": ["d"]})),
+        ("a: |\n  \tb\n", json!({"a": "\tb\n"})),
+        ("%YAML 1.2\n---\na: &b.c 1\nd: *b.c\n", json!({"a": 1, "d": 1})),
+    ] {
+        assert_eq!(parse(text.as_bytes()).unwrap().0, expect, "{text}");
+    }
+}
+
+#[test]
+fn a_file_is_read_whole() {
+    let read = |text: &str, scalars| match documents(text, scalars) {
+        Ok(all) => Vec::from_iter(all.iter().map(|it| format!("{} {}", it.line, it.value))).join("; "),
+        Err(error) => error.to_string(),
+    };
+    for (text, expect) in [
+        ("# a\n---\na: 1\n---#b\n\u{feff}b: 2\n---\n", r#"3 {"a":1}; 5 {"b":2}"#),
+        ("%TAG !y! tag:yaml.org,2002:\n---\n!y!str 1\n...\n2\n--- 3\n", r#"1 "1"; 5 2; 6 3"#),
+        ("a: |\n  b", r#"1 {"a":"b\n"}"#),
+        ("a: 1\n---\nb: c: d", "yaml: line 3, column 5: mapping values are not allowed in this context"),
+    ] {
+        assert_eq!(read(text, Scalars::Resolved), expect, "{text}");
+    }
+    assert!(
+        read("  a: 1\nb: 2", Scalars::Resolved)
+            .starts_with("yaml: line 2, column 1: did not find expected end")
+    );
+    assert_eq!(read("on: [007, no, 1.10, ~]", Scalars::AsTyped), r#"1 {"on":["007","no","1.10",null]}"#);
+}
+
+/// Random sequences of YAML's indicators: reading never panics, the line parser agrees with the full one, and
+/// what is read is written so that it reads the same.
+#[test]
+fn any_text_is_read_or_refused_and_survives_writing() {
+    use proptest::prelude::*;
+    use proptest::test_runner::{Config, RngSeed, TestRunner};
+
+    const PIECES: &[&str] = &[
+        "a", "b c", "1", "1.5", "no", "~", "é", ": ", ":", "k:\n  ", "k: v\n", "- ", "? ", "\n", "\n  ",
+        "\r\n", " ", "\t", "[", "]", "{", "}", ", ", "\"", "'", "\\", " #", "|+\n  ", ">\n ", "&x ", "*x",
+        "!!str ", "<<: ", "---", "...", "%", "\u{2028}", "\u{85}",
+    ];
+    let texts = prop::collection::vec(prop::sample::select(PIECES), 1..14).prop_map(|pieces| pieces.concat());
+    let config =
+        Config { cases: 5_000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() };
+    let check = |text: String| {
+        let whole = documents(&text, Scalars::Resolved);
+        let full = document::read(&text, Options::default()).map(|document| document.value);
+        if let Some(quick) = line_parser::read(&text) {
+            prop_assert_eq!(full.as_ref().ok(), Some(&quick));
+        }
+        for value in whole.into_iter().flatten().map(|document| document.value).chain(full) {
+            prop_assert_eq!(parse(to_string(&value).as_bytes()).unwrap().0, value);
+        }
+        Ok(())
+    };
+    TestRunner::new(config).run(&texts, check).unwrap();
+}
+
 #[test]
 fn aliases_make_nothing_deeper_or_larger_than_a_body_can() {
     let lists = |inner: &str| format!("{}{inner}{}", "[".repeat(100), "]".repeat(100));
@@ -134,7 +208,8 @@ fn everyday_yaml() {
         let quick = line_parser::read(text);
         assert_eq!(quick.is_some(), is_everyday, "{text}");
         if let Some(value) = quick {
-            assert_eq!((value, None), document::read(text).unwrap(), "{text}");
+            let full = document::read(text, Options::default()).unwrap();
+            assert_eq!((value, None), (full.value, full.duplicates), "{text}");
         }
     };
     let manifest = "---

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 
 use tree::{Map, Number, Text, Value};
 
+use super::cursor::is_break;
 use super::plain_scalar::resolve;
 use crate::codec::json;
 
@@ -18,7 +19,7 @@ pub fn to_string(value: &Value) -> String {
         Value::Array(items) if !items.is_empty() => writer.sequence(items, 0),
         scalar => writer.scalar(scalar, 2),
     }
-    if !writer.out.ends_with('\n') {
+    if !writer.out.ends_with(is_break) {
         writer.out.push('\n');
     }
     writer.out
@@ -35,7 +36,7 @@ impl Writer {
     }
 
     fn line(&mut self, indent: usize) {
-        if !self.out.is_empty() && !self.out.ends_with('\n') {
+        if !self.out.is_empty() && !self.out.ends_with(is_break) {
             self.out.push('\n');
         }
         self.out.extend(std::iter::repeat_n(' ', indent));
@@ -241,10 +242,6 @@ fn number_text(number: &Number) -> String {
         _ => json::write_value(&Value::Number(number.clone()), &mut out),
     }
     String::from_utf8(out).unwrap_or_default()
-}
-
-fn is_break(c: char) -> bool {
-    matches!(c, '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}')
 }
 
 /// Whether go-yaml writes a character unescaped. Tabs and characters outside the Basic Multilingual Plane are

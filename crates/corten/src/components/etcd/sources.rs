@@ -140,7 +140,7 @@ pub fn read(args: &[String], environment: impl IntoIterator<Item = (String, Stri
 
 /// Parses a configuration file. An unknown field is an error.
 pub fn file(text: &str) -> Result<EtcdSettings> {
-    let value: Value = serde_saphyr::from_str(text).context("decoding it")?;
+    let value = apimachinery::codec::yaml::settings(text).context("decoding it")?;
     let mut given = EtcdSettings::default();
     let fields = match value {
         Value::Object(fields) => fields,

@@ -44,6 +44,7 @@ pub fn refuse_containerd_flags(node: &NodeOptions) -> Result<()> {
 /// versions accepted them or they apply by default.
 pub fn unused_settings(directory: &Directory, settings: &Settings) -> Option<Problem> {
     let files = registries::file(directory, &settings.node)
+        .unwrap_or_default()
         .into_iter()
         .chain(drop_in_files(directory).unwrap_or_default());
     let mut unused: Vec<String> = files.map(|file| file.display().to_string()).collect();

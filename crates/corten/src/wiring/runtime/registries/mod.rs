@@ -7,14 +7,17 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use apimachinery::codec::yaml::{self, Scalars};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use cri::containerd::{Config, Credentials, Endpoint, Hosts, Mirror, Tls};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tree::Value;
 
-use crate::cluster::Directory;
 use crate::cluster::options::NodeOptions;
 use crate::cluster::problems::Problem;
+use crate::cluster::{Directory, config_file};
 
 const SYSTEM_FILE: &str = "/etc/corten/registries.yaml";
 /// containerd's name for every registry without an entry of its own.
@@ -25,28 +28,28 @@ const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
 // Any key may be left without a value, as in k3s's examples.
 #[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "`key: value`")]
 struct RegistriesFile {
-    mirrors: Option<BTreeMap<String, Option<MirrorEntry>>>,
-    configs: Option<BTreeMap<String, Option<ConfigEntry>>>,
+    mirrors: Option<BTreeMap<String, Value>>,
+    configs: Option<BTreeMap<String, Value>>,
 }
 
 #[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "`key: value`")]
 struct MirrorEntry {
     endpoint: Option<Vec<String>>,
     rewrite: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "`key: value`")]
 struct ConfigEntry {
     auth: Option<AuthEntry>,
     tls: Option<TlsEntry>,
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "`key: value`")]
 struct AuthEntry {
     username: Option<String>,
     password: Option<String>,
@@ -55,12 +58,12 @@ struct AuthEntry {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "`key: value`")]
 struct TlsEntry {
     ca_file: Option<String>,
     cert_file: Option<String>,
     key_file: Option<String>,
-    insecure_skip_verify: Option<bool>,
+    insecure_skip_verify: Option<String>,
 }
 
 /// The registry configuration for containerd.
@@ -85,11 +88,11 @@ struct MirrorUrl {
 }
 
 /// The `registries.yaml` of this cluster, if it has one.
-pub fn file(directory: &Directory, node: &NodeOptions) -> Option<PathBuf> {
-    let given = node.private_registry.clone().filter(|path| !path.as_os_str().is_empty());
-    // A dangling symlink is an error, not an absent file.
-    let exists = |path: &PathBuf| directory.is_default() && path.symlink_metadata().is_ok();
-    given.or_else(|| Some(PathBuf::from(SYSTEM_FILE)).filter(exists))
+pub fn file(directory: &Directory, node: &NodeOptions) -> Result<Option<PathBuf>> {
+    match node.private_registry.clone().filter(|path| !path.as_os_str().is_empty()) {
+        None if directory.is_default() => config_file::with_either_extension(Path::new(SYSTEM_FILE)),
+        given => Ok(given),
+    }
 }
 
 /// Reads and checks everything. The warning is about a file with credentials that every user can read.
@@ -103,7 +106,7 @@ pub fn load(
         entries.add_flag(flag).context("--registry-mirror")?;
     }
     let mut exposure = None;
-    if let Some(path) = file(directory, node) {
+    if let Some(path) = file(directory, node)? {
         let (text, shown) = (crate::text::read(&path)?, path.display());
         entries.add_file(&text, path.parent().unwrap_or(&path)).with_context(|| shown.to_string())?;
         if !entries.credentials.is_empty()
@@ -172,10 +175,23 @@ impl Entries {
 
     /// Relative paths in the text are taken from `base`.
     fn add_file(&mut self, text: &str, base: &Path) -> Result<()> {
-        let file: Option<RegistriesFile> = serde_saphyr::from_str(text).map_err(yaml_error)?;
-        let RegistriesFile { mirrors, configs } = file.unwrap_or_default();
+        for document in yaml::documents(text, Scalars::AsTyped)? {
+            if let Some(duplicates) = &document.duplicates {
+                bail!("{}", yaml::as_warnings(duplicates).join("; "));
+            }
+            self.add_document(decode(&document.value)?, base)?;
+        }
+        Ok(())
+    }
+
+    fn add_document(
+        &mut self,
+        RegistriesFile { mirrors, configs }: RegistriesFile,
+        base: &Path,
+    ) -> Result<()> {
         for (key, entry) in mirrors.unwrap_or_default() {
-            let (registry, entry) = (registry_name(&key).context("mirrors")?, entry.unwrap_or_default());
+            let registry = registry_name(&key).context("mirrors")?;
+            let entry: MirrorEntry = decode(&entry).with_context(|| format!("mirrors: {key}"))?;
             if entry.rewrite.is_some_and(|rules| !rules.is_empty()) {
                 bail!(
                     "mirrors: {key}: rewrite is not supported, since only k3s's own containerd has it; for a \
@@ -195,7 +211,7 @@ impl Entries {
                 registry_name(&key)
             };
             let registry = registry.context("configs")?;
-            let added = self.add_config(&registry, entry.unwrap_or_default(), base);
+            let added = decode(&entry).and_then(|entry| self.add_config(&registry, entry, base));
             added.with_context(|| format!("configs: {key}"))?;
         }
         Ok(())
@@ -297,19 +313,22 @@ impl TlsEntry {
             _ => bail!("give both cert_file and key_file"),
         };
         let ca_file = ca.map(|ca| pem("ca_file", &ca, "CERTIFICATE")).transpose()?;
-        Ok(Tls { ca_file, client, skip_verify: self.insecure_skip_verify.unwrap_or(false) })
+        let skip_verify = self.insecure_skip_verify.as_deref().map_or(Ok(false), config_file::boolean);
+        Ok(Tls { ca_file, client, skip_verify: skip_verify.context("insecure_skip_verify")? })
     }
 }
 
-/// Without the lines around it, which may hold a password. So may a key, if the space after its colon is
-/// missing.
-fn yaml_error(error: serde_saphyr::Error) -> anyhow::Error {
-    let message = error.without_snippet().to_string();
-    let key = message.split('`').nth(1).filter(|_| message.contains("unknown field"));
-    match key.and_then(|key| key.find([':', '=', ' ']).map(|end| (key, &key[..=end]))) {
-        Some((key, name)) => anyhow!(message.replace(key, &format!("{name}…"))),
-        None => anyhow!(message),
-    }
+/// The error quotes no value, which may be a password. So may a key, if the space after its colon is missing.
+fn decode<T: DeserializeOwned + Default>(value: &Value) -> Result<T> {
+    tree::from_value::<Option<T>>(value).map(Option::unwrap_or_default).map_err(|error| {
+        let message = error.to_string();
+        let (found, expected) = message.rsplit_once(", expected ").unwrap_or((&message, "another value"));
+        let Some(key) = found.strip_prefix("unknown field `") else { return anyhow!("expected {expected}") };
+        match key.find([':', '=', ' ']) {
+            Some(end) => anyhow!("unknown field `{}…`, expected {expected}", &key[..=end]),
+            None => anyhow!("{message}"),
+        }
+    })
 }
 
 /// A host with an optional port, as image names begin. All names of Docker Hub are one, and `*` is

@@ -72,6 +72,14 @@ fn credentials_are_text_and_go_by_the_host_that_asks() {
 }
 
 #[test]
+fn every_document_counts_and_aliases_share_entries() {
+    let text = "---\nmirrors:\n  a.test: &m {endpoint: [m.test]}\n  b.test: *m\n---\nmirrors: {c.test: {endpoint: [n.test]}}\n---\n";
+    let hosts = plan(&[], text).unwrap().hosts;
+    assert_eq!(hosts.keys().collect::<Vec<_>>(), ["a.test", "b.test", "c.test"]);
+    assert_eq!(urls(&hosts["b.test"]), urls(&hosts["a.test"]));
+}
+
+#[test]
 fn a_file_without_entries_configures_nothing() {
     for text in ["", "# later\n", "---\n", "mirrors:\nconfigs: {}\n"] {
         assert!(plan(&[], text).unwrap().hosts.is_empty(), "{text}");
@@ -85,7 +93,13 @@ fn mistakes_are_named_and_passwords_are_not() {
     let mirror = |entry: &str| format!("mirrors:\n  a.test: {entry}\n");
     for (text, expect) in [
         ("mirror: {}".into(), "unknown field `mirror`"),
-        (mirror("{endpoints: []}"), "line 2"),
+        (mirror("{endpoints: []}"), "mirrors: a.test: unknown field `endpoints`"),
+        (
+            "mirrors:\n  a.test:\n    endpoint:\u{a0}[b.test]\n".into(),
+            "line 3, column 14: replace the no-break space",
+        ),
+        ("mirrors:\nmirrors:\n".into(), "line 2: key \"mirrors\" already set"),
+        (tls("{insecure_skip_verify: maybe}"), "insecure_skip_verify: expected true or false"),
         (mirror("{rewrite: {'^a': b}}"), "mirrors: a.test: rewrite is not supported"),
         (mirror("{endpoint: [ftp://b.test]}"), "is not the URL of a registry"),
         (mirror("{endpoint: ['https://u:s3cret@b.test']}"), "credentials cannot be part"),
@@ -96,10 +110,10 @@ fn mistakes_are_named_and_passwords_are_not() {
         (auth("{username: u, password:s3cret}"), "unknown field `password:"),
         (auth("{password: s3cret}"), "configs: a.test: auth: give username and password"),
         (auth("{auth: s3cret}"), "in base64"),
-        (auth("u:s3cret"), "line 3"),
+        (auth("u:s3cret"), "configs: a.test: expected `key: value`"),
         (auth("{username: u, password: \"s3cret}"), "line"),
         (auth("\n      username: u\n      password: *s3cret"), "line 5"),
-        (auth("\n      username: u\n      password: !s3cret"), ""),
+        (auth("\n      username: u\n      password: !s3cret"), "quote a value"),
         ("configs: {'*': {auth: {username: u, password: s3cret}}}".into(), "not supported for \"*\""),
         ("configs: {docker.io: {auth: {identity_token: t}}, index.docker.io: }".into(), "keep one"),
         (tls("{ca_file: none.pem}"), "tls: ca_file: reading"),
