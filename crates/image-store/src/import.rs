@@ -6,24 +6,22 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use serde::Deserialize;
 use tokio::sync::oneshot;
 
+use crate::json::{self, decode_fields};
 use crate::layer::tar::{Kind, TarReader, components, shown};
 use crate::layer::{LayerDigests, compression};
 use crate::manifest::{ConfigFile, Descriptor, Document, MAX_DOCUMENT_BYTES, MAX_NESTING, Platform};
 use crate::pull::PARALLEL_LAYERS;
-use crate::{Digest, Error, Reference, Result, Store, files, reference};
+use crate::{Digest, Error, Limits, Reference, Result, Store, files, reference};
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// The largest window that `zstd --long` uses.
-const MAX_ZSTD_WINDOW: u64 = 1 << 31;
 const MAX_MEMBERS: usize = 100_000;
 const MAX_NAME_BYTES: usize = 1024;
 /// For all manifests and configurations together, which are held in memory.
@@ -72,7 +70,7 @@ impl Store {
         let path = path.to_owned();
         let scan = move |store: &Store| {
             let input = File::open(&path).map_err(|error| Error::Io { doing: "opening it".into(), error })?;
-            let archive = Archive::read(store, input)?;
+            let archive = Archive::read(input, &store.0.layout.tmp(), &store.0.config.limits)?;
             archive.images().map(|images| (archive.content, images))
         };
         let (content, images) = self.blocking(scan).await?;
@@ -113,29 +111,43 @@ impl Store {
     }
 }
 
+/// Reads an archive as an import does, up to its layers. `scratch` is a directory for the temporary file.
+pub fn names_in_archive(archive: &[u8], scratch: &Path, limits: &Limits) -> Result<Vec<String>> {
+    let images = Archive::read(archive, scratch, limits)?.images()?;
+    Ok(images.into_iter().flat_map(|image| image.names).collect())
+}
+
 impl Archive {
-    fn read(store: &Store, input: File) -> Result<Archive> {
+    fn read(input: impl Read + Send, scratch: &Path, limits: &Limits) -> Result<Archive> {
         let unreadable = |error: io::Error| Error::Content(error.to_string());
         let mut input = BufReader::with_capacity(BUFFER_BYTES, input);
         if input.fill_buf().map_err(unreadable)?.is_empty() {
             return Err(Error::Content("the file is empty".into()));
         }
-        let plain = compression::decompress(input, MAX_ZSTD_WINDOW).map_err(unreadable)?;
+        // By default this is the largest window that `zstd --long` uses.
+        let plain =
+            compression::decompress(input, limits.zstd_window_bytes.saturating_mul(4)).map_err(unreadable)?;
         let mut plain = BufReader::with_capacity(BUFFER_BYTES, plain);
-        let mut tar = TarReader::new(&mut plain, store.0.config.limits.archive_bytes);
-        let path = store.0.layout.tmp().join(format!("import-{}", nix::unistd::gettid()));
+        let mut tar = TarReader::new(&mut plain, limits.archive_bytes);
+        let path = scratch.join(format!("import-{}", nix::unistd::gettid()));
         let content = File::options().read(true).write(true).create(true).truncate(true).open(&path);
-        let mut content = content.map_err(Error::io("creating", &path))?;
+        let content = content.map_err(Error::io("creating", &path))?;
         files::remove(&path)?;
-        let (mut members, mut end) = (BTreeMap::new(), 0);
+        let (mut members, mut end) = (BTreeMap::new(), 0_u64);
         let mut next = tar
             .next_entry()
             .map_err(|error| error.context("it is not a tar archive, as `docker save` writes one"))?;
         while let Some(entry) = next {
             let offset = end;
-            tar.content(&mut |bytes| {
-                end += bytes.len() as u64;
-                content.write_all(bytes).map_err(Error::io("writing", &path))
+            end = end.saturating_add(tar.file_size());
+            if end > limits.archive_bytes {
+                return Err(Error::Limit(format!(
+                    "it is larger than the limit of {} bytes",
+                    limits.archive_bytes
+                )));
+            }
+            tar.content(&mut |at, bytes| {
+                content.write_all_at(bytes, offset + at).map_err(Error::io("writing", &path))
             })?;
             let member = match entry.kind {
                 Kind::File => Some(Member::File(Extent { offset, size: end - offset })),
@@ -154,6 +166,8 @@ impl Archive {
             members.extend(member.map(|member| (components(&entry.path).join(&b'/'), member)));
             next = tar.next_entry()?;
         }
+        // The last file may end in a hole.
+        content.set_len(end).map_err(Error::io("writing", &path))?;
         Ok(Archive { content: Arc::new(content), members, documents_bytes: Cell::new(0) })
     }
 
@@ -202,20 +216,16 @@ impl Archive {
                 "it has neither manifest.json nor index.json; write it with `docker save`".into(),
             ));
         }
-        let entries: Vec<DockerEntry> = serde_json::from_slice(&self.document("manifest.json")?)
+        let entries: Vec<DockerEntry> = json::parse(&self.document("manifest.json")?)
             .map_err(|error| Error::Content(format!("invalid manifest.json: {error}")))?;
         entries.iter().map(|entry| self.docker_image(entry)).collect()
     }
 
     fn docker_image(&self, entry: &DockerEntry) -> Result<ArchivedImage> {
-        let layers = entry
-            .layers
-            .iter()
-            .flatten()
-            .map(|name| Ok((self.find(name)?, None)))
-            .collect::<Result<Vec<_>>>()?;
+        let layers =
+            entry.layers.iter().map(|name| Ok((self.find(name)?, None))).collect::<Result<Vec<_>>>()?;
         let file = ConfigFile::parse(self.document(&entry.config)?, layers.len())?;
-        let names = entry.repo_tags.iter().flatten().map(|name| normalize(name)).collect::<Result<_>>()?;
+        let names = entry.repo_tags.iter().map(|name| normalize(name)).collect::<Result<_>>()?;
         let size = layers.iter().map(|(extent, _)| extent.size).sum::<u64>() + file.text.len() as u64;
         Ok(ArchivedImage { file, layers, names, size })
     }
@@ -272,13 +282,14 @@ impl Archive {
 }
 
 /// An entry of `manifest.json`.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Default)]
 struct DockerEntry {
     config: String,
-    repo_tags: Option<Vec<String>>,
-    layers: Option<Vec<String>>,
+    repo_tags: Vec<String>,
+    layers: Vec<String>,
 }
+
+decode_fields!(DockerEntry { "Config" => config, "RepoTags" => repo_tags, "Layers" => layers });
 
 fn blob_name(descriptor: &Descriptor) -> String {
     format!("blobs/sha256/{}", descriptor.digest.hex())

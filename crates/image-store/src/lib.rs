@@ -18,6 +18,7 @@ mod digest;
 mod files;
 mod image;
 mod import;
+mod json;
 mod layer;
 mod layout;
 pub mod manifest;
@@ -38,6 +39,7 @@ use std::time::Duration;
 pub use cri::containerd::Credentials;
 pub use digest::Digest;
 pub use image::{Image, ImageConfig};
+pub use import::names_in_archive;
 pub use layer::unpack_layer;
 pub use reference::Reference;
 pub use service::ImageService;
@@ -94,7 +96,7 @@ pub struct Limits {
     pub layer_files: u64,
     /// The size of an image archive, uncompressed.
     pub archive_bytes: u64,
-    /// The memory that a zstd layer may ask for.
+    /// The memory that a zstd layer may ask for. An archive may ask for four times as much.
     pub zstd_window_bytes: u64,
     /// How long a registry may be silent.
     pub stall_timeout: Duration,

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::Deserialize;
-
-use crate::image::nullable;
+use crate::json::{self, decode_fields};
 use crate::{Digest, Error, ImageConfig, Result};
 
 /// The size of an index, a manifest or a configuration.
@@ -18,19 +16,47 @@ pub(crate) const ACCEPT: &str = "application/vnd.oci.image.index.v1+json, applic
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json, */*";
 
 /// A pointer to a blob or a manifest.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Clone)]
 pub struct Descriptor {
-    #[serde(default)]
     pub media_type: String,
     pub digest: Digest,
     pub size: u64,
     pub platform: Option<Platform>,
-    #[serde(default, deserialize_with = "nullable")]
     pub annotations: BTreeMap<String, String>,
 }
 
+#[derive(Default)]
+struct DescriptorFields {
+    media_type: String,
+    digest: String,
+    size: u64,
+    platform: Option<Platform>,
+    annotations: BTreeMap<String, String>,
+}
+
+decode_fields!(DescriptorFields {
+    "mediaType" => media_type,
+    "digest" => digest,
+    "size" => size,
+    "platform" => platform,
+    "annotations" => annotations,
+});
+
+impl DescriptorFields {
+    fn check(self) -> Result<Descriptor> {
+        let DescriptorFields { media_type, digest, size, platform, annotations } = self;
+        let digest = digest.parse().map_err(|error: Error| error.context("invalid manifest"))?;
+        Ok(Descriptor { media_type, digest, size, platform, annotations })
+    }
+}
+
 impl Descriptor {
+    fn is_layer(&self) -> bool {
+        ["application/vnd.oci.image.layer.", "application/vnd.docker.image.rootfs."]
+            .iter()
+            .any(|prefix| self.media_type.starts_with(prefix))
+    }
+
     /// Fails unless `bytes` are the document that this points to.
     pub(crate) fn verify(&self, bytes: &[u8]) -> Result<()> {
         self.digest.verify(Digest::of(bytes), "digest")?;
@@ -58,29 +84,45 @@ pub struct Manifest {
     pub layers: Vec<Descriptor>,
 }
 
+#[derive(Default)]
+struct DocumentFields {
+    schema_version: u64,
+    manifests: Option<Vec<DescriptorFields>>,
+    config: Option<DescriptorFields>,
+    layers: Option<Vec<DescriptorFields>>,
+}
+
+decode_fields!(DocumentFields {
+    "schemaVersion" => schema_version,
+    "manifests" => manifests,
+    "config" => config,
+    "layers" => layers,
+});
+
 impl Document {
     /// The content decides the kind, because no digest covers a `Content-Type` header.
     pub fn parse(bytes: &[u8]) -> Result<Document> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        struct Fields {
-            schema_version: u32,
-            manifests: Option<Vec<Descriptor>>,
-            config: Option<Box<Descriptor>>,
-            layers: Option<Vec<Descriptor>>,
-        }
         let invalid = |why: &dyn fmt::Display| Error::Content(format!("invalid manifest: {why}"));
-        let fields: Fields = serde_json::from_slice(bytes).map_err(|error| invalid(&error))?;
-        if fields.schema_version != 2 {
+        let fields: DocumentFields = json::parse(bytes).map_err(|error| invalid(&error))?;
+        // containerd does not ask for the version.
+        if !matches!(fields.schema_version, 0 | 2) {
             let version = fields.schema_version;
             return Err(invalid(&format!(
                 "schema {version} is not supported; push the image again with a current tool"
             )));
         }
+        let check = |all: Vec<DescriptorFields>| -> Result<Vec<_>> {
+            all.into_iter().map(DescriptorFields::check).collect()
+        };
         match (fields.manifests, fields.config, fields.layers) {
-            (Some(manifests), None, None) => Ok(Document::Index(manifests)),
+            (Some(manifests), None, None) => check(manifests).map(Document::Index),
             (None, Some(config), layers) => {
-                Ok(Document::Manifest(Manifest { config, layers: layers.unwrap_or_default() }))
+                let mut layers = check(layers.unwrap_or_default())?;
+                // As containerd does, skip what is attached to an image's layers, such as an attestation.
+                if layers.iter().any(Descriptor::is_layer) {
+                    layers.retain(Descriptor::is_layer);
+                }
+                Ok(Document::Manifest(Manifest { config: Box::new(config.check()?), layers }))
             }
             _ => Err(invalid(&"it must have either manifests, or a configuration and layers")),
         }
@@ -96,13 +138,9 @@ impl Manifest {
             "application/octet-stream",
             "",
         ];
-        let is_layer = |kind: &str| {
-            (kind.starts_with("application/vnd.oci.image.layer.")
-                || kind.starts_with("application/vnd.docker.image.rootfs."))
-                && !kind.ends_with("+encrypted")
-        };
+        let is_supported = |layer: &Descriptor| layer.is_layer() && !layer.media_type.ends_with("+encrypted");
         let config = Some(&*self.config).filter(|config| !CONFIGS.contains(&config.media_type.as_str()));
-        match config.or_else(|| self.layers.iter().find(|layer| !is_layer(&layer.media_type))) {
+        match config.or_else(|| self.layers.iter().find(|layer| !is_supported(layer))) {
             Some(blob) => {
                 Err(Error::Content(format!("the media type {:?} is not supported", blob.media_type)))
             }
@@ -121,25 +159,28 @@ pub struct ConfigFile {
     pub diff_ids: Vec<Digest>,
 }
 
+#[derive(Default)]
+struct ConfigFields {
+    os: String,
+    config: ImageConfig,
+    rootfs: RootfsFields,
+}
+
+#[derive(Default)]
+struct RootfsFields {
+    diff_ids: Vec<String>,
+}
+
+decode_fields!(ConfigFields { "os" => os, "config" => config, "rootfs" => rootfs });
+decode_fields!(RootfsFields { "diff_ids" => diff_ids });
+
 impl ConfigFile {
     /// `layers` is their number in the manifest.
     pub fn parse(bytes: Vec<u8>, layers: usize) -> Result<ConfigFile> {
-        #[derive(Deserialize)]
-        struct Fields {
-            #[serde(default, deserialize_with = "nullable")]
-            os: String,
-            #[serde(default, alias = "Config", deserialize_with = "nullable")]
-            config: ImageConfig,
-            rootfs: Rootfs,
-        }
-        #[derive(Deserialize)]
-        struct Rootfs {
-            #[serde(default, deserialize_with = "nullable")]
-            diff_ids: Vec<Digest>,
-        }
         let invalid = |why: &dyn fmt::Display| Error::Content(format!("invalid image configuration: {why}"));
         let text = String::from_utf8(bytes).map_err(|error| invalid(&error))?;
-        let Fields { os, config, rootfs } = serde_json::from_str(&text).map_err(|error| invalid(&error))?;
+        let ConfigFields { os, config, rootfs } =
+            json::parse(text.as_bytes()).map_err(|error| invalid(&error))?;
         if os.eq_ignore_ascii_case("windows") {
             return Err(Error::NotFound(
                 "no match for platform in manifest: the image is for Windows".into(),
@@ -156,18 +197,20 @@ impl ConfigFile {
                 "the image has {layers} layers, and the limit is {MAX_LAYERS}"
             )));
         }
-        Ok(ConfigFile { id: Digest::of(text.as_bytes()), text, config, diff_ids: rootfs.diff_ids })
+        let diff_ids: Result<_> = rootfs.diff_ids.iter().map(|digest| digest.parse()).collect();
+        let diff_ids = diff_ids.map_err(|error| invalid(&error))?;
+        Ok(ConfigFile { id: Digest::of(text.as_bytes()), text, config, diff_ids })
     }
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Platform {
     pub os: String,
     pub architecture: String,
-    #[serde(deserialize_with = "nullable")]
     pub variant: String,
 }
+
+decode_fields!(Platform { "os" => os, "architecture" => architecture, "variant" => variant });
 
 impl Platform {
     /// This machine. As with containerd, that is the base level of its architecture.
@@ -204,10 +247,14 @@ impl Platform {
             None if own.0 == "amd64" => vec![own, ("386", "")],
             None => vec![own],
         };
-        let rank = |entry: &Descriptor| match &entry.platform {
-            Some(platform) if !platform.os.eq_ignore_ascii_case(&self.os) => None,
-            Some(platform) => runs.iter().position(|level| *level == platform.normalized()),
-            None => Some(runs.len()),
+        let rank = |entry: &Descriptor| {
+            let Some(Platform { os, architecture, variant }) = &entry.platform else {
+                return Some(runs.len());
+            };
+            let (architecture, variant) = (architecture.to_lowercase(), variant.to_lowercase());
+            let offered = Platform { architecture, variant, ..Platform::default() };
+            let level = runs.iter().position(|level| *level == offered.normalized());
+            level.filter(|_| os.is_empty() || os.eq_ignore_ascii_case(&self.os))
         };
         let best = index.iter().filter_map(|entry| Some((rank(entry)?, entry))).min_by_key(|(rank, _)| *rank);
         best.map(|(_, entry)| entry).ok_or_else(|| {
@@ -236,6 +283,7 @@ mod tests {
         for (host, offered, expect) in [
             ("linux/amd64", "windows/amd64 linux/386 linux/amd64/v3 linux/amd64 linux/amd64/v1", Some(3)),
             ("linux/amd64", "none linux/386", Some(1)),
+            ("linux/amd64", "linux/386 /AMD64/V1", Some(1)),
             ("linux/amd64", "unknown/unknown none", Some(1)),
             ("linux/amd64", "linux/arm64 linux/amd64/v2", None),
             ("linux/aarch64", "linux/arm/v7 linux/arm64/v8", Some(1)),

@@ -5,13 +5,16 @@
 
 pub mod compression;
 mod pipe;
+mod sparse;
 pub mod stack;
 pub mod tar;
 pub mod writer;
+pub mod xattrs;
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write as _};
+use std::io::{self, BufRead, BufReader, Read};
 use std::num::NonZeroU64;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use self::tar::TarReader;
@@ -56,10 +59,11 @@ fn write_files(
 }
 
 fn write_content(tar: &mut TarReader<'_>, file: &mut File) -> Result<()> {
-    let (mut written, mut sent) = (0, 0);
-    tar.content(&mut |bytes| {
-        file.write_all(bytes).map_err(|error| Error::Io { doing: "writing".into(), error })?;
-        written += bytes.len() as u64;
+    let failed = |error| Error::Io { doing: "writing".into(), error };
+    let (size, mut written, mut sent) = (tar.file_size(), 0, 0);
+    tar.content(&mut |offset, bytes| {
+        file.write_all_at(bytes, offset).map_err(failed)?;
+        written = offset + bytes.len() as u64;
         if written - sent >= WRITEBACK_BYTES {
             // This starts the write-back. The pages are not clean yet, so they stay in the cache.
             let _ = rustix::fs::fadvise(
@@ -71,7 +75,9 @@ fn write_content(tar: &mut TarReader<'_>, file: &mut File) -> Result<()> {
             sent = written;
         }
         Ok(())
-    })
+    })?;
+    // It ends in a hole.
+    if written < size { file.set_len(size).map_err(failed) } else { Ok(()) }
 }
 
 fn unpack(

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, Metadata};
+use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
-use super::writer::{OPAQUE_MARKER, OPAQUE_XATTR, WHITEOUT_PREFIX};
+use super::writer::{MAX_LINKS, OPAQUE_MARKER, OPAQUE_XATTR, WHITEOUT_PREFIX};
+use super::xattrs;
 use crate::layout::{LayerPath, LayerRecord, Layout, Stack};
 use crate::{Digest, Error, Result, files};
 
@@ -44,44 +45,99 @@ pub fn build(layout: &Layout, layers: &[Digest]) -> Result<Stack> {
 
 /// The layer that has the attributes of the image's directory at `path`, and whether overlayfs would show
 /// others.
+///
+/// As with containerd, a directory without an entry is like the nearest one below it, even if that is hidden,
+/// or is the target of a symbolic link that it replaces.
 fn origin(
     layout: &Layout,
     visible: &[(Digest, BTreeSet<LayerPath>)],
     path: &LayerPath,
 ) -> Option<(Digest, bool)> {
-    let mut topmost = None;
-    for (layer, implicit) in visible {
-        let (found, hides_lower) = look_up(&layout.layer_files(*layer), path.as_path());
-        match found {
-            Some(_) if implicit.contains(path) => topmost = topmost.or(Some(*layer)),
-            Some(found) => {
-                let is_default = (found.mode() & 0o7777, found.uid(), found.gid()) == (0o755, 0, 0);
-                return Some((*layer, topmost.is_some() && !is_default));
-            }
-            None => {}
+    let mut layers = visible.iter().map(|(layer, implicit)| (*layer, layout.layer_files(*layer), implicit));
+    let (topmost, shown) = loop {
+        let (layer, root, implicit) = layers.next()?;
+        match look_up(&root, path.as_path()) {
+            Lookup::Directory if implicit.contains(path) => break (layer, root.join(path.as_path())),
+            Lookup::Directory => return Some((layer, false)),
+            Lookup::Hidden | Lookup::Replaced => return None,
+            Lookup::Missing => {}
         }
-        if hides_lower {
-            break;
+    };
+    for (layer, root, implicit) in layers {
+        let found = look_up(&root, path.as_path());
+        if found == Lookup::Directory && implicit.contains(path) {
+            continue;
+        }
+        match resolve_in_layer(&root, path.as_path()) {
+            Some(source) if source.is_dir() => {
+                return Some((layer, attributes(&source) != attributes(&shown)));
+            }
+            None if found != Lookup::Replaced => {}
+            _ => break,
         }
     }
-    topmost.map(|layer| (layer, false))
+    Some((topmost, false))
 }
 
-/// One layer's directory at `path`, and whether the layer hides what those below have there.
-fn look_up(root: &Path, path: &Path) -> (Option<Metadata>, bool) {
-    let (mut current, mut found, mut hides_lower) = (root.to_owned(), None, false);
+fn attributes(directory: &Path) -> Option<(u32, u32, u32, xattrs::Xattrs)> {
+    let (metadata, xattrs) =
+        (fs::metadata(directory).ok()?, xattrs::read(directory, &mut xattrs::buffer()).ok()?);
+    Some((metadata.mode(), metadata.uid(), metadata.gid(), xattrs))
+}
+
+/// What one layer has at a path.
+#[derive(PartialEq, Eq)]
+enum Lookup {
+    Directory,
+    /// A whiteout or a file, there or in place of a parent.
+    Replaced,
+    /// An opaque parent, or a symbolic link.
+    Hidden,
+    Missing,
+}
+
+fn look_up(root: &Path, path: &Path) -> Lookup {
+    let (mut current, mut missing) = (root.to_owned(), Lookup::Missing);
     for name in path {
-        let whiteout = [WHITEOUT_PREFIX, name.as_bytes()].concat();
-        hides_lower |= fs::symlink_metadata(current.join(OsStr::from_bytes(&whiteout))).is_ok();
+        let whiteout = current.join(OsStr::from_bytes(&[WHITEOUT_PREFIX, name.as_bytes()].concat()));
+        let has_whiteout = fs::symlink_metadata(whiteout).is_ok();
         current.push(name);
         match fs::symlink_metadata(&current) {
-            Ok(metadata) if metadata.is_dir() => found = Some(metadata),
-            Ok(_) => return (None, true),
-            Err(_) => return (None, hides_lower),
+            Ok(metadata) if metadata.is_dir() => {}
+            Ok(metadata) if metadata.is_symlink() => return Lookup::Hidden,
+            Err(_) if !has_whiteout => return missing,
+            _ => return Lookup::Replaced,
         }
-        hides_lower |= is_opaque(&current);
+        if has_whiteout || is_opaque(&current) {
+            missing = Lookup::Hidden;
+        }
     }
-    (found, hides_lower)
+    Lookup::Directory
+}
+
+/// The file that `path` leads to if the layer's root is `/`. No part of the result is a symbolic link.
+pub fn resolve_in_layer(root: &Path, path: &Path) -> Option<PathBuf> {
+    let (mut resolved, mut rest, mut links) = (PathBuf::new(), path.to_owned(), 0);
+    loop {
+        let mut components = rest.components();
+        let Some(first) = components.next() else { return Some(root.join(resolved)) };
+        let mut next = components.as_path().to_owned();
+        match first {
+            Component::RootDir => resolved.clear(),
+            Component::ParentDir => drop(resolved.pop()),
+            Component::Normal(name) => {
+                let file = root.join(&resolved).join(name);
+                if fs::symlink_metadata(&file).ok()?.is_symlink() {
+                    links += 1;
+                    next = fs::read_link(file).ok().filter(|_| links <= MAX_LINKS)?.join(next);
+                } else {
+                    resolved.push(name);
+                }
+            }
+            _ => {}
+        }
+        rest = next;
+    }
 }
 
 /// Whether a layer's directory is opaque, in either form.

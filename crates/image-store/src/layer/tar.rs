@@ -1,4 +1,4 @@
-//! Reads tar streams in the ustar, PAX and GNU formats.
+//! Reads tar streams in the V7, ustar, PAX, GNU and star formats, as Go's `archive/tar` does.
 //!
 //! The `tar` crate holds an extended header of any size in memory, and splits PAX records at each newline,
 //! which the binary value of an extended attribute can contain.
@@ -7,11 +7,14 @@ use std::io::BufRead;
 
 use rustix::fs::Timespec;
 
+use super::sparse::{self, SparseMap};
 use crate::{Error, Result};
 
-const BLOCK: usize = 512;
+pub const BLOCK: usize = 512;
 /// Go's limit for a PAX header or a long name.
 const MAX_EXTENSION_BYTES: u64 = 1 << 20;
+/// containerd replaces a later time with 1970, as it does an earlier one.
+const MAX_SECONDS: i64 = i64::MAX / 1_000_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
@@ -27,6 +30,7 @@ pub enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attributes {
     pub mode: u32,
+    /// As to `chown`, `u32::MAX` means no change.
     pub uid: u32,
     pub gid: u32,
     pub modified: Timespec,
@@ -45,16 +49,45 @@ pub struct TarReader<'a> {
     position: u64,
     max_bytes: u64,
     /// What is left of the current entry's content.
-    unread: u64,
+    pub(super) unread: u64,
+    /// Of the current entry.
+    sparse: Option<SparseMap>,
 }
 
-fn invalid(why: impl std::fmt::Display) -> Error {
+/// The records of a PAX header, in their order.
+pub struct PaxRecords<'a>(pub Vec<(&'a [u8], &'a [u8])>);
+
+impl<'a> PaxRecords<'a> {
+    fn parse(mut header: &'a [u8]) -> Result<Self> {
+        let mut records = Vec::new();
+        while !header.is_empty() {
+            records.push(pax_record(&mut header).ok_or_else(|| invalid("a PAX record is malformed"))?);
+        }
+        Ok(PaxRecords(records))
+    }
+
+    /// The last record counts, and an empty value is none.
+    pub fn get(&self, key: &str) -> Option<&'a [u8]> {
+        let last = self.0.iter().rfind(|(other, _)| *other == key.as_bytes());
+        last.map(|(_, value)| *value).filter(|value| !value.is_empty())
+    }
+
+    /// The record's number, or else that of the header's field.
+    fn number<T: std::str::FromStr + TryFrom<i128>>(&self, key: &str, field: &[u8]) -> Result<T> {
+        self.get(key).map_or_else(|| number(field), decimal)
+    }
+}
+
+/// Receives a piece of a file, and its offset in the file.
+pub type ContentSink<'a> = &'a mut dyn FnMut(u64, &[u8]) -> Result<()>;
+
+pub fn invalid(why: impl std::fmt::Display) -> Error {
     Error::Content(format!("invalid tar data: {why}"))
 }
 
 impl<'a> TarReader<'a> {
     pub fn new(input: &'a mut dyn BufRead, max_bytes: u64) -> Self {
-        TarReader { input, position: 0, max_bytes, unread: 0 }
+        TarReader { input, position: 0, max_bytes, unread: 0, sparse: None }
     }
 
     fn check_limit(&self, more: u64) -> Result<()> {
@@ -82,22 +115,50 @@ impl<'a> TarReader<'a> {
         Ok(taken)
     }
 
-    /// Passes on the content of the current entry.
-    pub fn content(&mut self, sink: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
-        let count = std::mem::take(&mut self.unread);
+    fn take_exactly(&mut self, count: u64, sink: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
         if self.take(count, sink)? < count {
             return Err(invalid("unexpected EOF"));
         }
         Ok(())
     }
 
+    pub(super) fn block(&mut self) -> Result<Vec<u8>> {
+        let mut block = Vec::with_capacity(BLOCK);
+        self.take_exactly(BLOCK as u64, &mut append_to(&mut block))?;
+        Ok(block)
+    }
+
+    /// The size of the current entry's file, with its holes, until its content is read.
+    pub fn file_size(&self) -> u64 {
+        self.sparse.as_ref().map_or(self.unread, |map| map.size)
+    }
+
+    /// Passes on the content of the current entry, without its holes.
+    pub fn content(&mut self, sink: ContentSink<'_>) -> Result<()> {
+        let whole = 0..std::mem::take(&mut self.unread);
+        for piece in self.sparse.take().map_or_else(|| vec![whole], |map| map.pieces) {
+            let mut offset = piece.start;
+            self.take_exactly(piece.end - piece.start, &mut |bytes| {
+                sink(offset, bytes)?;
+                offset += bytes.len() as u64;
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
     /// `None` at the end. As in Go, the last padding and the two empty blocks may be missing.
     fn header(&mut self) -> Result<Option<Vec<u8>>> {
-        self.content(&mut |_| Ok(()))?;
+        self.content(&mut |_, _| Ok(()))?;
         self.take(self.position.wrapping_neg() % BLOCK as u64, &mut |_| Ok(()))?;
         let mut block = Vec::with_capacity(BLOCK);
         self.take(BLOCK as u64, &mut append_to(&mut block))?;
         if block.iter().all(|byte| *byte == 0) {
+            self.take(BLOCK as u64, &mut append_to(&mut block))?;
+            // To stop here would drop the entries that follow.
+            if block.iter().any(|byte| *byte != 0) {
+                return Err(invalid("an empty block is followed by more data"));
+            }
             return Ok(None);
         }
         if block.len() < BLOCK {
@@ -115,18 +176,18 @@ impl<'a> TarReader<'a> {
     }
 
     fn extension(&mut self, header: &[u8]) -> Result<Vec<u8>> {
-        self.unread = number(&header[124..136])?;
-        if self.unread > MAX_EXTENSION_BYTES {
+        let size = number(&header[124..136])?;
+        if size > MAX_EXTENSION_BYTES {
             return Err(Error::Limit("an extended tar header is larger than 1 MiB".into()));
         }
         let mut bytes = Vec::new();
-        self.content(&mut append_to(&mut bytes))?;
+        self.take_exactly(size, &mut append_to(&mut bytes))?;
         Ok(bytes)
     }
 
     /// At the end, this also consumes whatever follows the archive.
     pub fn next_entry(&mut self) -> Result<Option<Entry>> {
-        let (mut pax, mut long_name, mut long_link) = (Vec::new(), None, None);
+        let (mut pax, mut long_name, mut long_link) = (Vec::new(), Vec::new(), Vec::new());
         let header = loop {
             let Some(header) = self.header()? else {
                 return self.take(u64::MAX, &mut |_| Ok(())).map(|_| None);
@@ -135,54 +196,22 @@ impl<'a> TarReader<'a> {
                 b'x' => pax = self.extension(&header)?,
                 // Go, and so every other runtime, does not apply global headers.
                 b'g' => drop(self.extension(&header)?),
-                b'L' => long_name = Some(text(&self.extension(&header)?)),
-                b'K' => long_link = Some(text(&self.extension(&header)?)),
+                b'L' => long_name = text(&self.extension(&header)?),
+                b'K' => long_link = text(&self.extension(&header)?),
                 _ => break header,
             }
         };
-        let mut path = long_name.unwrap_or_else(|| match text(&header[345..500]) {
-            prefix if &header[257..263] == b"ustar\0" && !prefix.is_empty() => {
-                [prefix, text(&header[..100])].join(&b'/')
-            }
-            _ => text(&header[..100]),
-        });
-        let mut link = long_link.unwrap_or_else(|| text(&header[157..257]));
-        let mut size = number(&header[124..136])?;
-        let mut attributes = Attributes {
-            mode: (number::<i64>(&header[100..108])? & 0o7777) as u32,
-            uid: number(&header[108..116])?,
-            gid: number(&header[116..124])?,
-            modified: Timespec { tv_sec: number(&header[136..148])?, tv_nsec: 0 },
-            xattrs: Vec::new(),
+        let pax = PaxRecords::parse(&pax)?;
+        let first_of = |long: Vec<u8>, key: &str, short: Vec<u8>| match long.is_empty() {
+            true => pax.get(key).map_or(short, <[u8]>::to_vec),
+            false => long,
         };
-        let (mut records, mut is_sparse) = (pax.as_slice(), header[156] == b'S');
-        while !records.is_empty() {
-            let (key, value) =
-                pax_record(&mut records).ok_or_else(|| invalid("a PAX record is malformed"))?;
-            is_sparse |= key.starts_with(b"GNU.sparse.");
-            match (key, key.strip_prefix(b"SCHILY.xattr.")) {
-                (_, Some(name)) => attributes.xattrs.push((name.to_vec(), value.to_vec())),
-                _ if value.is_empty() => {}
-                (b"path", _) => path = value.to_vec(),
-                (b"linkpath", _) => link = value.to_vec(),
-                (b"size", _) => size = decimal(value)?,
-                (b"uid", _) => attributes.uid = decimal(value)?,
-                (b"gid", _) => attributes.gid = decimal(value)?,
-                (b"mtime", _) => attributes.modified = time(value)?,
-                _ => {}
-            }
-        }
+        let mut path = first_of(long_name, "path", header_path(&header));
+        let link = first_of(long_link, "linkpath", text(&header[157..257]));
         let refuse = |why: &str| invalid(format!("{}: {why}", shown(&path)));
-        if is_sparse {
-            return Err(refuse("sparse files are not supported"));
-        }
-        if attributes.uid == u32::MAX || attributes.gid == u32::MAX || path.contains(&0) || link.contains(&0)
-        {
-            return Err(refuse("its name or owner is invalid"));
-        }
         let kind = match header[156] {
             0 if path.ends_with(b"/") => Kind::Directory,
-            0 | b'0' | b'7' => Kind::File,
+            0 | b'0' | b'7' | b'S' => Kind::File,
             b'1' => Kind::HardLink(link),
             b'2' => Kind::Symlink(link),
             b'3' => Kind::CharDevice(number(&header[329..337])?, number(&header[337..345])?),
@@ -191,10 +220,58 @@ impl<'a> TarReader<'a> {
             b'6' => Kind::Fifo,
             other => return Err(refuse(&format!("the entry type {:?} is not supported", char::from(other)))),
         };
-        self.unread = if kind == Kind::File { size } else { 0 };
-        self.check_limit(self.unread)?;
-        Ok(Some(Entry { path, kind, attributes }))
+        if kind == Kind::File {
+            self.unread = pax.number("size", &header[124..136])?;
+            self.check_limit(self.unread)?;
+            let map = match header[156] {
+                b'S' => sparse::read_old_map(self, &header).map(Some),
+                _ => sparse::read_pax_map(self, &pax),
+            };
+            self.sparse = map.map_err(|error| error.context(shown(&path)))?;
+            if let Some(name) = pax.get("GNU.sparse.name").filter(|_| self.sparse.is_some()) {
+                path = name.to_vec();
+            }
+        }
+        if path.contains(&0)
+            || matches!(&kind, Kind::HardLink(link) | Kind::Symlink(link) if link.contains(&0))
+        {
+            return Err(invalid(format!("{}: its name is invalid", shown(&path))));
+        }
+        Ok(Some(Entry { path, kind, attributes: attributes(&header, &pax)? }))
     }
+}
+
+fn header_path(header: &[u8]) -> Vec<u8> {
+    let is_time = |field: &[u8]| field[0] == 0 || number::<i64>(field).is_ok();
+    let prefix = match &header[257..263] {
+        b"ustar\0" if &header[508..] == b"tar\0" => text(&header[345..476]),
+        b"ustar\0" => text(&header[345..500]),
+        // Before version 1.8, Go wrote a prefix where GNU's format has two times.
+        b"ustar " if !header[345..369].chunks(12).all(is_time) => text(&header[345..500]),
+        _ => Vec::new(),
+    };
+    if prefix.is_empty() { text(&header[..100]) } else { [prefix, text(&header[..100])].join(&b'/') }
+}
+
+fn attributes(header: &[u8], pax: &PaxRecords<'_>) -> Result<Attributes> {
+    let id = |key: &str, field: &[u8]| match pax.number::<i64>(key, field)? {
+        -1 => Ok(u32::MAX),
+        id => u32::try_from(id).map_err(|_| invalid(format!("the {key} {id} is out of range"))),
+    };
+    let modified = match pax.get("mtime") {
+        Some(value) => time(value)?,
+        None => Timespec { tv_sec: number(&header[136..148])?, tv_nsec: 0 },
+    };
+    let is_in_range = (0..=MAX_SECONDS).contains(&modified.tv_sec);
+    let xattr =
+        |(key, value): &(&[u8], &[u8])| Some((key.strip_prefix(b"SCHILY.xattr.")?.to_vec(), value.to_vec()));
+    Ok(Attributes {
+        mode: (number::<i64>(&header[100..108])? & 0o7777) as u32,
+        uid: id("uid", &header[108..116])?,
+        gid: id("gid", &header[116..124])?,
+        modified: if is_in_range { modified } else { Timespec { tv_sec: 0, tv_nsec: 0 } },
+        xattrs: pax.0.iter().filter_map(xattr).collect(),
+    })
 }
 
 /// A path for a message.
@@ -227,7 +304,7 @@ fn text(field: &[u8]) -> Vec<u8> {
 }
 
 /// Octal, or with the first bit set, two's complement.
-fn number<T: TryFrom<i128>>(field: &[u8]) -> Result<T> {
+pub fn number<T: TryFrom<i128>>(field: &[u8]) -> Result<T> {
     let value = match field {
         [first @ 0x80..=0xff, rest @ ..] => {
             let top = i128::from((first << 1).cast_signed() >> 1);
@@ -235,13 +312,13 @@ fn number<T: TryFrom<i128>>(field: &[u8]) -> Result<T> {
         }
         _ => str::from_utf8(field).ok().and_then(|digits| match digits.trim_matches([' ', '\0']) {
             "" => Some(0),
-            digits => i128::from_str_radix(digits, 8).ok(),
+            digits => i128::from_str_radix(digits.split('\0').next()?, 8).ok(),
         }),
     };
     value.and_then(|value| T::try_from(value).ok()).ok_or_else(|| invalid("a header has an invalid number"))
 }
 
-fn decimal<T: std::str::FromStr>(value: &[u8]) -> Result<T> {
+pub fn decimal<T: std::str::FromStr>(value: &[u8]) -> Result<T> {
     let parsed = str::from_utf8(value).ok().and_then(|digits| digits.parse().ok());
     parsed.ok_or_else(|| invalid("a PAX record has an invalid number"))
 }

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -15,6 +14,7 @@ use rustix::fs::{self, AtFlags, CWD, FileType, Gid, Mode, OFlags, Timespec, Time
 use rustix::io::Errno;
 
 use super::tar::{Attributes, Entry, Kind, components, shown};
+use super::xattrs;
 use crate::files::{open_directory, remove_at};
 use crate::layout::{LayerPath, LayerRecord};
 use crate::{Error, Result, Snapshotter};
@@ -22,11 +22,13 @@ use crate::{Error, Result, Snapshotter};
 pub const WHITEOUT_PREFIX: &[u8] = b".wh.";
 pub const OPAQUE_MARKER: &str = ".wh..wh..opq";
 pub const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
+/// Without it, overlayfs lists the whiteouts of a directory that only one layer has.
+const ORIGIN_XATTR: &str = "trusted.overlay.origin";
 const MAX_DEPTH: usize = 256;
 /// With the store's own directory before it, a path must stay below `PATH_MAX`.
 const MAX_PATH_BYTES: usize = 3584;
 /// The kernel's limit for the links in one path.
-const MAX_LINKS: usize = 40;
+pub const MAX_LINKS: usize = 40;
 /// The total length of the paths of directories without an entry, which are held in memory.
 const MAX_IMPLICIT_BYTES: usize = 16 << 20;
 
@@ -63,7 +65,8 @@ fn times(modified: Timespec) -> Timestamps {
 }
 
 fn owner(attributes: &Attributes) -> (Option<Uid>, Option<Gid>) {
-    (Some(Uid::from_raw(attributes.uid)), Some(Gid::from_raw(attributes.gid)))
+    let given = |id: u32| (id != u32::MAX).then_some(id);
+    (given(attributes.uid).map(Uid::from_raw), given(attributes.gid).map(Gid::from_raw))
 }
 
 impl TreeWriter {
@@ -88,7 +91,8 @@ impl TreeWriter {
         Ok(self.record)
     }
 
-    fn current(&self) -> BorrowedFd<'_> {
+    /// After a directory has been put, this is that directory.
+    pub fn current(&self) -> BorrowedFd<'_> {
         self.open.last().map_or(self.root.as_fd(), |directory| directory.fd.as_fd())
     }
 
@@ -242,6 +246,7 @@ impl TreeWriter {
             }
             Some(_) => Ok(()),
             None if self.snapshotter == Snapshotter::Overlay => {
+                fs::fsetxattr(self.current(), ORIGIN_XATTR, b"", XattrFlags::empty())?;
                 Ok(fs::mknodat(self.current(), name, FileType::CharacterDevice, Mode::empty(), 0)?)
             }
             None => self.create_file(&[WHITEOUT_PREFIX, name].concat()).map(drop),
@@ -291,7 +296,16 @@ impl TreeWriter {
                 directory.modified = attributes.modified;
                 return set_attributes(directory.fd.as_fd(), attributes, &mut self.skipped);
             }
-            Kind::HardLink(target) => return self.hard_link(parents, name, target),
+            // As with containerd, the entry's attributes replace those of the file.
+            Kind::HardLink(target) => {
+                self.hard_link(parents, name, target)?;
+                let is_symlink = matches!(self.kind_of(name)?, Some((FileType::Symlink, _)));
+                return self.set_attributes_by_name(
+                    name,
+                    attributes,
+                    (!is_symlink).then_some(attributes.mode),
+                );
+            }
             Kind::Symlink(target) => {
                 self.replace(name, |parent| fs::symlinkat(target.as_slice(), parent, name))?;
                 return self.set_attributes_by_name(name, attributes, None);
@@ -324,7 +338,10 @@ impl TreeWriter {
         let path = components(target);
         let (&source, source_parents) = path.split_last().ok_or_else(missing)?;
         if !self.enter(source_parents, false)?
-            || matches!(self.kind_of(source)?, None | Some((FileType::Directory, _)))
+            || matches!(
+                self.kind_of(source)?,
+                None | Some((FileType::Directory, _) | (FileType::CharacterDevice, 0))
+            )
         {
             return Err(missing());
         }
@@ -345,19 +362,21 @@ impl TreeWriter {
     ) -> Result<()> {
         let (parent, (uid, gid)) = (self.current(), owner(attributes));
         fs::chownat(parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?;
-        if let Some(mode) = mode {
-            fs::chmodat(parent, name, Mode::from_raw_mode(mode), AtFlags::empty())?;
-        }
         fs::utimensat(parent, name, &times(attributes.modified), AtFlags::SYMLINK_NOFOLLOW)?;
         let path =
             Path::new("/proc/self/fd").join(parent.as_raw_fd().to_string()).join(OsStr::from_bytes(name));
-        set_xattrs(attributes, &mut self.skipped, |key, value| {
+        xattrs::set_all(attributes, &mut self.skipped, |key, value| {
             fs::lsetxattr(&path, key, value, XattrFlags::empty())
-        })
+        })?;
+        if let Some(mode) = mode {
+            fs::chmodat(self.current(), name, Mode::from_raw_mode(mode), AtFlags::empty())?;
+        }
+        Ok(())
     }
 }
 
-/// The owner comes first, because changing it clears the set-user-ID bit and file capabilities.
+/// The owner comes first, because changing it clears the set-user-ID bit and file capabilities. The mode
+/// comes last, because an ACL changes it.
 fn set_attributes(
     fd: BorrowedFd<'_>,
     attributes: &Attributes,
@@ -365,38 +384,6 @@ fn set_attributes(
 ) -> Result<()> {
     let (uid, gid) = owner(attributes);
     fs::fchown(fd, uid, gid)?;
-    fs::fchmod(fd, Mode::from_raw_mode(attributes.mode))?;
-    set_xattrs(attributes, skipped, |key, value| fs::fsetxattr(fd, key, value, XattrFlags::empty()))
-}
-
-/// Attributes that would steer overlayfs or the node's own programs, or relabel the node's files.
-pub fn is_reserved_xattr(key: &[u8]) -> bool {
-    key.starts_with(b"trusted.") || key.starts_with(b"user.overlay.") || key == b"security.selinux"
-}
-
-fn set_xattrs(
-    attributes: &Attributes,
-    skipped: &mut BTreeSet<&'static str>,
-    set: impl Fn(&[u8], &[u8]) -> rustix::io::Result<()>,
-) -> Result<()> {
-    for (key, value) in &attributes.xattrs {
-        if is_reserved_xattr(key) {
-            skipped.insert("the extended attributes trusted.*, user.overlay.* and security.selinux");
-            continue;
-        }
-        match set(key, value) {
-            Ok(()) => {}
-            // Only files and directories can have `user.*`.
-            Err(errno) if errno == Errno::NOTSUP || (errno == Errno::PERM && key.starts_with(b"user.")) => {
-                skipped.insert("extended attributes that the file system does not support");
-            }
-            Err(errno) => {
-                return Err(Error::Io {
-                    doing: format!("setting the attribute {}", shown(key)),
-                    error: io::Error::from(errno),
-                });
-            }
-        }
-    }
-    Ok(())
+    xattrs::set_all(attributes, skipped, |key, value| fs::fsetxattr(fd, key, value, XattrFlags::empty()))?;
+    Ok(fs::fchmod(fd, Mode::from_raw_mode(attributes.mode))?)
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cri::v1::AuthConfig;
+use http::HeaderValue;
 
 use super::hosts::DOCKER_HUB_HOST;
 use crate::{Credentials, Error, Result};
@@ -64,8 +65,15 @@ pub fn basic(username: &str, password: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{username}:{password}")))
 }
 
+pub fn secret_header(text: &str) -> Result<HeaderValue> {
+    let mut value = HeaderValue::from_str(text)
+        .map_err(|_| Error::Refused("authorization failed: the token has invalid characters".into()))?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
 /// The scheme and the parameters' names are in lower case.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Challenge {
     pub scheme: String,
     pub parameters: BTreeMap<String, String>,

@@ -1,25 +1,27 @@
 //! Fetches manifests and blobs from a registry or its mirrors, and resumes broken transfers.
 
+mod attempts;
 mod auth;
 mod hosts;
+mod reply;
 mod session;
+mod token;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use cri::v1::AuthConfig;
 use futures::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, header};
 use tokio::sync::mpsc;
 use url::{Position, Url};
 
-use self::session::{Reply, Session};
+use self::attempts::Attempts;
+use self::reply::Reply;
+use self::session::Session;
 use crate::manifest::{ACCEPT, Descriptor, MAX_DOCUMENT_BYTES};
 use crate::reference::{DOCKER_HUB, Version};
 use crate::{Config, Digest, Error, Limits, Reference, Result};
-
-/// The attempts in a row that may bring no data, at each endpoint.
-const ATTEMPTS: u32 = 4;
 
 /// One repository, for the time of one pull.
 pub struct Repository {
@@ -41,14 +43,7 @@ pub struct Transfer<'a> {
 impl Repository {
     /// Reads the registry's settings from disk.
     pub fn new(config: &Config, reference: &Reference, auth: Option<&AuthConfig>) -> Result<Repository> {
-        let session = |endpoint: hosts::Endpoint| {
-            let login = auth::login_for(
-                &endpoint.url[Position::BeforeHost..Position::AfterPort],
-                auth,
-                &config.credentials,
-            )?;
-            Session::new(endpoint, login, &reference.repository, config.limits.stall_timeout)
-        };
+        let session = |endpoint| Session::new(endpoint, config, auth, &reference.repository);
         let sessions = hosts::endpoints(&config.hosts_dirs, &reference.registry)?
             .into_iter()
             .map(session)
@@ -82,8 +77,7 @@ impl Repository {
         url
     }
 
-    /// The sessions to try, with their numbers.
-    fn candidates(&self, resolves_tag: bool) -> Vec<(usize, &Session)> {
+    fn attempts(&self, resolves_tag: bool) -> Attempts<'_> {
         let is_able = |session: &Session| {
             if resolves_tag { session.endpoint.can_resolve } else { session.endpoint.can_pull }
         };
@@ -92,44 +86,29 @@ impl Repository {
         // A mirror that may only pull has not been asked yet, and keeps its place.
         let preferred = self.preferred.load(Ordering::Relaxed);
         able.sort_by_key(|(index, session)| *index < preferred && session.endpoint.can_resolve);
-        able
+        Attempts::new(able, self.limits.retry_delay)
     }
 
-    /// Asks each endpoint in turn for something small. One that is unavailable is asked again only if no
-    /// other is left.
+    /// Asks the endpoints for something small.
     async fn first_success<'a, T>(
         &'a self,
         resolves_tag: bool,
         ask: impl Fn(&'a Session) -> BoxFuture<'a, Result<T>>,
     ) -> Result<T> {
-        let (candidates, mut errors) = (self.candidates(resolves_tag), Vec::new());
-        for (position, (index, session)) in candidates.iter().enumerate() {
-            let mut failures = 0;
-            let error = loop {
-                match ask(session).await {
-                    Ok(found) => {
-                        self.preferred.fetch_max(*index, Ordering::Relaxed);
-                        return Ok(found);
-                    }
-                    Err(error)
-                        if position + 1 == candidates.len()
-                            && is_passing(&error)
-                            && self.back_off(&mut failures).await => {}
-                    Err(error) => break error,
+        let mut attempts = self.attempts(resolves_tag);
+        loop {
+            let (index, session) = attempts.next_session().await?;
+            match ask(session).await {
+                Ok(found) => {
+                    self.preferred.fetch_max(index, Ordering::Relaxed);
+                    return Ok(found);
                 }
-            };
-            errors.push(error);
+                Err(error) => {
+                    let may_retry = is_transient(&error);
+                    attempts.record_failure(error, may_retry);
+                }
+            }
         }
-        Err(combine(errors))
-    }
-
-    /// Counts a failure and waits. Returns false if there were too many.
-    async fn back_off(&self, failures: &mut u32) -> bool {
-        *failures += 1;
-        if *failures < ATTEMPTS {
-            tokio::time::sleep(self.limits.retry_delay * (1 << (*failures - 1))).await;
-        }
-        *failures < ATTEMPTS
     }
 
     async fn request_manifest(
@@ -176,13 +155,22 @@ impl Repository {
         .await
     }
 
+    async fn request_blob(&self, session: &Session, blob: &Descriptor, offset: u64) -> Result<Reply> {
+        let mut headers = HeaderMap::new();
+        let accept =
+            if blob.media_type.is_empty() { "*/*".into() } else { format!("{}, */*", blob.media_type) };
+        let range = (offset > 0).then(|| (header::RANGE, format!("bytes={offset}-")));
+        for (name, value) in range.into_iter().chain([(header::ACCEPT, accept)]) {
+            headers.extend(HeaderValue::from_str(&value).ok().map(|value| (name, value)));
+        }
+        session.request(Method::GET, &self.url(session, "blobs", &blob.digest), headers).await
+    }
+
     /// A verified blob that fits into memory.
     pub async fn small_blob(&self, blob: &Descriptor) -> Result<Vec<u8>> {
         self.first_success(false, |session| {
             Box::pin(async move {
-                let mut reply = session
-                    .request(Method::GET, &self.url(session, "blobs", &blob.digest), HeaderMap::new())
-                    .await?;
+                let mut reply = self.request_blob(session, blob, 0).await?;
                 let bytes = reply.bytes(MAX_DOCUMENT_BYTES).await?;
                 blob.verify(&bytes).map(|()| bytes)
             })
@@ -192,24 +180,18 @@ impl Repository {
 
     /// Sends the rest of a blob, unverified, and stops early if the receiver is dropped.
     pub async fn download(&self, blob: &Descriptor, mut transfer: Transfer<'_>) -> Result<()> {
-        let mut errors = Vec::new();
-        for (_, session) in self.candidates(false) {
-            let mut failures = 0;
-            let error = loop {
-                let before = transfer.offset;
-                let Err(error) = self.download_from(session, blob, &mut transfer).await else {
-                    return Ok(());
-                };
-                if matches!(error, Error::Unavailable(_)) && transfer.offset > before {
-                    tracing::debug!("resuming {} at byte {}: {error}", blob.digest, transfer.offset);
-                    failures = 0;
-                } else if !matches!(error, Error::Unavailable(_)) || !self.back_off(&mut failures).await {
-                    break error;
-                }
-            };
-            errors.push(error);
+        let mut attempts = self.attempts(false);
+        loop {
+            let ((_, session), before) = (attempts.next_session().await?, transfer.offset);
+            let Err(error) = self.download_from(session, blob, &mut transfer).await else { return Ok(()) };
+            let may_retry = matches!(error, Error::Unavailable(_));
+            if may_retry && transfer.offset > before {
+                tracing::debug!("resuming {} at byte {}: {error}", blob.digest, transfer.offset);
+                attempts.record_progress();
+            } else {
+                attempts.record_failure(error, may_retry);
+            }
         }
-        Err(combine(errors))
     }
 
     async fn download_from(
@@ -221,21 +203,17 @@ impl Repository {
         if transfer.offset == blob.size {
             return Ok(());
         }
-        let range = HeaderValue::from_str(&format!("bytes={}-", transfer.offset))
-            .ok()
-            .filter(|_| transfer.offset > 0);
-        let headers = range.map(|range| (header::RANGE, range)).into_iter().collect();
-        let mut reply =
-            session.request(Method::GET, &self.url(session, "blobs", &blob.digest), headers).await?;
-        // A server may ignore the range, and start again.
+        let mut reply = self.request_blob(session, blob, transfer.offset).await?;
+        // A server may ignore the range and start again, or send the range with the status 200.
         let mut position = 0;
-        if reply.response.status() == StatusCode::PARTIAL_CONTENT {
-            let start = reply
-                .header("content-range")
-                .and_then(|range| range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok());
+        if let Some(range) = reply.header("content-range") {
+            let start =
+                range.strip_prefix("bytes").and_then(|rest| rest.get(1..)?.split_once('-')?.0.parse().ok());
             position = start
                 .filter(|start| *start <= transfer.offset)
                 .ok_or_else(|| Error::Content("the registry sent a range that was not asked for".into()))?;
+        } else if reply.response.status() == http::StatusCode::PARTIAL_CONTENT {
+            position = transfer.offset;
         }
         while let Some(chunk) = reply.chunk().await? {
             position += chunk.len() as u64;
@@ -265,17 +243,6 @@ impl Repository {
 }
 
 /// Whether asking again at once may help. The kubelet retries the rest with its own back-off.
-fn is_passing(error: &Error) -> bool {
-    matches!(error, Error::Unavailable(text) if !["dial tcp", "tls:", "timeout", "429"].iter().any(|phrase| text.contains(&format!(": {phrase}"))))
-}
-
-/// The errors of all endpoints as one. That a mirror lacks the image is no news, unless all do.
-fn combine(mut errors: Vec<Error>) -> Error {
-    if !errors.iter().all(|error| matches!(error, Error::NotFound(_))) {
-        errors.retain(|error| !matches!(error, Error::NotFound(_)));
-    }
-    let last = errors
-        .pop()
-        .unwrap_or_else(|| Error::Config("hosts.toml gives no host the needed capability".into()));
-    errors.iter().rev().fold(last, |all, earlier| all.context(format!("{earlier}; the next host")))
+fn is_transient(error: &Error) -> bool {
+    matches!(error, Error::Unavailable(text) if !["dial tcp", "tls:", "timeout"].iter().any(|phrase| text.contains(&format!(": {phrase}"))))
 }

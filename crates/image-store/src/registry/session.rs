@@ -1,7 +1,7 @@
 //! The requests of one pull to one endpoint: authentication and redirects.
 //!
-//! Errors have the phrases of containerd's, which `corten why` and users' alerts look for. They never show a
-//! URL's query, which may be signed.
+//! Each server that a request reaches, directly or by a redirect, has its own authorization, and gets only the
+//! credentials that are meant for it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,126 +9,97 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use bytes::Bytes;
-use client::{Access, Body, HttpTransport, Secret, Transport as _, TransportError};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::BodyExt as _;
-use serde_json::Value;
+use client::{Access, HttpTransport, Secret, Transport as _, TransportError};
+use cri::v1::AuthConfig;
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use tokio::time::Instant;
 use url::{Position, Url};
 
-use super::auth::{self, Challenge, Login};
+use super::auth::{self, Challenge, Login, secret_header};
 use super::hosts::{Endpoint, is_loopback};
-use crate::{Credentials, Error, Result};
+use super::reply::{Reply, shown, with_causes};
+use crate::{Config, Credentials, Error, Result};
 
+/// The longest wait for a server that sends `Retry-After`. The kubelet's back-off covers longer ones.
+pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(120);
 const MAX_REDIRECTS: usize = 10;
-const MAX_TOKEN_BYTES: u64 = 1 << 20;
 const USER_AGENT: &str = concat!("corten/", env!("CARGO_PKG_VERSION"));
 
 pub struct Session {
     pub endpoint: Endpoint,
+    /// For the endpoint itself.
     login: Login,
+    /// The node's credentials by host, for the targets of redirects.
+    credentials: BTreeMap<String, Credentials>,
     /// `repository:NAME:pull`
-    scope: String,
+    pub scope: String,
     stall_timeout: Duration,
     /// The TLS settings, which as with containerd also hold for token servers and redirects.
     access: Access,
     /// By origin.
     transports: Mutex<BTreeMap<String, Arc<HttpTransport>>>,
-    /// Locked while a token is fetched, so that parallel downloads share it.
-    authorization: tokio::sync::Mutex<Option<HeaderValue>>,
+    /// By origin. Locked while a token is fetched, so that parallel downloads share it.
+    grants: tokio::sync::Mutex<BTreeMap<String, Grant>>,
+    retry_at: Mutex<Option<Instant>>,
 }
 
-/// A response, and the URL that gave it.
-pub struct Reply {
-    url: Url,
-    pub response: Response<Body>,
-    stall_timeout: Duration,
+/// The `Authorization` header for one server.
+struct Grant {
+    header: HeaderValue,
+    /// When a token must be replaced, and the challenge that led to it.
+    renewal: Option<(Instant, Challenge)>,
 }
 
-fn shown(url: &Url) -> String {
-    format!("{}{}", url.origin().ascii_serialization(), url.path())
+/// The redirects of one request.
+pub struct Redirects {
+    count: usize,
+    /// Only what has a known digest is safe without TLS.
+    has_digest: bool,
 }
 
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
-}
-
-fn secret_header(text: &str) -> Result<HeaderValue> {
-    let mut value = HeaderValue::from_str(text)
-        .map_err(|_| Error::Refused("authorization failed: the token has invalid characters".into()))?;
-    value.set_sensitive(true);
-    Ok(value)
-}
-
-impl Reply {
-    pub fn header(&self, name: &str) -> Option<&str> {
-        self.response.headers().get(name)?.to_str().ok()
+impl Redirects {
+    pub fn new(first: &Url) -> Redirects {
+        Redirects { count: 0, has_digest: first.path().contains("/sha256:") }
     }
 
-    /// The next piece of the body.
-    pub async fn chunk(&mut self) -> Result<Option<Bytes>> {
-        loop {
-            let why = match tokio::time::timeout(self.stall_timeout, self.response.body_mut().frame()).await {
-                Ok(None) => return Ok(None),
-                Ok(Some(Ok(frame))) => match frame.into_data() {
-                    Ok(bytes) if !bytes.is_empty() => return Ok(Some(bytes)),
-                    _ => continue,
-                },
-                Ok(Some(Err(error))) => with_causes(&*error),
-                Err(_) => format!("timeout: no data for {:?}", self.stall_timeout),
-            };
-            return Err(Error::Unavailable(format!(
-                "failed to do request: reading {}: {why}",
-                shown(&self.url)
-            )));
+    /// `None` if the reply is not a redirect.
+    pub fn target(&mut self, reply: &Reply) -> Result<Option<Url>> {
+        let is_redirect = matches!(reply.response.status().as_u16(), 301..=303 | 307 | 308);
+        let Some(location) = reply.header("location").filter(|_| is_redirect) else { return Ok(None) };
+        let refuse = |why: &str| Err(Error::Refused(format!("{} redirects {why}", shown(&reply.url))));
+        self.count += 1;
+        if self.count > MAX_REDIRECTS {
+            return refuse(&format!("more than {MAX_REDIRECTS} times"));
         }
-    }
-
-    pub async fn bytes(&mut self, limit: u64) -> Result<Vec<u8>> {
-        let mut all = Vec::new();
-        while let Some(chunk) = self.chunk().await? {
-            if (all.len() + chunk.len()) as u64 > limit {
-                return Err(Error::Limit(format!("{} is larger than {limit} bytes", shown(&self.url))));
+        let allows_http = reply.url.scheme() == "http" || self.has_digest;
+        match reply.url.join(location) {
+            Ok(next) if next.scheme() == "https" || (next.scheme() == "http" && allows_http) => {
+                Ok(Some(next))
             }
-            all.extend_from_slice(&chunk);
+            _ => refuse("to a URL that is invalid or not HTTPS"),
         }
-        Ok(all)
     }
+}
 
-    /// Turns any status but success into an error, with the registry's explanation.
-    async fn check(mut self) -> Result<Reply> {
-        let status = self.response.status();
-        if status.is_success() {
-            return Ok(self);
-        }
-        let body = self.bytes(64 << 10).await.unwrap_or_default();
-        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let mut text = format!("unexpected status from {}: {status}", shown(&self.url));
-        if let (Some(code), message) =
-            (body["errors"][0]["code"].as_str(), body["errors"][0]["message"].as_str())
-        {
-            let said = format!(" - Server message: {}: {}", code.to_lowercase(), message.unwrap_or_default());
-            text.extend(said.chars().filter(|c| !c.is_control()).take(500));
-        }
-        Err(match status.as_u16() {
-            404 => Error::NotFound(format!("{}: not found", shown(&self.url))),
-            401 => Error::Refused(format!(
-                "pull access denied, repository does not exist or may require authorization: {text}"
-            )),
-            408 | 429 | 500.. => Error::Unavailable(text),
-            _ => Error::Refused(text),
-        })
-    }
+fn host_and_port(url: &Url) -> &str {
+    &url[Position::BeforeHost..Position::AfterPort]
+}
+
+/// Whether `other` may have the secrets of `own`: it has the same origin, or only adds TLS.
+pub fn is_same_server(own: &Url, other: &Url) -> bool {
+    host_and_port(own) == host_and_port(other)
+        && (own.scheme() == other.scheme() || other.scheme() == "https")
 }
 
 impl Session {
     /// Reads the endpoint's CA files.
     pub fn new(
         endpoint: Endpoint,
-        login: Login,
+        config: &Config,
+        auth: Option<&AuthConfig>,
         repository: &str,
-        stall_timeout: Duration,
     ) -> Result<Session> {
+        let login = auth::login_for(host_and_port(&endpoint.url), auth, &config.credentials)?;
         let mut bundle = Vec::new();
         for path in &endpoint.ca_files {
             let pem = std::fs::read(path).map_err(Error::io("reading the CA file", path))?;
@@ -148,20 +119,22 @@ impl Session {
             insecure_skip_tls_verify: endpoint.skip_verify,
             ..Access::default()
         };
-        let token = if let Login::RegistryToken(token) = &login {
-            Some(secret_header(&format!("Bearer {token}"))?)
-        } else {
-            None
-        };
         Ok(Session {
             endpoint,
             login,
+            credentials: config.credentials.clone(),
             scope: format!("repository:{repository}:pull"),
-            stall_timeout,
+            stall_timeout: config.limits.stall_timeout,
             access,
             transports: Mutex::default(),
-            authorization: token.into(),
+            grants: tokio::sync::Mutex::default(),
+            retry_at: Mutex::default(),
         })
+    }
+
+    /// The time before which a server has asked not to be asked again.
+    pub fn retry_at(&self) -> Option<Instant> {
+        *self.retry_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Changes to HTTP if the endpoint may be plain and TLS fails.
@@ -187,7 +160,14 @@ impl Session {
         Ok(transports.entry(server).or_insert(Arc::new(transport)).clone())
     }
 
-    async fn exchange(&self, method: &Method, url: &Url, headers: HeaderMap, body: Bytes) -> Result<Reply> {
+    /// One request and its response. The endpoint itself also gets its configured headers.
+    pub async fn exchange(
+        &self,
+        method: &Method,
+        url: &Url,
+        headers: HeaderMap,
+        body: Bytes,
+    ) -> Result<Reply> {
         let failed =
             |why: String| Error::Unavailable(format!("failed to do request: {method} {}: {why}", shown(url)));
         let request = Request::builder()
@@ -195,7 +175,12 @@ impl Session {
             .uri(&url[Position::BeforePath..Position::AfterQuery])
             .body(body);
         let mut request = request.map_err(|error| failed(error.to_string()))?;
-        *request.headers_mut() = headers;
+        if is_same_server(&self.endpoint.url, url) {
+            *request.headers_mut() = self.endpoint.headers.clone();
+        }
+        request.headers_mut().extend(headers);
+        // Without this header a server may choose any encoding.
+        request.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         request.headers_mut().entry(header::USER_AGENT).or_insert(HeaderValue::from_static(USER_AGENT));
         match tokio::time::timeout(self.stall_timeout, self.transport(url)?.send(request)).await {
             Ok(Ok(response)) => Ok(Reply { url: url.clone(), response, stall_timeout: self.stall_timeout }),
@@ -213,128 +198,102 @@ impl Session {
         }
     }
 
-    /// Follows redirects. `private` headers and the body go only to the origin of `first`.
-    async fn follow(
-        &self,
-        method: &Method,
-        first: &Url,
-        public: &HeaderMap,
-        private: &HeaderMap,
-        body: Bytes,
-    ) -> Result<Reply> {
-        let mut url = first.clone();
-        for _ in 0..=MAX_REDIRECTS {
-            let mut headers = public.clone();
-            let is_own = url.origin() == first.origin();
-            if is_own {
-                headers.extend(private.clone());
+    /// Turns any status but success into an error, and notes a `Retry-After`.
+    pub async fn check(&self, reply: Reply) -> Result<Reply> {
+        let wait = reply.retry_after();
+        match (reply.check().await, wait) {
+            (Err(Error::Unavailable(why)), Some(wait)) if wait > MAX_RETRY_AFTER => {
+                Err(Error::Refused(format!("{why}; the server asks to wait {} s", wait.as_secs())))
             }
-            let reply = self
-                .exchange(method, &url, headers, if is_own { body.clone() } else { Bytes::new() })
-                .await?;
-            let is_redirect = matches!(reply.response.status().as_u16(), 301..=303 | 307 | 308);
-            let Some(location) = reply.header("location").filter(|_| is_redirect) else { return Ok(reply) };
-            // Only what has a known digest is safe without TLS.
-            let allows_http = url.scheme() == "http" || first.path().contains("/sha256:");
-            let next = url
-                .join(location)
-                .ok()
-                .filter(|next| next.scheme() == "https" || (next.scheme() == "http" && allows_http));
-            url = next.ok_or_else(|| {
-                Error::Refused(format!("{} redirects to a URL that is invalid or not HTTPS", shown(&url)))
-            })?;
+            (Err(error @ Error::Unavailable(_)), Some(wait)) => {
+                let mut retry_at = self.retry_at.lock().unwrap_or_else(PoisonError::into_inner);
+                *retry_at = (*retry_at).max(Some(Instant::now() + wait));
+                Err(error)
+            }
+            (other, _) => other,
         }
-        Err(Error::Refused(format!("{} redirects more than {MAX_REDIRECTS} times", shown(first))))
     }
 
-    /// Sends a request, and again after logging in if the registry asks for that. The reply is a success.
-    pub async fn request(&self, method: Method, url: &Url, headers: HeaderMap) -> Result<Reply> {
-        let mut authorization = self.authorization.lock().await.clone();
-        let mut may_log_in = true;
+    /// Sends a request, follows its redirects, and logs in at each server that asks. The reply is a success.
+    pub async fn request(&self, method: Method, first: &Url, headers: HeaderMap) -> Result<Reply> {
+        let (mut url, mut redirects, mut has_logged_in) = (first.clone(), Redirects::new(first), false);
         loop {
-            let mut private = self.endpoint.headers.clone();
-            private.extend(authorization.clone().map(|value| (header::AUTHORIZATION, value)));
-            let reply = self.follow(&method, url, &headers, &private, Bytes::new()).await?;
-            // The target of a redirect cannot ask for the registry's credentials.
-            if !may_log_in
-                || reply.response.status() != StatusCode::UNAUTHORIZED
-                || reply.url.origin() != url.origin()
-            {
-                return reply.check().await;
+            let (sent, mut headers) = (self.authorization(&url).await?, headers.clone());
+            headers.extend(sent.clone().map(|value| (header::AUTHORIZATION, value)));
+            let reply = self.exchange(&method, &url, headers, Bytes::new()).await?;
+            if let Some(next) = redirects.target(&reply)? {
+                (url, has_logged_in) = (next, false);
+                continue;
             }
-            let offered = reply.response.headers().get_all(header::WWW_AUTHENTICATE).iter();
-            let offered: Vec<_> =
-                offered.filter_map(|value| value.to_str().ok()).flat_map(auth::challenges).collect();
-            let mut current = self.authorization.lock().await;
-            if *current == authorization {
-                let Some(new) = self.log_in(&offered).await? else { return reply.check().await };
-                *current = Some(secret_header(&new)?);
+            if reply.response.status() != StatusCode::UNAUTHORIZED || has_logged_in {
+                return self.check(reply).await;
             }
-            (authorization, may_log_in) = (current.clone(), false);
+            let offered = reply.challenges();
+            has_logged_in = self.log_in(&url, &offered, sent).await?;
+            if !has_logged_in {
+                return self.check(reply).await;
+            }
         }
     }
 
-    /// The `Authorization` header that meets one of the challenges.
-    async fn log_in(&self, offered: &[Challenge]) -> Result<Option<String>> {
-        let find = |scheme: &str| offered.iter().find(|challenge| challenge.scheme == scheme);
-        match (&self.login, find("bearer"), find("basic")) {
-            (Login::RegistryToken(_), ..) | (_, None, None) => Ok(None),
-            (_, Some(challenge), _) => match self.fetch_token(challenge).await {
-                Ok(token) => Ok(Some(format!("Bearer {token}"))),
-                Err(error) => Err(error.context("failed to authorize")),
-            },
-            (Login::Credentials(Credentials::Password { username, password }), ..) => Ok(Some(auth::basic(username, password))),
-            _ => Err(Error::Refused(
-                "pull access denied, repository does not exist or may require authorization: authorization failed: no basic auth credentials".into(),
-            )),
-        }
-    }
-
-    async fn fetch_token(&self, challenge: &Challenge) -> Result<String> {
-        let realm = challenge.parameters.get("realm").and_then(|realm| Url::parse(realm).ok());
-        let realm = realm.filter(|realm| matches!(realm.scheme(), "http" | "https"));
-        let mut url =
-            realm.ok_or_else(|| Error::Refused("the registry names no valid token server".into()))?;
-        if self.login != Login::Anonymous && url.scheme() == "http" && self.endpoint.url.scheme() == "https" {
-            return Err(Error::Refused(format!(
-                "the token server {} would get the credentials without TLS",
-                shown(&url)
-            )));
-        }
-        let service = challenge.parameters.get("service").map(|service| ("service", service.as_str()));
-        let mut scopes: Vec<&str> =
-            challenge.parameters.get("scope").into_iter().flat_map(|all| all.split_whitespace()).collect();
-        if scopes.is_empty() {
-            scopes.push(&self.scope);
-        }
-        let (mut private, mut method, mut body) = (HeaderMap::new(), Method::GET, Bytes::new());
-        if let Login::Credentials(Credentials::IdentityToken(token)) = &self.login {
-            let mut form = url::form_urlencoded::Serializer::new(String::new());
-            form.extend_pairs([
-                ("grant_type", "refresh_token"),
-                ("refresh_token", token),
-                ("client_id", "corten"),
-            ]);
-            (method, body) = (
-                Method::POST,
-                form.extend_pairs(service).append_pair("scope", &scopes.join(" ")).finish().into(),
-            );
-            private
-                .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
+    /// The target of a redirect gets only what the node has for that host, and only if it is verified.
+    fn login_at(&self, url: &Url) -> Result<Login> {
+        if is_same_server(&self.endpoint.url, url) {
+            Ok(self.login.clone())
+        } else if is_loopback(url) || (url.scheme() == "https" && !self.endpoint.skip_verify) {
+            auth::login_for(host_and_port(url), None, &self.credentials)
         } else {
-            url.query_pairs_mut()
-                .extend_pairs(service)
-                .extend_pairs(scopes.iter().map(|scope| ("scope", scope)));
+            Ok(Login::Anonymous)
         }
-        if let Login::Credentials(Credentials::Password { username, password }) = &self.login {
-            private.insert(header::AUTHORIZATION, secret_header(&auth::basic(username, password))?);
+    }
+
+    /// The header for this server. A token that is about to expire is replaced first.
+    async fn authorization(&self, url: &Url) -> Result<Option<HeaderValue>> {
+        if let Login::RegistryToken(token) = self.login_at(url)? {
+            return secret_header(&format!("Bearer {token}")).map(Some);
         }
-        let mut reply = self.follow(&method, &url, &HeaderMap::new(), &private, body).await?.check().await?;
-        let fields: Value = serde_json::from_slice(&reply.bytes(MAX_TOKEN_BYTES).await?).unwrap_or_default();
-        let token = ["access_token", "token"]
-            .iter()
-            .find_map(|key| fields[key].as_str().filter(|token| !token.is_empty()));
-        token.map(str::to_owned).ok_or_else(|| Error::Refused(format!("{} returned no token", shown(&url))))
+        let mut grants = self.grants.lock().await;
+        let Some(grant) = grants.get_mut(&url.origin().ascii_serialization()) else { return Ok(None) };
+        if let Some((_, challenge)) = grant.renewal.as_ref().filter(|(due, _)| *due <= Instant::now()) {
+            *grant = self.bearer_grant(url, challenge).await?;
+        }
+        Ok(Some(grant.header.clone()))
+    }
+
+    /// Meets one of the challenges, unless a parallel request has replaced the header that was `refused`.
+    /// Returns whether there is a new header to try.
+    async fn log_in(&self, url: &Url, offered: &[Challenge], refused: Option<HeaderValue>) -> Result<bool> {
+        let (origin, mut grants) = (url.origin().ascii_serialization(), self.grants.lock().await);
+        if grants.get(&origin).is_some_and(|grant| Some(&grant.header) != refused.as_ref()) {
+            return Ok(true);
+        }
+        let find = |scheme: &str| offered.iter().find(|challenge| challenge.scheme == scheme);
+        let grant = match (self.login_at(url)?, find("bearer"), find("basic")) {
+            (Login::RegistryToken(_), ..) | (_, None, None) => return Ok(false),
+            (_, Some(challenge), _) => self.bearer_grant(url, challenge).await?,
+            (Login::Credentials(Credentials::Password { username, password }), ..) => {
+                Grant { header: secret_header(&auth::basic(&username, &password))?, renewal: None }
+            }
+            _ => {
+                return Err(Error::Refused(format!(
+                    "pull access denied, repository does not exist or may require authorization: \
+                     authorization failed: no basic auth credentials for {}",
+                    host_and_port(url)
+                )));
+            }
+        };
+        grants.insert(origin, grant);
+        Ok(true)
+    }
+
+    async fn bearer_grant(&self, url: &Url, challenge: &Challenge) -> Result<Grant> {
+        let (asked, login) = (Instant::now(), self.login_at(url)?);
+        let token = self.fetch_token(url, challenge, &login).await;
+        let token = token.map_err(|error| error.context("failed to authorize"))?;
+        // The rest of its lifetime is for the way to the registry, and for clocks that differ.
+        let due = asked + token.lifetime * 3 / 4;
+        let header = secret_header(&format!("Bearer {}", token.text))?;
+        Ok(Grant { header, renewal: Some((due, challenge.clone())) })
     }
 }
 

@@ -3,24 +3,23 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
-use std::io;
+use std::io::{self, Read as _, Seek as _};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use cri::v1::IdMapping;
-use rustix::fs::{FileType, Timespec, major, minor};
+use rustix::fs::{FileType, SeekFrom, Timespec, major, minor};
 use rustix::io::Errno;
 
-use crate::layer::stack::is_opaque;
+use crate::layer::stack::{is_opaque, resolve_in_layer};
 use crate::layer::tar::{Attributes, Entry, Kind};
-use crate::layer::writer::{OPAQUE_MARKER, TreeWriter, WHITEOUT_PREFIX, is_reserved_xattr};
+use crate::layer::writer::{OPAQUE_MARKER, TreeWriter, WHITEOUT_PREFIX};
+use crate::layer::xattrs;
 use crate::{Error, Result, Snapshotter, UserNamespace};
 
 /// The owner that the kernel shows for an ID without a mapping.
 const OVERFLOW_ID: u32 = 65534;
-/// The kernel's limit for the list of a file's extended attributes, and for each value.
-const MAX_XATTR_BYTES: usize = 64 << 10;
 
 pub fn host_owner(namespace: Option<&UserNamespace>, uid: u32, gid: u32) -> (u32, u32) {
     let map = |mappings: &[IdMapping], id: u32| {
@@ -47,7 +46,7 @@ impl<'a> Copier<'a> {
             tree: TreeWriter::new(target, Snapshotter::Copy, u64::MAX)?,
             namespace,
             linked: HashMap::new(),
-            xattr_buffer: vec![0; 2 * MAX_XATTR_BYTES],
+            xattr_buffer: xattrs::buffer(),
         })
     }
 
@@ -80,7 +79,7 @@ impl<'a> Copier<'a> {
                     self.tree.remove(path.as_os_str().as_bytes())?;
                 }
                 if !is_whiteout {
-                    self.copy(layer, &path, metadata)?;
+                    self.copy(&layer.join(&path), &path, metadata)?;
                 }
                 if metadata.is_dir() {
                     pending.push(path);
@@ -92,13 +91,15 @@ impl<'a> Copier<'a> {
 
     /// Copies one directory without its content.
     pub fn copy_directory(&mut self, layer: &Path, path: &Path) -> Result<()> {
-        let source = layer.join(path);
+        let source = resolve_in_layer(layer, path).ok_or_else(|| {
+            Error::Config(format!("{} has vanished from the store", layer.join(path).display()))
+        })?;
         let metadata = fs::symlink_metadata(&source).map_err(Error::io("reading", &source))?;
-        self.copy(layer, path, &metadata)
+        self.copy(&source, path, &metadata)
     }
 
-    fn copy(&mut self, layer: &Path, path: &Path, metadata: &Metadata) -> Result<()> {
-        let (source, path) = (layer.join(path), path.as_os_str().as_bytes().to_vec());
+    fn copy(&mut self, source: &Path, path: &Path, metadata: &Metadata) -> Result<()> {
+        let path = path.as_os_str().as_bytes().to_vec();
         let has_links = !metadata.is_dir() && metadata.nlink() > 1;
         let first =
             has_links.then(|| self.linked.entry(metadata.ino()).or_insert_with(|| path.clone()).clone());
@@ -107,7 +108,7 @@ impl<'a> Copier<'a> {
             (_, FileType::RegularFile) => Kind::File,
             (_, FileType::Directory) => Kind::Directory,
             (_, FileType::Symlink) => Kind::Symlink(
-                fs::read_link(&source).map_err(Error::io("reading", &source))?.into_os_string().into_vec(),
+                fs::read_link(source).map_err(Error::io("reading", source))?.into_os_string().into_vec(),
             ),
             (_, FileType::CharacterDevice) => {
                 Kind::CharDevice(major(metadata.rdev()), minor(metadata.rdev()))
@@ -122,32 +123,36 @@ impl<'a> Copier<'a> {
             uid,
             gid,
             modified: Timespec { tv_sec: metadata.mtime(), tv_nsec: metadata.mtime_nsec() },
-            xattrs: xattrs(&source, &mut self.xattr_buffer)
-                .map_err(Error::io("reading the extended attributes of", &source))?,
+            xattrs: xattrs::read(source, &mut self.xattr_buffer)
+                .map_err(Error::io("reading the extended attributes of", source))?,
         };
-        // This shares the blocks where the file system can.
-        let mut fill = |file: &mut File| {
-            File::open(&source)
-                .and_then(|mut from| io::copy(&mut from, file))
-                .map(drop)
-                .map_err(Error::io("copying", &source))
-        };
-        self.tree.put(&Entry { path, kind, attributes }, &mut fill)
+        let mut fill =
+            |file: &mut File| copy_content(source, metadata, file).map_err(Error::io("copying", source));
+        let entry = Entry { path, kind, attributes };
+        self.tree.put(&entry, &mut fill)?;
+        // overlayfs shows only the topmost directory's attributes.
+        if metadata.is_dir() {
+            xattrs::retain(self.tree.current(), &entry.attributes.xattrs, &mut self.xattr_buffer)?;
+        }
+        Ok(())
     }
 }
 
-fn xattrs(path: &Path, buffer: &mut [u8]) -> rustix::io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-    let (names, value) = buffer.split_at_mut(MAX_XATTR_BYTES);
-    let length = match rustix::fs::llistxattr(path, &mut *names) {
-        Err(Errno::NOTSUP) => 0,
-        length => length?,
-    };
-    let wanted =
-        names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty() && !is_reserved_xattr(name));
-    wanted
-        .map(|name| {
-            let length = rustix::fs::lgetxattr(path, name, &mut *value)?;
-            Ok((name.to_vec(), value[..length].to_vec()))
-        })
-        .collect()
+/// Keeps holes, and shares the blocks where the file system can.
+fn copy_content(source: &Path, metadata: &Metadata, target: &mut File) -> io::Result<()> {
+    let mut from = File::open(source)?;
+    if metadata.blocks() * 512 >= metadata.len() {
+        return io::copy(&mut from, target).map(drop);
+    }
+    let mut end = 0;
+    loop {
+        let start = match rustix::fs::seek(&from, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => return target.set_len(metadata.len()),
+            start => start?,
+        };
+        end = rustix::fs::seek(&from, SeekFrom::Hole(start))?;
+        from.seek(io::SeekFrom::Start(start))?;
+        target.seek(io::SeekFrom::Start(start))?;
+        io::copy(&mut (&from).take(end - start), target)?;
+    }
 }

@@ -154,7 +154,7 @@ fn load_images(layout: &Layout, state: &mut State) -> Result<Vec<Digest>> {
         let Some(mut record) = read_intact::<ImageRecord>(&path)? else { continue };
         let is_complete = record.stack.layers.iter().all(|layer| state.layers.contains_key(layer));
         match ConfigFile::parse(std::mem::take(&mut record.config).into_bytes(), record.stack.layers.len()) {
-            Ok(file) if file.id == id && is_complete => {
+            Ok(file) if file.id == id && file.diff_ids == record.stack.layers && is_complete => {
                 outdated.extend(insert(&mut state.catalog, id, file.config, record))
             }
             _ => tracing::warn!(

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use image_store::{Snapshotter, Store};
+use image_store::{Digest, Snapshotter, Store};
 use serde_json::Value;
 
 use crate::support::images::{Tar, TestImage};
@@ -76,4 +76,22 @@ async fn the_sample_opens_and_a_later_version_is_left_alone() {
     fs::write(node.config.root.join("tmp/theirs"), "").unwrap();
     assert_fails(Store::open(node.config.clone()).await.map(drop), "has format 2");
     assert_eq!(node.stored("tmp"), ["theirs"]);
+}
+
+/// Earlier versions stored such an image, and ignored its user.
+#[tokio::test]
+async fn a_stored_configuration_is_parsed_again() {
+    let Some(node) = Node::new() else { return };
+    node.import(&node.open().await, &TestImage::named("a").docker_archive("app")).await.unwrap();
+    let images = node.config.root.join("images");
+    let mut record: Value =
+        serde_json::from_slice(&fs::read(images.join(&node.stored("images")[0])).unwrap()).unwrap();
+    let usual = record["config"].as_str().unwrap().to_owned();
+    for (member, user) in [(r#""user":"1000""#, Some("1000")), (r#""user":1000"#, None)] {
+        let config = usual.replace(r#""User":"7:8""#, member);
+        fs::remove_file(images.join(&node.stored("images")[0])).unwrap();
+        record["config"] = config.clone().into();
+        fs::write(images.join(Digest::of(config.as_bytes()).hex() + ".json"), record.to_string()).unwrap();
+        assert_eq!(node.open().await.image("app").as_ref().map(|image| image.config.user.as_str()), user);
+    }
 }

@@ -1,22 +1,21 @@
 //! Archives, names, and the CRI's view of them.
 
 use std::fs;
-use std::process::{Command, Stdio};
 
 use cri::v1::{self, image_service_server::ImageService as _};
 use image_store::{Digest, ImageService};
 use serde_json::json;
 use tonic::{Code, Request};
 
+use crate::support::containerd::Containerd;
 use crate::support::images::{Tar, TestImage, gzip, zstd};
-use crate::support::registry::Process;
-use crate::support::{Node, assert_fails, mount, wait_until};
+use crate::support::{Node, assert_fails, mount};
 
 #[tokio::test]
 async fn each_form_of_archive_is_imported() {
     let Some(node) = Node::new() else { return };
     let (store, image) = (node.open().await, TestImage::named("a"));
-    let manifest = json!([{"Config": "c", "RepoTags": ["r.test/a:1"], "Layers": ["b/layer.tar"]}]);
+    let manifest = json!([{"Config": "c", "repoTags": ["r.test/a:1"], "layers": ["b/layer.tar"]}]);
     let linked = Tar::new().symlink("b/layer.tar", "../a/layer.tar").file("a/layer.tar", &image.layers[0]);
     let linked = linked.file("c", image.config_bytes()).file("manifest.json", manifest.to_string());
     let only_a_tag = format!("docker.io/library/import-{}:v1", &image.id()[7..19]);
@@ -64,38 +63,12 @@ async fn a_bad_archive_is_explained() {
 #[tokio::test]
 async fn what_containerd_exports_is_imported() {
     let Some(node) = Node::new() else { return };
-    let socket = node.path("containerd.sock");
-    let config = format!(
-        "version = 2\nroot = {:?}\nstate = {:?}\ndisabled_plugins = ['io.containerd.grpc.v1.cri', 'io.containerd.internal.v1.opt']\ngrpc.address = {socket:?}\n",
-        node.path("root"),
-        node.path("state"),
-    );
-    fs::write(node.path("config.toml"), config).unwrap();
-    let _containerd = Process(
-        Command::new("containerd")
-            .arg("-c")
-            .arg(node.path("config.toml"))
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap(),
-    );
-    wait_until("containerd listens", || socket.exists()).await;
-    let ctr = |arguments: &[&str]| {
-        let output = Command::new("ctr")
-            .arg("-a")
-            .arg(&socket)
-            .arg("images")
-            .args(arguments)
-            .current_dir(node.path(""))
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{output:?}");
-    };
+    let containerd = Containerd::start(&node).await;
     oci::Image::new("r.test/a:1").file("/name", "a", 0o644).write_to(&node.path("in.tar")).unwrap();
-    ctr(&["import", "--no-unpack", "in.tar"]);
+    containerd.ctr(&["images", "import", "--no-unpack", "in.tar"]);
     let (id, by_digest) = (Digest::of(b"id").to_string(), format!("r.test/a@{}", Digest::of(b"index")));
-    ctr(&["tag", "r.test/a:1", &id, &by_digest]);
-    ctr(&["export", "out.tar", "r.test/a:1", &id, &by_digest]);
+    containerd.ctr(&["images", "tag", "r.test/a:1", &id, &by_digest]);
+    containerd.ctr(&["images", "export", "out.tar", "r.test/a:1", &id, &by_digest]);
 
     let store = node.open().await;
     assert_eq!(store.import(&node.path("out.tar")).await.unwrap(), ["r.test/a:1", &by_digest]);

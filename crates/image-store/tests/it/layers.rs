@@ -1,9 +1,11 @@
 //! What unpacking creates, and what it refuses.
 
 use std::fs;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
+use std::process::Command;
 
+use image_store::Digest;
 use tar::EntryType;
 
 use crate::support::images::{MODIFIED, Tar, TestImage, gzip};
@@ -19,6 +21,11 @@ async fn every_kind_of_file_keeps_its_attributes() {
     // cap_dac_override and cap_fowner make a newline in the value.
     let capabilities = [[1, 0, 0, 2, b'\n'].as_slice(), &[0; 15]].concat();
     let long = ["long"; 60].join("/");
+    let set_owner_and_mode = |header: &mut tar::Header| {
+        header.set_mode(0o4711);
+        header.set_uid(3_000_000);
+        header.set_gid(4);
+    };
     let layer = Tar::new()
         .directory("./", 0o700, 9)
         .directory("bin/", 0o2750, 5)
@@ -27,12 +34,12 @@ async fn every_kind_of_file_keeps_its_attributes() {
             ("SCHILY.xattr.user.a", b"b"),
             ("mtime", b"12.5"),
         ])
-        .entry(EntryType::Regular, "bin/su", b"program", |header| {
-            header.set_mode(0o4711);
-            header.set_uid(3_000_000);
-            header.set_gid(4);
+        .entry(EntryType::Regular, "bin/su", b"program", set_owner_and_mode)
+        .pax(&[("SCHILY.xattr.security.capability", &capabilities), ("mtime", b"12.5")])
+        .entry(EntryType::Link, "sbin/su", b"", |header| {
+            header.set_link_name_literal("/bin/su").unwrap();
+            set_owner_and_mode(header);
         })
-        .hard_link("sbin/su", "/bin/su")
         .symlink("bin/link", "su")
         .entry(EntryType::Char, "null", b"", |header| {
             header.set_device_major(1).unwrap();
@@ -107,11 +114,44 @@ async fn layers_combine_in_the_same_way_with_both_snapshotters() {
         let owner = |path| fs::metadata(root.join(path)).map(|it| (it.mode() & 0o7777, it.uid())).unwrap();
         assert_eq!(
             ["home", "home/user", "opaque/sub", "closed"].map(owner),
-            [(0o711, 0), (0o700, 7), (0o755, 0), (0o755, 0)]
+            [(0o711, 0), (0o700, 7), (0o700, 7), (0o755, 0)]
         );
         assert_eq!(names(&node.run(&store, "b", &replaced).await), ["new", "newer"]);
         assert_eq!(names(&node.run(&store, "c", &repeated).await), ["a", "b"]);
         assert!(names(&node.run(&store, "d", &TestImage::new([])).await).is_empty());
+    }
+}
+
+#[tokio::test]
+async fn sparse_files_keep_their_content_and_their_holes() {
+    for node in SNAPSHOTTERS.into_iter().filter_map(Node::with) {
+        // The map of 60 pieces needs more than one block in every format.
+        let (store, file) = (node.open().await, fs::File::create(node.path("holes")).unwrap());
+        (1..=60).try_for_each(|index| file.write_all_at(&[index as u8], index << 17)).unwrap();
+        file.set_len(9 << 20).unwrap();
+        fs::write(node.path("after"), "after").unwrap();
+        let content = fs::read(node.path("holes")).unwrap();
+        for format in ["gnu", "posix --sparse-version=0.0", "posix --sparse-version=0.1", "posix"] {
+            let arguments = format!("-c --sparse --format={format} holes after");
+            let layer = Command::new("tar")
+                .args(arguments.split(' '))
+                .current_dir(node.path(""))
+                .output()
+                .unwrap()
+                .stdout;
+            assert!((1..1 << 20).contains(&layer.len()), "tar has found the holes");
+            let mut image = TestImage::new([]);
+            image.config["rootfs"]["diff_ids"] = serde_json::json!([Digest::of(&layer)]);
+            image.layers.push(layer);
+            let root = node.run(&store, "a", &image).await;
+            assert_eq!(
+                (names(&root).join(" "), fs::read(root.join("after")).unwrap()),
+                ("after holes".into(), b"after".to_vec())
+            );
+            assert!(fs::read(root.join("holes")).unwrap() == content, "{format}");
+            assert!(fs::metadata(root.join("holes")).unwrap().blocks() * 512 < 1 << 20, "{format}");
+            store.remove_rootfs("a").await.unwrap();
+        }
     }
 }
 
@@ -182,7 +222,14 @@ async fn a_bad_layer_is_explained_and_leaves_nothing() {
         (Tar::new().symlink("a", "a").file("a/b", "").bytes(), "too many levels of symbolic links"),
         (Tar::new().file("a", "").file("a/b", "").bytes(), "\"a/b\": \"a\" is not a directory"),
         (Tar::new().file("a/.wh...", "").bytes(), "whiteout has no valid name"),
-        (Tar::new().entry(EntryType::GNUSparse, "a", b"", |_| {}).bytes(), "sparse files are not supported"),
+        (
+            Tar::new()
+                .pax(&[("GNU.sparse.numblocks", b"1"), ("GNU.sparse.map", b"0,9")])
+                .file("a", "a")
+                .bytes(),
+            "does not match its data",
+        ),
+        ([vec![0; 512], whole.clone()].concat(), "an empty block is followed by more data"),
         (whole[..1000].to_vec(), "unexpected EOF"),
         (vec![b'x'; 512], "wrong checksum"),
         (whole, "wrong diff ID"),

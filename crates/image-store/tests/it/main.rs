@@ -1,10 +1,13 @@
-//! Tests of the store through its API, with real mounts and Debian's `docker-registry`. They need root.
+//! Tests of the store through its API, with real mounts and Debian's `docker-registry` and containerd. They
+//! need root.
 
 mod crashes;
+mod differential;
 mod faults;
 mod format;
 mod import;
 mod layers;
+mod protocol;
 mod pull;
 mod rootfs;
 mod support;

@@ -14,7 +14,7 @@ use crate::support::images::{DOCKER_MANIFEST, OCI_MANIFEST, Tar, TestImage, desc
 use crate::support::registry::Registry;
 use crate::support::{Node, assert_fails, mount};
 
-fn password(password: &str) -> Option<AuthConfig> {
+pub fn password(password: &str) -> Option<AuthConfig> {
     Some(AuthConfig { username: "user".into(), password: password.into(), ..AuthConfig::default() })
 }
 
@@ -197,9 +197,10 @@ async fn mirrors_are_tried_in_order_and_redirects_get_no_credentials() {
 
     // The target of a redirect asks for the credentials itself, and a server redirects for ever.
     let asking = Server::start(|_| Message::status(401).with("www-authenticate", "Basic realm=\"test\""));
-    for (location, words) in
-        [(format!("http://{}/", asking.address), "401"), ("/again".to_owned(), "more than 10 times")]
-    {
+    for (location, words) in [
+        (format!("http://{}/", asking.address), "no basic auth credentials"),
+        ("/again".to_owned(), "more than 10 times"),
+    ] {
         let server = Server::start(move |_| Message::status(302).with("location", &location));
         node.write_hosts(&server.address, "");
         assert_fails(store.pull(&format!("{}/app:1", server.address), password("s3cret")).await, words);

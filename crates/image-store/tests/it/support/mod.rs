@@ -1,7 +1,9 @@
 //! A store in a temporary directory, images to put into it, and servers on loopback.
 
+pub mod containerd;
 pub mod http;
 pub mod images;
+pub mod mock_registry;
 pub mod registry;
 
 use std::fs;
