@@ -6,7 +6,7 @@
 //! round-trips, and a selector's text parses to an equal selector.
 //!
 //! Targets use no network, and no files except for the store of [`targets::request`] and the temporary
-//! directory that an image layer is unpacked into.
+//! directory for an image layer or archive.
 
 pub mod hostile_inputs;
 pub mod targets;

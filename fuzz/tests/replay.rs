@@ -80,5 +80,5 @@ macro_rules! replay {
 
 replay! {
     protobuf json yaml selectors patch apply fields_v1 tokens query headers scalars rules kubelet spdy request cel
-    json_path database etcd_calls deltas image_layer image_manifest
+    json_path database etcd_calls deltas image_layer image_manifest image_archive
 }

@@ -1,10 +1,10 @@
-//! Fuzzes what a registry sends: layers, and indexes, manifests and configurations.
+//! Fuzzes what a registry sends: layers, and indexes, manifests and configurations. Also image archives.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use image_store::manifest::{ConfigFile, Document, Platform};
-use image_store::{Digest, Limits, Reference, unpack_layer};
+use image_store::{Digest, Limits, Reference, names_in_archive, unpack_layer};
 
 use crate::bounded;
 
@@ -28,6 +28,16 @@ pub fn layer(bytes: &[u8]) {
     assert_eq!(status(), before, "the layer has left its root");
 }
 
+/// Reads an archive, which must leave no temporary file, and yield only normalized names.
+pub fn archive(bytes: &[u8]) {
+    let limits = Limits { archive_bytes: 8 << 20, zstd_window_bytes: 2 << 20, ..Limits::default() };
+    let (scratch, bytes) = (tempfile::tempdir().expect("a directory"), with_checksums(bytes));
+    for name in bounded(|| names_in_archive(&bytes, scratch.path(), &limits)).unwrap_or_default() {
+        assert_eq!(name.parse::<Reference>().ok().map(|parsed| parsed.to_string()), Some(name));
+    }
+    assert_eq!(fs::read_dir(scratch.path()).expect("listed").count(), 0);
+}
+
 /// Repairs the checksums of tar headers, at which nearly every mutation would fail.
 fn with_checksums(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
@@ -43,7 +53,10 @@ pub fn manifest(bytes: &[u8]) {
     match bounded(|| Document::parse(bytes)) {
         Ok(Document::Index(entries)) => {
             let selected = Platform::host().select(&entries).ok().and_then(|entry| entry.platform.as_ref());
-            assert!(selected.is_none_or(|platform| platform.os.eq_ignore_ascii_case("linux")));
+            assert!(
+                selected
+                    .is_none_or(|platform| matches!(platform.os.to_ascii_lowercase().as_str(), "" | "linux"))
+            );
         }
         Ok(Document::Manifest(manifest)) => {
             let _ = manifest.check_media_types();

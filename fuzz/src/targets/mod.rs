@@ -51,6 +51,7 @@ pub const ALL: &[Target] = &[
     Target { name: "deltas", run: deltas::run },
     Target { name: "image_layer", run: images::layer },
     Target { name: "image_manifest", run: images::manifest },
+    Target { name: "image_archive", run: images::archive },
 ];
 
 /// A kind as an object names it.
