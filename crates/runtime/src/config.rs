@@ -22,6 +22,8 @@ pub struct Config {
     pub handlers: BTreeMap<String, PathBuf>,
     pub systemd_cgroup: bool,
     pub network: network::Config,
+    /// Where CNI plugins find the pods' network namespaces: [`crate::NETNS_DIR`].
+    pub netns_dir: PathBuf,
     /// Directories of CDI specs. A later one overrides an earlier one.
     pub cdi_dirs: Vec<PathBuf>,
     pub monitor: MonitorCommand,

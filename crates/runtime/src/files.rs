@@ -80,7 +80,7 @@ fn open_in_root(root: &Path, path: &Path) -> io::Result<OwnedFd> {
     }
 }
 
-fn fd_path(fd: &impl std::os::fd::AsFd) -> PathBuf {
+pub fn fd_path(fd: &impl std::os::fd::AsFd) -> PathBuf {
     format!("/proc/self/fd/{}", fd.as_fd().as_raw_fd()).into()
 }
 
@@ -89,10 +89,17 @@ pub fn resolve_in_root(root: &Path, path: &Path) -> io::Result<PathBuf> {
     fs::read_link(fd_path(&open_in_root(root, path)?))
 }
 
+/// The target of the link `path` in `root`. Fails if it is no link.
+pub fn read_link_in_root(root: &Path, path: &Path) -> io::Result<PathBuf> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+    let parent = open_in_root(root, &Path::new("/").join(parent))?;
+    fs::read_link(fd_path(&parent).join(name))
+}
+
 /// Reads a text file of an image. A missing one is empty.
-pub fn read_in_root(root: &Path, path: &str) -> Result<String> {
-    let doing = format!("reading {path} of the image");
-    let Some(fd) = optional(open_in_root(root, Path::new(path))).context(&doing)? else {
+pub fn read_in_root(root: &Path, path: impl AsRef<Path>) -> Result<String> {
+    let doing = format!("reading {} of the image", path.as_ref().display());
+    let Some(fd) = optional(open_in_root(root, path.as_ref())).context(&doing)? else {
         return Ok(String::new());
     };
     // Opening a FIFO or a device could block, or have effects.

@@ -13,6 +13,7 @@
 
 mod config;
 mod container;
+mod dev_null;
 mod error;
 mod files;
 mod handler;
@@ -37,6 +38,7 @@ use apimachinery::clock::{Clock as _, Entropy as _};
 pub use config::{Config, MonitorCommand};
 pub use error::Error;
 pub use runtime::{Runtime, teardown};
+pub use sandbox::netns::{NETNS_DIR, share_netns_dir};
 
 /// In the `Version` response, and so in container IDs: `corten://…`.
 pub const NAME: &str = "corten";

@@ -21,7 +21,7 @@ use crate::monitor::client::{self, Connection};
 use crate::monitor::protocol::{Hello, Reply};
 use crate::network::Network;
 use crate::records::{self, Exit, Layout, Start};
-use crate::sandbox::Sandbox;
+use crate::sandbox::{Sandbox, netns};
 use crate::task::Task;
 use crate::{Config, files, lock};
 
@@ -103,6 +103,7 @@ impl Node {
     pub async fn recover(config: Config, layout: Layout, shutdown: CancellationToken) -> Result<Arc<Node>> {
         let cgroups = Cgroups::discover()?;
         let host = Host::detect(&cgroups)?;
+        crate::dev_null::repair(&host);
         let images = image_store::Store::open(config.images.clone()).await?;
         let node = Arc::new_cyclic(|this| Node {
             this: this.clone(),
@@ -165,6 +166,7 @@ impl Node {
         for (id, dir) in [entries(&root.join("sandboxes"))?, entries(&state.join("sandboxes"))?].concat() {
             if self.sandboxes.get(&id).is_err() {
                 let detached = self.network.detach(&id, None).await.context("detaching a sandbox");
+                netns::unpin(&netns::path(&self.config.netns_dir, &id));
                 warn(detached.and_then(|()| files::remove_with_mounts(&dir)));
             }
         }

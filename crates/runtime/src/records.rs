@@ -11,6 +11,7 @@
 //! STATE/bundles/ID/config.json    the OCI spec, until the container has exited
 //!                  mounts/        ID-mapped volumes
 //! STATE/oci/BOOT_ID/PROGRAM/      the state of runc or crun, whose PIDs mean nothing after a reboot
+//! NETNS_DIR/corten-ID             a sandbox's network namespace, pinned a second time
 //! ```
 //!
 //! Nothing is synced while a pod starts: after a power cut the pod is gone anyway. A container's files are

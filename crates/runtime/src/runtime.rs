@@ -39,6 +39,11 @@ impl Runtime {
     /// Recovers the state, also after a reboot, and binds the socket. [`Runtime::client`] works from here on.
     pub async fn build(config: Config) -> Result<Runtime> {
         let (node, guard) = open(config).await?;
+        if node.host.has_apparmor {
+            node.spawn(linux::run_blocking(|| {
+                crate::spec::apparmor::update_default().unwrap_or_else(|error| tracing::warn!("{error}"));
+            }));
+        }
         let socket = &node.config.socket;
         if let Some(dir) = socket.parent().filter(|dir| !dir.exists()) {
             files::create_dir(dir, 0o711)?;

@@ -105,6 +105,7 @@ impl Task {
         let request = Request::Launch(Box::new(Launch { tty, stdin, container: Some(options), ..launch }));
         self.state.send_modify(|state| state.is_launched = true);
         let reply = timeout(START_TIMEOUT, Connection::open(&node.layout, &request)).await;
+        crate::dev_null::repair(&node.host);
         let error = match reply.context("starting the container").flatten() {
             Ok((_, Reply::Started { start, .. })) => {
                 node.task_started(&self.id, start);

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::{Sink, SinkExt as _, Stream, StreamExt as _};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -230,6 +230,40 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Sink<Message> for Socket<C> {
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         ready!(self.inner.poll_flush_unpin(context))?;
         Pin::new(self.inner.get_mut()).poll_shutdown(context).map_err(Error::Io)
+    }
+}
+
+/// Shows a client that the server is alive while its input is held up, and with it its pings.
+pub struct KeepAlive {
+    next_pong: Instant,
+}
+
+impl Default for KeepAlive {
+    fn default() -> KeepAlive {
+        KeepAlive { next_pong: Instant::now() + UNSOLICITED_PONG_INTERVAL }
+    }
+}
+
+impl KeepAlive {
+    /// Waits for `delivery`, and meanwhile calls `send_pong` at intervals.
+    pub async fn during<T, F: Future>(
+        &mut self,
+        delivery: impl Future<Output = T>,
+        send_pong: impl Fn() -> F,
+    ) -> T {
+        let mut delivery = pin!(delivery);
+        loop {
+            let pong = async {
+                sleep_until(self.next_pong).await;
+                self.next_pong = Instant::now() + UNSOLICITED_PONG_INTERVAL;
+                send_pong().await;
+            };
+            tokio::select! {
+                biased;
+                delivered = &mut delivery => return delivered,
+                () = pong => {}
+            }
+        }
     }
 }
 

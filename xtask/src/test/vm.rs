@@ -54,7 +54,7 @@ const STEPS: &[Step] = &[
     ("rt-cgroupfs", "the same with the cgroupfs driver", builtin_runtime::with_cgroupfs_driver),
     (
         "rt-confine",
-        "the built-in runtime enforces AppArmor and user namespaces",
+        "the built-in runtime enforces AppArmor and user namespaces, and signals pass",
         builtin_runtime::confinement,
     ),
     ("rt-pulls", "after a power cut during a pull, an image is absent or whole", pulls::power_cuts),

@@ -77,6 +77,7 @@ fn config(flags: &Flags) -> Result<runtime::Config> {
             bin_dirs: flags.cni_bin_dir.iter().map(absolute).collect::<Result<_>>()?,
             state_dir: root.join("network"),
         },
+        netns_dir: runtime::NETNS_DIR.into(),
         cdi_dirs: builtin::CDI_DIRECTORIES.map(PathBuf::from).into(),
         monitor: builtin::monitor_command(),
         handlers,
@@ -100,6 +101,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         }
         let (socket, shutdown) = (config.socket.clone(), CancellationToken::new());
         tokio::spawn(cancel_on_signal(shutdown.clone()));
+        runtime::share_netns_dir().context("preparing the directory of network namespaces")?;
         let runtime = runtime::Runtime::build(config).await?;
         tracing::info!("serving the CRI on unix://{}", socket.display());
         notify::ready();

@@ -29,8 +29,7 @@ const UNUSED_PLUGINS: [&str; 10] = [
 pub struct Config {
     /// The directory for images and container file systems.
     pub root: PathBuf,
-    /// The directory for runtime state: PID file, mounts and network namespaces. It may or may not survive a
-    /// reboot.
+    /// The directory for runtime state: PID file and mounts. It may or may not survive a reboot.
     pub state: PathBuf,
     /// The socket of containerd and of the CRI.
     pub socket: PathBuf,
@@ -190,7 +189,6 @@ impl Config {
         set(&cri, "enable_unprivileged_ports", true.into());
         set(&cri, "enable_unprivileged_icmp", true.into());
         set(&cri, "disable_tcp_service", true.into());
-        set(&cri, "netns_mounts_under_state_dir", true.into());
         set(&cri, "stream_server_address", "127.0.0.1".into());
         set(&cri, "stream_server_port", "0".into());
         set(&cri, "stream_idle_timeout", self.stream_idle_timeout.as_str().into());

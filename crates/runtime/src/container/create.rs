@@ -14,6 +14,7 @@ use crate::files;
 use crate::node::Node;
 use crate::records::{self, ContainerRecord};
 use crate::sandbox::{self, Sandbox};
+use crate::spec::view::View;
 use crate::spec::{self, IdMappings, PidNamespace, signal};
 use crate::task::Task;
 
@@ -152,23 +153,29 @@ impl Draft {
         let security = spec::security_context(config);
         let (passwd, groups) =
             (files::read_in_root(rootfs, "/etc/passwd")?, files::read_in_root(rootfs, "/etc/group")?);
-        let user = spec::user::resolve(&security, &image.config.user, &passwd, &groups)?;
+        let mut user = spec::user::resolve(&security, &image.config.user, &passwd, &groups)?;
         let stop_signal = signal::stop_signal(config.stop_signal(), &image.config.stop_signal)?;
         files::create_dir(&task.record_dir, 0o700)?;
         sandbox.create_private_dir(&task.bundle)?;
+        let (pod, cdi) = (sandbox.pod(), spec::cdi::resolve(config, &node.config.cdi_dirs, &user)?);
+        let binds = volumes::prepare(&self, security.readonly_rootfs)?;
+        let mounts = spec::mounts::arrange(binds, cdi.mounts.clone(), security.privileged, pod.binds_sys());
+        let view = View::new(rootfs, mounts)?;
+        // Unlike the IDs, runc takes it from the file that the process sees, which may be a volume.
+        user.home = view.read("/etc/passwd").and_then(|passwd| spec::user::home(&passwd, user.uid));
         task.write_spec(&spec::build(spec::Input {
             config,
             image: &image.config,
             host: &node.host,
-            pod: &sandbox.pod(),
+            pod: &pod,
             rootfs,
             cgroup: &task.cgroup,
             pid_namespace: self.pid_namespace.clone(),
-            mounts: volumes::prepare(&self, security.readonly_rootfs)?,
+            mounts: view.mounts,
             devices: spec::devices::find(&config.devices, security.privileged)?,
             seccomp: spec::seccomp::load(&security)?,
             apparmor: spec::apparmor::prepare(&security, &node.host)?,
-            cdi: spec::cdi::resolve(config, &node.config.cdi_dirs, &user)?,
+            cdi,
             user: user.clone(),
         })?)?;
 

@@ -43,7 +43,9 @@ impl Container {
         launch.command.extend(tty.then(|| "--tty".to_owned()));
         launch.oom_score_adj = process["oomScoreAdj"].as_i64().and_then(|score| score.try_into().ok());
         let request = Request::Launch(Box::new(Launch { tty, stdin, kill_on_disconnect, ..launch }));
-        match Connection::open(&node.layout, &request).await? {
+        let reply = Connection::open(&node.layout, &request).await;
+        crate::dev_null::repair(&node.host);
+        match reply? {
             (_, Reply::Exited { exit, .. }) => {
                 Err(exit.error.unwrap_or_default()).context("failed to exec in container")
             }

@@ -1,5 +1,6 @@
 //! A container, from its creation to its removal.
 
+mod copy;
 mod create;
 pub mod exec;
 mod volumes;

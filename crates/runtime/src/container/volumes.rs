@@ -3,13 +3,14 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
+use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 
 use cri::v1::{self, MountPropagation};
 use linux::mount::{Bind, Propagation};
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
+use nix::sys::statvfs::{FsFlags, statvfs};
 
+use super::copy::copy_tree;
 use super::create::Draft;
 use crate::error::{Context as _, Error, Result};
 use crate::files;
@@ -32,7 +33,10 @@ pub fn prepare(draft: &Draft, read_only_rootfs: bool) -> Result<Vec<Mount>> {
         };
         all.push(Mount::from_cri(mount, source, draft.supports_recursive_read_only)?);
     }
-    let is_free = |all: &[Mount], new: &Mount| all.iter().all(|mount| mount.destination != new.destination);
+    let is_free = |all: &[Mount], new: &Mount| {
+        let destination = mounts::clean(&new.destination);
+        all.iter().all(|mount| mounts::clean(&mount.destination) != destination)
+    };
     for mount in draft.sandbox.shared_mounts(read_only_rootfs) {
         all.extend(is_free(&all, &mount).then_some(mount));
     }
@@ -42,6 +46,17 @@ pub fn prepare(draft: &Draft, read_only_rootfs: bool) -> Result<Vec<Mount>> {
             create_declared(draft, &mount).at("creating the image's volume", &mount.destination)?;
             all.push(mount);
         }
+    }
+    let pod_uid = draft.sandbox.record.config.metadata.as_ref().map_or("", |metadata| &metadata.uid);
+    for mount in &mut all {
+        let mut flags = statvfs(&mount.source).at("reading the mount flags of", &mount.source)?.flags();
+        // With containerd, a ConfigMap's script also runs if the kubelet's directory is on a `noexec` disk.
+        if mount.options.iter().all(|option| option != "rw")
+            && mount.source.iter().any(|name| name == pod_uid)
+        {
+            flags.remove(FsFlags::ST_NOEXEC);
+        }
+        mount.keep_flags(flags);
     }
     Ok(all)
 }
@@ -110,36 +125,4 @@ fn create_declared(draft: &Draft, mount: &Mount) -> io::Result<()> {
             lchown(&mount.source, root.0, root.1)
         }
     }
-}
-
-/// Keeps owners, modes and times, and follows no link. Devices, FIFOs and sockets are left out.
-fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    let (mut pending, mut copied) = (vec![(from.to_owned(), to.to_owned())], Vec::new());
-    while let Some((from, to)) = pending.pop() {
-        let metadata = fs::symlink_metadata(&from)?;
-        if metadata.is_dir() {
-            fs::create_dir(&to)?;
-            for entry in fs::read_dir(&from)? {
-                let name = entry?.file_name();
-                pending.push((from.join(&name), to.join(name)));
-            }
-        } else if metadata.is_symlink() {
-            symlink(fs::read_link(&from)?, &to)?;
-        } else if metadata.is_file() {
-            fs::copy(&from, &to)?;
-        } else {
-            continue;
-        }
-        copied.push((to, metadata));
-    }
-    for (path, metadata) in copied {
-        lchown(&path, Some(metadata.uid()), Some(metadata.gid()))?;
-        if !metadata.is_symlink() {
-            fs::set_permissions(&path, metadata.permissions())?;
-        }
-        let time = Timespec { tv_sec: metadata.mtime(), tv_nsec: metadata.mtime_nsec() };
-        let times = Timestamps { last_access: time, last_modification: time };
-        rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
-    }
-    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Runs the OCI runtime, which starts a process and exits. The process then becomes the monitor's child.
 
 use std::ffi::{CString, OsString};
-use std::fs::{self, File};
+use std::fs;
 use std::io::IoSliceMut;
 use std::os::fd::{AsRawFd as _, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStringExt as _;
@@ -14,6 +14,7 @@ use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
 use super::protocol::Launch;
+use crate::dev_null;
 use crate::error::{Context as _, Error, Result};
 use crate::files::SocketPath;
 
@@ -53,7 +54,7 @@ impl Launcher {
         }
         args.extend(["--pid-file".into(), scratch("pid").into()]);
 
-        let null = open_null()?;
+        let null = dev_null::open()?;
         let (mut ours, mut theirs, mut console) = (Streams::default(), Streams::default(), None);
         if launch.tty {
             let socket = SocketPath::new(&scratch("sock")).at("creating", &scratch("sock"))?;
@@ -76,7 +77,7 @@ impl Launcher {
     /// Makes the next call, if there is one, after the last has succeeded.
     pub fn spawn_next(&mut self, launch: &Launch) -> Result<bool> {
         let Some(args) = self.start.take() else { return Ok(false) };
-        let null = open_null()?;
+        let null = dev_null::open()?;
         self.pid = spawn(launch, args, [null.as_raw_fd(); 3]).at("starting", &launch.program)?;
         Ok(true)
     }
@@ -114,10 +115,6 @@ impl Drop for Launcher {
             let _ = fs::remove_file(self.scratch.with_extension(extension));
         }
     }
-}
-
-fn open_null() -> Result<File> {
-    File::options().read(true).write(true).open("/dev/null").context("opening /dev/null")
 }
 
 /// The read end and the write end.

@@ -3,6 +3,7 @@
 
 mod etc;
 pub mod namespaces;
+pub mod netns;
 mod pause;
 
 use std::net::IpAddr;
@@ -168,7 +169,9 @@ impl Sandbox {
         .await?;
         let helper = self.namespaces.create(&node.config.monitor).await?;
         let ips = match self.namespaces.network() {
-            Some(netns) => {
+            Some(namespace) => {
+                let netns = netns::path(&node.config.netns_dir, &self.id);
+                netns::pin(&namespace, &netns)?;
                 let attached = node.network.attach(&self.id, &netns, &self.record.config).await;
                 attached.context(format_args!("failed to setup network for sandbox {:?}", self.id))?
             }
@@ -206,13 +209,18 @@ impl Sandbox {
             self.pause.stop(&node, 0, Duration::ZERO).await?;
             self.pause.delete(&node).await?;
         }
-        if let Some(netns) = self.namespaces.network() {
-            let netns = namespaces::is_pinned(&netns).then_some(netns.as_path());
+        let shared_pin = netns::path(&node.config.netns_dir, &self.id);
+        if let Some(own_pin) = self.namespaces.network() {
+            let netns = [shared_pin.as_path(), &own_pin].into_iter().find(|pin| namespaces::is_pinned(pin));
             let detached = node.network.detach(&self.id, netns).await;
             detached.context(format_args!("failed to destroy network for sandbox {:?}", self.id))?;
         }
         let dir = self.dir.clone();
-        run_blocking(move || files::remove_with_mounts(&dir)).await?;
+        run_blocking(move || {
+            netns::unpin(&shared_pin);
+            files::remove_with_mounts(&dir)
+        })
+        .await?;
         {
             let mut state = lock(&self.state);
             (state.is_stopped, state.ips) = (true, Vec::new());
@@ -270,6 +278,7 @@ impl Sandbox {
             namespaces: self.namespaces.paths(),
             id_mappings: self.namespaces.id_mappings,
             host_network: !self.namespaces.has_network,
+            uses_runc: self.pause.oci.program.ends_with("runc"),
         }
     }
 

@@ -1,6 +1,8 @@
 //! The first process of a PID namespace that containers share. They can look into it through `/proc`, so it
 //! is a container like them: without privileges, in a root that holds only its program.
 
+use std::path::Path;
+
 use cri::v1;
 
 use super::Sandbox;
@@ -75,7 +77,10 @@ impl Sandbox {
             ..Default::default()
         };
         let id = ids.map_or(NOBODY, |ids| NOBODY.min(ids.uids.length.min(ids.gids.length) - 1));
-        let mut spec = spec::build(spec::Input {
+        // It needs neither `/sys` nor terminals.
+        let mut mounts = spec::mounts::arrange(Vec::new(), Vec::new(), false, false);
+        mounts.retain(|mount| ["/proc", "/dev"].map(Path::new).contains(&mount.destination.as_path()));
+        let spec = spec::build(spec::Input {
             config: &config,
             image: &Default::default(),
             host: &node.host,
@@ -84,16 +89,12 @@ impl Sandbox {
             cgroup: &self.pause.cgroup,
             pid_namespace: PidNamespace::Private,
             user: User { uid: id, gid: id, ..User::default() },
-            mounts: Vec::new(),
+            mounts,
             devices: Vec::new(),
             seccomp: Seccomp::Unconfined,
             apparmor: None,
             cdi: Default::default(),
         })?;
-        // It needs neither `/sys` nor terminals.
-        if let Some(mounts) = spec["mounts"].as_array_mut() {
-            mounts.retain(|mount| mount["destination"] == "/proc" || mount["destination"] == "/dev");
-        }
         self.pause.write_spec(&spec)
     }
 }

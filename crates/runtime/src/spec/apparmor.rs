@@ -7,8 +7,8 @@ use cri::v1::{self, security_profile::ProfileType};
 use crate::error::{Context as _, Error, Result};
 use crate::host::Host;
 
-/// A changed profile needs a new name, because one that is loaded is not loaded again.
 const DEFAULT_PROFILE: &str = "corten-default";
+const LOADING: &str = "loading the default AppArmor profile with apparmor_parser";
 const LOADED_PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
 
 /// It includes no file, so it needs only the parser.
@@ -19,9 +19,17 @@ const RULES: &str = "
   umount,
   deny mount,
 
+  # A process can have other profiles stacked on this one. Where AppArmor has a profile for crun, one with
+  # no_new_privs is NAME//&crun. From Linux 6.17, one that exec has started can be NAME//&unconfined.
   signal (send, receive) peer=NAME,
+  signal (send, receive) peer=NAME//&**,
   signal (receive) peer={unconfined,runc,crun},
-  ptrace (trace, tracedby, read, readby) peer=NAME,
+  ptrace (trace, read) peer=NAME,
+  ptrace (trace, read) peer=NAME//&**,
+
+  # As in AppArmor's abstractions/base. The other side's profile still decides.
+  signal (send, receive) set=(exists),
+  ptrace (tracedby, readby),
 
   # In /proc, only the directories of processes and /proc/sys/kernel/shm* can be written.
   deny /proc/* w,
@@ -38,14 +46,23 @@ const RULES: &str = "
 /// The profile that a container runs under. The default one is loaded at its first use.
 pub fn prepare(security: &v1::LinuxContainerSecurityContext, host: &Host) -> Result<Option<String>> {
     let Some(name) = choose(security, host.has_apparmor)? else { return Ok(None) };
-    let loaded = std::fs::read_to_string(LOADED_PROFILES).at("reading", Path::new(LOADED_PROFILES))?;
-    if !loaded.lines().any(|line| line.rsplit_once(" (").is_some_and(|(loaded, _)| loaded == name)) {
+    if !is_loaded(&name)? {
         if name != DEFAULT_PROFILE {
             return Err(Error::invalid(format!("apparmor profile not found {name}")));
         }
-        load_default().context("loading the default AppArmor profile with apparmor_parser")?;
+        load_default().context(LOADING)?;
     }
     Ok(Some(name))
+}
+
+/// Replaces the default profile that another release may have loaded. Running containers get the new rules.
+pub fn update_default() -> Result<()> {
+    if is_loaded(DEFAULT_PROFILE)? { load_default().context(LOADING) } else { Ok(()) }
+}
+
+fn is_loaded(name: &str) -> Result<bool> {
+    let loaded = std::fs::read_to_string(LOADED_PROFILES).at("reading", Path::new(LOADED_PROFILES))?;
+    Ok(loaded.lines().any(|line| line.rsplit_once(" (").is_some_and(|(loaded, _)| loaded == name)))
 }
 
 pub(super) fn choose(

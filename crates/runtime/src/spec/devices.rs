@@ -100,5 +100,8 @@ pub fn merge(mut devices: Vec<Device>, later: Vec<Device>) -> Vec<Device> {
 pub fn cgroup_rules(devices: &[Device], privileged: bool) -> Vec<Value> {
     let allow = |it: &Device| json!({"allow": true, "type": it.kind, "major": it.major, "minor": it.minor, "access": it.access});
     let single = devices.iter().filter(|device| !privileged && device.kind != "p" && device.access != "none");
+    // runc allows `/dev/net/tun` to every container, and VPN pods rely on that. crun does not.
+    let tun = Device { kind: "c".into(), major: 10, minor: 200, access: "rwm".into(), ..Device::default() };
+    let single = single.chain((!privileged).then_some(&tun));
     std::iter::once(json!({"allow": privileged, "access": "rwm"})).chain(single.map(allow)).collect()
 }

@@ -14,6 +14,7 @@ pub mod signal;
 #[cfg(test)]
 mod tests;
 pub mod user;
+pub mod view;
 
 use std::path::{Path, PathBuf};
 
@@ -44,6 +45,14 @@ pub struct Pod {
     pub namespaces: Vec<(&'static str, PathBuf)>,
     pub id_mappings: Option<IdMappings>,
     pub host_network: bool,
+    pub uses_runc: bool,
+}
+
+impl Pod {
+    /// Whether `/sys` is bound: a user namespace that does not own the network namespace cannot mount sysfs.
+    pub fn binds_sys(&self) -> bool {
+        self.host_network && self.id_mappings.is_some()
+    }
 }
 
 /// The one range of users, and of groups, in a pod's user namespace. Both start at 0.
@@ -91,7 +100,7 @@ pub struct Input<'a> {
     pub cgroup: &'a CgroupName,
     pub pid_namespace: PidNamespace,
     pub user: User,
-    /// The bind mounts.
+    /// All mounts, also the default ones and those of `cdi`: see [`mounts::arrange`].
     pub mounts: Vec<Mount>,
     pub devices: Vec<Device>,
     pub seccomp: Seccomp,
@@ -138,26 +147,27 @@ pub fn build(input: Input<'_>) -> Result<Value> {
         linux["maskedPaths"] = json!(security.masked_paths);
         linux["readonlyPaths"] = json!(security.readonly_paths);
     }
-    match input.seccomp {
-        Seccomp::Unconfined => {}
-        Seccomp::Default => linux["seccomp"] = seccomp::default_profile(&capabilities.bounding),
-        Seccomp::Profile(profile) => linux["seccomp"] = profile,
+    let profile = match input.seccomp {
+        Seccomp::Unconfined => None,
+        Seccomp::Default => Some(seccomp::default_profile(&capabilities.bounding)),
+        Seccomp::Profile(profile) => Some(profile),
+    };
+    if let Some(profile) = profile {
+        linux["seccomp"] = if pod.uses_runc { profile } else { seccomp::with_enosys_for_new_calls(profile) };
     }
     if let Some(IdMappings { uids, gids }) = pod.id_mappings {
         let mapping =
             |range: v1::IdMapping| json!([{"containerID": 0, "hostID": range.host_id, "size": range.length}]);
         (linux["uidMappings"], linux["gidMappings"]) = (mapping(uids), mapping(gids));
     }
-    let binds_sys = pod.host_network && pod.id_mappings.is_some();
-    let mounts = mounts::arrange(input.mounts, input.cdi.mounts, security.privileged, binds_sys);
-    if let Some(propagation) = mounts::rootfs_propagation(&mounts) {
+    if let Some(propagation) = mounts::rootfs_propagation(&input.mounts) {
         linux["rootfsPropagation"] = propagation.into();
     }
 
     let mut spec = json!({
         "ociVersion": "1.0.2",
         "root": {"path": input.rootfs, "readonly": security.readonly_rootfs},
-        "mounts": mounts,
+        "mounts": input.mounts,
         "hooks": input.cdi.hooks,
         "annotations": annotations(config, pod),
     });
@@ -186,12 +196,15 @@ fn environment(
     let mut all = vec![DEFAULT_PATH.to_owned()];
     all.extend(config.tty.then(|| TERMINAL_TYPE.to_owned()));
     all.push(format!("HOSTNAME={hostname}"));
-    all.extend(image.env.iter().cloned());
+    // A name alone unsets only the variables above.
+    let defaults = all.clone();
+    let is_default = |name: &str| defaults.iter().any(|entry| entry.split('=').next() == Some(name));
+    all.extend(image.env.iter().filter(|entry| entry.contains('=') || is_default(entry)).cloned());
     all.extend(
         config.envs.iter().map(|pair| format!("{}={}", pair.key, String::from_utf8_lossy(&pair.value))),
     );
     all.extend(cdi.iter().cloned());
-    // The last value of a variable takes the place of the first. A name alone unsets it.
+    // The last value of a variable takes the place of the first.
     let (mut positions, mut merged) = (std::collections::BTreeMap::new(), Vec::new());
     for entry in &all {
         let position = *positions.entry(entry.split('=').next()).or_insert(merged.len());
@@ -200,6 +213,7 @@ fn environment(
     }
     let mut merged: Vec<String> = merged.into_iter().filter(|entry| entry.contains('=')).cloned().collect();
     // runc does this itself, but crun not for a user that the image lacks.
+    merged.retain(|entry| entry != "HOME=");
     if !merged.iter().any(|entry| entry.starts_with("HOME=")) {
         merged.push(format!("HOME={}", user.home.as_deref().unwrap_or("/")));
     }

@@ -1,8 +1,9 @@
 //! The mounts of a container.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use cri::v1::{self, MountPropagation};
+use nix::sys::statvfs::FsFlags;
 use serde::Serialize;
 
 use crate::error::{Error, Result};
@@ -35,6 +36,21 @@ impl Mount {
         )
     }
 
+    pub fn is_bind(&self) -> bool {
+        self.options.iter().any(|option| option == "bind" || option == "rbind")
+    }
+
+    /// Adds the restrictions of the source's mount. crun, and runc from 1.2, clear those that are not named.
+    pub fn keep_flags(&mut self, flags: FsFlags) {
+        if flags.contains(FsFlags::ST_RDONLY) {
+            self.options.iter_mut().filter(|option| *option == "rw").for_each(|option| *option = "ro".into());
+        }
+        let names =
+            [(FsFlags::ST_NOSUID, "nosuid"), (FsFlags::ST_NODEV, "nodev"), (FsFlags::ST_NOEXEC, "noexec")];
+        let kept = names.into_iter().filter(|(flag, _)| flags.contains(*flag));
+        self.options.extend(kept.map(|(_, name)| name.to_owned()));
+    }
+
     /// A mount that the CRI asks for, from `source`.
     pub fn from_cri(mount: &v1::Mount, source: PathBuf, supports_recursive_read_only: bool) -> Result<Mount> {
         let path = &mount.container_path;
@@ -63,10 +79,28 @@ impl Mount {
     }
 }
 
+/// An absolute path without `.` and `..`, as Go's `filepath.Clean` makes it.
+pub fn clean(path: &Path) -> PathBuf {
+    let mut cleaned = PathBuf::from("/");
+    for component in path.components() {
+        match component {
+            Component::ParentDir => _ = cleaned.pop(),
+            Component::Normal(name) => cleaned.push(name),
+            _ => {}
+        }
+    }
+    cleaned
+}
+
+/// The mount that has `path`, which has no links.
+pub fn holder<'a>(path: &Path, table: &'a [linux::mount::Mount]) -> Option<&'a linux::mount::Mount> {
+    let holders = table.iter().filter(|holder| path.starts_with(&holder.target));
+    holders.max_by_key(|holder| holder.target.components().count())
+}
+
 /// Fails unless mounts can propagate as `mount` asks. `source` has no links.
 pub fn check_propagation(mount: &v1::Mount, source: &Path, table: &[linux::mount::Mount]) -> Result<()> {
-    let holders = table.iter().filter(|holder| source.starts_with(&holder.target));
-    let holder = holders.max_by_key(|holder| holder.target.components().count());
+    let holder = holder(source, table);
     let is_slave =
         |holder: &linux::mount::Mount| holder.propagation.iter().any(|it| it.starts_with("master:"));
     let needed = match mount.propagation() {
@@ -80,14 +114,13 @@ pub fn check_propagation(mount: &v1::Mount, source: &Path, table: &[linux::mount
     Err(Error::failed(format!("path {source:?} is mounted on {target:?} but it is not a {needed} mount")))
 }
 
-/// The default mounts that nothing replaces, then the others, parents first. `binds_sys` is for a user
-/// namespace that does not own the network namespace, and so cannot mount sysfs.
+/// The default mounts that nothing replaces, then the others, parents first.
 pub fn arrange(mut mounts: Vec<Mount>, cdi: Vec<Mount>, privileged: bool, binds_sys: bool) -> Vec<Mount> {
     for mount in cdi {
         mounts.retain(|other| other.destination != mount.destination);
         mounts.push(mount);
     }
-    mounts.sort_by_key(|mount| mount.destination.components().count());
+    mounts.sort_by_key(|mount| clean(&mount.destination).components().count());
     let access = if privileged { "rw" } else { "ro" };
     let sys = match binds_sys {
         true => Mount::new("/sys", "bind", "/sys", "rbind,rro,nosuid,nodev,noexec"),
@@ -101,7 +134,7 @@ pub fn arrange(mut mounts: Vec<Mount>, cdi: Vec<Mount>, privileged: bool, binds_
         sys,
         Mount::new("/sys/fs/cgroup", "cgroup", "cgroup", &format!("nosuid,noexec,nodev,relatime,{access}")),
     ];
-    let is_mounted = |path: &Path| mounts.iter().any(|mount| mount.destination == path);
+    let is_mounted = |path: &Path| mounts.iter().any(|mount| clean(&mount.destination) == path);
     let replaces_dev = is_mounted(Path::new("/dev"));
     all.retain(|mount| {
         !(is_mounted(&mount.destination) || replaces_dev && mount.destination.starts_with("/dev"))

@@ -1,5 +1,6 @@
 //! Seccomp profiles. The default one allows the same system calls as containerd's.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use cri::v1::{self, security_profile::ProfileType};
@@ -83,6 +84,23 @@ const BY_CAPABILITY: [(&str, &str); 14] = [
     ("CAP_SYS_TTY_CONFIG", "vhangup"),
 ];
 
+/// With the lists above, the system calls that are older than those of [`RECENT`].
+const NEVER: &str = "\
+    _sysctl add_key afs_syscall bdflush break create_module ftime get_kernel_syms getpmsg gtty idle \
+    kexec_file_load kexec_load keyctl lock migrate_pages move_pages mpx nfsservctl nice oldfstat oldlstat \
+    oldolduname oldstat olduname pciconfig_iobase pciconfig_read pciconfig_write personality pivot_root prof \
+    profil putpmsg query_module readdir request_key security sgetmask sigaction signal sigpending sigsuspend \
+    socket ssetmask stty swapoff swapon sysfs tuxcall ulimit uselib userfaultfd ustat vm86 vm86old vserver";
+/// From Linux 4.4 on, in the order of their numbers.
+const RECENT: &str = "\
+    mlock2 copy_file_range preadv2 pwritev2 pkey_mprotect pkey_alloc pkey_free statx io_pgetevents rseq \
+    uretprobe pidfd_send_signal io_uring_setup io_uring_enter io_uring_register open_tree move_mount fsopen \
+    fsconfig fsmount fspick pidfd_open clone3 close_range openat2 pidfd_getfd faccessat2 process_madvise \
+    epoll_pwait2 mount_setattr quotactl_fd landlock_create_ruleset landlock_add_rule landlock_restrict_self \
+    memfd_secret process_mrelease futex_waitv set_mempolicy_home_node cachestat fchmodat2 map_shadow_stack \
+    futex_wake futex_wait futex_requeue statmount listmount lsm_get_self_attr lsm_set_self_attr \
+    lsm_list_modules mseal setxattrat getxattrat listxattrat removexattrat";
+
 /// Linux, 32-bit Linux, both with the version number of 2.6, and the query.
 const PERSONALITIES: [i64; 5] = [0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 const NEW_NAMESPACES: i32 = libc::CLONE_NEWNS
@@ -141,8 +159,15 @@ pub fn load(security: &v1::LinuxContainerSecurityContext) -> Result<Seccomp> {
 pub fn default_profile(capabilities: &capabilities::Set) -> Value {
     let granted = BY_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(*capability));
     let lists = [ALWAYS, ARCHITECTURES.1].into_iter().chain(granted.map(|(_, names)| *names));
-    let names: std::collections::BTreeSet<&str> = lists.flat_map(|names| names.split(' ')).collect();
+    let names: BTreeSet<&str> = lists.flat_map(|names| names.split(' ')).collect();
     let mut rules = vec![json!({"names": names, "action": "SCMP_ACT_ALLOW"})];
+    rules.extend(conditional_rules(capabilities.contains("CAP_SYS_ADMIN")));
+    let architectures: Vec<&str> = ARCHITECTURES.0.split(' ').collect();
+    json!({"defaultAction": "SCMP_ACT_ERRNO", "architectures": architectures, "syscalls": rules})
+}
+
+fn conditional_rules(is_admin: bool) -> Vec<Value> {
+    let mut rules = Vec::new();
     let mut allow_if = |name: &str, operator: &str, value: i64| {
         let condition = json!({"index": 0, "op": operator, "value": value, "valueTwo": 0});
         rules.push(json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": [condition]}));
@@ -154,11 +179,63 @@ pub fn default_profile(capabilities: &capabilities::Set) -> Value {
     for personality in PERSONALITIES {
         allow_if("personality", "SCMP_CMP_EQ", personality);
     }
-    if !capabilities.contains("CAP_SYS_ADMIN") {
+    if !is_admin {
         allow_if("clone", "SCMP_CMP_MASKED_EQ", NEW_NAMESPACES.into());
         // A filter cannot read its flags. On ENOSYS the C library falls back to `clone`.
         rules.push(json!({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": libc::ENOSYS}));
     }
-    let architectures: Vec<&str> = ARCHITECTURES.0.split(' ').collect();
-    json!({"defaultAction": "SCMP_ACT_ERRNO", "architectures": architectures, "syscalls": rules})
+    rules
+}
+
+/// Makes a system call that is newer than all in the profile fail with ENOSYS, as runc does by itself. A C
+/// library falls back to an older call only on that error. Nothing more is allowed than before.
+///
+/// A profile can name only known calls, so ENOSYS becomes the default, and the older calls get a rule.
+pub fn with_enosys_for_new_calls(mut profile: Value) -> Value {
+    let errno = profile["defaultErrnoRet"].as_i64().unwrap_or(libc::EPERM.into());
+    if profile["defaultAction"] != "SCMP_ACT_ERRNO" || errno == i64::from(libc::ENOSYS) {
+        return profile;
+    }
+    let mut rules = profile["syscalls"].as_array().cloned().unwrap_or_default();
+    let named: BTreeSet<&str> = rules
+        .iter()
+        .filter_map(|rule| rule["names"].as_array())
+        .flatten()
+        .filter_map(Value::as_str)
+        .collect();
+    let newer: BTreeSet<&str> = RECENT.rsplit(' ').take_while(|name| !named.contains(name)).collect();
+    let lists =
+        [ALWAYS, ARCHITECTURES.1, NEVER, RECENT].into_iter().chain(BY_CAPABILITY.map(|(_, names)| names));
+    let known = lists.flat_map(|names| names.split(' '));
+    let denied: BTreeSet<&str> =
+        known.filter(|name| !named.contains(name) && !newer.contains(name)).collect();
+    let mut denials = vec![json!({"names": denied, "action": "SCMP_ACT_ERRNO", "errnoRet": errno})];
+    for (name, mask, value) in usual_denials(&rules) {
+        let condition = json!({"index": 0, "op": "SCMP_CMP_MASKED_EQ", "value": mask, "valueTwo": value});
+        denials.push(
+            json!({"names": [name], "action": "SCMP_ACT_ERRNO", "errnoRet": errno, "args": [condition]}),
+        );
+    }
+    rules.extend(denials);
+    (profile["defaultErrnoRet"], profile["syscalls"]) = (libc::ENOSYS.into(), rules.into());
+    profile
+}
+
+/// For the calls whose first argument a profile restricts as the default one does: the masks and values of
+/// what programs try in vain. They then get the profile's error, not ENOSYS.
+fn usual_denials(rules: &[Value]) -> Vec<(&'static str, u64, u64)> {
+    let rules_for = |rules: &[Value], name: &str| -> Vec<Value> {
+        let names_it =
+            |rule: &&Value| rule["names"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
+        rules.iter().filter(names_it).cloned().collect()
+    };
+    let default = conditional_rules(false);
+    let flags = (0..32).map(|bit| 1 << bit).filter(|flag| NEW_NAMESPACES as u64 & flag != 0);
+    let mut all: Vec<_> = flags.map(|flag| ("clone", flag, flag)).collect();
+    all.extend([libc::AF_ALG, libc::AF_VSOCK].map(|family| ("socket", u64::MAX, family as u64)));
+    // The highest bit tells it from the query.
+    let no_randomization = libc::ADDR_NO_RANDOMIZE as u64;
+    all.push(("personality", no_randomization | 1 << 31, no_randomization));
+    all.retain(|(name, ..)| rules_for(rules, name) == rules_for(&default, name));
+    all
 }

@@ -45,6 +45,7 @@ fn spec_of(security: v1::LinuxContainerSecurityContext, change: impl FnOnce(&mut
         cdi: cdi::Edits::default(),
     };
     change(&mut input);
+    input.mounts = mounts::arrange(input.mounts, Vec::new(), security_context(&config).privileged, false);
     build(input).unwrap()
 }
 
@@ -59,7 +60,8 @@ fn privilege_lifts_the_restrictions() {
     let plain = spec_of(security.clone(), |_| {});
     assert_eq!(column(&plain["linux"]["namespaces"], "type"), strings("mount network pid cgroup"));
     assert_eq!(plain["linux"]["maskedPaths"], json!(["/proc/kcore"]));
-    assert_eq!(plain["linux"]["resources"]["devices"], json!([{"allow": false, "access": "rwm"}]));
+    let tun = json!({"allow": true, "type": "c", "major": 10, "minor": 200, "access": "rwm"});
+    assert_eq!(plain["linux"]["resources"]["devices"], json!([{"allow": false, "access": "rwm"}, tun]));
     assert_eq!(plain["mounts"][4]["options"], json!(["nosuid", "noexec", "nodev", "ro"]));
     assert_eq!([&plain["process"]["cwd"], &plain["process"]["oomScoreAdj"]], [&json!("/app"), &json!(0)]);
 
@@ -105,7 +107,7 @@ fn the_command_and_the_environment_build_on_the_image() {
     let image = ImageConfig {
         entrypoint: strings("entry"),
         cmd: strings("cmd"),
-        env: strings("PATH=/image A=1 B=1"),
+        env: strings("PATH=/image A=1 B=1 B"),
         ..Default::default()
     };
     for (command, args, expected) in
@@ -118,10 +120,10 @@ fn the_command_and_the_environment_build_on_the_image() {
     assert!(arguments(&Default::default(), &Default::default()).is_err());
     let envs = vec![v1::KeyValue { key: "A".into(), value: b"x=y".to_vec() }];
     let config = v1::ContainerConfig { envs, ..Default::default() };
-    for (user, cdi, home) in
-        [("web", "B=cdi", "/srv"), ("5", "B=cdi", "/"), ("web", "B=cdi HOME=/own", "/own")]
+    for (uid, cdi, home) in
+        [(1, "B=cdi", "/srv"), (5, "B=cdi", "/"), (1, "B=cdi HOME=/own", "/own"), (1, "B=cdi HOME=", "/srv")]
     {
-        let user = user::resolve(&Default::default(), user, "web:x:1:1:Web:/srv:/bin/sh", "").unwrap();
+        let user = User { home: user::home("web:x:1:1:Web:/srv:/bin/sh", uid), ..User::default() };
         let all = environment(&config, &image, "web", &user, &strings(cdi));
         assert_eq!(all, strings(&format!("PATH=/image HOSTNAME=web A=x=y B=cdi HOME={home}")));
     }
@@ -153,6 +155,36 @@ fn the_default_seccomp_profile_follows_the_capabilities() {
         let allows = |name: &str| profile["syscalls"][0]["names"].as_array().unwrap().contains(&name.into());
         assert!(allows("read") && allows("writev") && !allows("keyctl") && !allows(""));
         assert_eq!([allows("mount"), allows("clone"), allows("clone3")], [allows_mount; 3]);
+    }
+}
+
+#[test]
+fn only_calls_that_are_newer_than_a_seccomp_profile_get_enosys() {
+    let allowed = json!({"names": ["read", "socket", "statx"], "action": "SCMP_ACT_ALLOW"});
+    let old = json!({"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [allowed]});
+    let changed = seccomp::with_enosys_for_new_calls(old);
+    assert_eq!([&changed["defaultErrnoRet"], &changed["syscalls"][0]], [&json!(38), &allowed]);
+    let [_, denial] = &changed["syscalls"].as_array().unwrap()[..] else { panic!("{changed}") };
+    assert_eq!([&denial["action"], &denial["errnoRet"]], [&json!("SCMP_ACT_ERRNO"), &json!(1)]);
+    let is_denied = |name: &str| denial["names"].as_array().unwrap().contains(&name.into());
+    assert_eq!(["write", "keyctl", "pkey_free"].map(is_denied), [true; 3]);
+    assert_eq!(["read", "statx", "rseq", "clone3", "faccessat2"].map(is_denied), [false; 5]);
+    for kept in [changed.clone(), json!({"defaultAction": "SCMP_ACT_LOG"})] {
+        assert_eq!(seccomp::with_enosys_for_new_calls(kept.clone()), kept);
+    }
+}
+
+#[test]
+fn a_mount_keeps_the_restrictions_of_its_source() {
+    use nix::sys::statvfs::FsFlags;
+    for (flags, expected) in [
+        (FsFlags::ST_NOATIME, "rbind rprivate rw"),
+        (FsFlags::ST_RDONLY | FsFlags::ST_NOEXEC, "rbind rprivate ro noexec"),
+        (FsFlags::ST_NOSUID | FsFlags::ST_NODEV, "rbind rprivate rw nosuid nodev"),
+    ] {
+        let mut mount = Mount::private_bind("/v", "/host".into(), false);
+        mount.keep_flags(flags);
+        assert_eq!(mount.options, strings(expected));
     }
 }
 

@@ -31,7 +31,7 @@ struct Entry<'a> {
     id: u32,
     /// A user's group, or a group's members.
     fourth_field: &'a str,
-    home: Option<&'a str>,
+    home: &'a str,
 }
 
 fn entries(file: &str) -> impl Iterator<Item = Entry<'_>> {
@@ -39,7 +39,7 @@ fn entries(file: &str) -> impl Iterator<Item = Entry<'_>> {
         let mut fields = line.trim().split(':');
         let (name, id) = (fields.next()?, fields.nth(1)?.parse().ok()?);
         let fourth_field = fields.next().unwrap_or_default();
-        Some(Entry { name, id, fourth_field, home: fields.nth(1).filter(|home| !home.is_empty()) })
+        Some(Entry { name, id, fourth_field, home: fields.nth(1).unwrap_or_default() })
     })
 }
 
@@ -57,6 +57,11 @@ fn number(text: &str) -> Option<Result<u32>> {
     is_number.then(|| checked(text.parse().unwrap_or(i64::MAX)))
 }
 
+/// Of the first account with this ID, even if the user was named.
+pub fn home(passwd: &str, uid: u32) -> Option<String> {
+    entries(passwd).find(|entry| entry.id == uid).map(|entry| entry.home.to_owned())
+}
+
 pub fn resolve(
     security: &v1::LinuxContainerSecurityContext,
     image_user: &str,
@@ -69,6 +74,7 @@ pub fn resolve(
         ("", None) if !wanted_group.is_empty() => {
             return Err(Error::invalid(format!("the group {wanted_group} is specified without a user")));
         }
+        ("", None) if image_user.is_empty() => ("0".to_owned(), "0".to_owned()),
         ("", None) => {
             let (user, group) = image_user.split_once(':').unwrap_or((image_user, ""));
             (if user.is_empty() { "0" } else { user }.to_owned(), group.to_owned())
@@ -95,8 +101,7 @@ pub fn resolve(
             checked(entry.ok_or_else(|| missing("group", &group, "/etc/group"))?.id.into())?
         }
     };
-    let home = account.as_ref().and_then(|account| account.home).map(str::to_owned);
-    let mut resolved = User { uid, gid, additional_gids: vec![gid], home };
+    let mut resolved = User { uid, gid, additional_gids: vec![gid], home: None };
     let policy = v1::SupplementalGroupsPolicy::try_from(security.supplemental_groups_policy);
     let policy = policy.map_err(|_| Error::invalid("the policy for supplemental groups is unknown"))?;
     if let Some(account) = account.filter(|_| policy == v1::SupplementalGroupsPolicy::Merge) {

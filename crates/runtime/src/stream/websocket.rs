@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
 use streaming::spdy::Frame;
+use streaming::websocket::KeepAlive;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
@@ -35,7 +36,13 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let open = |number: u8| Channel::new(number.into(), frames.clone(), closed.child_token());
     let (channels, mut inputs): (Vec<_>, Vec<_>) =
         (0..count).map(open).map(|(channel, input)| (channel, Some(input))).unzip();
+    let pongs = frames.downgrade();
     let read = async move {
+        let mut keep_alive = KeepAlive::default();
+        // A full queue shows the client that we are alive.
+        let pong = || {
+            std::future::ready(pongs.upgrade().map(|frames| frames.try_send(Frame::Ping { id: 0 }).is_ok()))
+        };
         while let Some(Ok(message)) = source.next().await {
             let payload =
                 if message.is_binary() || message.is_text() { message.into_data() } else { continue };
@@ -44,15 +51,18 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             } else if let Some((number, bytes)) = decode(&payload, is_base64)
                 && let Some(Some(input)) = inputs.get(usize::from(number))
             {
-                let _ = input.send(bytes).await;
+                let _ = keep_alive.during(input.send(bytes), pong).await;
             }
         }
     };
     let write = async move {
         while let Some(frame) = queue.recv().await {
-            if let Frame::Data { stream, fin: false, bytes } = frame
-                && sink.send(encode(stream as u8, &bytes, is_base64)).await.is_err()
-            {
+            let message = match frame {
+                Frame::Data { stream, fin: false, bytes } => encode(stream as u8, &bytes, is_base64),
+                Frame::Ping { .. } => Message::Pong(Bytes::new()),
+                _ => continue,
+            };
+            if sink.send(message).await.is_err() {
                 return;
             }
         }
@@ -80,6 +90,21 @@ fn decode(payload: &Bytes, is_base64: bool) -> Option<(u8, Bytes)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_gets_pongs_while_its_input_is_held_up() {
+        let (near, far) = tokio::io::duplex(4096);
+        let (_channels, traffic) = serve(near, "v5.channel.k8s.io", 1).await;
+        tokio::spawn(traffic);
+        let mut client = WebSocketStream::from_raw_socket(far, Role::Client, None).await;
+        for _ in 0..=QUEUE_LENGTH {
+            client.send(encode(0, b"input", false)).await.unwrap();
+        }
+        for _ in 0..10 {
+            let next = tokio::time::timeout(std::time::Duration::from_secs(60), client.next());
+            assert!(next.await.unwrap().unwrap().unwrap().is_pong());
+        }
+    }
 
     #[test]
     fn messages_start_with_their_channel() {

@@ -27,15 +27,34 @@ pub struct Pod {
     pub config: v1::PodSandboxConfig,
 }
 
-/// Whether containers can run here. Under `CI` they must.
-fn is_possible() -> bool {
+/// Whether containers can run here, with these programs. Under `CI` they must.
+pub fn has_programs(programs: &[&str]) -> bool {
     let is_possible =
-        linux::is_root() && linux::program::find("runc").is_some() && Path::new(BUSYBOX).exists();
-    assert!(is_possible || std::env::var_os("CI").is_none(), "root, runc and busybox-static are needed");
+        linux::is_root() && programs.iter().all(|program| linux::program::find(program).is_some());
+    assert!(is_possible || std::env::var_os("CI").is_none(), "root and {programs:?} are needed");
     if !is_possible {
-        eprintln!("skipped: root, runc and busybox-static are needed");
+        eprintln!("skipped: root and {programs:?} are needed");
     }
     is_possible
+}
+
+/// Runs a test with a mount namespace, a `/run` and a umask of its own. crun refuses to see both versions of
+/// cgroups.
+pub fn with_crun(test: impl AsyncFnOnce(Fixture) + Send) {
+    use linux::mount::{Propagation, set_propagation};
+    let isolated = || {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        set_propagation(Path::new("/"), Propagation::Private, true).unwrap();
+        let _ = linux::mount::unmount_lazily(Path::new("/sys/fs/cgroup/unified"));
+        linux::mount::tmpfs(Path::new("/run"), None, 0o755).unwrap();
+        set_propagation(Path::new("/"), Propagation::Shared, true).unwrap();
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            if let Some(node) = Fixture::new().await {
+                test(node).await;
+            }
+        });
+    };
+    std::thread::scope(|scope| scope.spawn(isolated).join().unwrap());
 }
 
 pub fn busybox() -> oci::Image {
@@ -97,7 +116,7 @@ pub fn bind(host: &Path, container_path: &str) -> v1::Mount {
 
 impl Fixture {
     pub async fn new() -> Option<Fixture> {
-        if !is_possible() {
+        if !has_programs(&["runc", BUSYBOX]) {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
@@ -106,10 +125,14 @@ impl Fixture {
         fs::create_dir(path("cni")).unwrap();
         fs::write(path("cni/10-test.conf"), r#"{"cniVersion": "1.0.0", "name": "test", "type": "mock"}"#)
             .unwrap();
-        let result = format!(r#"{{"cniVersion": "1.0.0", "ips": [{{"address": "{POD_IP}/24"}}]}}"#);
+        let result = format!(
+            r#"{{"cniVersion": "1.0.0", "interfaces": [{{"name": "eth0"}}], "ips": [{{"address": "{POD_IP}/24"}}]}}"#
+        );
         write_program(
             &path("cni/mock"),
-            &format!("cat >/dev/null; echo $CNI_COMMAND >>$0.calls; echo '{result}'"),
+            &format!(
+                "cat >/dev/null; echo $CNI_COMMAND >>$0.calls; echo $CNI_NETNS >>$0.netns; echo '{result}'"
+            ),
         );
         let config = runtime::Config {
             root: path("root"),
@@ -117,13 +140,14 @@ impl Fixture {
             socket: path("cri.sock"),
             images: image_store::Config::new(path("images")),
             default_handler: "runc".into(),
-            handlers: [("second".to_owned(), "runc".into())].into(),
+            handlers: [("second".to_owned(), "runc".into()), ("crun".to_owned(), "crun".into())].into(),
             systemd_cgroup: false,
             network: runtime::network::Config {
                 conf_dir: path("cni"),
                 bin_dirs: vec![path("cni")],
                 state_dir: path("network"),
             },
+            netns_dir: path("netns"),
             cdi_dirs: vec![path("cdi")],
             monitor: runtime::MonitorCommand {
                 program: env!("CARGO_BIN_EXE_test_monitor").into(),
@@ -171,6 +195,7 @@ impl Fixture {
         for dir in ["root/sandboxes", "root/containers", "state/sandboxes", "state/bundles"] {
             assert_eq!(fs::read_dir(self.path(dir)).unwrap().count(), 0, "{dir}");
         }
+        assert_eq!(fs::read_dir(self.path("netns")).into_iter().flatten().count(), 0);
     }
 
     /// The process that writes to this runtime's `monitor.log`.

@@ -72,6 +72,8 @@ async fn a_pod_runs_logs_and_stops() {
     }
     assert!(client.container_status(&id).await.unwrap_err().is_not_found());
     assert_eq!(fs::read_to_string(node.path("cni/mock.calls")).unwrap(), "ADD\nDEL\n");
+    let netns = format!("{}/corten-{}\n", node.config.netns_dir.display(), pod.id);
+    assert_eq!(fs::read_to_string(node.path("cni/mock.netns")).unwrap(), netns.repeat(2));
     use ContainerEventType::*;
     for expected in
         [ContainerCreatedEvent, ContainerStartedEvent, ContainerStoppedEvent, ContainerDeletedEvent]

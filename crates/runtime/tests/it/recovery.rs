@@ -107,3 +107,23 @@ async fn a_call_goes_on_without_its_caller() {
     assert_eq!(sandbox.state(), PodSandboxState::SandboxReady);
     node.finish().await;
 }
+
+#[tokio::test]
+async fn a_pod_of_an_earlier_release_has_only_its_own_pin() {
+    let Some(mut node) = Fixture::new().await else { return };
+    let pod = node.pod(node.pod_config("web")).await;
+    node.stop_runtime().await;
+    let pin = node.path(&format!("netns/corten-{}", pod.id));
+    linux::mount::unmount(&pin).unwrap();
+    fs::remove_file(pin).unwrap();
+    let of_other_cluster = node.path(&format!("netns/corten-{}", "0".repeat(64)));
+    fs::write(&of_other_cluster, "").unwrap();
+    node.start_runtime().await;
+
+    assert_eq!(node.output(&pod, container("new", "hostname")).await, ["web"]);
+    node.client.remove_pod_sandbox(&pod.id).await.unwrap();
+    let given = fs::read_to_string(node.path("cni/mock.netns")).unwrap();
+    assert!(given.ends_with(&format!("/{}/mounts/net\n", pod.id)), "{given}");
+    fs::remove_file(of_other_cluster).unwrap();
+    node.finish().await;
+}

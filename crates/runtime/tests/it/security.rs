@@ -111,3 +111,23 @@ async fn root_in_a_user_namespace_is_not_the_hosts() {
     }
     node.finish().await;
 }
+
+#[test]
+fn no_process_can_change_the_nodes_null_device() {
+    if !crate::fixture::has_programs(&["crun"]) {
+        return;
+    }
+    crate::fixture::with_crun(async |node| {
+        let config = node.pod_config("web");
+        let id = node.client.run_pod_sandbox(config.clone(), "crun").await.unwrap();
+        let pod = crate::fixture::Pod { id, config };
+        for user in ["root", "web"] {
+            let mut config = container(user, "exec sleep 600");
+            security(&mut config).run_as_username = user.into();
+            let id = node.start(&pod, config).await;
+            let seen = node.exec(&id, "stat -Lc '%u %t:%T' /dev/stdin; wc -c; chmod 666 /dev/stdin").await;
+            assert_eq!(seen, "0 1:3\n0\nchmod: /dev/stdin: Read-only file system\n");
+        }
+        node.finish().await;
+    });
+}

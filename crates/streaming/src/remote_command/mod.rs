@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use apimachinery::status::Status;
 use bytes::Bytes;
-use futures::{SinkExt as _, StreamExt as _, stream::SplitStream};
+use futures::stream::{SplitSink, SplitStream};
+use futures::{SinkExt as _, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -27,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use self::channels::{Channel, ClientMessage, Sizes};
 use super::SpdyConnection;
 use super::tail::DRAIN_TIMEOUT;
-use super::websocket::{self, Message};
+use super::websocket::{self, KeepAlive, Message};
 
 /// The only protocol that is translated. The servers handle older ones themselves.
 pub const WEBSOCKET_PROTOCOL: &str = "v5.channel.k8s.io";
@@ -104,10 +105,12 @@ where
     B: AsyncRead + AsyncWrite + Unpin,
     D: Future<Output = Result<SpdyConnection<B>, Status>>,
 {
-    let (mut sink, source) = websocket::accept(client, websocket::MAX_MESSAGE_BYTES).await.split();
+    let (sink, source) = websocket::accept(client, websocket::MAX_MESSAGE_BYTES).await.split();
+    // The session writes the output, and the reader its pongs.
+    let sink = ClientSink::new(sink.into());
     let activity = Activity::new();
     let (inputs, taken) = mpsc::channel(1);
-    let mut reading = pin!(read(source, streams, inputs, activity.clone()));
+    let mut reading = pin!(read(source, sink.clone(), streams, inputs, activity.clone()));
     let mut session = pin!(async {
         // Tells the client that it is connected.
         let first = if streams.stdout {
@@ -117,12 +120,12 @@ where
         } else {
             Channel::Error
         };
-        let _ = sink.send(first.message(&[])).await;
-        let outcome = match dial.await {
-            Ok(server) => session::run(server, streams, taken, &mut sink, &activity).await,
+        let _ = send(sink.clone(), first.message(&[])).await;
+        let mut output = pin!(futures::sink::unfold((), |(), message| send(sink.clone(), message)));
+        match dial.await {
+            Ok(server) => session::run(server, streams, taken, &mut output, &activity).await,
             Err(status) => Err(status.into()),
-        };
-        (sink, outcome)
+        }
     });
     let ended = tokio::select! {
         biased;
@@ -132,26 +135,37 @@ where
     if ended.is_none() {
         activity.gone.cancel();
     }
-    let Some((mut sink, outcome)) = ended else {
-        return timeout(LINGER, session).await.map_or(500, |(_, outcome)| outcome::code(&outcome));
+    let Some(outcome) = ended else {
+        return timeout(LINGER, session).await.map_or(500, |outcome| outcome::code(&outcome));
     };
     let last = async {
-        sink.send(Channel::Error.message(&outcome::json(&outcome))).await?;
-        websocket::finish(&mut sink).await
+        send(sink.clone(), Channel::Error.message(&outcome::json(&outcome))).await?;
+        websocket::finish(&mut *sink.lock().await).await
     };
     // Concurrently, because a client may finish sending its input before it reads.
     let _ = timeout(DRAIN_TIMEOUT, futures::future::join(last, reading)).await;
     outcome::code(&outcome)
 }
 
+type ClientSink<C> = Arc<tokio::sync::Mutex<SplitSink<websocket::Socket<C>, Message>>>;
+
+async fn send<C: AsyncRead + AsyncWrite + Unpin>(
+    sink: ClientSink<C>,
+    message: Message,
+) -> Result<(), websocket::Error> {
+    sink.lock().await.send(message).await
+}
+
 /// Reads from the client until it disconnects. Blocks while the server does not accept input.
 async fn read<C: AsyncRead + AsyncWrite + Unpin>(
     mut source: SplitStream<websocket::Socket<C>>,
+    sink: ClientSink<C>,
     streams: Streams,
     inputs: mpsc::Sender<Input>,
     activity: Activity,
 ) {
-    let mut sizes = Sizes::default();
+    let (mut sizes, mut keep_alive) = (Sizes::default(), KeepAlive::default());
+    let pong = || send(sink.clone(), Message::Pong(Bytes::new()));
     loop {
         let message = tokio::select! {
             biased;
@@ -168,14 +182,14 @@ async fn read<C: AsyncRead + AsyncWrite + Unpin>(
         // Once the session has ended, sends fail, and this loop only waits for the client to close.
         match channels::parse(bytes) {
             ClientMessage::Data(Channel::Stdin, bytes) if streams.stdin && !bytes.is_empty() => {
-                let _ = inputs.send(Input::Data(bytes)).await;
+                let _ = keep_alive.during(inputs.send(Input::Data(bytes)), pong).await;
             }
             ClientMessage::Close(Channel::Stdin) if streams.stdin => {
-                let _ = inputs.send(Input::End).await;
+                let _ = keep_alive.during(inputs.send(Input::End), pong).await;
             }
             ClientMessage::Data(Channel::Resize, bytes) if streams.tty => {
                 for size in sizes.take(&bytes) {
-                    let _ = inputs.send(Input::Size(size)).await;
+                    let _ = keep_alive.during(inputs.send(Input::Size(size)), pong).await;
                 }
             }
             ClientMessage::Data(..) | ClientMessage::Close(_) | ClientMessage::Nothing => {}

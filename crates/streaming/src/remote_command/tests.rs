@@ -24,9 +24,12 @@ impl Client {
     }
 
     async fn hear(&mut self) -> Vec<u8> {
-        match self.0.next().await.unwrap().unwrap() {
-            Message::Binary(bytes) => bytes.to_vec(),
-            other => panic!("{other:?}"),
+        loop {
+            match self.0.next().await.unwrap().unwrap() {
+                Message::Binary(bytes) => return bytes.to_vec(),
+                Message::Pong(_) => {}
+                other => panic!("{other:?}"),
+            }
         }
     }
 
@@ -414,4 +417,24 @@ async fn silence_ends_it() {
     sleep(Duration::from_secs(120)).await;
     assert_eq!(task.await.unwrap(), 500);
     waiting.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_waits_for_a_command_that_reads_its_input_late() {
+    let ((near, far), (backend, server)) = (tokio::io::duplex(4096), tokio::io::duplex(4096));
+    let dial = async move { Ok(SpdyConnection { io: backend, protocol: V4.map(str::to_owned) }) };
+    let (task, mut server) = (tokio::spawn(serve(near, ALL, dial)), Server::new(server));
+    let ((input, inputs), (outputs, _output)) = (mpsc::channel(101), mpsc::channel(1));
+    for _ in 0..100 {
+        input.send(Input::Data(vec![7; 10_000].into())).await.unwrap();
+    }
+    input.send(Input::End).await.unwrap();
+    // As client-go, it gives up after a minute of silence.
+    let client = tokio::spawn(client::over_websocket(far, inputs, outputs));
+    server.accept(&["error", "stdin", "stdout", "stderr"]).await;
+    sleep(Duration::from_secs(600)).await;
+    assert_eq!(server.all_of(3).await.len(), 100 * 10_000);
+    server.end(SUCCESS).await;
+    assert_eq!(client.await.unwrap(), Ok(()));
+    assert_eq!(task.await.unwrap(), 200);
 }

@@ -1,6 +1,6 @@
 //! The built-in runtime with systemd, cgroup v2 and AppArmor.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::bare_cluster::{self as bare, expect};
 use super::guest::{Guest, eventually};
@@ -71,6 +71,42 @@ pub fn confinement(Scenario { guest, .. }: &Scenario) -> Result<()> {
         ensure!(events.contains("profile not found"), "its events are: {events}");
         Ok(())
     })?;
+    check_signals(guest)?;
     isolation::check_user_namespaces(guest)?;
     bare::remove(guest)
+}
+
+/// Signals pass between a container's first process, an exec'd one and their children, and from the node.
+fn check_signals(guest: &Guest) -> Result<()> {
+    const PODS: [&str; 2] = ["signals-plain", "signals-stacked"];
+    const RESULTS: &str = "/run/signal-results";
+    guest.sh(&format!("rm -rf {RESULTS}"))?;
+    bare::create(guest, "signals.yaml", &PODS)?;
+    let containers = guest.sh(&format!("ls {}/corten.runtime/run/oci/*/crun", cluster::DATA));
+    ensure!(containers.is_ok_and(|ids| !ids.is_empty()), "crun does not run the pods");
+    // Debian 12 has no profile for crun, so nothing is stacked there.
+    let is_crun_confined = guest.sh("grep -q '^crun ' /sys/kernel/security/apparmor/profiles").is_ok();
+    for pod in PODS {
+        let result = format!("cat {RESULTS}/{pod}");
+        eventually("its traps are set", || guest.expect(&result, "ready"))?;
+        let labels = bare::exec(guest, pod, "cat /proc/1/attr/current /proc/self/attr/current")?;
+        ensure!(labels.matches("corten-default").count() == 2, "{pod} has the AppArmor labels {labels:?}");
+        let must_stack = is_crun_confined && pod == "signals-stacked";
+        ensure!(!must_stack || labels.contains("//&"), "no label of {pod} is stacked: {labels:?}");
+
+        let round_trip = "trap 'echo signalled; exit 0' USR2; echo $$ >/results/$HOSTNAME.pid; kill -USR1 1
+                          for second in $(seq 120); do sleep 1; done";
+        for (script, text) in [
+            (round_trip, "signalled"),
+            ("sleep 600 >/dev/null 2>&1 & kill -KILL $!; wait $! 2>/dev/null || echo $?", "137"),
+            // This needs the permission to ptrace.
+            ("readlink /proc/1/cwd", "/"),
+        ] {
+            expect(guest, pod, script, text)
+                .with_context(|| format!("with the AppArmor labels {labels:?}"))?;
+        }
+        guest.kubectl(&["delete", "pod", pod])?;
+        guest.expect(&result, "terminated")?;
+    }
+    Ok(())
 }

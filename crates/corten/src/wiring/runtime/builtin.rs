@@ -51,6 +51,7 @@ pub fn base_config(directory: &Directory, settings: &Settings) -> runtime::Confi
             bin_dirs: preflight::CNI_DIRECTORIES.iter().map(PathBuf::from).collect(),
             state_dir: root.join("network"),
         },
+        netns_dir: runtime::NETNS_DIR.into(),
         cdi_dirs: CDI_DIRECTORIES.map(PathBuf::from).into(),
         monitor: monitor_command(),
     }

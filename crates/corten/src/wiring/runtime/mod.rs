@@ -115,6 +115,7 @@ pub async fn start(directory: &Directory, settings: &Settings, parts: &Parts) ->
     }
     // The last start may have used another runtime.
     cni_file::remove(directory)?;
+    ::runtime::share_netns_dir().context("preparing the directory of network namespaces")?;
     if is_builtin {
         let (client, images) = builtin::start(directory, settings, parts).await?;
         return runtime(client, Backend::Builtin(images));
