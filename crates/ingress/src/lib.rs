@@ -18,6 +18,9 @@ pub mod translate;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// Our user agent, and so our name among an object's field managers.
+const AGENT: &str = "corten-ingress";
+
 /// A panic in one request must not fail all later ones.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -2,7 +2,7 @@
 //!
 //! A certificate goes into the Secret that the Ingress names, where the proxy finds it like any other.
 //!
-//! **Invariant:** a Secret is written only if it is missing, or has our annotation.
+//! **Invariant:** a Secret is written only if it is missing, or holds a certificate that we have stored.
 
 mod order;
 mod plan;
@@ -137,6 +137,15 @@ impl Worker {
         match plan::decide(secret.as_ref(), &attempt.hosts, &self.config.server, self.clock.now().as_second())
         {
             Action::LeaveAlone => return MAX_PAUSE,
+            Action::Remind => {
+                let message = format!(
+                    "the certificate in the Secret {} is due for renewal, and is left alone because Corten has \
+                     not issued it; replace it, or delete the Secret to get one by ACME",
+                    key.name
+                );
+                tell(EventType::Warning, "CertificateNotRenewed", message);
+                return MAX_PAUSE;
+            }
             Action::Wait(pause) => return pause,
             Action::Order => {}
         }

@@ -22,6 +22,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
+use crate::AGENT;
 use crate::acme::{self, Acme};
 use crate::data_plane::{self, Routing};
 use crate::model::ListenPort;
@@ -38,8 +39,6 @@ use status_writer::StatusWriter;
 pub const CLASS_NAME: &str = "corten";
 /// The `controller` of our IngressClasses.
 pub const CONTROLLER: &str = "corten.dev/ingress-controller";
-/// Our user agent, and so our name among an object's field managers.
-const AGENT: &str = "corten-ingress";
 
 /// The pause after a pass, during which changes are batched.
 const PAUSE: Duration = Duration::from_millis(10);
