@@ -110,7 +110,7 @@ pub fn custom_informer(client: Client, world: &World) -> Informer<ConfigMap> {
     Informer::new(client, dns::CUSTOM_NAMESPACE, one, world.entropy.clone())
 }
 
-/// Gives the ConfigMap a Warning event for whatever in it has no effect.
+/// Gives the ConfigMap a Warning event for whatever in it is not supported.
 pub fn warn_of_unsupported(
     custom: &Informer<ConfigMap>,
     admin: Client,
@@ -136,12 +136,14 @@ pub fn warn_of_unsupported(
             warnings.push(format!("and {more} more"));
         }
         let message = format!(
-            "No effect: {}. The built-in DNS supports the plugins hosts and forward; for others, run CoreDNS and start \
+            "{}. The built-in DNS supports the plugins hosts and forward; for others, run CoreDNS and start \
              with --disable dns.",
             warnings.join("; ")
         );
         recorder
-            .get_or_insert_with(|| Recorder::start(admin.clone(), "corten-dns", "", clock.clone(), shutdown.clone()))
+            .get_or_insert_with(|| {
+                Recorder::start(admin.clone(), "corten-dns", "", clock.clone(), shutdown.clone())
+            })
             .event(&**event.object(), EventType::Warning, "UnsupportedConfiguration", message);
     });
 }

@@ -1,6 +1,7 @@
 //! Persists the DNS server's ports and records for its next start. Pods and the proxy's rules outlive the
 //! process, and the API server may be unreachable when the process restarts.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -23,6 +24,9 @@ pub struct Checkpoint {
     pub addresses: Vec<SocketAddr>,
     pub(super) services: Vec<Service>,
     pub(super) slices: Vec<EndpointSlice>,
+    /// The data of `coredns-custom`; `None` if it was not known.
+    #[serde(default)]
+    pub(super) custom: Option<BTreeMap<String, String>>,
 }
 
 impl Checkpoint {

@@ -1,6 +1,8 @@
 //! Parses the Corefile syntax of CoreDNS: a directive is the words of a line, and may have a block of nested
 //! directives.
 
+/// Where CoreDNS would find the keys of `coredns-custom` as files.
+pub const MOUNT: &str = "/etc/coredns/custom/";
 /// Server block, plugin, option, and one to spare.
 const MAX_DEPTH: usize = 4;
 
@@ -18,10 +20,9 @@ pub struct Directive {
 pub fn parse(text: &str) -> Result<Vec<Directive>, String> {
     // The directives of the current block, and those of the blocks around it.
     let (mut current, mut outer) = (Vec::<Directive>::new(), Vec::new());
-    for (content, line) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
-        let content = content.split('#').next().unwrap_or_default();
+    for (words, line) in lines(text).zip(1..) {
         let mut is_new = true;
-        for word in content.split_whitespace().flat_map(without_brace).filter(|word| !word.is_empty()) {
+        for word in words {
             match word {
                 "{" if current.is_empty() => return Err(format!("line {line}: a block has no name")),
                 "{" if outer.len() == MAX_DEPTH => {
@@ -49,6 +50,14 @@ pub fn parse(text: &str) -> Result<Vec<Directive>, String> {
         }
     }
     if outer.is_empty() { Ok(current) } else { Err("a } is missing".to_owned()) }
+}
+
+/// The words of each line, without comments.
+pub fn lines(text: &str) -> impl Iterator<Item = Vec<&str>> {
+    text.trim_start_matches('\u{feff}').lines().map(|line| {
+        let content = line.split('#').next().unwrap_or_default();
+        content.split_whitespace().flat_map(without_brace).filter(|word| !word.is_empty()).collect()
+    })
 }
 
 /// Splits `hosts{`.

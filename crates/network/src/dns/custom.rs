@@ -3,17 +3,26 @@
 //!
 //! A key `*.server` holds CoreDNS server blocks, and a key `*.override` plugins for all names. The plugins
 //! `hosts` and `forward` are supported; everything else yields a warning.
+//!
+//! **Invariant:** the names of a rule that cannot be understood fail. They were not meant for the node's servers.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
-use super::corefile::{self, Directive};
+use hickory_proto::rr::Name;
+use linux::netlink::IpNet;
+
+use super::corefile::{self, Directive, MOUNT};
+use super::forward_rule::{ForwardOptions, NameServer};
 
 pub const CUSTOM_NAMESPACE: &str = "kube-system";
 pub const CUSTOM_NAME: &str = "coredns-custom";
 
-/// Where CoreDNS would find the ConfigMap's keys as files.
-const MOUNT: &str = "/etc/coredns/custom/";
+/// The plugins that send queries to other servers. Their first argument is a zone.
+const FORWARDERS: [&str; 4] = ["forward", "fanout", "grpc", "proxy"];
 
 /// Where queries go for names that have no `hosts` entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +31,9 @@ pub enum Upstream {
     Node,
     /// The name does not exist.
     None,
-    Servers(Vec<SocketAddr>),
+    /// The query fails.
+    Failure,
+    Servers(Vec<NameServer>),
 }
 
 /// The parsed ConfigMap. Names are in lower case, without the trailing dot; the root zone is empty.
@@ -30,29 +41,29 @@ pub enum Upstream {
 pub struct CustomConfig {
     pub hosts: BTreeMap<String, BTreeSet<IpAddr>>,
     pub zones: BTreeMap<String, Upstream>,
-    /// The settings that are ignored, and why.
+    /// The settings that are not supported, and why.
     pub warnings: Vec<String>,
 }
 
 impl CustomConfig {
     /// `domain` is the cluster's, and `own` are the addresses that lead back to this server.
     pub fn parse(data: &BTreeMap<String, String>, domain: &str, own: &[IpAddr]) -> CustomConfig {
-        let (config, hosts_files) = (CustomConfig::default(), BTreeSet::new());
-        let mut parser = Parser { data, domain: normalize(domain), own, key: "", hosts_files, config };
+        let (config, files, exceptions) = Default::default();
+        let mut parser = Parser { data, domain: normalize(domain), own, key: "", files, exceptions, config };
         let is_corefile = |key: &str| key.ends_with(".server") || key.ends_with(".override");
-        for (key, text) in data.iter().filter(|(key, _)| is_corefile(key)) {
+        // The first rule for a zone counts, and a server block takes its zone from the overrides.
+        let of_kind = |suffix: &'static str| data.iter().filter(move |(key, _)| key.ends_with(suffix));
+        for (key, text) in of_kind(".server").chain(of_kind(".override")) {
             parser.key = key;
             match corefile::parse(text) {
                 Ok(blocks) if key.ends_with(".server") => {
                     blocks.iter().for_each(|block| parser.server(block))
                 }
                 Ok(plugins) => parser.plugins("", &plugins),
-                Err(error) => {
-                    parser.config.warnings.push(format!("{key}: {error}; the whole key is ignored"))
-                }
+                Err(error) => parser.unreadable_key(text, &error),
             }
         }
-        for key in data.keys().filter(|key| !is_corefile(key) && !parser.hosts_files.contains(key.as_str())) {
+        for key in data.keys().filter(|key| !is_corefile(key) && !parser.files.contains(key.as_str())) {
             parser.config.warnings.push(format!("{key}: a key must end in .server or .override"));
         }
         parser.config
@@ -74,14 +85,59 @@ fn is_within(name: &str, zone: &str) -> bool {
     zones_of(name).any(|parent| parent == zone)
 }
 
+fn is_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..64).contains(&label.len())
+            && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
+    };
+    name.is_empty() || name.split('.').all(is_label)
+}
+
+/// The zones that a word stands for: a CIDR stands for its reverse zones. A word that is no name stands for the
+/// nearest zone above it, as an error.
+fn zones_in(word: &str) -> Result<Vec<String>, String> {
+    let Ok(cidr) = word.parse::<IpNet>() else {
+        let name = normalize(word);
+        let nearest = zones_of(&name).find(|zone| is_name(zone)).unwrap_or_default().to_owned();
+        // The end of a misplaced URL or path is no zone.
+        let nearest = if word.contains('/') { String::new() } else { nearest };
+        return if nearest == name { Ok(vec![name]) } else { Err(nearest) };
+    };
+    let bits_per_label = if cidr.addr().is_ipv4() { 8 } else { 4 };
+    let length = cidr.prefix_len().next_multiple_of(bits_per_label);
+    let labels = usize::from(length / bits_per_label) + ["in-addr", "arpa"].len();
+    let zone = |subnet: IpNet| normalize(&Name::from(subnet.network()).trim_to(labels).to_ascii());
+    Ok(cidr.subnets(length).into_iter().flatten().map(zone).collect())
+}
+
+/// The zones in the first words of a server block, each with whether it is for plain DNS on port 53.
+fn addresses<'a>(words: impl Iterator<Item = &'a str>) -> impl Iterator<Item = (&'a str, bool)> {
+    words.flat_map(|word| word.split(',')).filter(|word| !word.is_empty()).map(|address| {
+        let zone = address.strip_prefix("dns://").unwrap_or(address);
+        let zone = zone.strip_suffix(":53").unwrap_or(zone);
+        (zone, !zone.contains(':') || zone.parse::<IpNet>().is_ok())
+    })
+}
+
+/// The narrower of two zones, if one has the other.
+fn intersection<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
+    if is_within(one, other) { Some(one) } else { is_within(other, one).then_some(other) }
+}
+
+fn forwards(block: &[Directive]) -> bool {
+    block.iter().any(|plugin| FORWARDERS.contains(&plugin.words[0].as_str()))
+}
+
 struct Parser<'a> {
     data: &'a BTreeMap<String, String>,
     domain: String,
     own: &'a [IpAddr],
     /// The key being parsed.
     key: &'a str,
-    /// The keys that a `hosts` plugin names.
-    hosts_files: BTreeSet<&'a str>,
+    /// The keys that plugins read as files.
+    files: BTreeSet<String>,
+    /// The zones that `forward` rules of the current block have excepted, and no later rule has taken.
+    exceptions: Vec<String>,
     config: CustomConfig,
 }
 
@@ -97,11 +153,7 @@ impl Parser<'_> {
     /// A name outside the cluster domain, normalized.
     fn name(&mut self, directive: &Directive, text: &str) -> Option<String> {
         let name = normalize(text);
-        let is_label = |label: &str| {
-            (1..64).contains(&label.len())
-                && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
-        };
-        if !name.is_empty() && !name.split('.').all(is_label) {
+        if !is_name(&name) {
             self.warn(directive, format!("{text} is not a domain name"));
             return None;
         }
@@ -112,39 +164,122 @@ impl Parser<'_> {
         Some(name)
     }
 
+    /// Gives a zone to `upstream`, unless an earlier rule has it.
+    fn set(&mut self, zone: &str, upstream: &Upstream) {
+        self.config.zones.entry(zone.to_owned()).or_insert_with(|| upstream.clone());
+    }
+
+    /// Fails the names in `zone` that `word` stands for.
+    fn fail(&mut self, zone: &str, word: &str) {
+        for named in zones_in(word).unwrap_or_else(|nearest| vec![nearest]) {
+            if let Some(common) = intersection(&named, zone) {
+                self.set(common, &Upstream::Failure);
+            }
+        }
+    }
+
+    /// The zones that a word stands for, outside the cluster domain.
+    fn zones(&mut self, directive: &Directive, word: &str) -> Vec<String> {
+        let all = zones_in(word).unwrap_or_else(|_| vec![word.to_owned()]);
+        all.iter().filter_map(|zone| self.name(directive, zone)).collect()
+    }
+
+    /// Fails whatever looks like a zone of a key whose braces do not match, if it has a rule that forwards.
+    fn unreadable_key(&mut self, text: &str, error: &str) {
+        let lines = Vec::from_iter(corefile::lines(text).filter(|words| !words.is_empty()));
+        let is_forwarder = |word: &&str| FORWARDERS.contains(word);
+        if !lines.iter().flatten().any(is_forwarder) {
+            return self.config.warnings.push(format!("{}: {error}; the whole key is ignored", self.key));
+        }
+        self.config.warnings.push(format!("{}: {error}; the names of its zones fail", self.key));
+        let has_blocks = self.key.ends_with(".server") && !is_forwarder(&lines[0][0]);
+        for (index, words) in lines.iter().enumerate() {
+            if !has_blocks {
+                if let Some(at) = words.iter().position(is_forwarder) {
+                    self.fail("", words.get(at + 1).copied().unwrap_or("."));
+                }
+            } else if index == 0 || (words.contains(&"{") && !is_forwarder(&words[0]) && words[0] != "hosts")
+            {
+                let head =
+                    words.iter().copied().skip_while(|word| *word == "}").take_while(|word| *word != "{");
+                addresses(head).filter(|(_, is_served)| *is_served).for_each(|(zone, _)| self.fail("", zone));
+            }
+        }
+    }
+
     fn server(&mut self, server: &Directive) {
+        if FORWARDERS.contains(&server.words[0].as_str()) {
+            self.fail("", server.words.get(1).map_or(".", String::as_str));
+            return self.warn(server, "expected ZONE { PLUGINS }; the names of this rule fail".to_owned());
+        }
         if server.block.is_empty() {
             return self.warn(server, "expected ZONE { PLUGINS }".to_owned());
         }
-        for address in server.words.iter().flat_map(|word| word.split(',')).filter(|word| !word.is_empty()) {
-            let zone = address.strip_prefix("dns://").unwrap_or(address);
-            let zone = zone.strip_suffix(":53").unwrap_or(zone);
-            if zone.contains(':') {
-                self.warn(server, format!("{address}: only plain DNS on port 53 is supported"));
-            } else if let Some(zone) = self.name(server, zone) {
+        let has_hosts = server.block.iter().any(|plugin| plugin.words[0] == "hosts");
+        for (word, is_served) in addresses(server.words.iter().map(String::as_str)) {
+            if !is_served {
+                self.warn(server, format!("{word}: only plain DNS on port 53 is supported"));
+                continue;
+            }
+            for zone in self.zones(server, word) {
                 self.plugins(&zone, &server.block);
+                // As in CoreDNS, the names that no plugin of the block takes go to no other block.
+                if !zone.is_empty() && (forwards(&server.block) || !has_hosts) {
+                    self.set(&zone, &Upstream::Failure);
+                }
+            }
+            if zones_in(word).is_err() && forwards(&server.block) {
+                self.fail("", word);
             }
         }
     }
 
     fn plugins(&mut self, zone: &str, plugins: &[Directive]) {
-        let mut ends_at_hosts = false;
+        let mut last = None;
         for plugin in plugins {
             match Vec::from_iter(plugin.words.iter().map(String::as_str)).as_slice() {
-                ["hosts", arguments @ ..] => ends_at_hosts |= !self.hosts(zone, plugin, arguments),
+                ["hosts", arguments @ ..] => {
+                    // Not for the root zone: one forgotten `fallthrough` would hide every external name.
+                    if !self.hosts(zone, plugin, arguments) && !zone.is_empty() {
+                        last.get_or_insert(Upstream::None);
+                    }
+                }
                 ["forward", from, servers @ ..] if !servers.is_empty() => {
                     self.forward(zone, plugin, from, servers)
                 }
-                ["forward", ..] => self.warn(plugin, "expected forward . ADDRESS".to_owned()),
+                [name, arguments @ ..] if FORWARDERS.contains(name) => {
+                    self.fail(zone, arguments.first().copied().unwrap_or("."));
+                    self.warn(
+                        plugin,
+                        "expected forward ZONE ADDRESS; the names of this rule fail".to_owned(),
+                    );
+                }
+                ["acl", ..] => {
+                    last = Some(Upstream::Failure);
+                    self.warn(
+                        plugin,
+                        "the plugin acl is not supported; the names of its block fail".to_owned(),
+                    );
+                }
                 // The server always does these.
                 ["reload" | "loadbalance", ..] | [] => {}
+                words if forwards(&plugin.block) => {
+                    addresses(words.iter().copied()).for_each(|(word, _)| self.fail(zone, word));
+                    self.warn(
+                        plugin,
+                        "a server block needs a key that ends in .server; its names fail".to_owned(),
+                    );
+                }
                 [name, ..] => self.warn(plugin, format!("the plugin {name} is not supported")),
             }
         }
-        // Not for the root zone: one forgotten `fallthrough` would hide every external name.
-        if ends_at_hosts && !zone.is_empty() {
-            self.config.zones.insert(zone.to_owned(), Upstream::None);
+        // In k3s, the rule for the node's servers follows the overrides.
+        let next = if self.key.ends_with(".override") { Upstream::Node } else { Upstream::Failure };
+        for exception in std::mem::take(&mut self.exceptions) {
+            self.set(&exception, &next);
         }
+        // These plugins run before `forward`, wherever they are written.
+        self.config.zones.extend(last.map(|upstream| (zone.to_owned(), upstream)));
     }
 
     /// `hosts [FILE [ZONES]] { ADDRESS NAMES }`. Returns whether other names go on to the next plugin.
@@ -154,7 +289,7 @@ impl Parser<'_> {
             let data = self.data;
             match file.strip_prefix(MOUNT).and_then(|key| data.get_key_value(key)) {
                 Some((key, text)) => {
-                    self.hosts_files.insert(key);
+                    self.files.insert(key.clone());
                     match corefile::parse(text) {
                         Ok(entries) => from_file = entries,
                         Err(error) => self.warn(plugin, format!("{file}: {error}")),
@@ -189,111 +324,61 @@ impl Parser<'_> {
     }
 
     fn forward(&mut self, zone: &str, plugin: &Directive, from: &str, servers: &[&str]) {
-        let Some(from) = self.name(plugin, from) else { return };
-        let zone = match (is_within(&from, zone), is_within(zone, &from)) {
-            (true, _) => from,
-            (_, true) => zone.to_owned(),
-            _ => return self.warn(plugin, format!("{from} is not in the zone {zone}")),
-        };
-        for option in &plugin.block {
-            self.warn(option, format!("the option {} is not supported", option.words.join(" ")));
+        let options = ForwardOptions::parse(&plugin.block, self.data);
+        self.files.extend(options.files.iter().map(|key| (*key).to_owned()));
+        let exceptions = options.exceptions.iter().map(|word| zones_in(word)).collect::<Result<Vec<_>, _>>();
+        let mut upstream = self.upstream(plugin, servers, &options);
+        if exceptions.is_err() {
+            self.warn(plugin, "except has a word that is not a domain name".to_owned());
+            upstream = Upstream::Failure;
+        }
+        if upstream == Upstream::Failure || zones_in(from).is_err() {
+            self.warn(plugin, "the names of this rule fail".to_owned());
+        }
+        if zones_in(from).is_err() {
+            self.fail(zone, from);
+        }
+        let exceptions = exceptions.unwrap_or_default().concat();
+        let is_excepted = |name: &str| exceptions.iter().any(|exception| is_within(name, exception));
+        for from in self.zones(plugin, from) {
+            let Some(common) = intersection(&from, zone) else {
+                self.warn(plugin, format!("{from} is not in the zone {zone}"));
+                continue;
+            };
+            let (taken, left): (Vec<_>, Vec<_>) = std::mem::take(&mut self.exceptions)
+                .into_iter()
+                .partition(|earlier| is_within(earlier, common) && !is_excepted(earlier));
+            self.exceptions = left;
+            for name in taken.iter().map(String::as_str).chain([common]).filter(|name| !is_excepted(name)) {
+                self.set(name, &upstream);
+            }
+            self.exceptions.extend(exceptions.iter().filter(|name| is_within(name, common)).cloned());
+        }
+    }
+
+    fn upstream(&mut self, plugin: &Directive, servers: &[&str], options: &ForwardOptions<'_>) -> Upstream {
+        for option in &options.ignored {
+            self.warn(option, format!("the option {} has no effect", option.words.join(" ")));
+        }
+        if let Some((option, error)) = &options.error {
+            self.warn(option, error.clone());
+            return Upstream::Failure;
         }
         if servers == ["/etc/resolv.conf"] {
-            self.config.zones.insert(zone, Upstream::Node);
-            return;
+            return Upstream::Node;
         }
-        let mut addresses = Vec::new();
-        for server in servers {
-            let text = server.strip_prefix("dns://").unwrap_or(server);
-            match text.parse::<SocketAddr>().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, 53))) {
-                Ok(address) if address.port() == 53 && self.own.contains(&address.ip()) => {
-                    self.warn(plugin, format!("{server} is the cluster DNS itself"));
+        let mut usable = Vec::new();
+        for text in servers {
+            match options.server(text) {
+                Ok(NameServer { address, .. })
+                    if address.port() == 53 && self.own.contains(&address.ip()) =>
+                {
+                    self.warn(plugin, format!("{text} is the cluster DNS itself"));
                 }
-                Ok(address) => addresses.push(address),
-                Err(_) => self.warn(plugin, format!("{server}: only ADDRESS and ADDRESS:PORT are supported")),
+                Ok(server) => usable.push(server),
+                Err(error) => self.warn(plugin, error),
             }
         }
-        // Without a usable server the zone is closed: its queries were not meant for the node's servers.
-        if !addresses.is_empty() {
-            self.config.zones.insert(zone, Upstream::Servers(addresses));
-        } else if !zone.is_empty() {
-            self.config.zones.insert(zone, Upstream::None);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Hosts, zones and warnings, separated by `; `.
-    fn parse(data: &[(&str, &str)]) -> String {
-        let data = data.iter().map(|(key, text)| (key.to_string(), text.to_string())).collect();
-        let config = CustomConfig::parse(&data, "cluster.local", &["10.96.0.10".parse().unwrap()]);
-        let hosts = config.hosts.iter().map(|(name, addresses)| format!("{name} {addresses:?}"));
-        let zones = config.zones.iter().map(|(zone, upstream)| format!("{zone}. {upstream:?}"));
-        Vec::from_iter(hosts.chain(zones).chain(config.warnings.iter().cloned())).join("; ")
-    }
-
-    #[test]
-    fn server_blocks() {
-        const NAS: &str = "nas.site {192.0.2.40}; site. None";
-        for (text, expect) in [
-            ("site {\n  hosts {\n    192.0.2.40 nas.site\n  }\n}\n", NAS),
-            ("\u{feff}Site.:53 {\r\n\thosts{ # ours\r\n\t\t192.0.2.40\tNAS.site.\r\n\t}\r\n}\r\n", NAS),
-            ("site { hosts { 192.0.2.40 nas.site } }", NAS),
-            (
-                "site {\nhosts {\n::1 a.site\nfallthrough\n}\nforward . 192.0.2.1\n}",
-                "a.site {::1}; site. Servers([192.0.2.1:53])",
-            ),
-            (
-                "a, b {\nforward . dns://192.0.2.1:54\ncache 30\n}",
-                "a. Servers([192.0.2.1:54]); b. Servers([192.0.2.1:54]); k.server, line 3: the plugin cache is not supported",
-            ),
-            ("a {\nforward . /etc/resolv.conf\n}", "a. Node"),
-            (
-                "a {\nforward . tls://192.0.2.1\n}",
-                "a. None; k.server, line 2: tls://192.0.2.1: only ADDRESS and ADDRESS:PORT are supported",
-            ),
-            (
-                "a {\nforward . 10.96.0.10\n}",
-                "a. None; k.server, line 2: 10.96.0.10 is the cluster DNS itself",
-            ),
-            (
-                "a:5353 {\nforward . 192.0.2.1\n}",
-                "k.server, line 1: a:5353: only plain DNS on port 53 is supported",
-            ),
-            (
-                "x.cluster.local {\nforward . 192.0.2.1\n}",
-                "k.server, line 1: x.cluster.local is in the cluster domain, whose names cannot be changed",
-            ),
-            (
-                "a {\nhosts {\n192.0.2.1 b\nb.a 192.0.2.1\n}\n}",
-                "a. None; k.server, line 3: b is not in the zone a; k.server, line 4: expected ADDRESS NAME, found b.a 192.0.2.1",
-            ),
-            ("a {\nhosts {\n}", "k.server: a } is missing; the whole key is ignored"),
-            ("}", "k.server: line 1: this } closes no block; the whole key is ignored"),
-            (
-                "a { b { c { d { e {",
-                "k.server: line 1: blocks are nested too deeply; the whole key is ignored",
-            ),
-            ("log", "k.server, line 1: expected ZONE { PLUGINS }"),
-        ] {
-            assert_eq!(parse(&[("k.server", text)]), expect, "{text}");
-        }
-    }
-
-    #[test]
-    fn overrides_and_other_keys() {
-        let data = [
-            ("a.override", "hosts /etc/coredns/custom/lan\nforward corp 192.0.2.1\nrewrite name a b"),
-            ("lan", "192.0.2.7 printer"),
-            ("Corefile", ""),
-        ];
-        assert_eq!(
-            parse(&data),
-            "printer {192.0.2.7}; corp. Servers([192.0.2.1:53]); a.override, line 3: the plugin rewrite is not supported; \
-             Corefile: a key must end in .server or .override"
-        );
+        if usable.is_empty() { Upstream::Failure } else { Upstream::Servers(usable) }
     }
 }

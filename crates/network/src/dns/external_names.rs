@@ -15,10 +15,13 @@ use super::forward::Resolvers;
 use super::zone::Question;
 
 /// Where the response to a question comes from.
+#[derive(Clone)]
 pub enum Source {
     /// The name has these addresses, of either family.
     Addresses(BTreeSet<IpAddr>),
     NoSuchName,
+    /// It is not known which servers may see the name.
+    Failure,
     Servers(Arc<Resolvers>),
 }
 
@@ -32,8 +35,10 @@ pub struct ExternalNames {
 #[derive(Default)]
 struct CustomZones {
     hosts: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// `None` for a zone that has no other names than its hosts.
-    zones: BTreeMap<String, Option<Arc<Resolvers>>>,
+    /// For the names that are not among the hosts.
+    zones: BTreeMap<String, Source>,
+    /// What the others were parsed from; `None` while that is not known.
+    data: Option<BTreeMap<String, String>>,
 }
 
 impl ExternalNames {
@@ -41,15 +46,30 @@ impl ExternalNames {
         ExternalNames { nodes, of_node: Arc::new(of_node), custom: RwLock::default(), entropy }
     }
 
-    pub fn set_custom(&self, config: CustomConfig) {
-        let resolvers = |upstream| match upstream {
-            Upstream::Node => Some(self.of_node.clone()),
-            Upstream::None => None,
-            Upstream::Servers(servers) => Some(Arc::new(Resolvers::new(servers, None, self.entropy.clone()))),
+    /// `data` is that of the ConfigMap. While it is not known, no name is forwarded, because it may have a rule
+    /// that keeps the name from the node's servers. The other arguments are those of [`CustomConfig::parse`].
+    pub fn set_custom(&self, data: Option<BTreeMap<String, String>>, domain: &str, own: &[IpAddr]) {
+        let config = match &data {
+            Some(data) => CustomConfig::parse(data, domain, own),
+            None => {
+                CustomConfig { zones: [(String::new(), Upstream::Failure)].into(), ..CustomConfig::default() }
+            }
         };
-        let zones = config.zones.into_iter().map(|(zone, upstream)| (zone, resolvers(upstream))).collect();
+        let source = |upstream| match upstream {
+            Upstream::Node => Source::Servers(self.of_node.clone()),
+            Upstream::None => Source::NoSuchName,
+            Upstream::Failure => Source::Failure,
+            Upstream::Servers(servers) => {
+                Source::Servers(Arc::new(Resolvers::of_rule(servers, self.entropy.clone())))
+            }
+        };
+        let zones = config.zones.into_iter().map(|(zone, upstream)| (zone, source(upstream))).collect();
         *self.custom.write().unwrap_or_else(PoisonError::into_inner) =
-            CustomZones { hosts: config.hosts, zones };
+            CustomZones { hosts: config.hosts, zones, data };
+    }
+
+    pub fn custom_data(&self) -> Option<BTreeMap<String, String>> {
+        self.custom.read().unwrap_or_else(PoisonError::into_inner).data.clone()
     }
 
     pub fn source(&self, question: &Question) -> Source {
@@ -61,9 +81,8 @@ impl ExternalNames {
         let asks_address = matches!(question.kind, RecordType::A | RecordType::AAAA | RecordType::ANY);
         match (addresses, zone) {
             (Some(addresses), _) if asks_address => Source::Addresses(addresses),
-            (Some(addresses), Some(None)) => Source::Addresses(addresses),
-            (None, Some(None)) => Source::NoSuchName,
-            (_, Some(Some(resolvers))) => Source::Servers(resolvers.clone()),
+            (Some(addresses), Some(Source::NoSuchName)) => Source::Addresses(addresses),
+            (_, Some(source)) => source.clone(),
             (_, None) => Source::Servers(self.of_node.clone()),
         }
     }

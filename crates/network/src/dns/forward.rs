@@ -1,5 +1,7 @@
 //! Forwards queries for external names to upstream resolvers.
 
+use super::forward_rule::NameServer;
+use super::over_tls::TlsConnections;
 use apimachinery::clock::Entropy;
 use hickory_proto::op::{Message, ResponseCode};
 use std::collections::VecDeque;
@@ -9,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
 
@@ -48,6 +50,8 @@ pub struct ResolvConf {
 
 struct Server {
     address: SocketAddr,
+    /// If it has these, it gets no query in plain text.
+    tls: Option<TlsConnections>,
     resting_until: Mutex<Option<Instant>>,
 }
 
@@ -89,6 +93,17 @@ impl Resolvers {
         resolvers
     }
 
+    /// The servers of a `forward` rule.
+    pub fn of_rule(servers: Vec<NameServer>, entropy: Arc<dyn Entropy>) -> Self {
+        let server = |NameServer { address, tls }| Server {
+            address,
+            tls: tls.map(TlsConnections::new),
+            resting_until: Mutex::new(None),
+        };
+        let servers = Mutex::new(servers.into_iter().map(server).collect());
+        Resolvers { servers, ..Resolvers::new(Vec::new(), None, entropy) }
+    }
+
     /// Reads the file, unless it was read recently.
     fn refresh(&self) {
         let Some((file, due)) = &self.file else { return };
@@ -112,7 +127,7 @@ impl Resolvers {
         if !addresses.is_empty() && !servers.iter().map(|server| &server.address).eq(&addresses) {
             *servers = addresses
                 .into_iter()
-                .map(|address| Server { address, resting_until: Mutex::new(None) })
+                .map(|address| Server { address, tls: None, resting_until: Mutex::new(None) })
                 .collect();
         }
     }
@@ -151,8 +166,11 @@ impl Resolvers {
                 edns.set_max_payload(size);
             }
             let asked = timeout(QUERY_TIMEOUT, async {
-                if tcp {
-                    ask_tcp(server.address, &question).await
+                if let Some(tls) = &server.tls {
+                    // Boxed, or every forwarded query would need the memory of a handshake.
+                    Box::pin(tls.ask(server.address, &question)).await
+                } else if tcp {
+                    exchange(&mut TcpStream::connect(server.address).await?, &question).await
                 } else {
                     ask_udp(server.address, &question).await
                 }
@@ -177,10 +195,8 @@ impl Resolvers {
         let mut last = self.last_warning.lock().unwrap_or_else(|e| e.into_inner());
         if last.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
             *last = Some(Instant::now());
-            tracing::warn!(
-                "queries for names outside the cluster get SERVFAIL: {}; see --resolv-conf",
-                cause()
-            );
+            let setting = if self.file.is_some() { "--resolv-conf" } else { "the ConfigMap coredns-custom" };
+            tracing::warn!("queries for names outside the cluster get SERVFAIL: {}; see {setting}", cause());
         }
         ForwardError::AllFailed
     }
@@ -241,11 +257,15 @@ pub(super) async fn ask_udp(server: SocketAddr, question: &Message) -> io::Resul
     }
 }
 
-async fn ask_tcp(server: SocketAddr, question: &Message) -> io::Result<Message> {
-    let mut stream = TcpStream::connect(server).await?;
+/// Sends a query over TCP or TLS, and reads its response.
+pub(super) async fn exchange(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    question: &Message,
+) -> io::Result<Message> {
     let bytes = encode(question)?;
     let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), bytes.as_slice()].concat()).await?;
+    stream.flush().await?;
     let length = stream.read_u16().await?;
     let mut buffer = vec![0; usize::from(length)];
     stream.read_exact(&mut buffer).await?;

@@ -1,7 +1,6 @@
 //! The DNS server's UDP and TCP listeners, around [`answer`](super::answer).
 
 use super::checkpoint::{self, Checkpoint};
-use super::custom::CustomConfig;
 use super::external_names::{ExternalNames, Source};
 use super::forward::{ForwardError, ResolvConf, Resolvers};
 use super::zone::{Answer, Question, Zone, answer};
@@ -12,7 +11,7 @@ use client::{Event, Informer, SharedInformers};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
 use linux::netlink::IpNet;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -94,6 +93,11 @@ pub struct Server {
     live: Zone,
     /// Whether the core starts with the checkpoint's records.
     is_restored: bool,
+    /// The checkpoint's data of `coredns-custom`.
+    restored_custom: Option<BTreeMap<String, String>>,
+    custom: Option<Informer<ConfigMap>>,
+    /// Tells that the checkpoint is outdated.
+    changed: Arc<Notify>,
     checkpoint: Option<PathBuf>,
 }
 
@@ -154,7 +158,7 @@ impl Server {
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, BindError> {
         let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
-        let checkpoint = config.checkpoint.as_deref().and_then(Checkpoint::read);
+        let mut checkpoint = config.checkpoint.as_deref().and_then(Checkpoint::read);
         for address in &config.listen {
             let failed = |source| BindError { address: *address, source };
             let former = checkpoint
@@ -167,6 +171,7 @@ impl Server {
         }
         let live = Zone::of(&config.domain, config.ttl, config.reverse, informers);
         let is_restored = checkpoint.is_some();
+        let restored_custom = checkpoint.as_mut().and_then(|checkpoint| checkpoint.custom.take());
         let nodes = informers.get::<Node>();
         let resolvers = Resolvers::new(config.resolvers, config.resolv_conf, entropy.clone());
         let core = Core {
@@ -188,6 +193,9 @@ impl Server {
             informers: informers.clone(),
             live,
             is_restored,
+            restored_custom,
+            custom: None,
+            changed: Arc::default(),
             checkpoint: config.checkpoint,
         })
     }
@@ -201,15 +209,18 @@ impl Server {
         Handle { stats: self.core.stats.clone() }
     }
 
-    /// Serves the [`CustomConfig`] of the one ConfigMap that `informer` follows. `own` is as in [`CustomConfig::parse`].
-    pub fn follow_custom(&self, informer: &Informer<ConfigMap>, own: Vec<IpAddr>) {
+    /// Serves the [`CustomConfig`](super::CustomConfig) of the one ConfigMap that `informer` follows. `own` are
+    /// the addresses that lead back to this server.
+    pub fn follow_custom(&mut self, informer: &Informer<ConfigMap>, own: Vec<IpAddr>) {
+        self.core.external_names.set_custom(self.restored_custom.take(), &self.domain, &own);
+        self.custom = Some(informer.clone());
         // The informer may outlive this server.
-        let (core, domain) = (Arc::downgrade(&self.core), self.domain.clone());
+        let (core, domain, changed) = (Arc::downgrade(&self.core), self.domain.clone(), self.changed.clone());
         informer.add_handler(move |event| {
             let Some(core) = core.upgrade() else { return };
-            let data = event.object().data.as_ref().filter(|_| !matches!(event, Event::Deleted(_)));
-            core.external_names
-                .set_custom(data.map(|data| CustomConfig::parse(data, &domain, &own)).unwrap_or_default());
+            let data = event.object().data.clone().filter(|_| !matches!(event, Event::Deleted(_)));
+            core.external_names.set_custom(Some(data.unwrap_or_default()), &domain, &own);
+            changed.notify_one();
         });
     }
 
@@ -236,12 +247,26 @@ impl Server {
                 may_answer.cancel();
             }
             let is_live = self.catch_up(&shutdown).await;
+            let _ = timeout(INITIAL_SYNC_TIMEOUT, self.read_custom(&shutdown)).await;
             may_answer.cancel();
             if is_live {
                 self.write_checkpoints(&shutdown).await;
             }
         };
-        tokio::join!(serve, follow);
+        tokio::join!(serve, follow, self.read_custom(&shutdown));
+    }
+
+    /// Waits until `coredns-custom` is known. No event tells that it does not exist.
+    async fn read_custom(&self, shutdown: &CancellationToken) {
+        let Some(informer) = &self.custom else { return };
+        if informer.wait_for_sync(shutdown).await {
+            informer.between_changes(|| {
+                if informer.store().is_empty() {
+                    self.core.external_names.set_custom(Some(BTreeMap::new()), &self.domain, &[]);
+                    self.changed.notify_one();
+                }
+            });
+        }
     }
 
     /// Waits for the informers to sync, and serves from them from then on. Returns false if `shutdown` came
@@ -258,8 +283,7 @@ impl Server {
 
     async fn write_checkpoints(&self, shutdown: &CancellationToken) {
         let Some(path) = self.checkpoint.as_deref() else { return };
-        let changed = Arc::new(Notify::new());
-        let (of_services, of_slices) = (changed.clone(), changed.clone());
+        let (of_services, of_slices) = (self.changed.clone(), self.changed.clone());
         self.services.add_handler(move |_| of_services.notify_one());
         let zone = self.live.clone();
         self.slices.add_handler(move |event| {
@@ -269,8 +293,11 @@ impl Server {
         });
         checkpoint::write_on_change(
             path,
-            || self.live.checkpoint(self.addresses.clone()),
-            &changed,
+            || Checkpoint {
+                custom: self.core.external_names.custom_data(),
+                ..self.live.checkpoint(self.addresses.clone())
+            },
+            &self.changed,
             shutdown,
         )
         .await;
@@ -507,6 +534,7 @@ impl Core {
                             reply.add_answers(zone.address_records(&question.name, all, question.kind));
                         }
                         Source::NoSuchName => reply.metadata.response_code = ResponseCode::NXDomain,
+                        Source::Failure => reply.metadata.response_code = ResponseCode::ServFail,
                         Source::Servers(resolvers) => {
                             return Reply::Ask { reply: Box::new(reply), next: question, resolvers };
                         }

@@ -109,6 +109,7 @@ impl Zone {
             addresses,
             services: self.services.list().iter().map(service).collect(),
             slices: self.slices.list().iter().filter(|s| self.is_checkpointed(s)).map(slice).collect(),
+            custom: None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Tests of the DNS server, over real sockets on loopback.
 
 use crate::world::{Api, service, slice};
-use client::SharedInformers;
+use client::{Informer, ListParams, SharedInformers};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -352,4 +352,91 @@ async fn the_next_server_has_the_port_and_the_names_until_the_api_answers() {
     drop(away);
     until(second, "10.96.0.9").await;
     shutdown.cancel();
+}
+
+fn with_address(query: Message, address: A) -> Message {
+    let name = query.queries[0].name.clone();
+    let mut response = query.into_response();
+    response.add_answer(Record::from_rdata(name, 5, RData::A(address)));
+    response
+}
+
+/// A resolver for DNS over TLS that closes a connection after two responses, and its certificate for `dns.test`.
+async fn tls_resolver() -> (SocketAddr, String) {
+    let own = rcgen::generate_simple_self_signed(["dns.test".to_owned()]).unwrap();
+    let key = rustls::pki_types::PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let builder = tls::HandshakeOptions::default().server().unwrap().with_no_client_auth();
+    let config = builder.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let serve = |stream, acceptor: tokio_rustls::TlsAcceptor| async move {
+        let mut stream = acceptor.accept(stream).await?;
+        for turn in 1..=2 {
+            let mut buffer = vec![0; stream.read_u16().await?.into()];
+            stream.read_exact(&mut buffer).await?;
+            let response = with_address(Message::from_vec(&buffer).unwrap(), A::new(192, 0, 2, turn));
+            let bytes = response.to_vec().unwrap();
+            stream.write_u16(bytes.len() as u16).await?;
+            stream.write_all(&bytes).await?;
+        }
+        stream.shutdown().await
+    };
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(serve(stream, acceptor.clone()));
+        }
+    });
+    (address, own.cert.pem())
+}
+
+#[tokio::test]
+async fn names_for_tls_never_reach_the_nodes_resolver() {
+    let (dir, api) = (tempfile::tempdir().unwrap(), Api::default());
+    let plain = resolver(|query| with_address(query, A::new(192, 0, 2, 99))).await;
+    let start = async |custom_api: &Api, file: &str| {
+        let (entropy, shutdown) = (Arc::new(SystemEntropy::new()), CancellationToken::new());
+        let informers = SharedInformers::new(api.client(), entropy.clone());
+        let custom =
+            Informer::new(custom_api.client(), "kube-system", ListParams::default(), entropy.clone());
+        let config = Config {
+            resolvers: vec![plain],
+            checkpoint: Some(dir.path().join(file)),
+            ..Config::new(vec!["127.0.53.2:0".parse().unwrap()])
+        };
+        let mut server = Server::build(config, &informers, entropy).await.unwrap();
+        server.follow_custom(&custom, Vec::new());
+        let (address, stop) = (server.addresses()[0], shutdown.clone());
+        let run = async move { tokio::join!(custom.run(stop.clone()), server.run(stop)) };
+        (address, tokio::spawn(run), shutdown)
+    };
+    let (without, _running, _shutdown) = start(&api, "first").await;
+    assert_eq!(ask(without, "a.good.").await, ["a.good. 192.0.2.99"]);
+
+    let ((secure, pem), custom_api) = (tls_resolver().await, Api::default());
+    let ca = "tls /etc/coredns/custom/ca";
+    let rules = format!(
+        "forward good tls://{secure} {{\n{ca}\ntls_servername dns.test\n}}\n\
+         forward wrong-name tls://{secure} {{\n{ca}\n}}\nforward wrong-ca tls://127.0.0.1%dns.test:{}",
+        secure.port()
+    );
+    let metadata = json!({"namespace": "kube-system", "name": "coredns-custom"});
+    custom_api.set("configmaps", &json!({"metadata": metadata, "data": {"a.override": rules, "ca": pem}}));
+    let (server, running, shutdown) = start(&custom_api, "second").await;
+    // The last number counts the queries of a connection.
+    for expect in ["a.good. 192.0.2.1", "a.good. 192.0.2.2", "a.good. 192.0.2.1"] {
+        assert_eq!(ask(server, "a.good.").await, [expect]);
+    }
+    for name in ["a.wrong-name.", "a.wrong-ca."] {
+        assert_eq!(ask(server, name).await, ["ServFail"]);
+    }
+    assert_eq!(ask(server, "a.other.").await, ["a.other. 192.0.2.99"]);
+    shutdown.cancel();
+    running.await.unwrap();
+
+    let _away = custom_api.away().await;
+    for (file, expect) in [("second", "a.good. 192.0.2.1"), ("third", "ServFail")] {
+        let (server, _running, _shutdown) = start(&custom_api, file).await;
+        assert_eq!(ask(server, "a.good.").await, [expect]);
+    }
 }
