@@ -481,6 +481,68 @@ async fn impersonation() {
 }
 
 #[tokio::test]
+async fn a_node_sees_only_labels_addresses_and_ports_of_other_pods() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let world = cluster(true).await;
+    let node = [("impersonate-user", "system:node:one"), ("impersonate-group", "system:nodes")];
+    let get = async |path: &str, accept: &str| {
+        world.send("GET", path, &[node[0], node[1], ("accept", accept)], Vec::new()).await
+    };
+    let pod = json!({"metadata": {"name": "db", "labels": {"app": "db"}, "annotations": {"a": "hidden"}},
+        "spec": {"nodeName": "two", "containers": [{"name": "hidden", "image": "hidden", "args": ["hidden"],
+            "env": [{"name": "A", "value": "hidden"}], "ports": [{"name": "sql", "containerPort": 5432}]}]}});
+    world.post(PODS, pod).await.ok();
+    let status =
+        json!({"status": {"podIP": "10.244.1.2", "podIPs": [{"ip": "10.244.1.2"}], "message": "hidden"}});
+    world.patch("merge", &format!("{PODS}/db/status"), status).await.ok();
+    let annotation = json!({"metadata": {"annotations": {"a": "hidden"}}});
+    world.patch("merge", "/api/v1/namespaces/default", annotation).await.ok();
+    assert_eq!(get("/api/v1/pods", "*/*").await.code, 403);
+
+    let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "peers"}));
+    let rule = json!({"apiGroups": [""], "resources": ["pods/peers", "namespaces/peers"], "verbs": ["list", "watch"]});
+    world.post(&format!("{rbac}/clusterroles"), json!({"metadata": metadata, "rules": [rule]})).await.ok();
+    let binding = json!({"metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": "peers"},
+        "subjects": [{"kind": "Group", "name": "system:nodes"}]});
+    world.post(&format!("{rbac}/clusterrolebindings"), binding).await.ok();
+    let listed = get("/api/v1/pods", "*/*").await.ok()["items"][0].clone();
+    let ports = json!([{"name": "sql", "containerPort": 5432, "protocol": "TCP"}]);
+    assert_eq!(
+        listed["spec"],
+        json!({"nodeName": "two", "containers": [{"ports": ports}], "initContainers": []})
+    );
+    assert_eq!(listed["metadata"]["labels"]["app"], "db");
+    assert_eq!(listed["status"]["podIP"], "10.244.1.2");
+
+    let before = world.store.revision();
+    world.delete(&format!("{PODS}/db?gracePeriodSeconds=0")).await.ok();
+    let (at, since) = (
+        format!("resourceVersion={before}&resourceVersionMatch=Exact"),
+        format!("resourceVersion={before}&timeoutSeconds=1"),
+    );
+    let table = "application/json;as=Table;g=meta.k8s.io;v=v1";
+    for (path, accept, expect) in [
+        (format!("/api/v1/pods?{at}&includeObject=Object"), table, "10.244.1.2"),
+        (format!("/api/v1/pods?{at}"), "application/vnd.kubernetes.protobuf", "10.244.1.2"),
+        (format!("/api/v1/pods?watch=true&{since}"), table, "DELETED"),
+        (format!("/api/v1/watch/pods?{since}"), "application/vnd.kubernetes.protobuf", "DELETED"),
+        ("/api/v1/namespaces".to_owned(), "*/*", "kubernetes.io/metadata.name"),
+        ("/api/v1/namespaces?watch=true&timeoutSeconds=1".to_owned(), "*/*", "kubernetes.io/metadata.name"),
+    ] {
+        let text = get(&path, accept).await.text;
+        assert!(text.contains(expect) && !text.contains("hidden"), "{path}: {text}");
+    }
+    for path in [
+        "/api/v1/pods?fieldSelector=spec.serviceAccountName%3Ddefault",
+        "/api/v1/watch/pods?fieldSelector=spec.serviceAccountName%3Ddefault",
+        "/api/v1/namespaces/default/pods/db",
+        "/api/v1/namespaces/default",
+    ] {
+        assert_eq!(get(path, "*/*").await.code, 403, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn kubelets_stay_on_their_node() {
     let world = cluster(true).await;
     let node = || UserInfo::new("system:node:one", &["system:nodes", "system:authenticated"]);

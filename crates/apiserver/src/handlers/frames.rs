@@ -9,6 +9,7 @@ use tree::{Value, json};
 
 use super::{table, transform};
 use crate::negotiation::{Format, Output, Transform};
+use crate::registry::core::network_peer::PeerView;
 use crate::storage::{self, Selection, Storage, encoding::Form, splice};
 use crate::store_format::codec;
 use crate::{crd, response};
@@ -21,6 +22,8 @@ enum Shape {
     Other(Form),
     /// Table rows. Column definitions are sent only once.
     Table(&'static str, table::Options),
+    /// Reduced objects in JSON.
+    Peers(PeerView),
 }
 
 pub(super) struct View {
@@ -44,6 +47,7 @@ impl View {
         fields: fields::Selector,
     ) -> Result<Self, Status> {
         let shape = match (output.transform, output.format) {
+            _ if let Some(view) = call.peer_view => Shape::Peers(view),
             (Transform::None, Format::Protobuf) => Shape::Other(Form::Protobuf),
             (Transform::None, _) => Shape::Json,
             (Transform::Table(version), _) => Shape::Table(version, table::Options::parse(call.query)?),
@@ -96,8 +100,11 @@ impl View {
         match self.shape {
             Shape::Json => self.storage.json_frame(&self.resource, event, state, at),
             Shape::Other(form) => self.storage.watch_frame(&self.resource, form, event, state, at),
-            Shape::Table(..) => {
+            Shape::Table(..) | Shape::Peers(_) => {
                 let mut object = self.storage.decode(&self.resource, state)?;
+                if let Shape::Peers(view) = self.shape {
+                    object = view.0(&object);
+                }
                 object["metadata"]["resourceVersion"] = json!(at.mod_revision.to_string());
                 Ok(self.made(event, object))
             }
@@ -107,7 +114,7 @@ impl View {
     /// The frame for a decoded or synthetic object.
     fn made(&mut self, event: &str, object: Value) -> Bytes {
         let json = match &mut self.shape {
-            Shape::Json => object,
+            Shape::Json | Shape::Peers(_) => object,
             Shape::Other(Form::Metadata(version)) => transform::metadata(object, version),
             Shape::Other(Form::ProtobufMetadata(version)) => {
                 return packed(event, &transform::metadata(object, version));

@@ -26,6 +26,7 @@ use super::{
 use crate::body::{Body, BoxError};
 use crate::negotiation::{Format, Output, Transform};
 use crate::options::ListOptions;
+use crate::registry::core::network_peer::PeerView;
 use crate::response::{self, Gzip};
 use crate::storage::{
     ItemReader, METADATA_ONLY, Rows, Selection,
@@ -49,7 +50,24 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
         call.server.admission.wait_for_charged_writes(call.resource, call.namespace()).await;
     }
     let found = find(call, name.as_deref(), &options).await?;
-    respond(call, shape, output, found)
+    match call.peer_view {
+        Some(view) => respond_with_peers(call, view, output, &found),
+        None => respond(call, shape, output, found),
+    }
+}
+
+fn respond_with_peers(
+    call: &Call<'_>,
+    view: PeerView,
+    output: Output,
+    found: &Listing,
+) -> Result<Response<Body>, Status> {
+    let peer =
+        |kv: &Arc<KeyValue>| call.server.storage.decode(call.resource, kv).map(|object| view.0(&object));
+    let items = found.items.iter().map(peer).collect::<Result<tree::List, _>>()?;
+    let list = tree::json!({"kind": format!("{}List", call.resource.kind), "apiVersion": "v1",
+        "metadata": ListMeta::of(found).to_value(), "items": items});
+    Ok(response::value(200, &list, output))
 }
 
 /// Lists the matching objects, in the resource's version.
@@ -85,11 +103,7 @@ pub(super) fn respond(
     mut found: Listing,
 ) -> Result<Response<Body>, Status> {
     let storage = &call.server.storage;
-    let meta = ListMeta {
-        resource_version: found.revision.to_string(),
-        continue_token: found.continue_token.clone(),
-        remaining: found.remaining,
-    };
+    let meta = ListMeta::of(&found);
     if let Shape::Table { columns, .. } = &shape
         && let Some(order) = columns.order()
     {

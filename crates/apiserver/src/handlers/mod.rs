@@ -33,6 +33,7 @@ use http::{HeaderMap, Method, Request, Response, header};
 use tokio::time::Instant;
 
 use crate::body::Body;
+use crate::registry::core::network_peer::PeerView;
 use crate::registry::deprecation::Deprecation;
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::state::{
@@ -59,6 +60,8 @@ pub(crate) struct Call<'a> {
     pub deadline: Option<Instant>,
     /// The client only needs the status code, not the response body.
     pub unread: bool,
+    /// A list or watch may show no more than this of each object, in JSON.
+    pub peer_view: Option<PeerView>,
 }
 
 impl Call<'_> {
@@ -184,6 +187,7 @@ pub(crate) async fn resource(
         trail,
         deadline,
         unread,
+        peer_view: parts.extensions.get().copied(),
     };
     if connects {
         return call.warned(boxed_future(|| connect::connect(&call, Request::from_parts(parts, body))).await);

@@ -3,7 +3,7 @@
 use apimachinery::managed_fields;
 use tree::{Value, json};
 
-use crate::storage::splice;
+use crate::storage::{list::Listing, splice};
 
 /// Metadata of a list.
 #[derive(Clone, Debug, Default)]
@@ -14,6 +14,14 @@ pub(super) struct ListMeta {
 }
 
 impl ListMeta {
+    pub(super) fn of(found: &Listing) -> ListMeta {
+        ListMeta {
+            resource_version: found.revision.to_string(),
+            continue_token: found.continue_token.clone(),
+            remaining: found.remaining,
+        }
+    }
+
     /// As JSON, in Go's field order. No value needs escaping.
     pub(super) fn to_json(&self) -> String {
         let mut out = format!("{{\"resourceVersion\":\"{}\"", self.resource_version);

@@ -13,6 +13,7 @@ use super::{metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metric
 use crate::authentication::{self, AuthenticationResult, Remark};
 use crate::body::Body;
 use crate::proxy::{backend, node_tunnel};
+use crate::registry::core::network_peer::{self, PeerView};
 use crate::request::{Peer, Query, RequestInfo, UserInfo};
 use crate::state::{ApiServer, JoinHandler};
 use crate::{
@@ -212,7 +213,19 @@ impl ApiServer {
             return boxed_future(|| history.serve(caller, &self.catalog, query)).await;
         }
         let attributes = authorization::Attributes::from(info);
-        let decision = self.authorizer.ask(user, &attributes).await;
+        let mut decision = self.authorizer.ask(user, &attributes).await;
+        if !decision.is_allowed()
+            && let Some(view) = PeerView::of(user, info, query)
+        {
+            let of_peers =
+                authorization::Attributes { subresource: network_peer::SUBRESOURCE, ..info.into() };
+            let for_peers = boxed_future(|| self.authorizer.ask(user, &of_peers)).await;
+            if for_peers.is_allowed() {
+                decision = for_peers;
+                request.extensions_mut().insert(view);
+                request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static("application/json"));
+            }
+        }
         let trail = request.extensions().get::<audit::Trail>();
         if let (false, Some(why)) = (decision.is_allowed(), decision.reason().failure()) {
             trail.inspect(|trail| trail.annotate("authorization.k8s.io/reason", "internal error"));

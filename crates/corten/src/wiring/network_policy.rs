@@ -1,6 +1,7 @@
 //! Connects the NetworkPolicy enforcer to the kubelet, and lets joined nodes read what it needs.
 
 use anyhow::{Context, Result};
+use apiserver::registry::core::network_peer::SUBRESOURCE;
 use client::{Backoff, Client, Gvr};
 use kubelet::{Kubelet, NetworkGate};
 use network::status::{Failure, Part};
@@ -18,7 +19,7 @@ use crate::world::World;
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// The role that lets nodes watch NetworkPolicies.
 const POLICY_READERS: &str = "corten:network-policy-reader";
-/// The role that lets nodes watch the Pods and Namespaces that policies select.
+/// The role that lets nodes watch the labels, addresses and ports of Pods, and the labels of Namespaces.
 const PEER_READERS: &str = "corten:network-policy-peer-reader";
 const GRANT_SUBJECT: &str = "NetworkPolicy permissions of joined nodes";
 
@@ -104,7 +105,8 @@ impl Grants {
         }
         if let Some(handle) = handle {
             handle.wait_for_policy().await;
-            self.retry(|| self.grant(PEER_READERS, "", json!(["namespaces", "pods"]))).await;
+            let peers = ["namespaces", "pods"].map(|resource| format!("{resource}/{SUBRESOURCE}"));
+            self.retry(|| self.grant(PEER_READERS, "", json!(peers))).await;
         }
     }
 

@@ -93,17 +93,8 @@ fn policies_are_enforced_on_two_nodes() {
     machine.join(&c);
     let table = network::policy::table_name(&network::cni::names(&c.dir));
     let has_table = || run(Command::new("nft").args(["list", "tables"]), "").ok().out.contains(&table);
-    let reads_pods = || {
-        c.kubectl(&[
-            "auth",
-            "can-i",
-            "list",
-            "pods",
-            "-A",
-            "--as=system:node:second",
-            "--as-group=system:nodes",
-        ])
-    };
+    let reads_pods =
+        || c.kubectl(&["get", "--raw", "/api/v1/pods", "--as=system:node:second", "--as-group=system:nodes"]);
     let expect = |pod: &str, url: &str, result: &str| {
         eventually(&format!("{pod} gets {result} from {url}"), || c.sh("shut", pod, &fetch(url)).is(result));
     };
@@ -123,6 +114,8 @@ fn policies_are_enforced_on_two_nodes() {
     c.apply(&pods.map(|(name, node)| pod(name, node, "true")).join("---"));
     ready();
     assert!(has_table());
+    let peers = reads_pods().ok().out;
+    assert!(peers.contains("\"far\"") && !peers.contains(IMAGE), "{peers}");
     let by_name = "http://server:8080/";
     let by_cluster_ip =
         format!("http://{}:8080/", c.field("shut", "svc/server", "{.spec.clusterIP}").ok().out);
