@@ -41,7 +41,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("cri", "linux"),
     ("image-store", "client cri linux tls"),
     ("runtime", "apimachinery cri image-store linux oci streaming systemd tree unix-grpc"),
-    ("network", "api apimachinery client exposition linux tree"),
+    ("network", "api apimachinery client exposition linux tls tree"),
     ("ingress", "api apimachinery client exposition go-compat tls tree"),
     ("proxy", "api apimachinery client exposition kinds linux network tree"),
     (

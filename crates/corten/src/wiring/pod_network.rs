@@ -168,7 +168,7 @@ impl PodNetwork {
             let private = PRIVATE_NETWORKS.iter().filter_map(|cidr| cidr.parse().ok());
             config.clients = private.chain(config.reverse.clone()).chain([gateway.into()]).collect();
         }
-        let server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
+        let mut server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
         server.follow_custom(custom, vec![ranges.dns_address()]);
         // Started here, or they would stop with this server.
         self.informers.start(&self.shutdown);

@@ -230,6 +230,7 @@ fn ingress_config(
             None => controller::Mode::AwaitingOptIn,
         },
         addresses: options.vip.map_or_else(|| settings.node_ips().iter().collect(), |vip| vec![vip.into()]),
+        node_name: settings.node_name.clone(),
         leads,
         bind_address: settings.ranges.wildcard_address(),
         http_port,

@@ -84,6 +84,25 @@ metadata: {name: r}
 spec: {parentRefs: [{name: g}], rules: [{backendRefs: [{name: web, port: 80}]}]}
 "#;
 
+const TLS_POLICY: &str = r#"
+apiVersion: gateway.networking.k8s.io/v1
+kind: BackendTLSPolicy
+metadata: {name: p}
+spec:
+  targetRefs: [{group: "", kind: Service, name: web}]
+  validation: {hostname: web.example.com, caCertificateRefs: [{group: "", kind: ConfigMap, name: kube-root-ca.crt}]}
+"#;
+
+const WITH_HOST_PORT: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: host-port}
+spec:
+  nodeName: first
+  terminationGracePeriodSeconds: 0
+  containers: [{name: c, image: IMAGE, command: [sleep, "999"], ports: [{containerPort: 80, hostPort: PORT}]}]
+"#;
+
 const ADDRESS: &str = "{.status.loadBalancer.ingress[*].ip}";
 
 fn ingress(name: &str, more: &str) -> String {
@@ -164,6 +183,7 @@ fn ingresses_and_gateways_reach_pods_on_two_nodes() {
         ("GatewayClass", "gatewayclasses", "Cluster"),
         ("Gateway", "gateways", "Namespaced"),
         ("HTTPRoute", "httproutes", "Namespaced"),
+        ("BackendTLSPolicy", "backendtlspolicies", "Namespaced"),
     ] {
         c.apply(&CRD.replace("KIND", kind).replace("PLURAL", plural).replace("SCOPE", scope));
     }
@@ -173,6 +193,24 @@ fn ingresses_and_gateways_reach_pods_on_two_nodes() {
     c.kubectl(&["wait", "gateway/g", "--for=condition=Programmed", "--timeout=60s"]).ok();
     c.until_field("default", "httproute/r", "{.status.parents[0].conditions[*].status}", "True True");
     eventually("the route is served", || get(other, "any.example.com").done());
+
+    step("a backend with a BackendTLSPolicy gets no plain text");
+    eventually("the CRD is served", || c.kubectl_with(&["apply", "-f", "-"], TLS_POLICY).done());
+    c.until_field(
+        "default",
+        "backendtlspolicy/p",
+        "{.status.ancestors[0].conditions[*].status}",
+        "True True",
+    );
+    eventually("the handshake fails", || {
+        Some(get(other, "any.example.com").err).filter(|error| error.contains("502")).ok_or("not yet")
+    });
+
+    step("a port that a pod's hostPort takes is reported");
+    c.apply(&WITH_HOST_PORT.replace("IMAGE", IMAGE).replace("PORT", &other.to_string()));
+    c.until_field("default", "gateway/g", "{.status.listeners[0].conditions[0].reason}", "PortUnavailable");
+    c.kubectl(&["delete", "pod/host-port"]).ok();
+    c.until_field("default", "gateway/g", "{.status.listeners[0].conditions[0].reason}", "Accepted");
 
     step("an Ingress that moves to another class loses its address, and its port closes");
     c.kubectl(&["patch", "ingress/web", "-p", r#"{"spec": {"ingressClassName": "nginx"}}"#]).ok();

@@ -1,18 +1,21 @@
 //! Follows Gateway API's objects. Each kind is watched only while its CRD exists.
 
-use client::{Gvr, Informer, ListParams};
+use api::core::v1::ConfigMap;
+use client::{Gvr, Informer, Key, Kind as _, ListParams};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tree::Value;
 
 use super::observer::Watcher;
 use crate::translate::gateway::objects::{
-    CLASS, ClassSpec, GATEWAY, GRANT, GROUP, GRPC_ROUTE, GatewaySpec, GrantSpec, HTTP_ROUTE, Kind,
-    MetadataOnly, Object, Objects, RouteSpec,
+    ALPHA_TLS_POLICY, CA_KEY, CLASS, ClassSpec, GATEWAY, GRANT, GROUP, GRPC_ROUTE, GatewaySpec, GrantSpec,
+    HTTP_ROUTE, Kind, MetadataOnly, Object, Objects, RouteSpec, TLS_POLICY, TlsPolicySpec,
 };
 
 /// An informer that runs until this is dropped.
 type Running<S> = Option<(Informer<Object<S>>, DropGuard)>;
+type Shared<'a> = (&'a Watcher, &'a CancellationToken, &'a Informer<MetadataOnly>);
 
 pub struct GatewayInformers {
     watcher: Watcher,
@@ -23,6 +26,12 @@ pub struct GatewayInformers {
     http_routes: Running<RouteSpec>,
     grpc_routes: Running<RouteSpec>,
     grants: Running<GrantSpec>,
+    /// The CRD of BackendTLSPolicy, for its versions.
+    tls_policy_crd: Running<Value>,
+    /// In the version that `tls_policy_crd` serves.
+    tls_policies: Running<TlsPolicySpec>,
+    /// For the CAs of BackendTLSPolicies. It runs from the first reference to one on.
+    config_maps: Option<Informer<ConfigMap>>,
     /// For `allowedRoutes`. It runs from the first Gateway on.
     namespaces: Option<Informer<MetadataOnly>>,
 }
@@ -31,27 +40,59 @@ pub struct GatewayInformers {
 fn list<S: Default + DeserializeOwned + Send + Sync + 'static>(
     running: &mut Running<S>,
     kind: Kind,
-    (watcher, stop, crds): (&Watcher, &CancellationToken, &Informer<MetadataOnly>),
+    shared: Shared<'_>,
 ) -> Option<Vec<Arc<Object<S>>>> {
-    if crds.store().get("", &format!("{}.{GROUP}", kind.plural)).is_none() {
+    list_selected(running, kind, (kind.gvr(), ListParams::default()), shared)
+}
+
+/// Like [`list`], for any objects that are needed while the CRD of `kind` exists.
+fn list_selected<S: Default + DeserializeOwned + Send + Sync + 'static>(
+    running: &mut Running<S>,
+    kind: Kind,
+    (gvr, selection): (Gvr, ListParams),
+    (watcher, stop, crds): Shared<'_>,
+) -> Option<Vec<Arc<Object<S>>>> {
+    if crds.store().get("", &crd_name(kind)).is_none() {
         *running = None;
         return Some(Vec::new());
     }
+    running.take_if(|(informer, _)| *informer.gvr() != gvr);
     let (informer, _) = running.get_or_insert_with(|| {
         let (client, entropy, stop) = (watcher.client.clone(), watcher.entropy.clone(), stop.child_token());
-        let informer = Informer::compact(client, kind.gvr(), ListParams::default(), |_| {}, entropy);
+        let informer = Informer::compact(client, gvr, selection, |_| {}, entropy);
         (watcher.start(informer, &stop, |dirty, _| dirty.gateways = true), stop.drop_guard())
     });
     informer.has_synced().then(|| informer.store().list())
+}
+
+fn crd_name(kind: Kind) -> String {
+    format!("{}.{GROUP}", kind.plural)
+}
+
+fn crds_gvr() -> Gvr {
+    Gvr::new("apiextensions.k8s.io", "v1", "customresourcedefinitions")
 }
 
 fn metadata(watcher: &Watcher, gvr: Gvr) -> Informer<MetadataOnly> {
     Informer::metadata(watcher.client.clone(), gvr, "", ListParams::default(), watcher.entropy.clone())
 }
 
+/// Follows all ConfigMaps, and caches nothing of them but CAs.
+fn ca_bundles(watcher: &Watcher, stop: &CancellationToken) -> Informer<ConfigMap> {
+    let trim = |map: &mut ConfigMap| {
+        (map.metadata.annotations, map.metadata.labels, map.binary_data) = (None, None, None);
+        map.data.iter_mut().for_each(|data| data.retain(|key, _| key == CA_KEY));
+    };
+    let (client, entropy) = (watcher.client.clone(), watcher.entropy.clone());
+    let informer = Informer::compact(client, ConfigMap::gvr(), ListParams::default(), trim, entropy);
+    watcher.start(informer, stop, |dirty, map| {
+        dirty.gateways |= map.data.as_ref().is_some_and(|data| !data.is_empty());
+    })
+}
+
 impl GatewayInformers {
     pub fn start(watcher: Watcher, stop: &CancellationToken) -> GatewayInformers {
-        let crds = metadata(&watcher, Gvr::new("apiextensions.k8s.io", "v1", "customresourcedefinitions"));
+        let crds = metadata(&watcher, crds_gvr());
         GatewayInformers {
             crds: watcher
                 .start(crds, stop, |dirty, crd| dirty.gateways |= crd.metadata.name.ends_with(GROUP)),
@@ -62,6 +103,9 @@ impl GatewayInformers {
             http_routes: None,
             grpc_routes: None,
             grants: None,
+            tls_policy_crd: None,
+            tls_policies: None,
+            config_maps: None,
             namespaces: None,
         }
     }
@@ -84,7 +128,33 @@ impl GatewayInformers {
         }
         let routes = [(HTTP_ROUTE, http?), (GRPC_ROUTE, grpc?)].into_iter();
         let routes = routes.flat_map(|(kind, all)| all.into_iter().map(move |route| (kind, route))).collect();
-        Some(Objects { classes: classes?, gateways, routes, grants, namespaces })
+        let mut objects =
+            Objects { classes: classes?, gateways, routes, grants, namespaces, ..Objects::default() };
+        self.add_tls_policies(&mut objects)?;
+        Some(objects)
+    }
+
+    /// `None` until the policies and their CAs are known, because a route must not be served without them.
+    fn add_tls_policies(&mut self, objects: &mut Objects) -> Option<()> {
+        let shared = (&self.watcher, &self.stop, &self.crds);
+        let one = ListParams::fields(format!("metadata.name={}", crd_name(TLS_POLICY)));
+        let crds = list_selected(&mut self.tls_policy_crd, TLS_POLICY, (crds_gvr(), one), shared)?;
+        let versions = || crds.iter().filter_map(|crd| crd.spec["versions"].as_array()).flatten();
+        let is_served = |kind: &Kind| versions().any(|it| it["name"] == kind.version && it["served"] == true);
+        let Some(kind) = [TLS_POLICY, ALPHA_TLS_POLICY].into_iter().find(is_served) else {
+            self.tls_policies = None;
+            return Some(());
+        };
+        for policy in list(&mut self.tls_policies, kind, shared)? {
+            for reference in &policy.spec.validation.ca_certificate_refs {
+                let maps = self.config_maps.get_or_insert_with(|| ca_bundles(&self.watcher, &self.stop));
+                let key = Key::new(&policy.metadata.namespace, &reference.name);
+                let map = maps.has_synced().then(|| maps.store().get_key(&key))?;
+                objects.config_maps.extend(map.map(|map| (key, map)));
+            }
+            objects.tls_policies.push((kind, policy));
+        }
+        Some(())
     }
 
     /// Whether GatewayClasses are served, and none has this name.

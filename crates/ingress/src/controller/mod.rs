@@ -5,6 +5,7 @@
 mod classes;
 mod events;
 mod gateway_informers;
+mod host_ports;
 mod observer;
 mod ownership;
 mod ports;
@@ -55,6 +56,8 @@ pub enum Mode {
 
 pub struct Config {
     pub mode: Mode,
+    /// The name of the server's Node.
+    pub node_name: String,
     /// The server's addresses, or the virtual IP, which statuses name.
     pub addresses: Vec<IpAddr>,
     /// Every server serves requests. Only the one that leads writes statuses and events, and orders certificates.
@@ -169,13 +172,13 @@ impl Controller {
         let is_needed = changes.ingresses.values().any(Option::is_some)
             || objects.as_ref().is_some_and(gateway::has_gateways);
         if is_needed {
-            self.observer.start_references().await;
+            self.observer.start_references(&self.config.node_name).await;
         }
         let mut affected = self.plan(changes, &dirty, objects.as_ref());
         affected.append(&mut dirty.ingresses);
         if self
             .ports
-            .reconcile(self.wanted_ports(), self.observer.ports_of_services(&self.config.addresses))
+            .reconcile(self.wanted_ports(), self.observer.diverted_ports(&self.config.addresses))
             .await
         {
             affected.extend(self.planner.keys().cloned());

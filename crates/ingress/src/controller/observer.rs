@@ -13,11 +13,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::Mode;
 use super::gateway_informers::GatewayInformers;
+use super::host_ports::Pod;
 use crate::lock;
 use crate::translate::gateway::{self, objects::Objects};
 use crate::translate::{Ingress, IngressClass, References, service_of, trim_secret};
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// An index of pods, whose only value is empty.
+const WITH_HOST_PORTS: &str = "host-ports";
 
 #[derive(Default)]
 pub struct Dirty {
@@ -84,6 +87,8 @@ pub struct Observer {
     needs_gateway_plan: bool,
     /// By Service, the addresses and TCP ports that it has as a load balancer.
     balanced_ports: BTreeMap<Key, Vec<(IpAddr, u16)>>,
+    /// The server's own, for their host ports. It starts with the `references`.
+    pods: Option<Informer<Pod>>,
     watcher: Watcher,
     stop: CancellationToken,
 }
@@ -114,6 +119,7 @@ impl Observer {
             has_references: false,
             needs_gateway_plan: false,
             balanced_ports: BTreeMap::new(),
+            pods: None,
             watcher,
             stop: stop.clone(),
         }
@@ -139,12 +145,24 @@ impl Observer {
         dirty
     }
 
-    /// Starts following Secrets, Services and EndpointSlices, and waits for them.
-    pub async fn start_references(&mut self) {
+    /// Starts following Secrets, Services and EndpointSlices, and waits for them. Also follows the pods of `node`.
+    pub async fn start_references(&mut self, node: &str) {
         if std::mem::replace(&mut self.has_references, true) {
             return;
         }
         let (Watcher { client, entropy, .. }, stop) = (&self.watcher, &self.stop);
+        let own = ListParams::fields(Pod::selector(node));
+        let pods = Informer::compact(client.clone(), Pod::gvr(), own, Pod::trim, entropy.clone());
+        pods.store().add_index(WITH_HOST_PORTS, |pod| Vec::from_iter(pod.has_host_ports().then(String::new)));
+        let wake = self.watcher.wake.clone();
+        pods.add_handler(move |event| {
+            if event.object().has_host_ports() {
+                wake.notify_one();
+            }
+        });
+        let (runner, until) = (pods.clone(), stop.clone());
+        tokio::spawn(async move { runner.run(until).await });
+        self.pods = Some(pods);
         // Helm's are large, and many.
         let some = ListParams::fields("type!=helm.sh/release.v1");
         let secrets = Informer::compact(client.clone(), Secret::gvr(), some, trim_secret, entropy.clone());
@@ -205,13 +223,14 @@ impl Observer {
         }
     }
 
-    /// The ports of an address that lead to LoadBalancer Services. They can be bound, but get no connection.
-    pub fn ports_of_services(&self, addresses: &[IpAddr]) -> BTreeSet<u16> {
-        self.balanced_ports
-            .values()
-            .flatten()
-            .filter(|(own, _)| addresses.contains(own))
-            .map(|(_, port)| *port)
-            .collect()
+    /// The ports of these addresses that can be bound but get no connection, each with what takes those.
+    pub fn diverted_ports(&self, addresses: &[IpAddr]) -> BTreeMap<u16, &'static str> {
+        let balanced = self.balanced_ports.values().flatten().filter(|(own, _)| addresses.contains(own));
+        let mut ports =
+            BTreeMap::from_iter(balanced.map(|(_, port)| (*port, "a Service of type LoadBalancer")));
+        for pod in self.pods.iter().flat_map(|pods| pods.store().by_index(WITH_HOST_PORTS, "")) {
+            ports.extend(pod.host_ports(addresses).map(|port| (port, "a pod's hostPort")));
+        }
+        ports
     }
 }

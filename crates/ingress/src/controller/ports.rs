@@ -1,6 +1,6 @@
 //! Opens and closes the proxy's ports. The proxy runs only while one is wanted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -26,10 +26,10 @@ impl Ports {
         &self.failures
     }
 
-    /// `of_services` are taken although they can be bound. Returns whether the failures have changed.
-    pub async fn reconcile(&mut self, wanted: Vec<ListenPort>, of_services: BTreeSet<u16>) -> bool {
+    /// `diverted` are taken, each by what it says, although they can be bound. Returns whether the failures have changed.
+    pub async fn reconcile(&mut self, wanted: Vec<ListenPort>, diverted: BTreeMap<u16, &str>) -> bool {
         let is_unwanted = |(port, _): &mut (ListenPort, Listener)| {
-            !wanted.contains(port) || of_services.contains(&port.number)
+            !wanted.contains(port) || diverted.contains_key(&port.number)
         };
         for (_, listener) in Vec::from_iter(self.open.extract_if(.., is_unwanted)) {
             listener.close().await;
@@ -39,8 +39,8 @@ impl Ports {
         }
         let mut failures = BTreeMap::new();
         for port in wanted {
-            let result = if of_services.contains(&port.number) {
-                Err("a Service of type LoadBalancer has it".to_owned())
+            let result = if let Some(owner) = diverted.get(&port.number) {
+                Err(format!("{owner} has it"))
             } else {
                 self.listen(port)
             };

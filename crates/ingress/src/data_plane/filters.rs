@@ -19,8 +19,6 @@ use super::connection::Connection;
 use super::request::{Target, normalize, respond};
 use crate::model::{Cors, Filter, HeaderChanges, PasswordFile, PathChange, Redirect, Route, VirtualHost};
 
-/// Served over plain HTTP even where the rest is redirected, so that a certificate can be renewed.
-pub const ACME_CHALLENGES: &[u8] = b"/.well-known/acme-challenge/";
 /// What is escaped in a group that goes into a query.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 /// What is escaped in a group that goes into a path.
@@ -96,9 +94,10 @@ pub async fn apply(
                     return Some(respond(status));
                 }
             }
+            Filter::HttpOnly if connection.port.is_tls => return Some(respond(StatusCode::NOT_FOUND)),
+            Filter::HttpOnly => {}
             Filter::RedirectToHttps { always } => {
-                let is_wanted = *always || host.certificate.is_some();
-                if is_wanted && !connection.port.is_tls && !target.path.starts_with(ACME_CHALLENGES) {
+                if (*always || host.has_tls) && !connection.port.is_tls {
                     let (is_tls, port) = (Some(true), Some(connection.state.config.https_port));
                     let to = Redirect {
                         status: StatusCode::PERMANENT_REDIRECT,

@@ -20,7 +20,7 @@ use super::filters::Effects;
 use super::pool::{Lease, SendError};
 use super::request::{Exchange, Target};
 use super::{State, headers, tunnel};
-use crate::model::{CookieAffinity, Endpoint, Protocol, Route, ServicePort, Timeouts};
+use crate::model::{Backend, CookieAffinity, Endpoint, Protocol, Route, ServicePort, Timeouts};
 
 pub const MAX_ATTEMPTS: usize = 3;
 
@@ -32,13 +32,13 @@ fn draw(state: &State) -> u64 {
 }
 
 /// A backend by weight. `None` if there is none, or the choice falls on an invalid one.
-pub fn choose_backend<'a>(state: &State, route: &'a Route) -> Option<(&'a ServicePort, Protocol)> {
+pub fn choose_backend<'a>(state: &State, route: &'a Route) -> Option<(&'a ServicePort, &'a Backend)> {
     let mut rest =
         draw(state).checked_rem(route.backends.iter().map(|backend| u64::from(backend.weight)).sum())?;
     for backend in &route.backends {
         match rest.checked_sub(backend.weight.into()) {
             Some(left) => rest = left,
-            None => return Some((backend.target.as_ref()?, backend.protocol)),
+            None => return Some((backend.target.as_ref()?, backend)),
         }
     }
     None
@@ -67,7 +67,8 @@ pub async fn forward(
 ) -> Result<Response<Content>, StatusCode> {
     let connection = exchange.connection.clone();
     let state = &connection.state;
-    let (service, protocol) = choose_backend(state, route).ok_or(route.invalid_backend)?;
+    let (service, backend) = choose_backend(state, route).ok_or(route.invalid_backend)?;
+    let (protocol, tls) = (backend.protocol, backend.tls.as_ref());
     let (mut head, body) = request.into_parts();
     let upgrade = headers::upgrade(&head.headers).zip(head.extensions.remove::<OnUpgrade>());
     let sticky =
@@ -92,9 +93,9 @@ pub async fn forward(
     let (mut failed, mut status) = (Vec::new(), StatusCode::SERVICE_UNAVAILABLE);
     let mut may_reconnect = true;
     while let Some(endpoint) = choose_endpoint(state, service, sticky.as_deref(), &failed) {
-        let destination = (endpoint.address, protocol);
+        let destination = (endpoint.address, protocol, tls.map(|tls| tls.id));
         (exchange.endpoint, status) = (Some(endpoint.address), StatusCode::BAD_GATEWAY);
-        let mut lease = match Lease::acquire(state, destination, route.timeouts.connect).await {
+        let mut lease = match Lease::acquire(state, destination, tls, route.timeouts.connect).await {
             Ok(lease) => lease,
             Err(error) => {
                 tracing::debug!("connecting to {} for {}: {error}", endpoint.address, route.source);

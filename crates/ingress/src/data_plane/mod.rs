@@ -5,6 +5,7 @@
 //! `forward`. Every request reads the table anew, so an update needs no connection to be closed.
 
 mod activity;
+mod backend_tls;
 mod body;
 mod connection;
 mod filters;

@@ -12,15 +12,14 @@ use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use nix::sys::socket::{setsockopt, sockopt};
-use rustls::ClientConfig;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::body::RequestBody;
-use super::{BoxError, State};
+use super::{BoxError, State, backend_tls};
 use crate::lock;
-use crate::model::Protocol;
+use crate::model::{BackendTls, Protocol};
 
 /// An unused connection is closed after one to two of these.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,7 +28,8 @@ const READ_AHEAD: u32 = 128 << 10;
 /// gRPC servers close connections that ping more often.
 const PING_INTERVAL: Duration = Duration::from_secs(300);
 
-pub type Destination = (SocketAddr, Protocol);
+/// The last is [`BackendTls::id`].
+pub type Destination = (SocketAddr, Protocol, Option<[u8; 32]>);
 
 enum Sender {
     Http1(http1::SendRequest<RequestBody>),
@@ -56,22 +56,14 @@ struct IdleConnections {
 pub struct Pool {
     idle: Mutex<IdleConnections>,
     max_idle: usize,
-    /// For HTTP/1.1 and HTTP/2.
+    /// For HTTP/1.1 and HTTP/2, without verification.
     connectors: [TlsConnector; 2],
 }
 
 impl Pool {
-    /// As in ingress-nginx, a backend's certificate is not verified: nothing says which CA signs it.
     pub fn new(max_idle: usize) -> Result<Pool, String> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(tls::provider()));
-        let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
-        let verifier = Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() });
-        let config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
-        let connectors = ["http/1.1", "h2"].map(|protocol| {
-            let mut config = config.clone();
-            config.alpn_protocols = vec![protocol.into()];
-            TlsConnector::from(Arc::new(config))
-        });
+        let connector = |http2| backend_tls::connector(None, http2).map_err(|error| error.to_string());
+        let connectors = [connector(false)?, connector(true)?];
         Ok(Pool { idle: Mutex::default(), max_idle, connectors })
     }
 
@@ -140,11 +132,14 @@ impl Lease {
     pub async fn acquire(
         state: &Arc<State>,
         destination: Destination,
+        tls: Option<&Arc<BackendTls>>,
         timeout: Duration,
     ) -> Result<Lease, BoxError> {
         let (sender, is_reused) = match state.pool.take(destination) {
             Some(sender) => (sender, true),
-            None => (tokio::time::timeout(timeout, Box::pin(connect(state, destination))).await??, false),
+            None => {
+                (tokio::time::timeout(timeout, Box::pin(connect(state, destination, tls))).await??, false)
+            }
         };
         Ok(Lease { state: state.clone(), destination, sender: Some(sender), is_reused })
     }
@@ -195,10 +190,17 @@ pub async fn dial(state: &State, address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-async fn connect(state: &State, destination: Destination) -> Result<Sender, BoxError> {
-    let (address, protocol) = destination;
+async fn connect(
+    state: &State,
+    destination: Destination,
+    tls: Option<&Arc<BackendTls>>,
+) -> Result<Sender, BoxError> {
+    let (address, protocol, _) = destination;
     let stream = dial(state, address).await?;
-    let stream: Box<dyn Wire> = if protocol.tls {
+    let stream: Box<dyn Wire> = if let Some(policy) = tls {
+        let connector = backend_tls::connector(tls, protocol.http2)?;
+        Box::new(connector.connect(policy.server_name.clone(), stream).await?)
+    } else if protocol.tls {
         let connector = &state.pool.connectors[usize::from(protocol.http2)];
         Box::new(connector.connect(address.ip().into(), stream).await?)
     } else {

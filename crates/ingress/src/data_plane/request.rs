@@ -17,7 +17,7 @@ use super::body::{Content, ResponseBody};
 use super::connection::Connection;
 use super::{filters, forward};
 use crate::lock;
-use crate::model::{RequestView, Route};
+use crate::model::{ACME_CHALLENGES, RequestView, Route};
 
 /// nginx's status for a client that left before its response.
 const CLIENT_CLOSED: u16 = 499;
@@ -145,7 +145,7 @@ async fn route(exchange: &mut Exchange, mut request: Request<Incoming>, target: 
 }
 
 fn acme_response(connection: &Connection, path: &[u8]) -> Option<String> {
-    let token = str::from_utf8(path.strip_prefix(filters::ACME_CHALLENGES)?).ok()?;
+    let token = str::from_utf8(path.strip_prefix(ACME_CHALLENGES.as_bytes())?).ok()?;
     lock(&connection.state.routing.challenges).get(token).cloned()
 }
 

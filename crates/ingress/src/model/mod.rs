@@ -1,6 +1,7 @@
 //! The routing model. A request selects one [`VirtualHost`] of the [`Table`], then one [`Route`] by its
 //! matches, passes the route's filters in order, and goes to an endpoint of one of its backends.
 
+mod backend_tls;
 mod htpasswd;
 mod matches;
 mod table;
@@ -15,11 +16,15 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use ipnet::IpNet;
 use regex::bytes::Regex;
 
+pub use backend_tls::{AlternativeName, BackendTls};
 pub use htpasswd::PasswordFile;
 pub use matches::{Match, PathMatch, RequestView, ValueMatch};
 pub use table::{
     ANY_HOST, GatewayListener, GatewayPorts, ListenPort, Table, TableUpdate, VirtualHost, covers, wildcard_of,
 };
+
+/// Where an ACME server asks for the response to a challenge, over plain HTTP.
+pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 /// The object that a route comes from, for metrics and the access log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,7 +63,9 @@ pub struct Route {
 pub enum Filter {
     /// Responds with 503: the route needs a protection that cannot be given.
     Unavailable,
-    /// Redirects plain HTTP. Unless `always`, only if the host has a certificate.
+    /// Responds with 404 on a port with TLS.
+    HttpOnly,
+    /// Redirects plain HTTP. Unless `always`, only if [`VirtualHost::has_tls`].
     RedirectToHttps {
         always: bool,
     },
@@ -143,6 +150,8 @@ pub struct Backend {
     /// `None` if the reference is invalid.
     pub target: Option<ServicePort>,
     pub protocol: Protocol,
+    /// Without it, the certificate of a backend with TLS is not verified.
+    pub tls: Option<Arc<BackendTls>>,
     pub weight: u32,
 }
 

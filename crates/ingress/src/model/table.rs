@@ -29,6 +29,8 @@ pub struct ListenPort {
 pub struct VirtualHost {
     /// In the order in which they are tried.
     pub routes: Vec<(Match, Arc<Route>)>,
+    /// An Ingress asks for TLS for the host, even if its certificate is missing.
+    pub has_tls: bool,
     pub certificate: Option<Arc<CertifiedKey>>,
     /// Takes the host's TLS connections undecrypted.
     pub passthrough: Option<Arc<Route>>,

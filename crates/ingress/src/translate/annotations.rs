@@ -8,12 +8,10 @@ use std::time::Duration;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 
-use super::Warning;
+use super::{Warning, other_controllers};
 use crate::model::{CookieAffinity, Cors, Filter, Protocol, Timeouts};
 
-const NGINX: &str = "nginx.ingress.kubernetes.io/";
-/// The prefixes of ingress-nginx's early versions, and of the controller in k3s.
-const OTHER_PREFIXES: [&str; 2] = ["ingress.kubernetes.io/", "traefik.ingress.kubernetes.io/"];
+pub const NGINX: &str = "nginx.ingress.kubernetes.io/";
 const MAX_TIMEOUT_SECONDS: u64 = 366 * 24 * 3600;
 const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,\
                             Content-Type,Range,Authorization";
@@ -27,8 +25,13 @@ pub struct Options {
     pub canary: bool,
     pub use_regex: bool,
     pub rewrite: Option<RewriteTarget>,
+    /// Plain HTTP is redirected if the host is in a `tls` entry.
     pub ssl_redirect: bool,
-    pub force_ssl_redirect: bool,
+    /// Plain HTTP is redirected in any case.
+    pub https_only: bool,
+    pub http_only: bool,
+    /// It is to be served on the HTTPS port, even without a `tls` entry.
+    pub names_https: bool,
     pub www_redirect: bool,
     pub passthrough: bool,
     pub source_filters: Vec<Filter>,
@@ -57,14 +60,36 @@ struct Reader<'a> {
     options: Options,
 }
 
-/// Whether ignoring this annotation, named without its prefix, could let in clients that it keeps out.
-fn restricts_access(name: &str, value: &str) -> bool {
-    let prefixes = ["auth-", "modsecurity-", "global-rate-limit", "router.middlewares", "router.tls.options"];
-    prefixes.iter().any(|prefix| name.starts_with(prefix))
-        || ["-snippet", "-source-range"].iter().any(|suffix| name.ends_with(suffix))
-        || ["limit-rps", "limit-rpm", "limit-connections"].contains(&name)
-        || (["enable-modsecurity", "enable-owasp-core-rules"].contains(&name)
-            && boolean(value) != Some(false))
+/// Whether ignoring this annotation, named without its prefix, could let in clients that it keeps out, or send
+/// traffic with less protection than it asks for.
+fn is_protection(name: &str, value: &str) -> bool {
+    const WORDS: &str = "allowed allowlist auth authentication authorization blacklist blocklist denylist jwt \
+        middlewares modsecurity oauth oidc owasp plugin plugins policies snippet snippets waf wafv2 whitelist";
+    const PARTS: &str = "allow-list app-protect client-ca deny-list inbound-cidrs limit-connections limit-req \
+        limit-rpm limit-rps rate-limit router.tls.options secure-verify security-groups server-ca skipper-filter \
+        source-range ssl-passthrough ssl-redirect ssl-services";
+    let value = value.to_ascii_lowercase();
+    match name {
+        // These only exempt clients from other annotations.
+        "limit-whitelist" | "limit-allowlist" | "enable-global-auth" => false,
+        "policy" | "override" | "termination" => true,
+        "proxy-ssl-verify" => value != "off",
+        "scheme" => value == "internal",
+        "tls-minimum-protocol-version" => value == "1.3",
+        _ if name.starts_with("enable-") && boolean(&value) == Some(false) => false,
+        _ => {
+            name.split(['-', '.', '_']).any(|word| WORDS.split(' ').any(|it| it == word))
+                || PARTS.split(' ').any(|part| name.contains(part))
+        }
+    }
+}
+
+/// Whether an unsupported annotation, named without its prefix, keeps plain HTTP from the backend.
+fn implies_https(name: &str, value: &str) -> bool {
+    let redirects = ["permanent-redirect", "temporal-redirect", "redirect-replacement", "redirect-to"];
+    (redirects.contains(&name) && value.starts_with("https://"))
+        || name.starts_with("router.tls.")
+        || name.ends_with("FrontendConfig")
 }
 
 impl Options {
@@ -80,27 +105,23 @@ impl Options {
         reader.options.affinity = reader.affinity();
         let Reader { unread, mut options } = reader;
         for (name, value) in unread {
-            options.unsupported(NGINX, name, value);
+            options.unsupported(&format!("{NGINX}{name}"), value);
         }
-        for (key, value) in annotations {
-            for prefix in OTHER_PREFIXES {
-                if let Some(name) = key.strip_prefix(prefix) {
-                    options.unsupported(prefix, name, value);
-                }
-            }
-        }
+        other_controllers::read(annotations, &mut options);
         options
     }
 
-    fn unsupported(&mut self, prefix: &str, name: &str, value: &str) {
+    pub fn unsupported(&mut self, key: &str, value: &str) {
+        let name = key.rsplit('/').next().unwrap_or(key);
         let verdict = if name.ends_with("-snippet") { "is refused" } else { "is not supported" };
-        let message = format!("the annotation {prefix}{name} {verdict}");
-        if restricts_access(name, value) {
-            self.refuse("UnsupportedAnnotation", message);
-        } else {
-            self.warnings
-                .push(Warning::new("UnsupportedAnnotation", format!("{message}, and has no effect")));
+        let message = format!("the annotation {key} {verdict}");
+        if is_protection(name, value) {
+            return self.refuse("UnsupportedAnnotation", message);
         }
+        let is_secure = implies_https(name, value);
+        self.https_only |= is_secure;
+        let effect = if is_secure { "only redirects HTTP to HTTPS" } else { "has no effect" };
+        self.warnings.push(Warning::new("UnsupportedAnnotation", format!("{message}, and {effect}")));
     }
 
     /// Makes every route of the Ingress respond with 503.
@@ -119,8 +140,9 @@ impl<'a> Reader<'a> {
         let parsed = parse(value);
         if parsed.is_none() {
             let message = format!("the annotation {NGINX}{name} must be {expected}");
-            // Without its rewrite, a route would expose other paths of the backend than were meant.
-            if restricts_access(name, value) || ["rewrite-target", "force-ssl-redirect"].contains(&name) {
+            // Without its rewrite, a route would expose other paths of the backend than were meant. A mistyped
+            // protocol may be one with TLS.
+            if is_protection(name, value) || ["rewrite-target", "backend-protocol"].contains(&name) {
                 self.options.refuse("InvalidAnnotation", message);
             } else {
                 self.options
@@ -138,8 +160,9 @@ impl<'a> Reader<'a> {
     fn routing(&mut self) {
         self.options.canary = self.flag("canary").unwrap_or(false);
         self.options.use_regex = self.flag("use-regex").unwrap_or(false);
-        self.options.ssl_redirect = self.flag("ssl-redirect").unwrap_or(true);
-        self.options.force_ssl_redirect = self.flag("force-ssl-redirect").unwrap_or(false);
+        let (redirect, forced) = (self.flag("ssl-redirect"), self.flag("force-ssl-redirect"));
+        self.options.ssl_redirect = redirect.unwrap_or(true);
+        self.options.https_only = redirect == Some(true) || forced == Some(true);
         self.options.www_redirect = self.flag("from-to-www-redirect").unwrap_or(false);
         self.options.passthrough = self.flag("ssl-passthrough").unwrap_or(false);
         self.options.rewrite =
@@ -254,7 +277,7 @@ impl<'a> Reader<'a> {
 }
 
 /// As Go's `strconv.ParseBool`.
-fn boolean(value: &str) -> Option<bool> {
+pub fn boolean(value: &str) -> Option<bool> {
     match value {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
@@ -262,7 +285,7 @@ fn boolean(value: &str) -> Option<bool> {
     }
 }
 
-fn list(value: &str) -> impl Iterator<Item = &str> {
+pub fn list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 

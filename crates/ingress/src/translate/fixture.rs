@@ -8,9 +8,9 @@ use client::{Store, key_of};
 use http::{HeaderMap, HeaderName};
 use tree::{Value, json};
 
-use super::gateway::objects::{GRPC_ROUTE, HTTP_ROUTE, Objects};
+use super::gateway::objects::{GRPC_ROUTE, HTTP_ROUTE, Objects, TLS_POLICY};
 use super::{Changes, Ingress, Planner, References, gateway};
-use crate::model::{Filter, ListenPort, RequestView, Route, Table};
+use crate::model::{Filter, ListenPort, RequestView, Route, Table, VirtualHost};
 
 #[derive(Default)]
 pub struct Cluster {
@@ -73,6 +73,10 @@ impl Cluster {
             "ReferenceGrant" => self.objects.grants.push(read(&object)),
             "HTTPRoute" => self.objects.routes.push((HTTP_ROUTE, read(&object))),
             "GRPCRoute" => self.objects.routes.push((GRPC_ROUTE, read(&object))),
+            "BackendTLSPolicy" => self.objects.tls_policies.push((TLS_POLICY, read(&object))),
+            "ConfigMap" => {
+                drop(self.objects.config_maps.insert(client::Key::new(namespace, name), read(&object)))
+            }
             _ => panic!("{kind}"),
         }
         self.apply(changes)
@@ -107,6 +111,10 @@ impl Cluster {
 
     /// A request is `[METHOD ]HOST[:PORT]/PATH[?QUERY]`, and then headers as ` NAME=VALUE`.
     pub fn route(&self, request: &str) -> Option<Arc<Route>> {
+        self.find(request).map(|(_, route)| route)
+    }
+
+    fn find(&self, request: &str) -> Option<(Arc<VirtualHost>, Arc<Route>)> {
         let mut words = request.split(' ').peekable();
         let method = words.next_if(|word| !word.contains('/')).unwrap_or("GET").parse().unwrap();
         let uri: http::Uri = format!("http://{}", words.next().unwrap()).parse().unwrap();
@@ -120,18 +128,23 @@ impl Cluster {
             headers: &headers,
             query: uri.query().unwrap_or(""),
         };
-        self.table
-            .route(port(uri.port_u16().unwrap_or(80)), uri.host().unwrap(), &view)
-            .map(|(_, route)| route)
+        self.table.route(port(uri.port_u16().unwrap_or(80)), uri.host().unwrap(), &view)
     }
 
     /// Each row has a request, and the names of the Services that it may go to, or else its status.
     #[track_caller]
     pub fn check(&self, table: &[(&str, &str)]) {
         for (request, expect) in table {
-            let found = self.route(request).map_or("404".to_owned(), |route| {
-                if route.filters.iter().any(|filter| matches!(filter, Filter::Unavailable)) {
-                    return "503".to_owned();
+            let found = self.find(request).map_or("404".to_owned(), |(host, route)| {
+                let is_tls = request.contains(":443/");
+                let refusal = route.filters.iter().find_map(|filter| match filter {
+                    Filter::Unavailable => Some("503"),
+                    Filter::HttpOnly if is_tls => Some("404"),
+                    Filter::RedirectToHttps { always } if !is_tls && (*always || host.has_tls) => Some("308"),
+                    _ => None,
+                });
+                if let Some(status) = refusal {
+                    return status.to_owned();
                 }
                 let status = route.invalid_backend.as_str();
                 let names =

@@ -1,6 +1,6 @@
 //! Merges the claims of all Ingresses on one host.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use client::Key;
@@ -8,7 +8,7 @@ use rustls::sign::CertifiedKey;
 
 use super::Warning;
 use super::routes::HostClaim;
-use crate::model::{ANY_HOST, Route, VirtualHost};
+use crate::model::{ANY_HOST, Filter, Route, VirtualHost};
 
 /// `claims` are ordered from the oldest Ingress, which wins every conflict. A warning never names an object
 /// of another namespace.
@@ -27,6 +27,8 @@ pub fn merge(
     let owner = claims.first().map(|(key, _)| &key.namespace);
     let is_admitted = |key: &Key| is_shared || Some(&key.namespace) == owner;
     let has_rules = claims.iter().any(|(key, claim)| !claim.is_alias && is_admitted(key));
+    let has_tls = claims.iter().any(|(key, claim)| claim.has_tls && is_admitted(key));
+    let https_paths = https_paths(claims);
     for &(key, claim) in claims {
         if !is_admitted(key) {
             let remedy = "an administrator can share it with --ingress-shared-hosts";
@@ -68,7 +70,12 @@ pub fn merge(
             }
             _ => {}
         }
-        for route in &claim.routes {
+        // Traefik's users pair an Ingress for each port. The one for HTTPS does the work of both.
+        let is_replaced = |route: &Route| {
+            route.filters.iter().any(|filter| matches!(filter, Filter::HttpOnly))
+                && route.matches.iter().all(|it| https_paths.contains(&(&*key.namespace, it.path.identity())))
+        };
+        for route in claim.routes.iter().filter(|route| !is_replaced(route)) {
             for condition in &route.matches {
                 if *paths.entry(condition.path.identity()).or_insert(key) != key {
                     let path =
@@ -79,5 +86,18 @@ pub fn merge(
             routes.push(route.clone());
         }
     }
-    (VirtualHost { certificate, passthrough, ..VirtualHost::new(&routes) }, warnings)
+    (VirtualHost { has_tls, certificate, passthrough, ..VirtualHost::new(&routes) }, warnings)
+}
+
+/// The namespaces and paths of the routes that are served on the HTTPS port.
+fn https_paths<'a>(claims: &[(&'a Key, &'a HostClaim)]) -> HashSet<(&'a str, (u8, &'a str))> {
+    let mut paths = HashSet::new();
+    for &(key, claim) in claims {
+        for route in &claim.routes {
+            if !route.filters.iter().any(|filter| matches!(filter, Filter::HttpOnly)) {
+                paths.extend(route.matches.iter().map(|it| (&*key.namespace, it.path.identity())));
+            }
+        }
+    }
+    paths
 }

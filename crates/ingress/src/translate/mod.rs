@@ -11,6 +11,7 @@ mod fixture;
 pub mod gateway;
 mod hosts;
 mod objects;
+mod other_controllers;
 mod routes;
 mod secrets;
 #[cfg(test)]

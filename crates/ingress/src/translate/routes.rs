@@ -12,7 +12,9 @@ use rustls::sign::CertifiedKey;
 use super::annotations::{BasicAuth, Options};
 use super::secrets::{certificate, password_file};
 use super::{Ingress, Warning};
-use crate::model::{ANY_HOST, Backend, Filter, PathMatch, Port, Route, ServicePort, Source, wildcard_of};
+use crate::model::{
+    ACME_CHALLENGES, ANY_HOST, Backend, Filter, PathMatch, Port, Route, ServicePort, Source, wildcard_of,
+};
 
 #[derive(Default)]
 pub struct Translation {
@@ -29,6 +31,8 @@ pub struct Translation {
 #[derive(Clone, Default)]
 pub struct HostClaim {
     pub routes: Vec<Arc<Route>>,
+    /// A `tls` entry has the host, even if its certificate is missing.
+    pub has_tls: bool,
     pub certificate: Option<Arc<CertifiedKey>>,
     pub passthrough: Option<Arc<Route>>,
     /// It is only the other name of `from-to-www-redirect`, and yields to any rule for that host.
@@ -60,7 +64,7 @@ pub fn translate(ingress: &Ingress, secrets: &Store<Secret>) -> Translation {
     translator.add_certificates(ingress.spec.tls.as_deref().unwrap_or_default());
     let Translator { options, mut result, .. } = translator;
     let has_tls = ingress.spec.tls.as_ref().is_some_and(|entries| !entries.is_empty());
-    result.needs_tls = has_tls || options.passthrough || options.force_ssl_redirect;
+    result.needs_tls = has_tls || options.passthrough || options.https_only || options.names_https;
     result.warnings.extend(options.warnings);
     result
 }
@@ -149,6 +153,10 @@ impl Translator<'_> {
         for path in paths {
             let text = path.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
             let mut filters = self.filters(may_redirect);
+            // An ACME client's own rule is served before there is a certificate.
+            if text.starts_with(ACME_CHALLENGES.trim_end_matches('/')) {
+                filters.retain(|filter| !matches!(filter, Filter::RedirectToHttps { .. }));
+            }
             match self.condition(text, &path.path_type) {
                 Ok((condition, rewrite)) => {
                     filters.extend(rewrite);
@@ -207,12 +215,14 @@ impl Translator<'_> {
     /// CORS comes before authentication, since a browser sends no credentials in a preflight request.
     fn filters(&self, may_redirect: bool) -> Vec<Filter> {
         let options = &self.options;
+        let mut filters = Vec::from_iter(options.http_only.then_some(Filter::HttpOnly));
         if options.unavailable {
-            return vec![Filter::Unavailable];
+            filters.push(Filter::Unavailable);
+            return filters;
         }
-        let always = options.force_ssl_redirect;
-        let redirect = always || (options.ssl_redirect && may_redirect);
-        let mut filters = Vec::from_iter(redirect.then_some(Filter::RedirectToHttps { always }));
+        let always = options.https_only;
+        let redirect = always || (options.ssl_redirect && may_redirect && !options.http_only);
+        filters.extend(redirect.then_some(Filter::RedirectToHttps { always }));
         filters.extend(options.source_filters.iter().cloned());
         filters.extend(options.cors.clone().map(Filter::Cors));
         filters.extend(self.auth.clone());
@@ -259,7 +269,7 @@ impl Translator<'_> {
             let port = port.name.map_or(Port::Number(port.number.unwrap_or_default()), Port::Name);
             let target = ServicePort { service: Key::new(&self.key.namespace, &service.name), port };
             self.result.backends.insert(target.clone());
-            Backend { target: Some(target), protocol: self.options.protocol, weight: 1 }
+            Backend { target: Some(target), protocol: self.options.protocol, tls: None, weight: 1 }
         });
         Arc::new(Route {
             source: Source::ingress(self.key.clone()),
@@ -283,6 +293,9 @@ impl Translator<'_> {
                     "UnusedCertificate",
                     format!("no rule has the TLS hosts {}", tls_hosts(entry).join(", ")),
                 );
+            }
+            for (_, claim) in self.result.hosts.iter_mut().filter(|(host, _)| is_for(host)) {
+                claim.has_tls = true;
             }
             let Some(name) = entry.secret_name.as_deref().filter(|name| !name.is_empty()) else { continue };
             match self.secret(name).and_then(|secret| certificate(&secret)) {

@@ -98,6 +98,11 @@ fn an_annotation_that_cannot_protect_makes_the_route_unavailable() {
         ("auth-type=basic;auth-secret=missing", "503", "InvalidSecret"),
         ("auth-type=basic;auth-secret=other/users", "503", "InvalidAnnotation"),
         ("rewrite-target=/$host", "503", "InvalidAnnotation"),
+        ("proxy-ssl-verify=on", "503", "UnsupportedAnnotation"),
+        ("proxy-ssl-verify=off", "web", "UnsupportedAnnotation"),
+        ("enable-modsecurity=false", "web", "UnsupportedAnnotation"),
+        ("backend-protocol=HTPS", "503", "InvalidAnnotation"),
+        ("ssl-redirect=yes", "503", "InvalidAnnotation"),
         ("canary=true", "404", "UnsupportedAnnotation"),
     ] {
         let mut cluster = Cluster::default();
@@ -109,6 +114,114 @@ fn an_annotation_that_cannot_protect_makes_the_route_unavailable() {
         cluster.check(&[("x.test/", expect)]);
         assert_eq!(reasons(&cluster, "n", "i"), reason, "{annotations}");
     }
+}
+
+/// An Ingress for `x.test` with one annotation, as `KEY=VALUE`. `@` stands for `ingress.kubernetes.io`.
+fn with_annotation(annotation: &str, paths: &str) -> String {
+    let annotation = annotation.replace('@', "ingress.kubernetes.io");
+    let (key, value) = annotation.split_once('=').unwrap();
+    format!("metadata: {{annotations: {{{key}: '{value}'}}}}, {}", simple("x.test", paths))
+}
+
+#[test]
+fn the_protections_of_other_controllers_are_given_or_requests_are_refused() {
+    let https_only = [
+        "nginx.@/ssl-redirect=true",
+        "nginx.@/force-ssl-redirect=true",
+        "nginx.@/permanent-redirect=https://x.test",
+        "@/ssl-redirect=true",
+        "@/force-ssl-redirect=True",
+        "@/ssl-temporary-redirect=true",
+        "traefik.@/router.entrypoints=websecure",
+        "traefik.@/router.entrypoints=private, websecure",
+        "traefik.@/router.tls=true",
+        "traefik.@/router.tls.certresolver=default",
+        "traefik.@/frontend-entry-points=https",
+        "traefik.@/redirect-entry-point=https",
+        "alb.@/ssl-redirect=443",
+        r#"alb.@/listen-ports=[{"HTTPS": 443}]"#,
+        "haproxy.org/ssl-redirect=true",
+        "haproxy-ingress.github.io/ssl-redirect=true",
+        "nginx.org/redirect-to-https=True",
+        "konghq.com/protocols=https,grpcs",
+        "ingress.cilium.io/force-https=enabled",
+        "k8s.apisix.apache.org/http-to-https=true",
+        "networking.gke.io/v1beta1.FrontendConfig=redirect",
+        "kubernetes.io/ingress.allow-http=false",
+    ];
+    let open = [
+        "traefik.@/router.entrypoints=web,websecure",
+        "traefik.@/router.tls=false",
+        "haproxy.org/ssl-redirect=false",
+        "konghq.com/protocols=http,https",
+        "konghq.com/strip-path=true",
+        "kubernetes.io/ingress.allow-http=true",
+        "example.com/auth-url=x",
+        "notnginx.org/ssl-redirect=true",
+    ];
+    let refused = [
+        "traefik.@/router.entrypoints=private",
+        "traefik.@/router.middlewares=n-auth",
+        "traefik.@/router.tls.options=n-clients",
+        "@/whitelist-source-range=10.0.0.0/8",
+        "haproxy.org/allow-list=10.0.0.0/8",
+        "haproxy.org/auth-type=basic-auth",
+        "nginx.org/basic-auth-secret=users",
+        "nginx.org/ssl-services=web",
+        "nginx.com/jwt-key=key",
+        "konghq.com/plugins=key-auth",
+    ];
+    let http_only = ["traefik.@/router.entrypoints=web"];
+    for (annotations, http, https) in [
+        (&https_only[..], "308", "web"),
+        (&open[..], "web", "web"),
+        (&refused[..], "503", "503"),
+        (&http_only[..], "web", "404"),
+    ] {
+        for annotation in annotations {
+            println!("{annotation}");
+            let mut cluster = Cluster::default();
+            cluster.add("Ingress", "n/i", &with_annotation(annotation, "Prefix:/=web"));
+            cluster.check(&[
+                ("x.test/", http),
+                ("x.test/.well-known/acme-challenge/a", http),
+                ("x.test:443/", https),
+            ]);
+            assert!(http != "308" || cluster.planner.needs_https());
+        }
+    }
+    let mut cluster = Cluster::default();
+    cluster.add("Ingress", "n/i", &with_annotation("haproxy.org/server-ssl=true", "Prefix:/=web"));
+    assert!(cluster.route("x.test/").unwrap().backends[0].protocol.tls);
+}
+
+#[test]
+fn an_ingress_for_each_entry_point_serves_the_path_over_https() {
+    let mut cluster = Cluster::default();
+    for (name, paths) in [("web", "Prefix:/=plain Prefix:/open=plain"), ("websecure", "Prefix:/=secure")] {
+        let annotation = format!("traefik.@/router.entrypoints={name}");
+        cluster.add("Ingress", &format!("n/{name}"), &with_annotation(&annotation, paths));
+    }
+    cluster.check(&[("x.test/", "308"), ("x.test:443/", "secure"), ("x.test/open", "plain")]);
+    assert_eq!(reasons(&cluster, "n", "websecure"), "");
+}
+
+#[test]
+fn http_is_redirected_before_the_certificate_exists() {
+    let mut cluster = Cluster::default();
+    let rules = [rule("x.test", "Prefix:/=web"), rule("y.test", "Prefix:/=web")].join(", ");
+    cluster.add(
+        "Ingress",
+        "n/i",
+        &format!("spec: {{tls: [{{hosts: [x.test], secretName: tls}}], rules: [{rules}]}}"),
+    );
+    cluster.add("Ingress", "n/solver", &simple("x.test", "Exact:/.well-known/acme-challenge/a=solver"));
+    cluster.check(&[
+        ("x.test/", "308"),
+        ("y.test/", "web"),
+        ("x.test/.well-known/acme-challenge/a", "solver"),
+        ("x.test/.well-known/acme-challenge/b", "308"),
+    ]);
 }
 
 #[test]

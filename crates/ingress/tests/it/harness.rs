@@ -34,6 +34,8 @@ pub struct Proxy {
     pub https: SocketAddr,
     pub routing: Arc<Routing>,
     pub log: Arc<Mutex<String>>,
+    /// Whether [`Proxy::set_ingress`] names the Secret `tls`.
+    pub has_tls: bool,
     planner: Planner,
     references: References,
     _running: DataPlane,
@@ -67,6 +69,7 @@ impl Proxy {
             https,
             routing,
             log,
+            has_tls: false,
             planner: Planner::default(),
             references: References::default(),
             _running: running,
@@ -81,16 +84,17 @@ impl Proxy {
         proxy
     }
 
-    /// It uses the Secret `tls`, once that exists. The annotations are ingress-nginx's.
+    /// The annotations are ingress-nginx's.
     pub fn set_ingress(&mut self, annotations: &[(&str, &str)], path: &str) {
         let pairs =
             annotations.iter().map(|(name, value)| format!("nginx.ingress.kubernetes.io/{name}: '{value}'"));
         let path = format!(
             "{{path: '{path}', pathType: Prefix, backend: {{service: {{name: web, port: {{number: 80}}}}}}}}"
         );
+        let tls = if self.has_tls { "{secretName: tls}" } else { "" };
         let ingress = read(&format!(
             "metadata: {{namespace: 'n', name: i, annotations: {{{}}}}}, \
-             spec: {{tls: [{{secretName: tls}}], rules: [{{host: {HOST}, http: {{paths: [{path}]}}}}]}}",
+             spec: {{tls: [{tls}], rules: [{{host: {HOST}, http: {{paths: [{path}]}}}}]}}",
             Vec::from_iter(pairs).join(", ")
         ));
         self.apply(Changes { ingresses: [(Key::new("n", "i"), Some(ingress))].into(), ..Changes::default() });
@@ -116,6 +120,26 @@ impl Proxy {
 
     /// Serves an HTTPRoute with these rules, which may use the Services `web` and `other`.
     pub fn set_route(&self, rules: &str) {
+        self.set_route_with(rules, objects::Objects::default());
+    }
+
+    /// With a BackendTLSPolicy for `web` that trusts the CA in `pem`, and has these further fields of `validation`.
+    pub fn set_tls_policy(&self, pem: &str, validation: &str) {
+        let metadata = "metadata: {namespace: 'n', name: ca}";
+        let policy = read(&format!(
+            "{metadata}, spec: {{targetRefs: [{{name: web}}], \
+             validation: {{caCertificateRefs: [{{name: ca}}], {validation}}}}}"
+        ));
+        let objects = objects::Objects {
+            tls_policies: vec![(objects::TLS_POLICY, policy)],
+            config_maps: [(Key::new("n", "ca"), read(&format!("{metadata}, data: {{ca.crt: {pem:?}}}")))]
+                .into(),
+            ..Default::default()
+        };
+        self.set_route_with("{backendRefs: [{name: web, port: 80}]}", objects);
+    }
+
+    fn set_route_with(&self, rules: &str, others: objects::Objects) {
         for name in ["web", "other"] {
             let service = format!(
                 "{{\"metadata\": {{\"namespace\": \"n\", \"name\": \"{name}\"}}, \"spec\": {{\"ports\": [{{\"port\": 80}}]}}}}"
@@ -135,7 +159,7 @@ impl Proxy {
                 objects::HTTP_ROUTE,
                 read(&format!("{metadata}, spec: {{parentRefs: [{{name: g}}], rules: [{rules}]}}")),
             )],
-            ..Default::default()
+            ..others
         };
         let context = gateway::Context {
             references: &self.references,
@@ -231,7 +255,10 @@ impl Backend {
                 let tls = tls.clone();
                 connections.spawn(async move {
                     let stream: Box<dyn Wire> = match tls {
-                        Some(tls) => Box::new(tls.accept(stream).await.unwrap()),
+                        Some(tls) => match tls.accept(stream).await {
+                            Ok(stream) => Box::new(stream),
+                            Err(_) => return,
+                        },
                         None => Box::new(stream),
                     };
                     let service = service_fn(|request| echo(request, address.port()));

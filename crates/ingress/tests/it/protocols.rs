@@ -10,7 +10,7 @@ use rustls::pki_types::PrivateKeyDer;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::harness::{Backend, HOST, Proxy, assert_has, exchange, read_until};
+use crate::harness::{Backend, HOST, LIMITS, Proxy, assert_has, exchange, read_until};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: x.test\r\nconnection: close\r\n\r\n";
 
@@ -29,8 +29,10 @@ async fn a_new_certificate_drops_no_connection() {
     let backend = Backend::start().await;
     let mut proxy = Proxy::with(&[], "/", backend.address);
     assert_has(&proxy.send("GET /", "").await, &["200 OK"]);
-    let first = set_certificate(&mut proxy);
+    proxy.has_tls = true;
+    proxy.set_ingress(&[], "/");
     assert_has(&proxy.send("GET /a?b", "").await, &["308", "location: https://x.test/a?b"]);
+    let first = set_certificate(&mut proxy);
     let old = proxy.connect_tls("http/1.1").await;
     let second = set_certificate(&mut proxy);
     assert_eq!([peer(&old), peer(&proxy.connect_tls("http/1.1").await)], [first, second]);
@@ -88,6 +90,42 @@ async fn a_backend_with_tls_is_reached_by_https_and_by_passthrough() {
     assert_eq!(peer(&stream), own.cert.der().to_vec());
     assert_has(&exchange(stream, GET).await, &["200 OK", "!x-forwarded-for"]);
     assert_has(&proxy.send("GET /", "").await, &["308"]);
+}
+
+#[tokio::test]
+async fn a_tls_policy_verifies_the_backend_also_after_a_change() {
+    let new_ca = || {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, "CA");
+        rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap()
+    };
+    let (ca, other_ca, key) = (new_ca(), new_ca(), rcgen::KeyPair::generate().unwrap());
+    let mut params = rcgen::CertificateParams::new(["web.test".to_owned()]).unwrap();
+    params.subject_alt_names.push(rcgen::SanType::URI("spiffe://test/web".try_into().unwrap()));
+    let chain = vec![params.signed_by(&key, &ca).unwrap().der().clone()];
+    let builder = tls::HandshakeOptions::default().server().unwrap().with_no_client_auth();
+    let config = builder.with_single_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into())).unwrap();
+    let (backend, plain) = (Backend::with_tls(Some(Arc::new(config).into())).await, Backend::start().await);
+
+    let proxy = Proxy::start(LIMITS);
+    proxy.set_endpoints("web", &[backend.address]);
+    let by_uri = "hostname: other.test, subjectAltNames: [{type: URI, uri: 'spiffe://test/web'}]";
+    for (ca, validation, expect) in [
+        (&ca, "hostname: web.test", "200 OK"),
+        (&other_ca, "hostname: web.test", "502"),
+        (&ca, "hostname: other.test", "502"),
+        (&ca, by_uri, "200 OK"),
+        (&other_ca, by_uri, "502"),
+        (&ca, "hostname: other.test, subjectAltNames: [{type: Hostname, hostname: web.test}]", "200 OK"),
+        (&ca, "hostname: web.test, subjectAltNames: [{type: Hostname, hostname: other.test}]", "502"),
+    ] {
+        proxy.set_tls_policy(&ca.pem(), validation);
+        assert_has(&proxy.send("GET /", "").await, &[&format!("HTTP/1.1 {expect}")]);
+    }
+    proxy.set_tls_policy(&ca.pem(), "hostname: web.test");
+    proxy.set_endpoints("web", &[plain.address]);
+    assert_has(&proxy.send("GET /", "").await, &["HTTP/1.1 502"]);
 }
 
 /// A client that has sent `request` through the proxy, and the backend's end, which has read its head.

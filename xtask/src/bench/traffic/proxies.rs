@@ -82,6 +82,7 @@ impl<'a> Setup<'a> {
         let mut any = ingress("any", "", "/");
         // It opens the HTTPS port, with the default certificate.
         any["spec"]["tls"] = json!([{}]);
+        any["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/ssl-redirect": "false"});
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}});
         let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
             "metadata": {"name": "web", "labels": {"kubernetes.io/service-name": "web"}},

@@ -47,6 +47,12 @@ impl<'a> Planner<'a> {
                 format!("every Gateway has the server's address, {}", own.join(" and ")),
             )
         });
+        if !spec.tls["backend"].is_null() {
+            let message =
+                "tls.backend is not supported; backends that require a client certificate refuse requests";
+            let warning = Warning::new("UnsupportedValue", message);
+            self.plan.warnings.push((GATEWAY.reference(&gateway.metadata), warning));
+        }
         let may_serve = not_accepted.is_none() && not_programmed.is_none();
         let listeners =
             spec.listeners.iter().map(|listener| self.listener(gateway, listener, may_serve)).collect();
@@ -89,7 +95,9 @@ impl<'a> Planner<'a> {
                 result => result,
             };
         // Served without them, it would let in clients that they keep out.
-        if is_tls && !(listener.tls.options.is_empty() && gateway.spec.tls["frontend"].is_null()) {
+        let verifies_clients =
+            !gateway.spec.tls["frontend"].is_null() || !listener.tls.frontend_validation.is_null();
+        if is_tls && (verifies_clients || !listener.tls.options.is_empty()) {
             let message = "TLS options and the validation of client certificates are not supported";
             state.not_accepted = Some(Problem::new("UnsupportedValue", message));
         }

@@ -11,6 +11,7 @@ mod routes;
 mod rules;
 #[cfg(test)]
 mod tests;
+mod tls_policies;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -24,12 +25,15 @@ use super::{References, Warning, is_shared};
 use crate::model::{ANY_HOST, GatewayListener, GatewayPorts, Route, ServicePort, Source, VirtualHost};
 use conditions::{Conditions, Problem, list};
 use objects::{CLASS, Kind, Metadata, Objects};
+use tls_policies::TlsPolicies;
 
 /// The `controllerName` of our GatewayClasses.
 pub const CONTROLLER: &str = "corten.dev/gateway-controller";
 
 /// Gateway API's names for what works, sorted as it requires.
-const FEATURES: [&str; 19] = [
+const FEATURES: [&str; 21] = [
+    "BackendTLSPolicy",
+    "BackendTLSPolicySANValidation",
     "GRPCRoute",
     "Gateway",
     "GatewayPort8080",
@@ -104,6 +108,7 @@ struct Planner<'a> {
     merged: BTreeMap<(u16, String), MergedListener>,
     /// The namespace of the Gateway that has each host of a port.
     host_owners: BTreeMap<(u16, String), &'a str>,
+    tls_policies: TlsPolicies<'a>,
 }
 
 /// Whether any Gateway has one of our classes.
@@ -122,6 +127,7 @@ pub fn plan(objects: &Objects, context: &Context<'_>) -> Plan {
         plan: Plan::default(),
         merged: BTreeMap::new(),
         host_owners: BTreeMap::new(),
+        tls_policies: TlsPolicies::new(objects),
     };
     let classes = planner.classes();
     let mut gateways = Vec::from_iter(objects.gateways.iter());
@@ -138,6 +144,7 @@ pub fn plan(objects: &Objects, context: &Context<'_>) -> Plan {
     for gateway in gateways.values() {
         planner.gateway_status(gateway);
     }
+    planner.tls_policy_statuses();
     let Planner { mut plan, merged, .. } = planner;
     for ((port, name), MergedListener { mut listener, routes }) in merged {
         for (name, (created, routes)) in routes {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::core::v1::ObjectReference;
+use api::core::v1::{ConfigMap, ObjectReference};
 use api::meta::v1::Time;
 use client::{Gvr, Key};
 use serde::Deserialize;
@@ -17,7 +17,7 @@ pub const GROUP: &str = "gateway.networking.k8s.io";
 pub struct Kind {
     pub name: &'static str,
     pub plural: &'static str,
-    version: &'static str,
+    pub version: &'static str,
 }
 
 pub const CLASS: Kind = Kind { name: "GatewayClass", plural: "gatewayclasses", version: "v1" };
@@ -26,6 +26,12 @@ pub const HTTP_ROUTE: Kind = Kind { name: "HTTPRoute", plural: "httproutes", ver
 pub const GRPC_ROUTE: Kind = Kind { name: "GRPCRoute", plural: "grpcroutes", version: "v1" };
 /// Older releases of the CRDs lack `v1`.
 pub const GRANT: Kind = Kind { name: "ReferenceGrant", plural: "referencegrants", version: "v1beta1" };
+pub const TLS_POLICY: Kind = Kind { name: "BackendTLSPolicy", plural: "backendtlspolicies", version: "v1" };
+/// The same in the experimental CRDs before v1.4.
+pub const ALPHA_TLS_POLICY: Kind = Kind { version: "v1alpha3", ..TLS_POLICY };
+
+/// The key of a ConfigMap that has a BackendTLSPolicy's CAs.
+pub const CA_KEY: &str = "ca.crt";
 
 impl Kind {
     pub fn gvr(self) -> Gvr {
@@ -52,6 +58,9 @@ pub struct Objects {
     pub routes: Vec<(Kind, Arc<Object<RouteSpec>>)>,
     pub grants: Vec<Arc<Object<GrantSpec>>>,
     pub namespaces: Vec<Arc<MetadataOnly>>,
+    pub tls_policies: Vec<(Kind, Arc<Object<TlsPolicySpec>>)>,
+    /// Those that the policies name.
+    pub config_maps: BTreeMap<Key, Arc<ConfigMap>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -145,6 +154,8 @@ pub struct Listener {
 pub struct ListenerTls {
     pub certificate_refs: Vec<Reference>,
     pub options: BTreeMap<String, String>,
+    /// Where the experimental CRDs before v1.4 ask for client certificates.
+    pub frontend_validation: Value,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -208,6 +219,24 @@ pub struct Rule {
 pub struct GrantSpec {
     pub from: Vec<Reference>,
     pub to: Vec<Reference>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct TlsPolicySpec {
+    pub target_refs: Vec<Reference>,
+    pub validation: TlsValidation,
+    pub options: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct TlsValidation {
+    pub ca_certificate_refs: Vec<Reference>,
+    #[serde(rename = "wellKnownCACertificates")]
+    pub well_known: String,
+    pub hostname: String,
+    pub subject_alt_names: Vec<Value>,
 }
 
 impl Objects {

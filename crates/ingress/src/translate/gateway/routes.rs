@@ -112,6 +112,9 @@ impl<'a> Planner<'a> {
             if !attached.insert((gateway.key(), &listener.name)) {
                 continue;
             }
+            for service in &rules.services {
+                self.tls_policies.add_gateway(service, &gateway.key());
+            }
             state.attached_routes += usize::from(rules.has_valid_rule);
             let merged = self.merged.get_mut(&(listener.port, listener.hostname.clone()));
             let Some(merged) = merged.filter(|_| state.is_served) else { continue };

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::Key;
 use http::{HeaderName, HeaderValue, StatusCode};
 use percent_encoding::percent_decode_str;
 use regex::bytes::Regex;
@@ -15,6 +16,7 @@ use tree::Value;
 use super::Planner;
 use super::conditions::{Problem, items};
 use super::objects::{GRPC_ROUTE, Kind, Object, Reference, RouteSpec, Rule};
+use super::tls_policies::Requirement;
 use crate::model::{
     Backend, Filter, HeaderChanges, Match, PathChange, PathMatch, Port, Protocol, Redirect, Route,
     ServicePort, Source, Timeouts, ValueMatch,
@@ -31,6 +33,8 @@ const FIXED_HEADERS: [&str; 7] =
 pub struct Rules {
     pub routes: Vec<Arc<Route>>,
     pub has_valid_rule: bool,
+    /// The Services that it may refer to, and that exist.
+    pub services: BTreeSet<Key>,
     /// The first of each.
     pub unsupported: Option<Problem>,
     pub unresolved: Option<Problem>,
@@ -54,12 +58,15 @@ impl Planner<'_> {
                 }
             }
             for reference in &rule.backend_refs {
-                let weight = reference.weight.unwrap_or(1);
                 backends.push(match self.backend(kind, &route.metadata.namespace, reference) {
-                    Ok((target, protocol)) => Backend { target: Some(target), protocol, weight },
+                    Ok(backend) => {
+                        result.services.insert(reference.key(&route.metadata.namespace));
+                        backend
+                    }
                     Err(problem) => {
                         result.unresolved.get_or_insert(problem);
-                        Backend { target: None, protocol: Protocol::default(), weight }
+                        let weight = reference.weight.unwrap_or(1);
+                        Backend { target: None, protocol: Protocol::default(), tls: None, weight }
                     }
                 });
             }
@@ -84,12 +91,7 @@ impl Planner<'_> {
         result
     }
 
-    fn backend(
-        &mut self,
-        kind: Kind,
-        namespace: &str,
-        reference: &Reference,
-    ) -> Result<(ServicePort, Protocol), Problem> {
+    fn backend(&mut self, kind: Kind, namespace: &str, reference: &Reference) -> Result<Backend, Problem> {
         let service = reference.key(namespace);
         if !reference.is("", "Service") {
             return Err(Problem::new(
@@ -105,11 +107,19 @@ impl Planner<'_> {
         }
         self.plan.services.insert(service.clone());
         let target = ServicePort { service, port: Port::Number(reference.port.unwrap_or_default()) };
-        let (_, port) = endpoints::find_port(&target, self.context.references)
+        let (service, port) = endpoints::find_port(&target, self.context.references)
             .map_err(|message| Problem::new("BackendNotFound", message))?;
         let named = port.app_protocol.as_deref().unwrap_or_default();
         let http2 = kind == GRPC_ROUTE || named == "kubernetes.io/h2c";
-        Ok((target, Protocol { http2, tls: ["kubernetes.io/wss", "https"].contains(&named) }))
+        // The policy's status tells why a backend is unavailable.
+        let (target, tls) = match self.tls_policies.requirement(&service, port.name.as_deref()) {
+            Requirement::None => (Some(target), None),
+            Requirement::Tls(settings) => (Some(target), Some(settings)),
+            Requirement::Unavailable => (None, None),
+        };
+        let protocol =
+            Protocol { http2, tls: tls.is_some() || ["kubernetes.io/wss", "https"].contains(&named) };
+        Ok(Backend { target, protocol, tls, weight: reference.weight.unwrap_or(1) })
     }
 }
 

@@ -326,3 +326,80 @@ fn statuses_keep_other_controllers_entries_and_are_written_once() {
     assert!(cluster.gateways.statuses.is_empty(), "{:?}", cluster.gateways.statuses);
     assert!(FEATURES.is_sorted());
 }
+
+/// With a route to the Service `n/web`, whose port 80 is named `main`, and a CA in the ConfigMap `n/ca`.
+fn cluster_with_ca() -> Cluster {
+    let mut cluster = cluster();
+    let pem = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert.pem();
+    cluster.add("ConfigMap", "n/ca", &format!("data: {{ca.crt: {pem:?}}}"));
+    cluster.add("ConfigMap", "n/broken", "data: {ca.crt: text}");
+    cluster.add("Service", "n/web", "spec: {ports: [{name: main, port: 80}, {name: other, port: 81}]}");
+    gateway(&mut cluster, "n/g", &[HTTP]);
+    route(&mut cluster, "n/r", "name: g", "", &[to("web", "")]);
+    cluster
+}
+
+/// `fields` are further ones of the spec.
+fn tls_policy(cluster: &mut Cluster, name: &str, port: &str, validation: &str, fields: &str) {
+    let target = format!("{{group: '', kind: Service, name: web, sectionName: '{port}'}}");
+    let validation = format!("{{hostname: {name}.test, {validation}}}");
+    let spec = format!("spec: {{targetRefs: [{target}], validation: {validation}, {fields}}}");
+    cluster.add("BackendTLSPolicy", &format!("n/{name}"), &spec);
+}
+
+fn policy_problems(cluster: &Cluster, name: &str) -> String {
+    let entry = &status(cluster, name)["ancestors"][0];
+    assert_eq!(entry["ancestorRef"]["name"], "g");
+    problems(entry)
+}
+
+#[test]
+fn a_backend_with_a_policy_gets_tls_or_no_request() {
+    let (ca, system) =
+        ("caCertificateRefs: [{kind: ConfigMap, name: ca}]", "wellKnownCACertificates: System");
+    let invalid_ca = "NoValidCACertificate InvalidCACertificateRef";
+    for (port, validation, fields, expect, reasons) in [
+        ("", ca, "", "web", ""),
+        ("main", system, "", "web", ""),
+        ("mian", system, "", "500", "TargetNotFound"),
+        ("", "caCertificateRefs: [{name: missing}]", "", "500", invalid_ca),
+        ("", "caCertificateRefs: [{name: broken}]", "", "500", invalid_ca),
+        ("", "caCertificateRefs: [{name: ca}, {name: missing}]", "", "500", "InvalidCACertificateRef"),
+        ("", "caCertificateRefs: [{kind: Secret, name: ca}]", "", "500", "NoValidCACertificate InvalidKind"),
+        ("", "wellKnownCACertificates: example.com/own", "", "500", "Invalid"),
+        ("", system, "options: {example.com/version: '1.3'}", "500", "Invalid"),
+    ] {
+        let mut cluster = cluster_with_ca();
+        tls_policy(&mut cluster, "p", port, validation, fields);
+        cluster.check(&[("x.test/", expect)]);
+        assert_eq!(policy_problems(&cluster, "p"), reasons, "{port} {validation}");
+        let backend = cluster.route("x.test/").unwrap().backends[0].clone();
+        assert_eq!(backend.protocol.tls && backend.tls.is_some(), expect == "web");
+    }
+}
+
+#[test]
+fn the_policy_for_a_port_has_precedence_and_then_the_oldest() {
+    let mut cluster = cluster_with_ca();
+    for (name, port, expect, reasons) in [
+        ("other", "other", None, ""),
+        ("whole", "", Some("whole.test"), ""),
+        ("late", "", Some("whole.test"), "Conflicted"),
+        ("port", "main", Some("port.test"), ""),
+    ] {
+        tls_policy(&mut cluster, name, port, "wellKnownCACertificates: System", "");
+        let tls = cluster.route("x.test/").unwrap().backends[0].tls.clone();
+        assert_eq!(tls.as_ref().map(|tls| tls.server_name.to_str()).as_deref(), expect);
+        assert_eq!(policy_problems(&cluster, name), reasons);
+    }
+}
+
+#[test]
+fn a_listener_that_would_not_verify_its_clients_is_not_served() {
+    let mut cluster = cluster();
+    cluster.add_certificate("n/tls", "x.test");
+    let tls = "tls: {certificateRefs: [{name: tls}], frontendValidation: {caCertificateRefs: [{name: ca}]}}";
+    gateway(&mut cluster, "n/g", &[&format!("name: https, port: 443, protocol: HTTPS, {tls}")]);
+    route(&mut cluster, "n/r", "name: g", "", &[to("a", "")]);
+    cluster.check(&[("x.test:443/", "404")]);
+}

@@ -1,0 +1,35 @@
+//! How a backend's certificate is verified.
+
+use ring::digest::{SHA256, digest};
+use rustls::pki_types::{CertificateDer, ServerName};
+
+#[derive(Debug)]
+pub struct BackendTls {
+    /// Sent as SNI. The certificate must be valid for it, unless there are `alternative_names`.
+    pub server_name: ServerName<'static>,
+    /// `None` stands for the system's CAs.
+    pub authorities: Option<Vec<CertificateDer<'static>>>,
+    /// If there are any, the certificate must have one of them.
+    pub alternative_names: Vec<AlternativeName>,
+    /// A digest of the other fields. A connection is reused only under the settings that verified it.
+    pub id: [u8; 32],
+}
+
+#[derive(Debug)]
+pub enum AlternativeName {
+    Hostname(String),
+    Uri(String),
+}
+
+impl BackendTls {
+    pub fn new(
+        server_name: ServerName<'static>,
+        authorities: Option<Vec<CertificateDer<'static>>>,
+        alternative_names: Vec<AlternativeName>,
+    ) -> BackendTls {
+        let mut id = [0; 32];
+        let settings = format!("{server_name:?} {authorities:?} {alternative_names:?}");
+        id.copy_from_slice(digest(&SHA256, settings.as_bytes()).as_ref());
+        BackendTls { server_name, authorities, alternative_names, id }
+    }
+}

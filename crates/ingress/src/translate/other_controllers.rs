@@ -1,0 +1,105 @@
+//! Reads the annotations of other Ingress controllers than ingress-nginx, as far as they ask for protection:
+//! HTTPS only, or TLS to the backend. Controllers copy each other's names, so a name means the same under every
+//! prefix.
+
+use std::collections::BTreeMap;
+
+use super::Warning;
+use super::annotations::{NGINX, Options, boolean, list};
+
+/// The domains of annotations that configure an Ingress controller. Their subdomains count too.
+const DOMAINS: [&str; 18] = [
+    "contour.heptio.com",
+    "haproxy-ingress.github.io",
+    "haproxy.com",
+    "haproxy.org",
+    "haproxy.router.openshift.io",
+    "higress.io",
+    "ingress.appscode.com",
+    "ingress.cilium.io",
+    "ingress.citrix.com",
+    "ingress.kubernetes.io",
+    "ingress.pomerium.io",
+    "k8s.apisix.apache.org",
+    "konghq.com",
+    "networking.gke.io",
+    "nginx.com",
+    "nginx.org",
+    "projectcontour.io",
+    "route.openshift.io",
+];
+/// Annotations of Ingress controllers in domains that have other uses.
+const KEYS: [&str; 3] =
+    ["kubernetes.io/ingress.allow-http", "kubernetes.io/elb.ssl-redirect", "zalando.org/skipper-filter"];
+/// The usual names of Traefik's entry points for the ports 80 and 443.
+const HTTP_ENTRY_POINTS: [&str; 2] = ["web", "http"];
+const HTTPS_ENTRY_POINTS: [&str; 3] = ["websecure", "web-secure", "https"];
+
+pub fn read(annotations: &BTreeMap<String, String>, options: &mut Options) {
+    for (key, value) in annotations.iter().filter(|(key, _)| !key.starts_with(NGINX)) {
+        let Some((domain, name)) = key.split_once('/') else { continue };
+        let is_within = |parent: &&str| {
+            domain.strip_suffix(*parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+        };
+        let is_setting = DOMAINS.iter().any(is_within) || KEYS.contains(&key.as_str());
+        if is_setting && !honour(key, name, value.trim(), options) {
+            options.unsupported(key, value.trim());
+        }
+    }
+}
+
+/// Returns whether the annotation has its full effect. Whatever is not clearly "off" turns a protection on.
+fn honour(key: &str, name: &str, value: &str, options: &mut Options) -> bool {
+    let value = value.to_ascii_lowercase();
+    let is_on = boolean(&value) != Some(false) && !["disabled", "off", "no"].contains(&value.as_str());
+    match name {
+        "ssl-redirect"
+        | "force-ssl-redirect"
+        | "ssl-temporary-redirect"
+        | "elb.ssl-redirect"
+        | "redirect-to-https"
+        | "http-to-https"
+        | "force-https"
+        | "router.tls" => {
+            options.https_only |= is_on;
+            options.ssl_redirect &= is_on || name != "ssl-redirect";
+        }
+        "ingress.allow-http" => options.https_only |= boolean(&value) != Some(true),
+        "router.entrypoints" | "frontend-entry-points" => entry_points(key, &value, options),
+        "redirect-entry-point" => options.https_only |= !HTTP_ENTRY_POINTS.contains(&value.as_str()),
+        // Kong's.
+        "protocols" => options.https_only |= !list(&value).any(|it| ["http", "grpc", "ws"].contains(&it)),
+        // AWS's, such as `[{"HTTPS": 443}]`.
+        "listen-ports" if key.starts_with("alb.") => options.https_only |= !value.contains("\"http\""),
+        "insecure-termination" => options.https_only |= value != "allow",
+        "termination" if value == "edge" => options.https_only = true,
+        "ssl-passthrough" | "tls-passthrough" => options.passthrough |= is_on,
+        "secure-backends" | "server-ssl" => options.protocol.tls |= is_on,
+        "protocol" | "backend-protocol" | "upstream-scheme"
+            if ["https", "grpcs"].contains(&value.as_str()) =>
+        {
+            options.protocol.tls = true;
+            options.protocol.http2 |= value == "grpcs";
+        }
+        _ => return false,
+    }
+    true
+}
+
+/// Another entry point than the usual ones is often a port that only a private network reaches.
+fn entry_points(key: &str, value: &str, options: &mut Options) {
+    let has_any = |names: &[&str]| list(value).any(|name| names.contains(&name));
+    let is_known = |name: &&str| HTTP_ENTRY_POINTS.contains(name) || HTTPS_ENTRY_POINTS.contains(name);
+    let (has_http, has_https) = (has_any(&HTTP_ENTRY_POINTS), has_any(&HTTPS_ENTRY_POINTS));
+    options.https_only |= has_https && !has_http;
+    options.http_only |= has_http && !has_https;
+    options.names_https |= has_https;
+    let Some(other) = list(value).find(|name| !is_known(name)) else { return };
+    let message =
+        format!("the annotation {key} names the entry point {other:?}; only web and websecure exist");
+    if has_http || has_https {
+        options.warnings.push(Warning::new("UnsupportedAnnotation", message));
+    } else {
+        options.refuse("UnsupportedAnnotation", message);
+    }
+}
