@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use api::core::v1::{Container, Pod, Service};
 use apimachinery::clock::{Clock, Entropy};
@@ -87,7 +87,7 @@ pub struct Context {
     pub shutting_down: watch::Sender<bool>,
     /// See [`crate::Sandboxes::cut_off`].
     pub cut_off: watch::Sender<BTreeSet<String>>,
-    pub network_gate: OnceLock<crate::NetworkGate>,
+    pub network_gates: Mutex<Vec<Arc<crate::NetworkGate>>>,
     pub more_metrics: crate::MetricsSources,
 }
 

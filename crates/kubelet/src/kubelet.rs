@@ -171,7 +171,7 @@ impl Kubelet {
             eviction: Default::default(),
             shutting_down: Default::default(),
             cut_off: Default::default(),
-            network_gate: Default::default(),
+            network_gates: Default::default(),
             more_metrics: Default::default(),
             client,
             clock,
@@ -185,9 +185,10 @@ impl Kubelet {
         Sandboxes { context: self.context.clone(), pods: self.pods.clone() }
     }
 
-    /// Lets the pod network hold containers back. Only the first call has an effect.
-    pub fn set_network_gate(&self, gate: crate::NetworkGate) {
-        let _ = self.context.network_gate.set(gate);
+    /// Lets the pod network hold containers back. A pod passes the gates in the order of these calls.
+    pub fn add_network_gate(&self, gate: crate::NetworkGate) {
+        let gates = self.context.network_gates.lock();
+        gates.unwrap_or_else(std::sync::PoisonError::into_inner).push(Arc::new(gate));
     }
 
     pub fn metrics_sources(&self) -> crate::MetricsSources {

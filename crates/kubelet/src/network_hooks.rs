@@ -37,9 +37,15 @@ impl MetricsSources {
 impl Context {
     /// Waits until the network allows the pod's containers to start.
     pub async fn wait_for_network(&self, pod: &Pod, ips: &[String]) -> Result<(), String> {
-        let Some(gate) = self.network_gate.get().filter(|_| !spec::host_network(pod)) else { return Ok(()) };
-        let ips = ips.iter().filter_map(|ip| ip.parse().ok()).collect();
-        let admitted = gate(pod.metadata.clone(), ips).await;
-        admitted.inspect_err(|reason| self.events.pod(pod, true, "NetworkNotReady", reason))
+        if spec::host_network(pod) {
+            return Ok(());
+        }
+        let gates = self.network_gates.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let ips: Vec<IpAddr> = ips.iter().filter_map(|ip| ip.parse().ok()).collect();
+        for gate in gates {
+            let admitted = gate(pod.metadata.clone(), ips.clone()).await;
+            admitted.inspect_err(|reason| self.events.pod(pod, true, "NetworkNotReady", reason))?;
+        }
+        Ok(())
     }
 }

@@ -3,11 +3,15 @@
 //! [`Netlink::connect`] binds to the network namespace of the calling thread. The `ensure_*` functions leave
 //! correct state untouched, and their results say whether they changed anything.
 
+mod bridge;
 mod cidr;
+mod source_filter;
 mod watch;
 
+pub use bridge::VethPort;
 pub use cidr::IpNetExt;
 pub use ipnet::IpNet;
+pub use source_filter::Sources;
 pub use watch::RouteWatch;
 
 use crate::netns::Namespace;

@@ -5,7 +5,12 @@
 //! and 45 ms with 5,000 chains, because it reads the set declarations first. `docs/decisions` explains why
 //! this was chosen over writing netlink messages directly.
 //!
-//! [`generation`] detects with one small message whether any table has changed.
+//! [`generation`] detects with one small message whether any table has changed, and a [`Watch`] waits for a
+//! change.
+
+mod watch;
+
+pub use watch::{Change, Watch};
 
 use crate::{Error, Result};
 use nix::sys::socket::{
@@ -218,17 +223,31 @@ fn generation_message() -> io::Result<u32> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the kernel's reply has no generation"))
 }
 
+/// Whether the kernel certainly has no nftables.
+pub fn is_unsupported() -> bool {
+    generation().is_err_and(|error| {
+        error.kind() == io::ErrorKind::InvalidData || error.errno() == Some(nix::libc::EPROTONOSUPPORT)
+    })
+}
+
 fn parse_generation(reply: &[u8]) -> Option<u32> {
-    let kind = u16::from_ne_bytes(reply.get(4..6)?.try_into().ok()?);
-    if kind != (NFNL_SUBSYS_NFTABLES << 8) | NFT_MSG_NEWGEN {
+    if message_type(reply)? != (NFNL_SUBSYS_NFTABLES << 8) | NFT_MSG_NEWGEN {
         return None;
     }
-    let mut attributes = reply.get(20..)?;
+    Some(u32::from_be_bytes(*attribute(reply, NFTA_GEN_ID)?.first_chunk()?))
+}
+
+fn message_type(message: &[u8]) -> Option<u16> {
+    Some(u16::from_ne_bytes(message.get(4..6)?.try_into().ok()?))
+}
+
+/// The value of an nfnetlink message's attribute.
+fn attribute(message: &[u8], wanted: u16) -> Option<&[u8]> {
+    let mut attributes = message.get(20..)?;
     loop {
         let length = usize::from(u16::from_ne_bytes(attributes.get(..2)?.try_into().ok()?));
-        let kind = u16::from_ne_bytes(attributes.get(2..4)?.try_into().ok()?);
-        if kind == NFTA_GEN_ID {
-            return Some(u32::from_be_bytes(attributes.get(4..8)?.try_into().ok()?));
+        if u16::from_ne_bytes(attributes.get(2..4)?.try_into().ok()?) == wanted {
+            return attributes.get(4..length);
         }
         attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
     }

@@ -13,6 +13,7 @@ use client::{Event, Informer, ListParams, SharedInformers};
 use exposition::Samples;
 use linux::conntrack;
 use linux::netlink::Netlink;
+use linux::nftables::Watch;
 use network::status::{Failure, Part, Status};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -235,6 +236,7 @@ impl Proxy {
         self.handle.note_change(self.services.store().list().iter().map(|service| service_key(service)));
         let mut check_at = Instant::now() + self.config.sync_period;
         let mut sweep_at = Instant::now() + NEVER;
+        let mut reloads = self.watch_reloads();
         loop {
             let synced = self.sync(&mut dataplane, &mut failures).await;
             let now = Instant::now();
@@ -261,7 +263,7 @@ impl Proxy {
                             break;
                         }
                     }
-                    () = sleep_until(check_at), if synced => {
+                    () = check_due(check_at, &mut reloads), if synced => {
                         let damaged = self.check(&mut dataplane).await;
                         // Measured from the end of the check, so that a slow check leaves time for changes.
                         check_at = Instant::now() + self.config.sync_period;
@@ -275,6 +277,15 @@ impl Proxy {
                 }
             }
         }
+    }
+
+    /// Watches the chains with hooks, which a reload of the firewall removes and changes of Services leave alone.
+    fn watch_reloads(&self) -> Watch {
+        let (table, handle) = (self.config.table.clone(), self.handle.clone());
+        Watch::open(move |change| match handle.mode() {
+            Mode::Nftables => change.affects(&table, "nat-prerouting"),
+            _ => change.affects_built_in_chain("nat") || change.affects_built_in_chain("filter"),
+        })
     }
 
     /// Checks for changes by other programs. Returns `true` if our rules must be replaced.
@@ -396,6 +407,11 @@ struct Failures {
     health_checks: bool,
     /// No sync is triggered for it, because the kernel may lack `nf_conntrack_netlink`.
     udp_flows: bool,
+}
+
+async fn check_due(deadline: Instant, reloads: &mut Watch) {
+    // Either is a reason to check.
+    let _ = tokio::time::timeout_at(deadline, reloads.changed()).await;
 }
 
 fn service_key(service: &Service) -> String {

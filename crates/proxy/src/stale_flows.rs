@@ -49,7 +49,7 @@ impl StaleFlows {
 
     /// `machine` has the machine's addresses. An untranslated flow to any other address is unrelated to our
     /// node port of the same number.
-    pub(super) fn contains(&self, Flow { destination, target }: Flow, machine: &[IpAddr]) -> bool {
+    pub(super) fn contains(&self, Flow { destination, target, .. }: Flow, machine: &[IpAddr]) -> bool {
         let address = destination.ip();
         let is_here = || target != destination || address.is_loopback() || machine.contains(&address);
         let of_node = self.0.get(&node_port(address, destination.port())).filter(|_| is_here());

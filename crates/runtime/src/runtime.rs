@@ -77,7 +77,10 @@ impl Runtime {
     /// Serves the socket until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         let Runtime { node, router, listener, _guard } = self;
-        unix_grpc::serve(listener, router, shutdown).await;
+        tokio::select! {
+            () = unix_grpc::serve(listener, router, shutdown) => {}
+            () = node.network.maintain_host_ports() => {}
+        }
         let _ = std::fs::remove_file(&node.config.socket);
         node.shut_down().await;
     }

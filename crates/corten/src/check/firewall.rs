@@ -35,7 +35,7 @@ fn findings(found: Inspection, state: ClusterState) -> Vec<Finding> {
             true => Finding::warning(
                 subject,
                 "it drops traffic by default, and the rules for pods are missing or out of order",
-                "wait half a minute: the cluster restores them after a reload of the firewall",
+                "wait a moment: the cluster restores them after a reload of the firewall",
             ),
             false => Finding::ok(subject, "it drops traffic by default; a start inserts rules for pods"),
         });
@@ -49,7 +49,7 @@ fn findings(found: Inspection, state: ClusterState) -> Vec<Finding> {
                 Finding::error(subject, "it rejects the traffic of pods", commands)
             }
             Some(_) => {
-                Finding::ok(subject, format!("a start adds the pod CIDR to the zone trusted; {PORTS}"))
+                Finding::ok(subject, format!("a start adds rules that forward the traffic of pods; {PORTS}"))
             }
             None => Finding::ok(subject, format!("the pod CIDR has a zone; {PORTS}")),
         });

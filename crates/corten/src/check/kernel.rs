@@ -25,12 +25,14 @@ const fn of_nftables(module: &'static str, option: &'static str) -> Feature {
     Feature { module, option, is_required: false }
 }
 
-const FEATURES: [Feature; 14] = [
+const FEATURES: [Feature; 16] = [
     // Without it, images are copied for each container.
     Feature { module: "overlay", option: "OVERLAY_FS", is_required: false },
     required("bridge", "BRIDGE"),
     required("br_netfilter", "BRIDGE_NETFILTER"),
     required("veth", "VETH"),
+    required("sch_ingress", "NET_SCH_INGRESS"),
+    required("cls_bpf", "NET_CLS_BPF"),
     of_nftables("nf_tables", "NF_TABLES"),
     required("nf_conntrack", "NF_CONNTRACK"),
     required("nf_nat", "NF_NAT"),

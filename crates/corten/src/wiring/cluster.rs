@@ -255,7 +255,7 @@ async fn start_node(
         // Before the kubelet, which may start pods at once. The runtime comes up meanwhile.
         let lock = || "another program may hold its lock".to_owned();
         progress
-            .wait_with_notices("iptables", lock, None, network::open_firewall(directory, settings, parts))
+            .wait_with_notices("iptables", lock, None, network::open_firewall(directory, settings))
             .await?;
         super::kubelet_root::prepare(directory);
         pod_logs::prepare(directory, parts);

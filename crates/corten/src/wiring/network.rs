@@ -1,12 +1,13 @@
 //! The node's network: Service proxy, routes to other nodes, firewall rules, bridge and DNS.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::{Client, SharedInformers};
+use kubelet::Kubelet;
 use network::status::{Failure, Part, Results, Status};
-use network::{cni, firewall, routes};
+use network::{cni, firewall, policy, routes};
 
 use super::node::{Admin, Parts};
 use super::pod_network::PodNetwork;
@@ -65,13 +66,44 @@ fn pending(results: &Results) -> Vec<Part> {
     parts.filter(|part| !(results.contains_key(part) || (*part == Part::Dns && has_no_rules))).collect()
 }
 
-/// Adds the firewall rules for pod traffic, and maintains them in the background.
-pub async fn open_firewall(directory: &Directory, settings: &Settings, parts: &Parts) {
+/// Adds the firewall rules for pod traffic. [`start`] maintains them.
+pub async fn open_firewall(directory: &Directory, settings: &Settings) {
+    if settings.has_own_pod_network() {
+        firewall::open_all(&firewall_config(directory, settings.ranges), &status(directory)).await;
+    }
+}
+
+/// Keeps pods from sending with other addresses than their own, and keeps their host ports. The built-in
+/// runtime does both for the pods that it starts. Call it before the kubelet runs.
+pub async fn guard_pods(
+    directory: &Directory,
+    settings: &Settings,
+    kubelet: &Kubelet,
+    is_builtin_runtime: bool,
+    parts: &Parts,
+) {
     if !settings.has_own_pod_network() {
         return;
     }
-    let passage = firewall::reconcile(firewall_config(directory, settings.ranges), status(directory)).await;
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(passage));
+    let config = cni_config(directory, settings);
+    let guard = Arc::new(cni::SourceGuard::new(config.clone()));
+    let failure = guard.filter_running_pods().await.err().map(|error| {
+        let message = format!("running pods can send from the addresses of others: {}", error.chain());
+        Failure::error(
+            message,
+            "install the kernel modules sch_ingress and cls_bpf, and run `corten restart`",
+        )
+    });
+    status(directory).report(Part::SourceFilter, failure);
+    if is_builtin_runtime {
+        return;
+    }
+    kubelet.add_network_gate(Box::new(move |_, _| {
+        let guard = guard.clone();
+        Box::pin(async move { guard.filter_new_pods().await.map_err(|error| error.chain()) })
+    }));
+    let host_ports = async move { cni::maintain_host_ports(&config).await };
+    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(host_ports));
 }
 
 /// Starts the network. `client` is the proxy's; `admin` exists only on the machine of the control plane.
@@ -80,7 +112,7 @@ pub async fn start(
     settings: &Settings,
     client: Client,
     admin: Option<Admin>,
-    (sandboxes, metrics): (kubelet::Sandboxes, kubelet::MetricsSources),
+    (sandboxes, metrics, policies): (kubelet::Sandboxes, kubelet::MetricsSources, Option<policy::Handle>),
     world: &World,
     parts: &Parts,
 ) -> Result<()> {
@@ -130,6 +162,7 @@ pub async fn start(
         services,
         admin: admin.map(|admin| admin.client),
         sandboxes,
+        policies,
         informers,
         status,
         world: world.clone(),
@@ -161,7 +194,9 @@ pub fn firewall_config(directory: &Directory, ranges: Ranges) -> firewall::Confi
     firewall::Config {
         bridge: cni::names(&directory.root).bridge,
         cluster_cidrs: ranges.pods.networks(),
+        service_cidrs: ranges.services.networks(),
         own_services: vec![ranges.api_server_address(), ranges.dns_address()],
+        nodes: None,
     }
 }
 

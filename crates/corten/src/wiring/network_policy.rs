@@ -32,13 +32,13 @@ pub fn start(
     kubelet: &Kubelet,
     world: &World,
     parts: &Parts,
-) {
+) -> Option<policy::Handle> {
     let (config, status) = (config(directory, settings), status(directory));
     let handle = if settings.is_enabled(Feature::NetworkPolicy) {
         let client = admin.unwrap_or(node_client).with_user_agent("network-policy");
         let enforcer = policy::Enforcer::build(config, client, status, world.entropy.clone());
         let handle = enforcer.handle();
-        kubelet.set_network_gate(gate(handle.clone()));
+        kubelet.add_network_gate(gate(handle.clone()));
         let source = handle.clone();
         kubelet.metrics_sources().add(move || {
             let handle = source.clone();
@@ -58,8 +58,9 @@ pub fn start(
     };
     if let Some(admin) = admin {
         let grants = Grants { admin: admin.clone(), directory: directory.clone(), world: world.clone() };
-        parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(grants.run(handle)));
+        parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(grants.run(handle.clone())));
     }
+    handle
 }
 
 /// Removes the rules.

@@ -1,5 +1,6 @@
 //! Maintains the pod bridge and the DNS server on it, for the Node's current pod CIDR.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
@@ -7,12 +8,12 @@ use anyhow::{Context, Result};
 use api::core::v1::{ConfigMap, Node};
 use client::{Backoff, Client, Informer, SharedInformers};
 use network::status::{Failure, Part, Status};
-use network::{cni, dns};
+use network::{cni, dns, firewall, policy};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::dns_objects;
-use super::network::{HOST_RESOLV_CONF, cni_config, routes_config};
+use super::network::{HOST_RESOLV_CONF, cni_config, firewall_config, routes_config};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::options::Feature;
@@ -28,6 +29,8 @@ pub struct PodNetwork {
     pub settings: Settings,
     pub services: proxy::Handle,
     pub sandboxes: kubelet::Sandboxes,
+    /// `None` if NetworkPolicy is disabled.
+    pub policies: Option<policy::Handle>,
     /// Only on the control plane's machine.
     pub admin: Option<Client>,
     pub informers: SharedInformers,
@@ -68,23 +71,47 @@ impl PodNetwork {
         custom
     }
 
-    /// Maintains the bridge. Tells the kubelet which pods have lost their network, and sends the bridge's
-    /// addresses to `gateway`.
+    /// Maintains the bridge and the firewall, and sends the bridge's addresses to `gateway`.
     async fn keep_bridge(&self, gateway: watch::Sender<Vec<IpAddr>>) -> Result<()> {
         let Some(routes) = routes_config(&self.directory, &self.settings) else {
             return self.go_without_bridge(gateway).await;
         };
         let nodes = self.informers.get::<Node>();
         self.informers.start(&self.shutdown);
+        let (unreachable_sender, unreachable) = watch::channel(BTreeSet::new());
         let tell = |laid: cni::BridgeState| {
-            self.sandboxes.cut_off(laid.cut_off);
+            unreachable_sender.send_replace(laid.cut_off);
             gateway.send_replace(laid.gateways);
         };
         let mtu = Some(network::routes::pod_mtu(&routes).await?).filter(|mtu| *mtu < 1500);
         let config = cni::Config { mtu, ..cni_config(&self.directory, &self.settings) };
-        cni::reconcile_bridge(config, &self.settings.node_name, &nodes, &self.status, tell)
-            .await
-            .context("creating the pod bridge")
+        let (name, passage) =
+            (&self.settings.node_name, firewall_config(&self.directory, self.settings.ranges));
+        tokio::select! {
+            result = cni::reconcile_bridge(config.clone(), name, &nodes, &self.status, tell) => {
+                result.context("creating the pod bridge")
+            }
+            () = firewall::maintain(passage, name, &nodes, &self.status) => Ok(()),
+            () = self.stop_sandboxes(&config, unreachable) => Ok(()),
+        }
+    }
+
+    /// Tells the kubelet which sandboxes have lost their network, or cannot have the isolation that a policy
+    /// asks for. Runs until it is dropped.
+    async fn stop_sandboxes(&self, config: &cni::Config, mut unreachable: watch::Receiver<BTreeSet<String>>) {
+        let none = watch::Sender::default();
+        let mut unprotected =
+            self.policies.as_ref().map_or_else(|| none.subscribe(), policy::Handle::unprotected);
+        loop {
+            let mut ids = cni::sandboxes_with(config, &unprotected.borrow_and_update());
+            ids.extend(unreachable.borrow_and_update().iter().cloned());
+            self.sandboxes.cut_off(ids);
+            tokio::select! {
+                Ok(()) = unreachable.changed() => {}
+                Ok(()) = unprotected.changed() => {}
+                else => std::future::pending::<()>().await,
+            }
+        }
     }
 
     /// Under `--pod-network none`, pods reach the node at its own IP.
@@ -180,6 +207,9 @@ impl PodNetwork {
     async fn announce(&self, address: SocketAddr) {
         let (service, slice) = dns::service_objects(self.settings.ranges.dns_address(), address);
         self.services.override_slice(slice.clone());
+        if let Some(policies) = &self.policies {
+            policies.set_dns_port(address.port());
+        }
         if let Some(admin) = &self.admin {
             self.retry(|| dns_objects::publish(admin, &service, &slice)).await;
             self.services.override_applied().await;

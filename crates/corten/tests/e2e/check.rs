@@ -23,15 +23,20 @@ delete table inet firewalld
 table inet firewalld {
     chain trusted { accept; }
     chain zones { }
+    chain rich { }
     chain filter_FORWARD { type filter hook forward priority 10; ct state established accept; jump zones; reject; }
 }
 ";
 
 const FIREWALL_CMD: &str = r#"#!/bin/sh
 case "$*" in
+    --get-default-zone) echo public ;;
+    --zone=public\ --list-*) ;;
+    --zone=trusted\ --add-rich-rule=*reject) nft add rule inet firewalld rich ip saddr "$(echo "$2" | cut -d '"' -f 6)" reject; echo "${2#*=}" >"$0.rules" ;;
+    --zone=trusted\ --list-rich-rules) cat "$0.rules" ;;
+    --zone=trusted\ --remove-rich-rule=*reject) nft flush chain inet firewalld rich ;;
     --zone=trusted\ --add-source=*) nft add rule inet firewalld zones ip saddr "${2#*=}" goto trusted ;;
     --zone=trusted\ --remove-source=*) nft flush chain inet firewalld zones ;;
-    --zone=trusted\ --query-source=*) nft list chain inet firewalld zones | grep -qF "${2#*=}" ;;
     *) exit 1 ;;
 esac
 "#;
@@ -175,11 +180,15 @@ fn in_a_network_of_its_own() {
         "skipped: cluster: needs root",
     ]);
 
-    step("firewalld is reloaded");
-    nft(FIREWALLD);
-    eventually("it is opened again", || {
-        nft("list table inet firewalld").contains(PODS).then_some(()).ok_or("closed")
-    });
+    step("firewalld is reloaded, and then trusts the pods as an earlier release has left it");
+    let trusted = format!("ip saddr {PODS} goto trusted");
+    for more in [String::new(), format!("add rule inet firewalld zones {trusted}\n")] {
+        nft(&format!("{FIREWALLD}{more}"));
+        eventually("it forwards their traffic, and keeps them from the host", || {
+            let rules = nft("list table inet firewalld");
+            (rules.contains(&trusted) && rules.contains(&format!("{PODS} reject"))).then_some(()).ok_or(rules)
+        });
+    }
 
     step("names of nodes, of the site, and of the servers of --resolv-conf");
     serve_names(53, [192, 0, 2, 53]);

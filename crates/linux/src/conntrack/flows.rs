@@ -1,7 +1,7 @@
 //! Lists and deletes conntrack entries through ctnetlink.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Tuple,
@@ -21,6 +21,7 @@ const MAX_DATAGRAM: usize = 32 << 10;
 /// A UDP flow from one client to one port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
+    pub client: IpAddr,
     /// The original destination.
     pub destination: SocketAddr,
     /// The destination after NAT, which is the original one if there is no NAT.
@@ -88,15 +89,16 @@ fn ask(
 }
 
 fn udp_flow(entry: &[ConntrackAttribute]) -> Option<Flow> {
-    let (mut destination, mut target) = (None, None);
+    let (mut original, mut target) = (None, None);
     for attribute in entry {
         match attribute {
-            ConntrackAttribute::CtaTupleOrig(there) => destination = Some(udp_ends(there)?.1),
+            ConntrackAttribute::CtaTupleOrig(there) => original = Some(udp_ends(there)?),
             ConntrackAttribute::CtaTupleReply(back) => target = Some(udp_ends(back)?.0),
             _ => {}
         }
     }
-    Some(Flow { destination: destination?, target: target? })
+    let (client, destination) = original?;
+    Some(Flow { client: client.ip(), destination, target: target? })
 }
 
 /// Source and destination. The kernel has always written the parts in this order.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use linux::netlink::{IpNet, Netlink};
 
@@ -49,11 +49,20 @@ pub(super) fn directory(config: &Config) -> PathBuf {
     config.state_dir.join(&config.network)
 }
 
+/// The IDs of the sandboxes that have one of these addresses.
+pub fn sandboxes_with(config: &Config, addresses: &BTreeSet<IpAddr>) -> BTreeSet<String> {
+    addresses.iter().filter_map(|address| owner(&directory(config).join(address.to_string()))).collect()
+}
+
+fn owner(lease: &Path) -> Option<String> {
+    Some(fs::read_to_string(lease).ok()?.lines().next()?.to_owned())
+}
+
 /// A file for each address, whose first line is the sandbox's id.
-fn read(config: &Config) -> Vec<(IpAddr, String)> {
+pub(super) fn read(config: &Config) -> Vec<(IpAddr, String)> {
     let lease = |file: fs::DirEntry| {
         let address = file.file_name().to_str()?.parse().ok()?;
-        Some((address, fs::read_to_string(file.path()).ok()?.lines().next()?.to_owned()))
+        Some((address, owner(&file.path())?))
     };
     fs::read_dir(directory(config)).into_iter().flatten().flatten().filter_map(lease).collect()
 }

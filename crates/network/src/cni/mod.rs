@@ -16,10 +16,13 @@ mod host_ports;
 mod ipv6;
 mod leases;
 mod reconcile;
+mod source_guard;
 mod sweep;
 
-pub use leases::Leases;
+pub use host_ports::maintain as maintain_host_ports;
+pub use leases::{Leases, sandboxes_with};
 pub use reconcile::{BridgeState, reconcile_bridge};
+pub use source_guard::SourceGuard;
 pub use sweep::sweep;
 
 use linux::netlink::{IpNet, IpNetExt as _, Netlink, Route};
@@ -150,8 +153,13 @@ pub async fn prepare_kernel(config: &Config) -> Result<Setup, Error> {
     kernel_settings(config, &mut done).map(|()| done)
 }
 
+/// Whether the kernel has `br_netfilter`, without which no rule sees the traffic between a node's pods.
+pub(crate) fn has_bridge_netfilter() -> bool {
+    sysctl::exists("net/bridge/bridge-nf-call-iptables")
+}
+
 async fn load_module() {
-    if !sysctl::exists("net/bridge/bridge-nf-call-iptables") {
+    if !has_bridge_netfilter() {
         // The module is never loaded on demand. If this fails, `repair` reports what is missing.
         let _ = linux::program::command("modprobe").arg("br_netfilter").kill_on_drop(true).output().await;
     }
@@ -170,6 +178,10 @@ pub async fn repair(config: &Config) -> Result<Setup, Error> {
         done.made.push(format!("the bridge {}", config.bridge));
     }
     let bridge = netlink.ensure_bridge(&config.bridge).await?;
+    if has_bridge_netfilter() {
+        // A reload of the sysctls must not switch NetworkPolicy off.
+        netlink.ensure_bridge_netfilter(&config.bridge).await?;
+    }
     if has_ipv6 {
         ipv6::configure_bridge(&config.bridge)?;
     }

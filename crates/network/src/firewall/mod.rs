@@ -4,7 +4,7 @@
 //! | firewall | action |
 //! | --- | --- |
 //! | iptables chains that deny by default, as with Docker and ufw | our rules are inserted (`plan`, `native_nft`) |
-//! | firewalld | the pod CIDR becomes a source of the zone `trusted` (`firewalld`) |
+//! | firewalld | the pod CIDR is forwarded, and reaches no further port of the host (`firewalld`) |
 //! | any other nftables table | it is reported, with the rules that it needs (`other_tables`) |
 
 mod firewalld;
@@ -16,34 +16,41 @@ mod tunnel_port;
 
 pub(crate) use tunnel_port::open_udp_port;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use api::core::v1::Node;
+use client::{Informer, Object as _};
 use linux::netlink::IpNet;
-use linux::nftables;
+use linux::nftables::{self, Change, Watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::ip_family::IpFamily;
 use crate::iptables;
+use crate::routes::Peer;
 use crate::status::{Failure, Part, Status};
 
-/// How often to check whether the firewall was reloaded.
+/// How often to check for changes without a notification, such as those of `iptables-legacy`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// The check interval while firewalld runs: each reload cuts the pods off until the next check.
-const FIREWALLD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay after a notification, because a reload takes several transactions.
+const SETTLE: Duration = Duration::from_millis(200);
 /// How long node startup waits for the first pass: more than twice as long as `iptables` waits for its lock.
 const FIRST_PASS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The traffic to allow.
-#[derive(Clone, Debug)]
+/// The traffic to allow: the connections of pods, those of other nodes to pods, and those to published ports.
+#[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// Forwarding from and to this bridge is allowed.
     pub bridge: String,
-    /// Service traffic to pods in these CIDRs is allowed too, as are its replies.
     pub cluster_cidrs: Vec<IpNet>,
+    pub service_cidrs: Vec<IpNet>,
     /// Cluster IPs whose endpoint is the machine itself. Pods reach it through these, and no other port is
     /// opened.
     pub own_services: Vec<IpAddr>,
+    /// The IPs of the other nodes. While they are unknown, those that are allowed stay so.
+    pub nodes: Option<BTreeSet<IpAddr>>,
 }
 
 impl Config {
@@ -51,6 +58,18 @@ impl Config {
     fn families(&self) -> Vec<IpFamily> {
         let is_used = |family: &IpFamily| self.cluster_cidrs.iter().any(|cidr| family.has(cidr.addr()));
         IpFamily::ALL.into_iter().filter(is_used).collect()
+    }
+
+    fn service_cidr(&self, family: IpFamily) -> Option<IpNet> {
+        self.service_cidrs.iter().copied().find(|cidr| family.has(cidr.addr()))
+    }
+
+    /// The sources that may connect to this node's pods: the other nodes, and their pods.
+    fn peers(&self, family: IpFamily) -> Option<Vec<IpNet>> {
+        let nodes = self.nodes.as_ref()?;
+        let pods = self.cluster_cidrs.iter().copied().filter(|_| !nodes.is_empty());
+        let all = pods.chain(nodes.iter().copied().map(IpNet::from));
+        Some(all.filter(|cidr| family.has(cidr.addr())).collect())
     }
 }
 
@@ -63,20 +82,19 @@ pub async fn open(config: &Config) -> linux::Result<bool> {
     for family in config.families() {
         let opened = match list(family).await {
             Ok(listing) => apply(family, &plan::plan(config, family, &listing)).await,
-            Err(error) => native_nft::allow_forwarding(family, &config.bridge).await.and(Err(error)),
+            Err(error) => native_nft::allow_forwarding(config, family).await.and(Err(error)),
         };
         result = result.and_then(|has_changed| Ok(opened? || has_changed));
     }
     result
 }
 
-/// Opens every firewall once, within fifteen seconds. The returned future repeats that periodically until it
-/// is dropped.
-pub async fn reconcile(config: Config, status: Status) -> impl Future<Output = ()> {
+/// Opens every firewall once, within fifteen seconds.
+pub async fn open_all(config: &Config, status: &Status) {
     let mut tables = TablesState::default();
     let (first, _) = tokio::join!(
-        timeout(FIRST_PASS_TIMEOUT, open_iptables(&config, &status)),
-        timeout(FIRST_PASS_TIMEOUT, tables.open(&config, &status))
+        timeout(FIRST_PASS_TIMEOUT, open_iptables(config, status)),
+        timeout(FIRST_PASS_TIMEOUT, tables.open(config, status))
     );
     if first.is_err() {
         let message = "iptables does not respond, so a firewall may stop the traffic of pods";
@@ -85,32 +103,63 @@ pub async fn reconcile(config: Config, status: Status) -> impl Future<Output = (
             Some(Failure::warning(message, "stop the program that holds /run/xtables.lock")),
         );
     }
-    async move {
-        let mut waited = Duration::ZERO;
-        loop {
-            // Poll quickly only while there is no failure, to avoid running `firewall-cmd` every few seconds.
-            let pause = if tables.has_firewalld && tables.generation.is_some() {
-                FIREWALLD_CHECK_INTERVAL
-            } else {
-                CHECK_INTERVAL
-            };
-            sleep(pause).await;
-            waited += pause;
-            if waited >= CHECK_INTERVAL {
-                waited = Duration::ZERO;
-                open_iptables(&config, &status).await;
-            }
-            tables.open(&config, &status).await;
+}
+
+/// Keeps every firewall open after reloads, and for the current nodes. Runs until it is dropped.
+pub async fn maintain(mut config: Config, node_name: &str, nodes: &Informer<Node>, status: &Status) {
+    let (mut reloads, mut tables, mut pause) = (Watch::open(is_of_firewall), TablesState::default(), SETTLE);
+    let mut node_changes = watch_node_ips(nodes);
+    let never = CancellationToken::new();
+    loop {
+        reloads.skip_queued();
+        node_changes.mark_unchanged();
+        if nodes.has_synced() {
+            let all = nodes.store().list();
+            let others = all.iter().filter(|node| node.name() != node_name);
+            config.nodes = Some(others.flat_map(|node| node_ips(node)).collect());
+        }
+        let (has_changed, ()) = tokio::join!(open_iptables(&config, status), tables.open(&config, status));
+        // Our own change causes a notification too. If each pass finds work, another program is undoing it.
+        pause = if has_changed { (pause * 2).min(CHECK_INTERVAL) } else { SETTLE };
+        tokio::select! {
+            () = reloads.changed() => sleep(pause).await,
+            Ok(()) = node_changes.changed() => {}
+            _ = nodes.wait_for_sync(&never), if config.nodes.is_none() => {}
+            () = sleep(CHECK_INTERVAL) => {}
         }
     }
 }
 
-async fn open_iptables(config: &Config, status: &Status) {
+/// Whether a change may have closed a firewall. The chains that programs keep adding to iptables do not.
+fn is_of_firewall(change: Change<'_>) -> bool {
+    let is_foreign_table = change.chain.is_none() && !change.table.starts_with("corten-");
+    is_foreign_table || change.table == "firewalld" || change.affects_built_in_chain("filter")
+}
+
+fn node_ips(node: &Node) -> Vec<IpAddr> {
+    let peer = Peer::of(node);
+    [peer.internal_ips, peer.external_ips].concat()
+}
+
+/// Changes when a node comes, goes or gets other IPs.
+fn watch_node_ips(nodes: &Informer<Node>) -> watch::Receiver<()> {
+    let (sender, changes) = watch::channel(());
+    nodes.add_handler(move |event| match event {
+        client::Event::Updated { old, new } if node_ips(old) == node_ips(new) => {}
+        _ => sender.send_replace(()),
+    });
+    changes
+}
+
+/// Returns whether anything changed.
+async fn open_iptables(config: &Config, status: &Status) -> bool {
     let opened = open(config).await;
-    if let Ok(true) = opened {
+    let has_changed = matches!(opened, Ok(true));
+    if has_changed {
         tracing::info!("updated the iptables rules for pod traffic");
     }
     status.report(Part::Iptables, opened.err().map(|error| iptables_failure(config, &error)));
+    has_changed
 }
 
 fn iptables_failure(Config { bridge, .. }: &Config, error: &linux::Error) -> Failure {
@@ -118,7 +167,7 @@ fn iptables_failure(Config { bridge, .. }: &Config, error: &linux::Error) -> Fai
         format!("a firewall may stop the traffic of pods: {}", error.chain()),
         format!(
             "if `sudo iptables -S` fails, repair it or switch between its nft and legacy variants; or \
-             make the firewall accept traffic from the interface {bridge} and traffic forwarded to it"
+             make the firewall forward traffic from the interface {bridge}, and accept connections after DNAT"
         ),
     )
 }
@@ -128,7 +177,6 @@ fn iptables_failure(Config { bridge, .. }: &Config, error: &linux::Error) -> Fai
 struct TablesState {
     /// The kernel's ruleset generation; `None` forces another check even if that is unchanged.
     generation: Option<u32>,
-    has_firewalld: bool,
 }
 
 impl TablesState {
@@ -148,7 +196,7 @@ impl TablesState {
             Some(table) => firewalld::open(table, &config.cluster_cidrs).await,
             None => None,
         };
-        (self.has_firewalld, self.generation) = (table.is_some(), generation.filter(|_| failure.is_none()));
+        self.generation = generation.filter(|_| failure.is_none());
         status.report(Part::Firewalld, failure);
     }
 }
@@ -200,14 +248,14 @@ pub async fn inspect(config: &Config) -> Inspection {
     found
 }
 
-/// Removes what [`reconcile`] has added.
+/// Removes what [`maintain`] has added.
 pub async fn cleanup(config: &Config) -> linux::Result<()> {
     let bridge = &config.bridge;
     let mut removed = Ok(());
     for family in config.families() {
         removed = removed.and(match list(family).await {
             Ok(listing) => apply(family, &plan::removal(bridge, &listing)).await.map(drop),
-            Err(_) => native_nft::forbid_forwarding(family, bridge).await,
+            Err(_) => native_nft::forbid_forwarding(config, family).await,
         });
     }
     // firewalld is opened only if this can be listed.

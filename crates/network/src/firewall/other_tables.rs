@@ -1,11 +1,13 @@
 //! Finds nftables chains of the machine's own firewall that drop the traffic of pods. We do not edit them: their owner loads
 //! them from a file, and that is where the rules belong. Pure.
 
+use std::collections::BTreeSet;
+
 use linux::netlink::IpNet;
 
 use super::Config;
 use super::listing::{Chain, Table};
-use crate::ip_family::IpFamily;
+use super::native_nft::forward_matches;
 use crate::status::Failure;
 
 /// A failure whose remedy is the rules to add, if a chain drops by default and has no rule for pods.
@@ -30,7 +32,9 @@ pub fn examine(config: &Config, tables: &[Table]) -> Option<Failure> {
     (!names.is_empty()).then(|| Failure {
         is_error: is_certain,
         message: format!("these chains drop by default and have no rule for pods: {}", names.join(", ")),
-        remedy: commands + "and add the same rules to the file that the firewall is loaded from",
+        remedy: commands
+            + "and add the same rules to the file that the firewall is loaded from; with several nodes, also let \
+               their IPs and the pod CIDR reach the bridge",
     })
 }
 
@@ -40,15 +44,11 @@ fn wanted(config: &Config, table: &Table, is_input: bool) -> Vec<String> {
     if is_input {
         return vec![format!("iifname \"{bridge}\" ct status dnat")];
     }
-    let mut rules = vec![format!("iifname \"{bridge}\""), format!("oifname \"{bridge}\"")];
-    for pods in &config.cluster_cidrs {
-        let family = IpFamily::of(pods.addr());
-        if table.sees(family) {
-            rules.extend(
-                ["daddr", "saddr"].map(|side| format!("{} {side} {pods} ct status dnat", family.keyword())),
-            );
-        }
-    }
+    let families = config.families().into_iter().filter(|family| table.sees(*family));
+    let mut rules = Vec::from_iter(families.flat_map(|family| forward_matches(config, family)));
+    // Some are the same in both families.
+    let mut seen = BTreeSet::new();
+    rules.retain(|rule| seen.insert(rule.clone()));
     rules
 }
 
@@ -122,7 +122,7 @@ mod tests {
         let config = Config {
             bridge: "crt0".into(),
             cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
-            own_services: Vec::new(),
+            ..Config::default()
         };
         const ESTABLISHED: &str = "ct state established,related accept";
         // The last column is whether the finding is an error; `None` if there is no finding.

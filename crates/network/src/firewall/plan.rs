@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use linux::netlink::IpNet;
+
 use super::{Config, comment};
 use crate::ip_family::IpFamily;
 
@@ -19,10 +21,16 @@ pub fn plan(config: &Config, family: IpFamily, listing: &str) -> String {
         input
             .extend([135, 136].map(|kind| format!("-i {bridge} -p ipv6-icmp -m icmp6 --icmpv6-type {kind}")));
     }
-    let mut forward = vec![format!("-i {bridge}"), format!("-o {bridge}")];
+    let mut forward =
+        vec![format!("-i {bridge}"), format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED")];
+    // A cluster IP is translated too, but is not published: any neighbour could add a route to it.
+    let services =
+        config.service_cidr(family).map(|cidr| format!(" ! --ctorigdst {cidr}")).unwrap_or_default();
     for pods in config.cluster_cidrs.iter().filter(|cidr| family.has(cidr.addr())) {
-        forward.extend(["-d", "-s"].map(|side| format!("{side} {pods} {TRANSLATED}")));
+        forward.extend(["-d", "-s"].map(|side| format!("{side} {pods} {TRANSLATED}{services}")));
     }
+    let peers = config.peers(family).unwrap_or_else(|| table.peers(bridge));
+    forward.extend(peers.iter().map(|peer| format!("-s {peer} -o {bridge}")));
     table.change("INPUT", bridge, &input) + &table.change("FORWARD", bridge, &forward)
 }
 
@@ -36,6 +44,11 @@ pub fn udp_port(interface: &str, port: Option<u16>, listing: &str) -> String {
 pub fn removal(bridge: &str, listing: &str) -> String {
     let table = Table::read(listing);
     table.change("INPUT", bridge, &[]) + &table.change("FORWARD", bridge, &[])
+}
+
+/// The end of each of our rules.
+fn mark(bridge: &str) -> String {
+    format!("-m comment --comment \"{}\" -j ACCEPT", comment(bridge))
 }
 
 #[derive(Default)]
@@ -71,8 +84,15 @@ impl<'a> Table<'a> {
         self.chains.get(chain).map(Vec::as_slice).unwrap_or_default()
     }
 
+    /// The sources that our rules let reach the bridge.
+    fn peers(&self, bridge: &str) -> Vec<IpNet> {
+        let end = format!(" -o {bridge} {}", mark(bridge));
+        let source = |rule: &&str| rule.strip_prefix("-s ")?.strip_suffix(&end)?.parse().ok();
+        self.rules("FORWARD").iter().filter_map(source).collect()
+    }
+
     fn change(&self, chain: &str, bridge: &str, matches: &[String]) -> String {
-        let mark = format!("-m comment --comment \"{}\" -j ACCEPT", comment(bridge));
+        let mark = mark(bridge);
         let is_ours = |rule: &&str| rule.ends_with(&mark);
         let (ours, theirs): (Vec<&str>, Vec<&str>) = self.rules(chain).iter().copied().partition(is_ours);
         let refusals: Vec<DenyScope> = theirs.iter().map(|rule| self.refuses(rule)).collect();

@@ -1,5 +1,7 @@
 //! The loop that keeps the table in line with the cluster.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,7 +24,6 @@ use crate::status::{Failure, Part, Status};
 const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest pause between two passes while there is work.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-const BRIDGE_NETFILTER: &str = "net/bridge/bridge-nf-call-iptables";
 
 /// Enforces the cluster's policies on one node.
 pub struct Enforcer {
@@ -46,8 +47,9 @@ impl Enforcer {
         let wake = Arc::new(Notify::new());
         // No update is skipped: `Handle::admit` may wait for its version.
         let policies = informer::<NetworkPolicy>(&client, &entropy, &wake, |_, _| false);
-        let (claims, requests, outcome) = Default::default();
-        let shared = SharedState { config, client, policies, claims, requests, wake, outcome };
+        let (claims, requests, outcome, dns_port, unprotected) = Default::default();
+        let shared =
+            SharedState { config, client, policies, claims, requests, wake, outcome, dns_port, unprotected };
         Enforcer { shared: Arc::new(shared), status, entropy }
     }
 
@@ -66,6 +68,7 @@ impl Enforcer {
         let never = CancellationToken::new();
         self.wait_for_lists("NetworkPolicies", shared.policies.wait_for_sync(&never)).await;
         let mut kernel = KernelTable::new(&shared.config.table);
+        let mut reloads = kernel.watch_reloads();
         let (mut peers, mut backoff) = (None, Backoff::reflector());
         let mut next_check = Instant::now() + shared.config.check_interval;
         loop {
@@ -101,6 +104,8 @@ impl Enforcer {
                 peers.is_some().then_some(next_check)
             };
             tokio::select! {
+                biased;
+                () = reloads.changed() => next_check = Instant::now(),
                 () = shared.wake.notified() => {}
                 () = sleep_until(deadline.unwrap_or(begin)), if deadline.is_some() => {}
             }
@@ -162,27 +167,39 @@ impl Enforcer {
     }
 
     async fn apply(&self, kernel: &mut KernelTable, snapshot: Snapshot) -> Result<TableSummary, String> {
-        let plan = plan(&self.shared.config, &snapshot);
+        let dns_port = Some(self.shared.dns_port.load(Ordering::SeqCst)).filter(|port| *port != 0);
+        let plan = plan(&Config { dns_port, ..self.shared.config.clone() }, &snapshot);
         let summary = TableSummary { addresses: plan.addresses, counters: plan.table.counters.clone() };
-        if let Err(error) = kernel.apply(plan.table).await {
+        let applied = kernel.apply(plan.table).await;
+        let is_bridge_filtered = crate::cni::has_bridge_netfilter();
+        let can_filter = is_bridge_filtered && (applied.is_ok() || !linux::nftables::is_unsupported());
+        self.set_unprotected(plan.isolated.iter().copied().filter(|_| !can_filter).collect());
+        if let Err(error) = applied {
             let message = format!("the rules could not be updated: {}", error.chain());
             let remedy =
                 "install nftables 1.0 or later, on a kernel with nf_tables' inet family and conntrack";
             self.status.report(Part::NetworkPolicy, Some(Failure::error(&message, remedy)));
             return Err(message);
         }
-        let is_bridge_filtered = linux::sysctl::read(BRIDGE_NETFILTER).is_ok_and(|value| value.trim() == "1");
-        let failure = (plan.isolates_pods && !is_bridge_filtered).then(|| {
-            Failure::error(
-                "traffic between the pods of this node is not filtered, because bridge netfilter is off",
-                "sudo modprobe br_netfilter (in a container: on its host)",
-            )
-        });
-        self.status.report(Part::NetworkPolicy, failure);
+        if !plan.isolated.is_empty() && !is_bridge_filtered {
+            let message = "pods that a policy selects cannot run, because the kernel has no bridge netfilter";
+            let remedy = "sudo modprobe br_netfilter (in a container: on its host)";
+            self.status.report(Part::NetworkPolicy, Some(Failure::error(message, remedy)));
+            return Err(message.to_owned());
+        }
+        self.status.report(Part::NetworkPolicy, None);
         Ok(summary)
     }
 
+    /// Pods that wait in [`Handle::admit`] are left out: they run nothing, and would get one sandbox after another.
+    fn set_unprotected(&self, mut addresses: BTreeSet<IpAddr>) {
+        addresses
+            .retain(|address| self.shared.claims().get(address).is_none_or(|(_, is_admitted)| *is_admitted));
+        self.shared.unprotected.send_if_modified(|old| std::mem::replace(old, addresses) != *old);
+    }
+
     async fn remove(&self, kernel: &mut KernelTable) -> Result<(), String> {
+        self.set_unprotected(BTreeSet::new());
         let result = kernel.remove().await.map_err(|error| error.chain());
         let failure = result.as_ref().err().map(|error| {
             let remedy = format!("if it exists, run `nft delete table inet {}`", self.shared.config.table);

@@ -1,9 +1,9 @@
 //! The kubelet's side of the enforcer: it holds a new pod back until its rules are in force, and serves the
 //! metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -34,6 +34,10 @@ pub(super) struct SharedState {
     pub requests: AtomicU64,
     pub wake: Arc<Notify>,
     pub outcome: watch::Sender<Outcome>,
+    /// 0 until the DNS listens.
+    pub dns_port: AtomicU16,
+    /// See [`Handle::unprotected`].
+    pub unprotected: watch::Sender<BTreeSet<IpAddr>>,
 }
 
 /// The result of the enforcer's last pass.
@@ -87,9 +91,9 @@ impl Handle {
                 || (listed.is_none() && !self.0.policies.has_synced());
             let rules = self.wait_for_rules(listed.as_deref().unwrap_or_default(), addresses);
             let late = "they were not ready in time; `corten check` on the node shows why";
-            let result =
-                timeout(self.0.config.admit_timeout, rules).await.unwrap_or_else(|_| Err(late.into()));
-            if let Err(reason) = result
+            let (result, ()) =
+                tokio::join!(timeout(self.0.config.admit_timeout, rules), forget_flows(addresses));
+            if let Err(reason) = result.unwrap_or_else(|_| Err(late.into()))
                 && may_be_selected
             {
                 return Err(format!("the pod waits for its NetworkPolicy rules: {reason}"));
@@ -99,6 +103,17 @@ impl Handle {
             *is_admitted |= *now == claim && addresses.contains(address);
         }
         Ok(())
+    }
+
+    /// Tells on which port of the gateway the DNS listens, so that policies apply to queries that bypass its Service.
+    pub fn set_dns_port(&self, port: u16) {
+        self.0.dns_port.store(port, Ordering::SeqCst);
+        self.0.wake.notify_one();
+    }
+
+    /// The addresses of running pods that a policy isolates, on a kernel that cannot. They must be stopped.
+    pub fn unprotected(&self) -> watch::Receiver<BTreeSet<IpAddr>> {
+        self.0.unprotected.subscribe()
     }
 
     /// Whether the cache is empty, and can be trusted because its watch is running.
@@ -176,5 +191,16 @@ impl Handle {
             }
         }
         text
+    }
+}
+
+/// Replies always pass, so a new pod must not inherit the UDP flows of the last pod with its address.
+async fn forget_flows(addresses: &[IpAddr]) {
+    let addresses = addresses.to_vec();
+    let forgotten = linux::conntrack::forget_udp(move |flow| {
+        addresses.contains(&flow.client) || addresses.contains(&flow.target.ip())
+    });
+    if let Err(error) = forgotten.await {
+        tracing::warn!("a new pod may inherit UDP flows of a deleted one: {}", error.chain());
     }
 }

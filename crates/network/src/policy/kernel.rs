@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use linux::nftables::{self, Family};
+use linux::nftables::{self, Family, Watch};
 use tree::Value;
 
 use super::table::Table;
@@ -26,6 +26,12 @@ enum Content {
 impl KernelTable {
     pub fn new(name: &str) -> KernelTable {
         KernelTable { name: name.to_owned(), content: Content::Unknown, checked: None }
+    }
+
+    /// Watches a chain that a reload of the firewall removes, and that changes of pods and policies leave alone.
+    pub fn watch_reloads(&self) -> Watch {
+        let name = self.name.clone();
+        Watch::open(move |change| change.affects(&name, "forward-ingress"))
     }
 
     /// Changes the table atomically. After an error, the rules are as they were.

@@ -40,7 +40,9 @@ pub struct Config {
     pub cluster_cidrs: Vec<IpNet>,
     /// The cluster IP of the built-in DNS; `None` if it is disabled.
     pub dns_address: Option<IpAddr>,
-    /// How often the table is checked for changes by other programs.
+    /// The port that it listens on; see [`Handle::set_dns_port`].
+    pub dns_port: Option<u16>,
+    /// How often the table is checked for changes by other programs that leave its hooks alone.
     pub check_interval: Duration,
     /// How long [`Handle::admit`] waits for the rules.
     pub admit_timeout: Duration,
@@ -54,6 +56,7 @@ impl Config {
             bridge: names.bridge.clone(),
             cluster_cidrs: Vec::new(),
             dns_address: None,
+            dns_port: None,
             check_interval: Duration::from_secs(30),
             admit_timeout: Duration::from_secs(10),
         }

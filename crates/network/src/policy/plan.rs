@@ -36,8 +36,8 @@ pub struct Plan {
     pub table: Table,
     /// The addresses of this node's pods.
     pub addresses: Vec<IpAddr>,
-    /// Whether a policy isolates one of them.
-    pub isolates_pods: bool,
+    /// Those that a policy isolates.
+    pub isolated: BTreeSet<IpAddr>,
 }
 
 /// The whole table, from scratch. Pure.
@@ -53,9 +53,9 @@ pub fn plan(config: &Config, snapshot: &Snapshot) -> Plan {
     planner.hooks();
     planner.dns();
     planner.built_in_ingress();
-    let isolates = [Direction::Ingress, Direction::Egress].map(|direction| planner.pods(direction));
+    let isolated = [Direction::Ingress, Direction::Egress].map(|direction| planner.pods(direction));
     let addresses = endpoints.local_pods().map(|pod| pod.address).collect();
-    Plan { table: planner.table, addresses, isolates_pods: isolates.contains(&true) }
+    Plan { table: planner.table, addresses, isolated: isolated.into_iter().flatten().collect() }
 }
 
 struct Planner<'a> {
@@ -108,10 +108,10 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The chain that dispatches on the pod's address. Returns whether any pod is isolated.
-    fn pods(&mut self, direction: Direction) -> bool {
+    /// The chain that dispatches on the pod's address. Returns the addresses that are isolated.
+    fn pods(&mut self, direction: Direction) -> Vec<IpAddr> {
         let (name, endpoints) = (direction.name(), self.endpoints);
-        let (has_ipv6, mut isolates) = (self.families.contains(&IpFamily::V6), false);
+        let (has_ipv6, mut isolated) = (self.families.contains(&IpFamily::V6), Vec::new());
         let own_address = if direction == Direction::Ingress { "daddr" } else { "saddr" };
         let first = match has_ipv6 {
             // The counterpart of ARP. The hop limit shows that it was not routed.
@@ -122,15 +122,18 @@ impl<'a> Planner<'a> {
         let mut rules = vec![first.to_owned(), "jump known-flows".to_owned()];
         for &family in self.families {
             let pods = endpoints.local_pods().filter(|pod| family.has(pod.address));
-            let verdicts: BTreeMap<String, String> =
-                pods.map(|pod| (pod.address.to_string(), self.verdict(direction, pod))).collect();
-            isolates |= verdicts.values().any(|verdict| verdict != "accept");
+            let mut verdicts = BTreeMap::new();
+            for pod in pods {
+                let verdict = self.verdict(direction, pod);
+                isolated.extend((verdict != "accept").then_some(pod.address));
+                verdicts.insert(pod.address.to_string(), verdict);
+            }
             let (ip, map) = (family.keyword(), set_name(&format!("{name}-pods"), family));
             self.map(&map, format!("{} : verdict", address_type(family)), verdicts);
             rules.push(format!("{ip} saddr . {ip} daddr @{} accept", set_name("hairpin", family)));
             rules.push(format!("{ip} {own_address} vmap @{map}"));
         }
-        if direction == Direction::Ingress && !isolates {
+        if direction == Direction::Ingress && isolated.is_empty() {
             // The bridge floods these to every pod.
             rules.push("ip daddr { 224.0.0.0-255.255.255.255 } accept".to_owned());
             rules.extend(
@@ -141,11 +144,11 @@ impl<'a> Planner<'a> {
         }
         rules.push("drop".to_owned());
         self.chain(name, rules);
-        isolates
+        isolated
     }
 
-    /// The DNS listens on the gateway, on an arbitrary port. It is recognized by the Service address that the
-    /// query was sent to, and each pod's verdict is computed here.
+    /// The DNS listens on the gateway, on an arbitrary port. It is recognized by that, or by the Service address
+    /// that the query was sent to. Each pod's verdict is computed here.
     fn dns(&mut self) {
         let endpoints = self.endpoints;
         let (Some(dns), Some(service)) = (&endpoints.dns, self.config.dns_address) else { return };
@@ -155,8 +158,10 @@ impl<'a> Planner<'a> {
         if !family.has(dns.address) {
             return;
         }
-        for pod in endpoints.local_pods().filter(|pod| family.has(pod.address)) {
-            let of_pod = self.isolating(Direction::Egress, pod);
+        // The pods of other nodes can query this node's port too. Their own nodes filter their egress.
+        let clients = endpoints.all_pods().filter(|pod| pod.is_local || !of_dns.is_empty());
+        for pod in clients.filter(|pod| family.has(pod.address)) {
+            let of_pod = if pod.is_local { self.isolating(Direction::Egress, pod) } else { Vec::new() };
             for protocol in [Protocol::Tcp, Protocol::Udp] {
                 let sides = [(Direction::Egress, &of_pod, dns), (Direction::Ingress, &of_dns, pod)];
                 let denial = sides.into_iter().find(|(direction, policies, peer)| {
@@ -179,8 +184,11 @@ impl<'a> Planner<'a> {
             "iifname \"{}\" {ip} daddr {} ct original {ip} daddr {service}",
             self.config.bridge, dns.address
         );
+        let direct = self.config.dns_port.map(|port| format!("{ip} daddr {} th dport {port}", dns.address));
         if let Some(input) = self.table.chains.get_mut("input") {
-            input.rules.insert(0, format!("{query} {ip} saddr . meta l4proto vmap @dns-clients"));
+            for query in direct.into_iter().chain([query]) {
+                input.rules.insert(0, format!("{query} {ip} saddr . meta l4proto vmap @dns-clients"));
+            }
         }
     }
 

@@ -27,12 +27,13 @@ use api::core::v1::Node;
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Informer, SharedInformers};
 use linux::netlink::{IpNet, IpNetExt as _, RouteWatch};
+use linux::nftables::Watch;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::kernel::Kernel;
-use self::peers::Peer;
+pub(crate) use self::peers::Peer;
 use self::plan::{Path, PodRoute};
 use self::vxlan::Vxlan;
 use self::wireguard::WireGuard;
@@ -44,7 +45,7 @@ use crate::status::{Failure, Part, Status};
 const SETTLE: Duration = Duration::from_secs(1);
 /// The retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(10);
-/// How often a tunnel is checked for what changes without a notification, such as its firewall rule.
+/// How often a tunnel is checked for what changes without a notification, such as `iptables-legacy`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How packets get to other nodes.
@@ -142,6 +143,9 @@ pub async fn run(
         firewall_checked: None,
         status,
     };
+    let filter = controller.vxlan.table.clone();
+    let mut reloads =
+        Watch::open(move |change| change.table == filter || change.affects_built_in_chain("filter"));
     let work = async {
         loop {
             let (watch, pause) = controller.pass(&nodes.store().list()).await;
@@ -149,6 +153,7 @@ pub async fn run(
                 biased;
                 () = changed.notified() => {}
                 () = routes_changed(watch) => {}
+                () = reloads.changed(), if controller.has_tunnel => controller.firewall_checked = None,
                 () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
             }
         }

@@ -28,7 +28,7 @@ pub struct Vxlan {
     pub interface: String,
     vni: u32,
     bridge: String,
-    table: String,
+    pub table: String,
     /// The filter that was applied, and the ruleset's generation when it was last seen.
     filter: Option<(String, Option<u32>)>,
 }

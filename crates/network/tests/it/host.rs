@@ -3,10 +3,12 @@
 use linux::nftables;
 use network::{cni, firewall};
 use std::io::Write as _;
+use std::net::UdpSocket;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 use tree::json;
 
-use crate::world::{PLUGINS, World, ask, root_or_skip};
+use crate::world::{PLUGINS, World, ask, ip, root_or_skip, until};
 
 /// Adds a host port for the first pod under a network name, as a container runtime does.
 fn add_host_port(world: &World, network: &str, port: u16) {
@@ -31,16 +33,85 @@ fn add_host_port(world: &World, network: &str, port: u16) {
     assert!(output.status.success(), "{output:?}");
 }
 
+async fn nat() -> String {
+    let output = linux::program::command("iptables").args(["-t", "nat", "-S"]).output().await.unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn host_ports_outlast_a_reload_but_not_their_pod() {
+    if !root_or_skip("host ports") {
+        return;
+    }
+    let world = World::new(1);
+    let run = async || {
+        add_host_port(&world, "test", 8002);
+        let before = nat().await;
+        let steps = async {
+            // Lets it list the rules first.
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            for _ in 0..2 {
+                nftables::apply("flush ruleset").await.unwrap();
+                until("the rules are back", async || nat().await == before).await;
+                assert_eq!(ask(&world.host, "10.244.3.1:8002").unwrap(), "pod0");
+            }
+            std::fs::remove_file(world.network.state_dir.join("test/10.244.3.2")).unwrap();
+            until("the rules are gone", async || !nat().await.contains("8002")).await;
+        };
+        tokio::select! {
+            () = cni::maintain_host_ports(&world.network) => unreachable!(),
+            () = steps => {}
+        }
+    };
+    world.host.run_async(run).unwrap();
+}
+
+#[test]
+fn a_pod_of_the_bridge_plugin_sends_only_from_its_own_address() {
+    if !root_or_skip("the source filter") {
+        return;
+    }
+    for is_running in [false, true] {
+        let world = World::new(3);
+        let [server, forger] = [0, 1].map(|i| &world.pods[i].namespace);
+        let receiver = server.run(|| UdpSocket::bind("0.0.0.0:7000").unwrap()).unwrap();
+        receiver.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        let first_source = || {
+            for source in ["10.244.3.4:0", "10.244.3.3:0"] {
+                forger
+                    .run(|| UdpSocket::bind(source).unwrap())
+                    .unwrap()
+                    .send_to(b"x", "10.244.3.2:7000")
+                    .unwrap();
+            }
+            receiver.recv_from(&mut [0]).unwrap().1.ip().to_string()
+        };
+        let guard = cni::SourceGuard::new(world.network.clone());
+        let run = async || {
+            assert!(ask(forger, "10.244.3.2:8080").is_ok());
+            if is_running {
+                ip(forger, "addr add 10.244.3.4/24 dev eth0");
+                assert_eq!(first_source(), "10.244.3.4");
+                receiver.recv(&mut [0]).unwrap();
+                guard.filter_running_pods().await.unwrap();
+            } else {
+                guard.filter_new_pods().await.unwrap();
+                ip(forger, "addr add 10.244.3.4/24 dev eth0");
+            }
+            nftables::apply("flush ruleset").await.unwrap();
+            assert_eq!(first_source(), "10.244.3.3");
+            assert_eq!(ask(server, "10.244.3.4:8080").unwrap(), "pod2");
+        };
+        world.host.run_async(run).unwrap();
+    }
+}
+
 #[test]
 fn the_chains_of_host_ports_go_with_their_last_user() {
     if !root_or_skip("host ports") {
         return;
     }
     let world = World::new(1);
-    let nat = async || {
-        let output = linux::program::command("iptables").args(["-t", "nat", "-S"]).output().await.unwrap();
-        String::from_utf8(output.stdout).unwrap()
-    };
     let run = async || {
         let before = nat().await;
         add_host_port(&world, "test-other", 8001);
@@ -65,7 +136,8 @@ fn the_rules_that_are_printed_open_another_table() {
     let config = firewall::Config {
         bridge: world.network.bridge.clone(),
         cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
-        own_services: Vec::new(),
+        service_cidrs: vec!["10.96.0.0/16".parse().unwrap()],
+        ..Default::default()
     };
     let passes = || ask(&world.pods[0].namespace, &format!("{}:8080", world.pods[1].address)).is_ok();
     let run = async || {

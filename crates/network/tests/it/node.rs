@@ -1,16 +1,18 @@
 //! Tests that the node's network recovers when the Node or the machine changes.
 
 use linux::netlink::{IpNet, IpNetExt as _, Netlink, Route};
+use linux::netns::Namespace;
 use linux::{iptables, nftables};
 use network::status::Status;
 use network::{cni, firewall, routes};
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tree::json;
 
 use crate::tunnels;
-use crate::world::{Answers, Api, World, ask, root_or_skip, service, slice};
+use crate::world::{Answers, Api, World, ask, ip, root_or_skip, service, slice, until};
 
 #[test]
 fn another_range_takes_the_place_of_the_old_one() {
@@ -83,15 +85,6 @@ async fn start_proxy(api: &Api, config: proxy::Config) -> proxy::Handle {
     handle
 }
 
-async fn until(what: &str, done: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !done().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), wait).await.expect(what);
-}
-
 #[test]
 fn pods_pass_a_firewall_that_was_loaded_anew() {
     if !root_or_skip("a firewall that is loaded anew") {
@@ -103,6 +96,7 @@ fn pods_pass_a_firewall_that_was_loaded_anew() {
         bridge: world.network.bridge.clone(),
         cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
         own_services: vec!["10.96.0.1".parse().unwrap()],
+        ..Default::default()
     };
     let pod = format!("{}:8080", world.pods[1].address);
     let reached =
@@ -129,7 +123,7 @@ fn pods_pass_a_firewall_that_was_loaded_anew() {
         }
         iptables::apply("-F INPUT\n-F FORWARD\n").await.unwrap();
         assert!(ask(&world.pods[0].namespace, "10.96.0.1:80").is_err());
-        drop(firewall::reconcile(config.clone(), Status::default()).await);
+        firewall::open_all(&config, &Status::default()).await;
         assert_eq!(reached(), [true, true, false], "the first round is over");
         firewall::cleanup(&config).await.unwrap();
         let native =
@@ -140,6 +134,88 @@ fn pods_pass_a_firewall_that_was_loaded_anew() {
         assert!(ask(&world.pods[0].namespace, &pod).is_ok());
         firewall::cleanup(&config).await.unwrap();
         assert!(ask(&world.pods[0].namespace, &pod).is_err());
+    };
+    world.host.run_async(run).unwrap();
+}
+
+/// A machine at 192.0.2.2 that routes everything through the host, which is 192.0.2.1.
+fn neighbour_of(world: &World) -> Namespace {
+    let neighbour = Namespace::new().unwrap();
+    let path = format!("/proc/{}/fd/{}", std::process::id(), neighbour.as_raw_fd());
+    ip(&world.host, &format!("link add lan up type veth peer name eth0 netns {path}"));
+    ip(&world.host, "addr add 192.0.2.1/24 dev lan");
+    for words in ["link set eth0 up", "addr add 192.0.2.2/24 dev eth0", "route add default via 192.0.2.1"] {
+        ip(&neighbour, words);
+    }
+    neighbour
+}
+
+#[test]
+fn a_neighbour_reaches_only_published_ports_unless_it_is_a_node() {
+    if !root_or_skip("a firewall that forwards nothing") {
+        return;
+    }
+    let world = World::new(1);
+    let neighbour = neighbour_of(&world);
+    Answers::serve(&neighbour, "0.0.0.0:80", "neighbour");
+    let config = firewall::Config {
+        bridge: world.network.bridge.clone(),
+        cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()],
+        service_cidrs: vec!["10.96.0.0/16".parse().unwrap()],
+        ..Default::default()
+    };
+    let reached =
+        || ["192.0.2.1:30080", "10.244.3.2:8080", "10.96.0.9:80"].map(|to| ask(&neighbour, to).is_ok());
+    let listed = async || iptables::list().await.unwrap();
+    // In the rules of both clusters.
+    let allows_node = async || listed().await.matches("192.0.2.2").count() == 2;
+    let run = async || {
+        let api = Api::default();
+        let ports = json!([{"name": "http", "port": 80, "nodePort": 30080}]);
+        let spec = json!({"type": "NodePort", "clusterIP": "10.96.0.9", "ports": ports});
+        api.set("services", &*service("n", "web", spec));
+        api.set("endpointslices", &*slice("n", "web", &["10.244.3.2".to_owned()]));
+        let addresses = |ip: &str| json!({"addresses": [{"type": "InternalIP", "address": ip}]});
+        api.set("nodes", &json!({"metadata": {"name": "here"}, "status": addresses("192.0.2.1")}));
+        let sync_period = Duration::from_secs(86_400);
+        let proxy = start_proxy(&api, proxy::Config { sync_period, ..proxy::Config::new("here") }).await;
+        let former_rule = "-A FORWARD -o crt0 -m comment --comment \"corten crt0\" -j ACCEPT\n";
+        iptables::apply(&format!("-P FORWARD DROP\n{former_rule}")).await.unwrap();
+        until("the neighbour is connected", async || ask(&neighbour, "10.244.3.2:8080").is_ok()).await;
+        assert_eq!(reached(), [true; 3]);
+
+        let informers =
+            client::SharedInformers::new(api.client(), Arc::new(linux::time::SystemEntropy::new()));
+        let (nodes, status) = (informers.get(), Status::default());
+        informers.start(&CancellationToken::new());
+        let steps = async {
+            until("the wider rule is gone", async || !listed().await.contains(former_rule)).await;
+            assert_eq!(reached(), [true, false, false]);
+            assert!(ask(&world.pods[0].namespace, "192.0.2.2:80").is_ok());
+
+            api.set("nodes", &json!({"metadata": {"name": "there"}, "status": addresses("192.0.2.2")}));
+            until("a rule for the node", allows_node).await;
+            assert_eq!(reached(), [true; 3]);
+            assert!(!firewall::open(&config).await.unwrap(), "a start keeps the rules for nodes");
+
+            nftables::apply("flush ruleset").await.unwrap();
+            iptables::apply("-P FORWARD DROP\n").await.unwrap();
+            until("the firewall is open again", allows_node).await;
+            until("the proxy has its rules again", async || proxy.transactions() > 1).await;
+            assert_eq!(reached(), [true; 3]);
+            let restored = nftables::generation().unwrap();
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            assert_eq!(nftables::generation().unwrap(), restored, "a repair causes no further one");
+
+            api.remove("nodes", "", "there");
+            until("no rule for the node", async || !listed().await.contains("192.0.2.2")).await;
+        };
+        let other_cluster = firewall::Config { bridge: "crt1".into(), ..config.clone() };
+        tokio::select! {
+            () = firewall::maintain(config.clone(), "here", &nodes, &status) => unreachable!(),
+            () = firewall::maintain(other_cluster, "here", &nodes, &status) => unreachable!(),
+            () = steps => {}
+        }
     };
     world.host.run_async(run).unwrap();
 }

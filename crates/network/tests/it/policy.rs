@@ -2,7 +2,6 @@
 //! while a test awaits something.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tree::{Value, json};
 
-use crate::world::{Answers, Api, World, ask, ask_udp, root_or_skip, service, slice};
+use crate::world::{Answers, Api, World, ask, ask_udp, ip, root_or_skip, service, slice};
 
 const TABLE: &str = "corten-test-policy";
 const GATEWAY: &str = "10.244.3.1";
@@ -27,6 +26,7 @@ const TCP: &str = "10.244.3.2:8080";
 const UDP: &str = "10.244.3.2:5353";
 /// How long a test waits for something that must not happen.
 const QUIET: Duration = Duration::from_millis(500);
+const NEVER: Duration = Duration::from_secs(86_400);
 
 struct Node {
     handle: Handle,
@@ -124,11 +124,6 @@ fn udp_socket(namespace: &Namespace, from: &str, to: &str) -> UdpSocket {
 
 fn gets_reply(socket: &UdpSocket) -> bool {
     socket.send(b"who").is_ok() && socket.recv(&mut [0; 32]).is_ok()
-}
-
-fn ip(namespace: &Namespace, words: &str) {
-    let status = namespace.run(|| Command::new("ip").args(words.split(' ')).status().unwrap()).unwrap();
-    assert!(status.success(), "ip {words}");
 }
 
 /// Installs the rules of a Service with one endpoint.
@@ -260,6 +255,11 @@ fn a_pod_is_admitted_only_with_its_own_rules() {
         is_dropped(client, "10.244.3.4:8080");
         let old_flow = udp_socket(client, "0.0.0.0:0", UDP);
         assert!(gets_reply(&old_flow));
+        let former_pod = udp_socket(&world.pods[0].namespace, "0.0.0.0:7000", "10.244.3.3:7000");
+        let former_peer = udp_socket(client, "0.0.0.0:7000", "10.244.3.2:7000");
+        let is_reply_delivered = || former_peer.send(b"x").is_ok() && former_pod.recv(&mut [0]).is_ok();
+        former_pod.send(b"x").unwrap();
+        assert!(is_reply_delivered());
 
         // A new pod gets the address of `pod0`, whose status still has it.
         let new = pod("new", "secret", None);
@@ -271,7 +271,7 @@ fn a_pod_is_admitted_only_with_its_own_rules() {
         admission.await.unwrap();
         assert!(nftables::list_chain(Family::Inet, TABLE, "ingress/n/shut").await.unwrap().is_some());
         is_dropped(client, TCP);
-        assert!(!gets_reply(&old_flow));
+        assert!(!gets_reply(&old_flow) && !is_reply_delivered());
         reaches(&world.pods[0].namespace, "10.244.3.3:8080");
     });
 }
@@ -303,7 +303,7 @@ fn rules_outlast_a_restart_and_other_programs() {
         is_dropped(client, TCP);
 
         let (away, before) = (api.away().await, nftables::generation().unwrap());
-        let node = start(&api, |config| (config.check_interval, config.admit_timeout) = (QUIET, QUIET));
+        let node = start(&api, |config| (config.check_interval, config.admit_timeout) = (NEVER, QUIET));
         let refusal = node
             .handle
             .admit(&metadata(&pod("new", "new", None)), &[Ipv4Addr::new(10, 244, 3, 9).into()])
@@ -315,14 +315,18 @@ fn rules_outlast_a_restart_and_other_programs() {
         assert!(!node.handle.metrics().await.ends_with(" 0\n"));
         is_dropped(client, TCP);
 
-        nftables::apply("flush ruleset").await.unwrap();
-        until_chain("ingress/n/shut", true).await;
-        is_dropped(client, TCP);
+        for reload in ["flush ruleset".to_owned(), format!("flush table inet {TABLE}")] {
+            nftables::apply(&reload).await.unwrap();
+            let hook = async || nftables::list_chain(Family::Inet, TABLE, "forward-ingress").await.unwrap();
+            until(&reload, async || hook().await.is_some_and(|chain| !chain.rules.is_empty())).await;
+            is_dropped(client, TCP);
+        }
+        let restored = nftables::generation().unwrap();
+        sleep(QUIET * 2).await;
+        assert_eq!(nftables::generation().unwrap(), restored, "a repair causes no further one");
 
         sysctl::ensure("net/bridge/bridge-nf-call-iptables", "0").unwrap();
-        let problem = || node.status.results().borrow().get(&Part::NetworkPolicy).cloned().flatten();
-        until("it is reported", async || problem().is_some_and(|it| it.message.contains("not filtered")))
-            .await;
+        is_dropped(client, TCP);
 
         drop(node);
         policy::cleanup(TABLE).await.unwrap();

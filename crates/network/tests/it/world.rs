@@ -331,3 +331,19 @@ impl Transport for Api {
         })
     }
 }
+
+/// Waits until a condition holds.
+pub async fn until(what: &str, done: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !done().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), wait).await.expect(what);
+}
+
+/// Runs `ip` in a namespace.
+pub fn ip(namespace: &Namespace, words: &str) {
+    let status = namespace.run(|| Command::new("ip").args(words.split(' ')).status().unwrap()).unwrap();
+    assert!(status.success(), "ip {words}");
+}

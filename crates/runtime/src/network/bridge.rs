@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd as _;
 
 use ipnet::IpNet;
-use linux::netlink::{Netlink, Route};
+use linux::netlink::{Netlink, Route, Sources};
 use linux::netns::Namespace;
 use linux::sysctl;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
@@ -31,13 +31,13 @@ fn host_interface(id: &str) -> String {
 }
 
 /// It follows from the IP, so a neighbour's ARP entry stays right when another pod gets that IP.
-fn mac_address(address: IpAddr) -> Vec<u8> {
-    let last_bytes = match address {
+fn mac_address(address: IpAddr) -> [u8; 6] {
+    let [a, b, c, d] = match address {
         IpAddr::V4(address) => address.octets(),
         IpAddr::V6(address) => (u128::from(address) as u32).to_be_bytes(),
     };
     // Bridges have 0a:58.
-    [[0x0a, 0x59].as_slice(), &last_bytes].concat()
+    [0x0a, 0x59, a, b, c, d]
 }
 
 /// `addresses` has one for each of the network's ranges.
@@ -54,17 +54,18 @@ pub async fn connect(
     let failed = |error: io::Error| linux::Error::new(format!("creating the interface {name}"), error);
 
     // Created in its namespace: moving it there would wait for the kernel's RCU grace period.
-    let mut peer = LinkUnspec::new_with_name(INTERFACE).setns_by_fd(namespace.as_raw_fd()).mtu(mtu);
-    if let Some(first) = addresses.iter().min() {
-        peer = peer.address(mac_address(*first));
-    }
+    let mac = addresses.iter().min().copied().map(mac_address).unwrap_or_default();
+    let peer =
+        LinkUnspec::new_with_name(INTERFACE).setns_by_fd(namespace.as_raw_fd()).mtu(mtu).address(mac.into());
     let pair = LinkVeth::new(&name, INTERFACE).set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())));
     let (connection, handle, _) = rtnetlink::new_connection().map_err(failed)?;
     tokio::spawn(connection);
     let created = handle.link().add(pair.mtu(mtu).controller(bridge).up().build()).execute().await;
     created.map_err(|error| failed(io::Error::other(error)))?;
+    let port_index = node.expect_link(&name).await?.index;
+    node.ensure_source_filter(port_index, &Sources { mac, addresses: addresses.to_vec() }).await?;
     // Lets a pod reach itself through a Service.
-    let port = LinkBridgePort::new(node.expect_link(&name).await?.index).hairpin(true).build();
+    let port = LinkBridgePort::new(port_index).hairpin(true).build();
     handle.link().set_port(port).execute().await.map_err(|error| failed(io::Error::other(error)))?;
 
     if addresses.iter().any(IpAddr::is_ipv6) {

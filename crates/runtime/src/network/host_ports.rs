@@ -92,8 +92,24 @@ pub fn plan<'a>(pods: impl Iterator<Item = (&'a [IpAddr], &'a [HostPort])>) -> R
     rules
 }
 
+const TABLE_PREFIX: &str = "corten-ports-";
+
 fn table(bridge: &str) -> String {
-    format!("corten-ports-{bridge}")
+    format!("{TABLE_PREFIX}{bridge}")
+}
+
+/// Reports the changes of any bridge's table.
+pub fn watch() -> nftables::Watch {
+    nftables::Watch::open(|change| change.table.starts_with(TABLE_PREFIX))
+}
+
+/// Whether the kernel has the table that [`write`] creates, with as many rules.
+pub async fn is_intact(bridge: &str, rules: &Rules) -> Result<bool, Error> {
+    let found = nftables::list_table(nftables::Family::Inet, &table(bridge)).await?.unwrap_or_default();
+    let [forward, masquerade] = [&rules.forward, &rules.masquerade].map(|text| text.lines().count());
+    let chains =
+        [("ports", forward), ("prerouting", 1), ("output", 1), ("postrouting", masquerade), ("guard", 1)];
+    Ok(!found.has_flags && chains.iter().all(|(name, count)| found.chains.get(*name) == Some(count)))
 }
 
 /// Replaces the table. It stays when it has no ports, because `route_localnet` does.

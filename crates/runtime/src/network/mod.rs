@@ -13,9 +13,10 @@ mod plugins;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cri::v1::PodSandboxConfig;
 use linux::netns::Namespace;
@@ -26,6 +27,7 @@ use conflist::BridgeNetwork;
 
 /// The pod's interface.
 const INTERFACE: &str = "eth0";
+const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -152,14 +154,53 @@ impl Network {
     async fn write_host_ports(&self, network: &BridgeNetwork, leaving: Option<&str>) -> Result<(), Error> {
         let mut left = self.leaving.lock().await;
         left.extend(leaving.map(str::to_owned));
-        let mut all = self.attachments.list();
-        left.retain(|id| all.iter().any(|(known, _)| known == id));
-        let is_on_bridge =
-            |pod: &Attachment| pod.network.as_bridge().is_some_and(|it| it.bridge == network.bridge);
-        all.retain(|(id, pod)| !left.contains(id) && is_on_bridge(pod));
-        let pods = all.iter().map(|(_, pod)| (&pod.ips[..], &pod.ports[..]));
-        host_ports::write(&network.bridge, &host_ports::plan(pods)).await
+        let pods = self.pods_with_host_ports(&mut left).remove(&network.bridge).unwrap_or_default();
+        host_ports::write(&network.bridge, &plan_host_ports(&pods)).await
     }
+
+    /// By bridge. Those that have `left` are omitted, and removed from it once their record is gone.
+    fn pods_with_host_ports(&self, left: &mut BTreeSet<String>) -> BTreeMap<String, Vec<Attachment>> {
+        let all = self.attachments.list();
+        left.retain(|id| all.iter().any(|(known, _)| known == id));
+        let mut pods: BTreeMap<String, Vec<Attachment>> = BTreeMap::new();
+        for (_, pod) in all.into_iter().filter(|(id, pod)| !left.contains(id) && !pod.ports.is_empty()) {
+            if let Some(network) = pod.network.as_bridge() {
+                pods.entry(network.bridge).or_default().push(pod);
+            }
+        }
+        pods
+    }
+
+    /// Restores the host ports now, and whenever another program removes them. Runs until it is dropped.
+    pub async fn maintain_host_ports(&self) {
+        let mut changes = host_ports::watch();
+        loop {
+            match self.restore_host_ports().await {
+                Ok(()) => changes.changed().await,
+                Err(error) => {
+                    tracing::warn!("host ports could not be restored; trying again: {error}");
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+            }
+        }
+    }
+
+    async fn restore_host_ports(&self) -> Result<(), Error> {
+        let mut left = self.leaving.lock().await;
+        for (bridge, pods) in self.pods_with_host_ports(&mut left) {
+            let rules = plan_host_ports(&pods);
+            if !host_ports::is_intact(&bridge, &rules).await? {
+                tracing::info!("restoring the host ports on {bridge}");
+                host_ports::write(&bridge, &rules).await?;
+                host_ports::forget_flows(&Vec::from_iter(pods.into_iter().flat_map(|pod| pod.ports))).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn plan_host_ports(pods: &[Attachment]) -> host_ports::Rules {
+    host_ports::plan(pods.iter().map(|pod| (&pod.ips[..], &pod.ports[..])))
 }
 
 /// Removes the nftables table that has the host ports of pods on `bridge`. Call it when no pod is left.

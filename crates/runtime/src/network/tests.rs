@@ -1,7 +1,7 @@
 //! Connects real namespaces to a node that is a namespace too.
 
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
@@ -85,6 +85,28 @@ fn pods_reach_each_other_and_their_host_ports() {
         assert_eq!(source(from(&a, "10.9.0.1:8080"), &server), "10.9.0.1");
         assert_eq!(source(connect("127.0.0.1:8080"), &server), "10.9.0.1");
         assert_eq!(source(connect("[fd09::1]:8080"), &server), "fd09::1");
+
+        let forger = bridge::enter(&b).unwrap();
+        let index = forger.expect_link(INTERFACE).await.unwrap().index;
+        forger.ensure_address(index, "10.9.0.99/24".parse().unwrap()).await.unwrap();
+        let receiver = a.run(|| UdpSocket::bind("10.9.0.2:53")).unwrap().unwrap();
+        receiver.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        for source in ["10.9.0.99:53", "10.9.0.3:53"] {
+            b.run(|| UdpSocket::bind(source)).unwrap().unwrap().send_to(b"x", "10.9.0.2:53").unwrap();
+        }
+        assert_eq!(receiver.recv_from(&mut [0]).unwrap().1.to_string(), "10.9.0.3:53");
+
+        let reloads = async {
+            for _ in 0..2 {
+                linux::nftables::apply("flush ruleset").await.unwrap();
+                while linux::nftables::list_tables().await.unwrap().is_empty() {}
+            }
+        };
+        tokio::select! {
+            () = network.maintain_host_ports() => unreachable!(),
+            restored = tokio::time::timeout(Duration::from_secs(60), reloads) => restored.unwrap(),
+        }
+        assert_eq!(source(connect("127.0.0.1:8080"), &server), "10.9.0.1");
 
         for _ in 0..2 {
             network.detach("a", Some(&path(&a))).await.unwrap();

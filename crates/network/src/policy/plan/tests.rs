@@ -167,3 +167,21 @@ fn no_name_can_break_a_transaction() {
         );
     }
 }
+
+#[test]
+fn policies_of_the_dns_apply_to_its_own_port() {
+    let mut remote = pod("b", "b", 0);
+    (remote["spec"]["nodeName"], remote["status"]["podIP"]) = (json!("node1"), json!("10.244.1.2"));
+    let pods = [pod("a", "a", 2), remote];
+    let shut = json!({"metadata": {"namespace": "kube-system", "name": "shut"},
+        "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}});
+    let config = Config { dns_port: Some(40053), ..config("node0") };
+    let from_other_node = Packet { source: [10, 244, 1, 2].into(), input: "eth0", ..packet(2, 1) };
+    for (policy, is_allowed) in [(policy("p"), true), (shut, false)] {
+        let table = plan(&config, &snapshot(&[], &pods, &[policy])).table;
+        for packet in [packet(2, 1), from_other_node] {
+            assert!(filter(&table, "input", &packet).is_ok());
+            assert_eq!(filter(&table, "input", &Packet { port: 40053, ..packet }).is_ok(), is_allowed);
+        }
+    }
+}

@@ -489,7 +489,11 @@ fn forgotten(old: &[ServicePort], new: &[ServicePort], replaced: bool) -> String
     ];
     let is_stale = |to: &str, target: &str| {
         stale.contains(
-            Flow { destination: to.parse().unwrap(), target: target.parse().unwrap() },
+            Flow {
+                client: [192, 0, 2, 9].into(),
+                destination: to.parse().unwrap(),
+                target: target.parse().unwrap(),
+            },
             &node().addresses,
         )
     };
