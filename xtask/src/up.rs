@@ -58,7 +58,7 @@ pub fn run(args: Vec<String>) -> Result<()> {
         println!("  curl --noproxy '*' -d entry=hello {}", address.unwrap_or_default());
     }
     println!("  {BINARY} status --data-dir {}", data.display());
-    println!("  {BINARY} down --data-dir {}           # --purge deletes all data", data.display());
+    println!("  {BINARY} down --data-dir {}           # --purge-all deletes all data", data.display());
     Ok(())
 }
 

@@ -7,11 +7,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
+use apiserver::store_format::{codec, scan, type_of};
 use etcd::Store;
 use etcd::disk::RealDisk;
 use etcd::mirror::{self, Mirror, MirrorError};
 use etcd::raft::Replica;
 use etcd::server::{Server, Tokens};
+use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -66,7 +68,7 @@ pub async fn of_cluster(directory: &Directory, settings: &Settings, world: &Worl
             path.display()
         ),
         None if !has_data && directory.restored_store().exists() => bail!(
-            "`corten snapshot restore` did not finish: run it again, or remove {} for an empty cluster",
+            "`corten snapshot restore` did not finish: run it again, or remove {} to give it up",
             directory.restored_store().display()
         ),
         None => open(&path, world),
@@ -133,6 +135,29 @@ fn start(store: Store, writer: etcd::Writer) -> Result<Datastore> {
     Ok(Datastore { store, writer: Writer::Here(writer, failure), _peers: None })
 }
 
+/// Reads a store that no process has open. `None` if there is none, or if it is a member's.
+pub fn read_stopped<T>(directory: &Path, read: impl FnOnce(&Store) -> Result<T>) -> Result<Option<T>> {
+    if !directory.join("meta").exists() || is_members(directory)? {
+        return Ok(None);
+    }
+    let opened = open(directory, &World::real())?;
+    let result = read(&opened.store);
+    opened.close();
+    result.map(Some)
+}
+
+/// Decodes a stored API object; `None` if it is encrypted or damaged.
+pub fn decode_object(value: &[u8]) -> Option<tree::Value> {
+    let Some((api_version, kind)) = scan::type_meta(value) else { return serde_json::from_slice(value).ok() };
+    codec::decode(type_of(api_version, kind)?, scan::raw(value)?).ok()
+}
+
+/// The API objects below a prefix that can be decoded.
+pub fn objects<T: DeserializeOwned>(store: &Store, prefix: &'static str) -> Result<Vec<T>> {
+    let all = store.range(&etcd::Range::prefix(prefix))?.kvs;
+    Ok(all.iter().filter_map(|kv| tree::from_value(decode_object(&kv.value)?).ok()).collect())
+}
+
 /// Starts a member's thread. `peers` is cancelled when the store is closed.
 pub fn start_member(store: Store, replica: Replica, peers: CancellationToken) -> Result<Datastore> {
     let (begin, (tell, failure)) = (Instant::now(), watch::channel(None));
@@ -194,7 +219,7 @@ impl Datastore {
                 let told = failure.wait_for(Option::is_some).await.ok().and_then(|told| Option::clone(&told));
                 match told {
                     Some(etcd::Error::Removed) => anyhow!(
-                        "this server has been removed from the cluster: corten uninstall --purge stops its pods and \
+                        "this server has been removed from the cluster: corten uninstall --purge-all stops its pods and \
                          deletes its data, and corten join --control-plane with a new token adds it again"
                     ),
                     Some(error) => error.into(),

@@ -49,7 +49,7 @@ struct Cli {
 enum Command {
     #[command(about = commands::up_flags::ABOUT, after_help = commands::up_flags::SETTINGS_HELP)]
     Up(Box<commands::up::Flags>),
-    /// Stop the cluster and its pods; --purge also deletes its data
+    /// Stop the cluster and its pods; --purge also deletes the cluster
     Down(commands::down::Flags),
     /// Stop Corten and leave the containers running
     Stop(commands::control::Flags),
@@ -73,7 +73,7 @@ enum Command {
     Man(commands::reference::ManFlags),
     /// Install and start a service that runs `up` at boot; `install join …` does so for a node
     Install(commands::install::Flags),
-    /// Stop the pods and remove the service; data stays unless --purge is given
+    /// Stop the pods and remove the service; the cluster stays unless --purge is given
     Uninstall(commands::install::UninstallFlags),
     /// Create, list and delete the tokens with which other machines join
     #[command(subcommand)]

@@ -91,12 +91,18 @@ impl Testbed {
         self.down()?;
         let store = self.path("store");
         std::fs::remove_dir_all(&store).with_context(|| format!("removing {}", store.display()))?;
+        // A server that has run refuses to start without its store, and these are how it knows.
+        let mut settings: Value = serde_json::from_slice(&std::fs::read(self.path("cluster.json"))?)?;
+        settings["clusterId"] = Value::Null;
+        std::fs::write(self.path("cluster.json"), settings.to_string())?;
+        let _ = ["etcd.sock", "storage-class.json"].map(|name| std::fs::remove_file(self.path(name)));
         self.up_with(flags).map(|_| ())
     }
 
     /// Stops the cluster if it runs, and deletes all its data.
     pub fn clear(&self) -> Result<()> {
-        execute(&mut self.corten(&["down", "--data-dir", &self.data_dir(), "--purge"]))?;
+        // Without a terminal it does not ask. An earlier release, which may be measured too, has no `--yes`.
+        execute(self.corten(&["down", "--data-dir", &self.data_dir(), "--purge"]).stdin(Stdio::null()))?;
         remove_directory(&self.directory)
     }
 

@@ -41,7 +41,7 @@ const STEPS: &[Step] = &[
     ("reboot", "preStop runs, and systemd neither waits for a container nor kills one", shutdown::reboot),
     ("power-cut", "the cluster comes back with all that it acknowledged", shutdown::power_cut),
     ("cgroupfs", "limits, restart and reboot with the cgroupfs driver", service::cgroupfs),
-    ("uninstall", "`uninstall` keeps volumes, and with --purge leaves nothing", removal::uninstall),
+    ("uninstall", "`uninstall` keeps volumes, and with --purge-all leaves nothing", removal::uninstall),
     ("wireguard", "pods reach a node behind NAT, also after keys are rotated", wireguard::behind_nat),
     ("upgrade", "pods, objects and a volume of the previous release stay", upgrade::from_previous_release),
     ("down", "no new cluster follows `down --purge`", removal::down),

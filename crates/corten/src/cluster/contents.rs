@@ -1,4 +1,4 @@
-//! The entries of a data directory that belong to the cluster. `corten down --purge` deletes those and no
+//! The entries of a data directory that belong to the cluster. A purge deletes or sets aside those and no
 //! others, so a new cluster refuses a directory in which such a name may belong to something else.
 
 use std::ffi::{OsStr, OsString};
@@ -7,7 +7,8 @@ use std::path::Path;
 
 /// May exist before the first start: supplied by the user, or created by an earlier command. The purge of an
 /// earlier release leaves `corten.history`.
-const MAY_PREEXIST: [&str; 9] = [
+const MAY_PREEXIST: [&str; 10] = [
+    KEPT,
     LOCK,
     "corten.history",
     "images",
@@ -48,11 +49,12 @@ const CREATED_BY_CLUSTER: &[&str] = &[
     "volumes",
 ];
 
+pub const KEPT: &str = "corten.kept";
 const LOCK: &str = "corten.lock";
 
 /// Names unique to Corten that are created before the pid file: `corten join` writes its key and the settings
-/// first.
-const CREATED_FIRST: [&str; 4] = [LOCK, "cluster.json.new", "corten.node-key", "corten.node-key.new"];
+/// first, and a purge leaves what it has set aside.
+const CREATED_FIRST: [&str; 5] = [KEPT, LOCK, "cluster.json.new", "corten.node-key", "corten.node-key.new"];
 
 /// Exists in a newly created file system.
 const LOST_AND_FOUND: &str = "lost+found";

@@ -47,6 +47,10 @@ pub struct Settings {
     pub ranges: Ranges,
     /// A short ID that keeps the bridges, nftables tables and cgroups of several clusters distinct.
     pub id: String,
+    /// The cluster's random identity, which its servers share and the names of its snapshots contain. It is set
+    /// once the API server has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
     /// The path of the data directory, as it was spelled when the cluster first started there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<String>,
@@ -230,7 +234,7 @@ impl Directory {
         self.root == other.root || place(&self.root).is_some_and(|own| place(&other.root) == Some(own))
     }
 
-    /// The cluster ID derived from this path.
+    /// The short ID that is derived from this path; see [`Settings::id`].
     pub fn id(&self) -> String {
         let digest = Sha256::digest(self.root.as_os_str().as_encoded_bytes());
         digest.iter().take(3).map(|byte| format!("{byte:02x}")).collect()
@@ -298,10 +302,10 @@ impl Directory {
             .with_context(|| format!("{} is damaged; nothing was changed", path.display()))?;
         settings.s3.secrets = S3Secrets::load(&self.s3_secrets())?;
         // This is a copy, or was moved away for a new cluster. With the other cluster's ID it would kill that
-        // cluster's pods.
+        // cluster's pods, and with its identity delete its snapshots.
         let origin = settings.data_dir.as_ref().map(|root| Directory { root: root.into() });
         if origin.is_some_and(|origin| !origin.is(self) && origin.settings_path().exists()) {
-            settings.id = self.id();
+            (settings.id, settings.cluster_id) = (self.id(), None);
         }
         Ok(Some(settings))
     }
@@ -355,6 +359,13 @@ impl Directory {
     }
     pub fn store(&self) -> PathBuf {
         self.root.join("store")
+    }
+    pub fn has_store(&self) -> bool {
+        self.store().join("meta").exists()
+    }
+    /// What purges and restores have set aside; see [`super::kept`].
+    pub fn kept(&self) -> PathBuf {
+        self.root.join(contents::KEPT)
     }
     /// The store that `corten snapshot restore` builds, until it replaces the old one.
     pub fn restored_store(&self) -> PathBuf {
@@ -460,8 +471,18 @@ impl Directory {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
+
+    /// Those of a server that has not started yet.
+    pub fn settings() -> Settings {
+        let ranges = crate::cluster::ranges::plan(None, None, &[]).unwrap();
+        tree::from_value(tree::json!({
+            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "0",
+            "advertiseAddress": "192.0.2.1", "ranges": ranges,
+        }))
+        .unwrap()
+    }
 
     #[test]
     fn images_containers_and_logs_are_closed_to_the_machines_users() {
@@ -517,7 +538,7 @@ mod tests {
             // As left by a join on a full disk.
             (&["cluster.json.new"], true),
             // As left by a purge.
-            (&["encryption.yaml", "backups/a.db"], true),
+            (&["encryption.yaml", "backups/a.db", "corten.kept/purge-1/pki/ca.key"], true),
             (&["images/a.png", "src/main.rs"], false),
             (&["logs/mail.log"], false),
             (&["kubelet/config.yaml"], false),

@@ -54,8 +54,13 @@ pub fn restart(flags: Flags) -> Result<ExitCode> {
     if service.is_none() && !directory.settings_path().exists() {
         bail!("no cluster in {}: corten up creates one", directory.root.display());
     }
+    crate::service::refuse_missing_disk(&directory)?;
     // A mistake in the configuration must not take a running cluster down.
-    let check = || up::check_machine(&NextStart::of(&which, Vec::new())?.settings);
+    let check = || {
+        let settings = NextStart::of(&which, Vec::new())?.settings;
+        crate::cluster::missing_data::check(&directory, &settings)?;
+        up::check_machine(&settings)
+    };
     check().map_err(|error| anyhow::anyhow!("{error:#}\n(nothing was restarted)"))?;
     stop_process(&directory)?;
     match service {

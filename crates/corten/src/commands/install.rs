@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 
 use super::down::{self, GracePeriod};
+use super::purge::PurgeFlags;
 use super::{DataDirFlag, control, join, require_root, settings, up};
 use crate::cluster::Directory;
 use crate::service::{Manager, Service, files};
@@ -22,9 +23,8 @@ pub struct Flags {
 pub struct UninstallFlags {
     #[command(flatten)]
     which: DataDirFlag,
-    /// Also delete the cluster's objects, images and volumes
-    #[arg(long)]
-    purge: bool,
+    #[command(flatten)]
+    purge: PurgeFlags,
     #[command(flatten)]
     grace: GracePeriod,
 }
@@ -43,6 +43,9 @@ pub fn install(own: Flags) -> Result<ExitCode> {
         "this machine runs neither systemd nor OpenRC, so no service can be installed; use corten up --detach",
     )?;
     let directory = flags.which.directory()?;
+    if invitation.is_none() {
+        crate::service::refuse_missing_disk(&directory)?;
+    }
     let kept = directory.settings()?;
     let wanted = settings::resolve(&directory, kept.as_ref(), &flags)?;
     up::check_machine(invitation.as_ref().and_then(join::Membership::settings).unwrap_or(&wanted))?;
@@ -93,17 +96,18 @@ pub fn uninstall(flags: UninstallFlags) -> Result<ExitCode> {
     require_root("corten uninstall")?;
     let which = flags.which.or_service()?;
     let service = Service::of(&which.directory()?);
-    if service.is_none() && !flags.purge {
+    let is_purge = flags.purge.scope().is_some();
+    if service.is_none() && !is_purge {
         println!("no service is installed for {}; nothing was changed", which.directory()?.root.display());
         return Ok(ExitCode::SUCCESS);
     }
-    down::take_down(&which, flags.purge, flags.grace.limit())?;
+    down::take_down(&which, &flags.purge, flags.grace.limit())?;
     // A purge has removed it already.
-    if let Some(service) = service.filter(|_| !flags.purge) {
+    if let Some(service) = service.filter(|_| !is_purge) {
         down::remove_service(&service)?;
         let root = which.directory()?.root;
         println!(
-            "objects, images and volumes stay in {}; corten uninstall --purge deletes them",
+            "objects, images and volumes stay in {}; corten uninstall --purge-all deletes them",
             root.display()
         );
     }

@@ -322,7 +322,7 @@ fn refuse_another_cluster(
     {
         bail!(
             "{} is a node of the cluster at {server}, and the {credential} is another cluster's: corten \
-             down --purge leaves the old one and deletes this node's volumes; if it is the same \
+             down --purge leaves the old one; if it is the same \
              cluster with a new CA, remove {}; nothing was changed",
             directory.root.display(),
             authority.display()

@@ -18,6 +18,7 @@ use super::{require_root, settings, up};
 use crate::certificates::discovery::{self, API_SERVER_NAME, VerifiedServer};
 use crate::cluster::Directory;
 use crate::cluster::directory::{Replication, Settings};
+use crate::cluster::kept::KeptFolder;
 use crate::cluster::options::{ControlPlaneOptions, NodeOptions};
 use crate::cluster::token::JoinToken;
 use crate::replication::admission::{JoinRequest, JoinResponse, SHARED_FILES, TRY_AGAIN};
@@ -125,6 +126,7 @@ fn adopt(own: Settings, cluster: &Settings, witness: bool) -> Settings {
     };
     let for_witness = ControlPlaneOptions { peer_port: shared.peer_port, ..ControlPlaneOptions::default() };
     Settings {
+        cluster_id: cluster.cluster_id.clone(),
         secure_port: cluster.secure_port,
         anonymous_auth: cluster.anonymous_auth,
         certificate_validity: cluster.certificate_validity,
@@ -210,20 +212,18 @@ impl ServerMembership {
 
     /// A member that was removed, or whose cluster was restored from a snapshot, starts again with no data.
     fn set_stale_store_aside(&self, directory: &Directory) -> Result<()> {
-        let (store, aside) = (directory.store(), directory.root.join("store.before-restore"));
+        let store = directory.store();
         let is_current = |(cluster, member)| {
             cluster == self.response.cluster_id && self.response.members.contains_key(&member)
         };
-        if !store.join("meta").exists()
+        if !directory.has_store()
             || Replica::identity(&RealDisk::new(&store)).ok().flatten().is_some_and(is_current)
         {
             return Ok(());
         }
-        if aside.exists() {
-            std::fs::remove_dir_all(&aside).with_context(|| format!("removing {}", aside.display()))?;
-        }
-        std::fs::rename(&store, &aside).with_context(|| format!("moving {}", store.display()))?;
-        println!("this machine's former store is kept in {}", aside.display());
+        let kept = KeptFolder::create(directory, "join", World::real().clock.now())?;
+        kept.take_store()?;
+        println!("this machine's former store is kept in {}", kept.path.display());
         Ok(())
     }
 }

@@ -22,8 +22,10 @@ pub mod kubeadm;
 pub mod kubectl;
 pub mod logs;
 pub mod node;
+mod purge;
 pub mod recover;
 pub mod reference;
+mod restore;
 pub mod runtime;
 mod secret_flags;
 mod server_tokens;
@@ -40,7 +42,7 @@ pub mod why;
 
 use std::path::PathBuf;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 
 use crate::cluster::{Directory, config_file};
@@ -101,4 +103,12 @@ fn require_root(command: &str) -> Result<()> {
         bail!("{command} needs root; run it with sudo");
     }
     Ok(())
+}
+
+/// Asks a question on the terminal. Anything but yes is no.
+fn ask(question: &str) -> Result<bool> {
+    eprint!("{question} [y/N] ");
+    let mut reply = String::new();
+    std::io::stdin().read_line(&mut reply).context("reading the reply")?;
+    Ok(["y", "yes"].contains(&reply.trim().to_lowercase().as_str()))
 }

@@ -77,7 +77,7 @@ async fn remove(directory: &Directory, settings: &Settings, name: &str) -> Resul
             Err(_) => tokio::time::sleep(Duration::from_millis(250)).await,
         }
     }
-    println!("removed {name}; if the machine still exists, run corten uninstall --purge there");
+    println!("removed {name}; if the machine still exists, run corten uninstall --purge-all there");
     let rest: Vec<&Server> = servers.iter().filter(|other| other.name != name).collect();
     if server.is_some_and(|server| server.voter)
         && rest.len() > 1

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
-use super::{DataDirFlag, require_root, snapshot};
+use super::{DataDirFlag, require_root, restore};
 use crate::cluster::pid_file;
 use crate::replication::peer_tls::PeerTls;
 use crate::replication::{member, survey};
@@ -63,6 +63,6 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     drop(claim);
-    snapshot::restore(&directory, &file)?;
+    restore::restore(&directory, &file, &Default::default())?;
     Ok(ExitCode::SUCCESS)
 }

@@ -11,10 +11,11 @@ use super::up::Flags;
 use crate::cluster::directory::{Directory, FORMAT, SECURE_PORT, Settings, default_domain};
 use crate::cluster::dual_stack::NodeIps;
 use crate::cluster::options::{Feature, PodNetworkMode};
-use crate::cluster::{address, node_ips, ranges, routing, saved_settings};
+use crate::cluster::{address, missing_data, node_ips, ranges, routing, saved_settings};
 use crate::flags::etcd::EtcdFlags;
 use crate::flags::eviction::EvictionFlags;
 use crate::replication;
+use crate::wiring::cluster_record::ClusterRecord;
 
 const KUBELET_PORT: u16 = 10250;
 
@@ -25,6 +26,7 @@ const KUBELET_PORT: u16 = 10250;
 pub fn resolve_and_save(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let kept = directory.settings()?;
     let settings = resolve(directory, kept.as_ref(), flags)?;
+    missing_data::check(directory, &settings)?;
     if let Some(file) = &flags.write_kubeconfig {
         // Checked now, so that an unusable path is not saved.
         try_writing(file).with_context(|| format!("--write-kubeconfig {}", file.display()))?;
@@ -190,8 +192,13 @@ pub fn node_name(given: Option<&str>) -> Result<String> {
 
 fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let taken: Vec<_> = routing::table().routes.iter().map(|route| route.range).collect();
-    let ranges = ranges::plan(flags.cluster_cidr, flags.service_cluster_ip_range, &taken)?;
-    let node_name = node_name(flags.node_name.as_deref())?;
+    let stored = stored_cluster(directory, flags)?;
+    let pods = unchanged("--cluster-cidr", flags.cluster_cidr, stored.pod_cidrs)?;
+    let services =
+        unchanged("--service-cluster-ip-range", flags.service_cluster_ip_range, stored.service_cidrs)?;
+    let domain = unchanged("--cluster-domain", flags.cluster_domain.clone(), stored.domain)?;
+    let ranges = ranges::plan(pods, services, &taken)?;
+    let node_name = node_name(flags.node_name.as_deref().or(stored.node_name.as_deref()))?;
     Ok(Settings {
         format: FORMAT,
         node_name,
@@ -203,13 +210,14 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         ranges,
         server: None,
         id: directory.id(),
+        cluster_id: None,
         data_dir: None,
         kubeconfig: kubeconfig(flags)?,
         container_runtime_endpoint: flags.runtime.container_runtime_endpoint.clone(),
         registry_mirrors: mirrors(flags)?.unwrap_or_default(),
         allowed_unsafe_sysctls: list(&flags.runtime.allowed_unsafe_sysctls).unwrap_or_default(),
         eviction: eviction(flags, EvictionFlags::default())?,
-        cluster_domain: flags.cluster_domain.clone().unwrap_or_else(default_domain),
+        cluster_domain: domain.unwrap_or_else(default_domain),
         anonymous_auth: flags.anonymous_auth.unwrap_or(true),
         certificate_validity: validity(flags),
         snapshot_schedule: flags.snapshot_schedule.clone(),
@@ -222,12 +230,46 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
         node: Default::default(),
         control_plane: Default::default(),
         created_with: Feature::OPT_IN_AFTER_UPGRADE.into(),
-        default_pod_network: Some(flags.cluster_pod_network.unwrap_or(PodNetworkMode::Auto)),
+        default_pod_network: Some(
+            flags.cluster_pod_network.or(stored.pod_network).unwrap_or(PodNetworkMode::Auto),
+        ),
         next_pod_network: None,
         initial_runtime: Some(crate::wiring::runtime::default_for_new_node(directory, &flags.node)),
         config: None,
         keys_from_file: Vec::new(),
     })
+}
+
+/// The cluster whose store is in a directory without settings, as after a restore on a new machine.
+fn stored_cluster(directory: &Directory, flags: &Flags) -> Result<ClusterRecord> {
+    if flags.server.is_some() || etcd(flags, None)?.is_some() {
+        return Ok(ClusterRecord::default());
+    }
+    let stored = ClusterRecord::of_directory(directory)?;
+    let has_keys = flags.encryption_provider_config.is_some()
+        || replication::encryption_config::copy_path(directory).exists();
+    if stored.is_encrypted && !has_keys {
+        bail!(
+            "the Secrets in {} are encrypted: give the cluster's --encryption-provider-config",
+            directory.store().display()
+        );
+    }
+    Ok(stored)
+}
+
+/// The value of a setting that is fixed for the life of a cluster.
+fn unchanged<T: PartialEq + std::fmt::Display>(
+    flag: &str,
+    wanted: Option<T>,
+    kept: Option<T>,
+) -> Result<Option<T>> {
+    match (wanted, kept) {
+        (Some(wanted), Some(kept)) if wanted != kept => bail!(
+            "{flag} is {kept} in this cluster and cannot become {wanted}; use a new --data-dir to create a new \
+             cluster"
+        ),
+        (wanted, kept) => Ok(wanted.or(kept)),
+    }
 }
 
 fn validity(flags: &Flags) -> Option<i64> {
@@ -303,23 +345,10 @@ fn mirrors(flags: &Flags) -> Result<Option<Vec<String>>> {
 }
 
 fn again(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settings> {
-    let fixed = |flag: &str, wanted: Option<String>, kept: String| match wanted {
-        Some(wanted) if wanted != kept => {
-            bail!(
-                "{flag} is {kept} in this cluster and cannot become {wanted}; use a new --data-dir to \
-                 create a new cluster"
-            )
-        }
-        _ => Ok(()),
-    };
-    fixed("--cluster-cidr", flags.cluster_cidr.map(|range| range.to_string()), kept.ranges.pods.to_string())?;
-    fixed(
-        "--service-cluster-ip-range",
-        flags.service_cluster_ip_range.map(|range| range.to_string()),
-        kept.ranges.services.to_string(),
-    )?;
-    fixed("--node-name", flags.node_name.clone(), kept.node_name.clone())?;
-    fixed("--cluster-domain", flags.cluster_domain.clone(), kept.cluster_domain.clone())?;
+    unchanged("--cluster-cidr", flags.cluster_cidr, Some(kept.ranges.pods))?;
+    unchanged("--service-cluster-ip-range", flags.service_cluster_ip_range, Some(kept.ranges.services))?;
+    unchanged("--node-name", flags.node_name.as_ref(), Some(&kept.node_name))?;
+    unchanged("--cluster-domain", flags.cluster_domain.as_ref(), Some(&kept.cluster_domain))?;
     let mut settings = kept.clone();
     // Another cluster may have taken the port while this one was stopped. Changing it is safe: only the API
     // server uses it, and reads it from the Node.

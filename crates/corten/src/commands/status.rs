@@ -205,10 +205,13 @@ fn node_status(node: &Node) -> NodeStatus {
 }
 
 fn last_snapshot(directory: &Directory, settings: &Settings) -> Option<Snapshot> {
-    let (folder, mark) = (directory.snapshots(Some(settings)), snapshots::mark(settings));
+    let folder = directory.snapshots(Some(settings));
     let names = snapshots::list(&folder).ok()?;
+    let newest = |mark: String| {
+        names.iter().filter_map(|name| Some((snapshots::plan::taken(name, &mark)?, name))).max()
+    };
     let (time, name) =
-        names.iter().filter_map(|name| Some((snapshots::plan::taken(name, &mark)?, name))).max()?;
+        newest(snapshots::mark(settings)).or_else(|| newest(snapshots::former_mark(settings)))?;
     Some(Snapshot { file: folder.join(name), time })
 }
 

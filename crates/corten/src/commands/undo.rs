@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use history::{Revisions, Undo};
 
@@ -114,10 +114,7 @@ fn confirm() -> Result<()> {
     if !std::io::stdin().is_terminal() {
         bail!("nothing was written: there is no terminal to ask on; add --yes to write this change");
     }
-    eprint!("Write this change? [y/N] ");
-    let mut reply = String::new();
-    std::io::stdin().read_line(&mut reply).context("reading the reply")?;
-    if !["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) {
+    if !super::ask("Write this change?")? {
         bail!("nothing was written");
     }
     Ok(())

@@ -33,6 +33,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
 pub fn run(flags: Flags) -> Result<ExitCode> {
     super::secret_flags::move_to_environment()?;
     let directory = flags.which.directory()?;
+    crate::service::refuse_missing_disk(&directory)?;
     let kept = directory.settings().ok().flatten();
     let endpoint = flags.runtime.container_runtime_endpoint.as_ref();
     let runtime =

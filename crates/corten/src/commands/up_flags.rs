@@ -102,7 +102,7 @@ pub struct Flags {
     /// When to take snapshots, in cron syntax; empty for never [default: "0 */12 * * *"]
     #[arg(long, value_name = "SCHEDULE", value_parser = schedule, alias = "etcd-snapshot-schedule-cron")]
     pub snapshot_schedule: Option<String>,
-    /// How many snapshots are kept [default: 5]
+    /// How many snapshots are kept; 0 for all [default: 5]
     #[arg(long, value_name = "N", alias = "etcd-snapshot-retention")]
     pub snapshot_retention: Option<usize>,
     /// Where snapshots are stored; several clusters may share it [default: D/snapshots]

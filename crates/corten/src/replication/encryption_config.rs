@@ -21,7 +21,7 @@ use crate::world::World;
 const KEY: &str = "/corten/v1/encryption-config";
 const INTERVAL: Duration = Duration::from_secs(2);
 
-fn copy_path(directory: &Directory) -> PathBuf {
+pub fn copy_path(directory: &Directory) -> PathBuf {
     directory.pki().join("encryption.yaml")
 }
 

@@ -46,13 +46,27 @@ pub fn external_etcd(settings: &Settings) -> Result<Option<Client>> {
     config.map(|config| Client::new(config.client)).transpose().context("connecting to etcd")
 }
 
-/// The suffix that marks this cluster's snapshot names; empty if they are in its own data directory.
+/// The suffix that marks the names of this server's snapshots.
 pub fn mark(settings: &Settings) -> String {
+    settings
+        .cluster_id
+        .as_ref()
+        .map_or_else(|| former_mark(settings), |id| plan::mark(&settings.node_name, id))
+}
+
+/// The suffix from before the cluster had an identity. A cluster that this one has replaced had the same, so
+/// snapshots with it are never deleted.
+pub fn former_mark(settings: &Settings) -> String {
     if settings.snapshot_dir.is_some() {
         plan::mark(&settings.node_name, &settings.id)
     } else {
         String::new()
     }
+}
+
+/// How many snapshots to keep, where `chosen` overrides `--snapshot-retention`; 0 for all.
+fn retention(settings: &Settings, chosen: Option<usize>) -> usize {
+    settings.cluster_id.as_ref().map_or(0, |_| chosen.or(settings.snapshot_retention).unwrap_or(RETENTION))
 }
 
 /// The schedule, directory and retention of snapshots.
@@ -68,8 +82,8 @@ impl Snapshots {
     /// From the cluster's settings; `None` if snapshots are disabled.
     pub fn new(directory: &Directory, settings: &Settings) -> Result<Option<Snapshots>> {
         let schedule = settings.snapshot_schedule.as_deref().unwrap_or(SCHEDULE);
-        let retention = settings.snapshot_retention.unwrap_or(RETENTION);
-        if schedule.is_empty() || retention == 0 {
+        let retention = retention(settings, None);
+        if schedule.is_empty() {
             return Ok(None);
         }
         let schedule = kinds::cron::parse(schedule).context("parsing the snapshot schedule")?;
@@ -175,6 +189,29 @@ pub fn list(directory: &Path) -> Result<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn retention_deletes_only_what_has_the_clusters_identity() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::new(temporary.path()).unwrap();
+        let (store, _writer) =
+            Store::open(etcd::Config::default(), Arc::new(etcd::disk::SimDisk::new())).unwrap();
+        let (state, mut seconds) = (State::Here(store), 0);
+        // The clusters replace each other at one path, and each takes three snapshots.
+        for (id, snapshot_retention, total) in
+            [(None, Some(1), 3), (Some("1"), Some(2), 5), (Some("2"), Some(1), 6), (Some("2"), Some(0), 9)]
+        {
+            let base = crate::cluster::directory::tests::settings();
+            let settings = Settings { cluster_id: id.map(str::to_owned), snapshot_retention, ..base };
+            let Snapshots { directory, mark, retention, .. } =
+                Snapshots::new(&directory, &settings).unwrap().unwrap();
+            for _ in 0..3 {
+                seconds += 1;
+                take(&state, &directory, &mark, Timestamp::from_second(seconds).unwrap(), retention).unwrap();
+            }
+            assert_eq!(list(&directory).unwrap().len(), total, "{id:?} {snapshot_retention:?}");
+        }
+    }
 
     #[test]
     fn a_link_that_waits_for_a_snapshot_is_not_followed() {

@@ -11,9 +11,8 @@ const TIME: &str = "%Y-%m-%dT%H%M%SZ";
 /// In seconds: longer than any snapshot takes to write.
 const WRITTEN_WITHIN: i64 = 3600;
 
-/// The suffix that identifies a cluster's snapshots in a shared directory. It includes the node name because
-/// the ID derives from the data directory's path, which may be the same on another machine. The name is
-/// truncated to fit a file name.
+/// The suffix that identifies the snapshots of one server of one cluster. The node name is truncated to fit a
+/// file name.
 pub fn mark(node: &str, id: &str) -> String {
     format!(".{node:.128}-{id}")
 }
@@ -55,8 +54,12 @@ pub fn is_snapshot(name: &str) -> bool {
 }
 
 /// The names to delete so that the newest `retention` snapshots stay. Other files stay too. So do snapshots
-/// dated in the future, which are not counted: the clock may have been wrong then, or be wrong now.
+/// dated in the future, which are not counted: the clock may have been wrong then, or be wrong now. A retention
+/// of 0 keeps all.
 pub fn surplus<'a>(names: &'a [String], mark: &str, retention: usize, now: Timestamp) -> Vec<&'a str> {
+    if retention == 0 {
+        return Vec::new();
+    }
     let past = |name: &&str| taken(name, mark).is_some_and(|taken| taken <= now);
     let mut ours: Vec<&str> = names.iter().map(String::as_str).filter(past).collect();
     ours.sort_unstable();

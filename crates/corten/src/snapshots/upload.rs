@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::Result;
 use jiff::Timestamp;
 
+use super::plan;
 use super::s3_client::S3Client;
-use super::{RETENTION, plan};
 use crate::cluster::Directory;
 use crate::cluster::directory::Settings;
 use crate::cluster::problems::{Problem, Problems};
@@ -31,8 +31,8 @@ impl Uploader {
     pub fn new(directory: &Directory, settings: &Settings) -> Result<Option<Uploader>> {
         Ok(settings.s3.target()?.map(|target| Uploader {
             target,
-            mark: plan::mark(&settings.node_name, &settings.id),
-            retention: settings.s3.etcd_s3_retention.or(settings.snapshot_retention).unwrap_or(RETENTION),
+            mark: plan::mark(&settings.node_name, settings.cluster_id.as_ref().unwrap_or(&settings.id)),
+            retention: super::retention(settings, settings.s3.etcd_s3_retention),
             problems: Problems::of(directory),
             remedy: format!(
                 "check the S3 server and the --etcd-s3-* settings; corten snapshot save{} tries again now",

@@ -13,8 +13,8 @@ use tokio_util::task::TaskTracker;
 use super::kubeconfigs::Kubeconfigs;
 use super::progress::Progress;
 use super::{
-    args, control_plane, joined_nodes, leases, manifests, network, node, node_metadata, node_ready, pod_logs,
-    runtime, store, transport, volumes,
+    args, cluster_record, control_plane, joined_nodes, leases, manifests, network, node, node_metadata,
+    node_ready, pod_logs, runtime, store, transport, volumes,
 };
 use crate::certificates;
 use crate::certificates::rotate::{self, Bundle, CertificateSpec, Identities};
@@ -92,6 +92,7 @@ async fn begin(
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
 
     let opened = store::open(directory, settings, &world, progress, &node_parts).await?;
+    cluster_record::refuse_empty_etcd(directory, settings, &opened.store)?;
     if settings.replication.is_some() {
         let shared = SharedConfig::start(directory, settings, &opened.store, &bundle.authority.key).await?;
         let shutdown = shutdown.clone();
@@ -153,6 +154,8 @@ async fn begin(
     let serving = opened.during(serving).await?;
     progress.say(&format!("API server on port {}", settings.secure_port));
     super::history::start(directory, &server, &node_parts);
+    let settings =
+        &cluster_record::establish(directory, settings, &opened.store, &bundle.authority.certificate).await;
 
     let state = match snapshots::external_etcd(settings)? {
         Some(etcd) => State::Elsewhere(etcd),

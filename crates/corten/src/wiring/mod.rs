@@ -4,6 +4,7 @@ pub mod args;
 pub mod cgroups;
 pub mod cluster;
 pub mod cluster_info;
+pub mod cluster_record;
 mod control_plane;
 mod dns_objects;
 mod failover;

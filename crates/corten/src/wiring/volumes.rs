@@ -37,7 +37,7 @@ pub fn provision(
         return;
     }
     let chosen = settings.node.default_local_storage_path.clone();
-    if let Some(problem) = chosen.as_deref().and_then(prepare_storage_path) {
+    if let Some(problem) = chosen.as_deref().and_then(|path| prepare_storage_path(directory, path)) {
         problems.report(&problem);
     }
     let config = local_path::Config {
@@ -51,11 +51,15 @@ pub fn provision(
 }
 
 /// Creates the directory of `--default-local-storage-path`, and returns any problem with it.
-fn prepare_storage_path(path: &Path) -> Option<Problem> {
+fn prepare_storage_path(directory: &Directory, path: &Path) -> Option<Problem> {
     let (subject, shown) = ("--default-local-storage-path", path.display());
-    if let Err(error) = local_path::directory::make_parent(path) {
+    if let Err(error) = Locations::new(&directory.root).prepare(path) {
         let message = format!("creating {shown}: {error}; new claims get no volume");
-        return Some(Problem::error(subject, message, "give a directory that root can write to"));
+        return Some(Problem::error(
+            subject,
+            message,
+            "mount its disk, or give a directory that root can write to",
+        ));
     }
     let is_open = |dir: &Path| dir.metadata().is_ok_and(|found| found.permissions().mode() & 0o001 != 0);
     path.ancestors().all(is_open).then(|| {
@@ -66,15 +70,6 @@ fn prepare_storage_path(path: &Path) -> Option<Problem> {
             "set that directory's mode to 700, or give a new subdirectory of it",
         )
     })
-}
-
-/// Deletes this cluster's volumes outside `D/volumes`. Call it after the pods have stopped, and before the
-/// rest of the data directory is deleted.
-pub fn purge(directory: &Directory) -> Result<()> {
-    for path in Locations::new(&directory.root).purge().context("deleting the cluster's volumes")? {
-        println!("{} stays: it was last used from another data directory", path.display());
-    }
-    Ok(())
 }
 
 /// The default StorageClass.
@@ -249,13 +244,19 @@ mod tests {
     #[test]
     fn a_storage_path_is_created_for_root_and_a_bad_one_is_reported() {
         let root = tempfile::tempdir().unwrap();
-        assert_eq!(prepare_storage_path(&root.path().join("new/volumes")), None);
+        let directory = Directory::new(root.path()).unwrap();
+        assert_eq!(prepare_storage_path(&directory, &root.path().join("new/volumes")), None);
         std::fs::write(root.path().join("file"), "").unwrap();
-        assert!(prepare_storage_path(&root.path().join("file")).unwrap().message.contains("get no volume"));
+        assert!(
+            prepare_storage_path(&directory, &root.path().join("file"))
+                .unwrap()
+                .message
+                .contains("get no volume")
+        );
         for (mode, is_reported) in [(0o755, true), (0o700, false)] {
             let open = tempfile::tempdir_in("/tmp").unwrap();
             std::fs::set_permissions(&open, std::fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(prepare_storage_path(open.path()).is_some(), is_reported, "{mode:o}");
+            assert_eq!(prepare_storage_path(&directory, open.path()).is_some(), is_reported, "{mode:o}");
         }
     }
 
@@ -267,8 +268,6 @@ mod tests {
         assert_eq!(locations.default_directory(), directory.volumes());
         locations.create("pvc-1", &disk).unwrap();
         assert!(directory.state().exists() && disk.join("pvc-1").exists());
-        purge(&directory).unwrap();
-        assert!(disk.exists() && !disk.join("pvc-1").exists());
     }
 
     #[test]

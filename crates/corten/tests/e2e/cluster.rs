@@ -309,7 +309,7 @@ pub fn busybox_archive(name: &str, to: &Path) {
 pub struct Cluster {
     _temporary: TempDir,
     pub dir: PathBuf,
-    /// Holds kubectl's cache and the test's files; survives `down --purge`.
+    /// Holds kubectl's cache and the test's files; survives a purge.
     pub home: PathBuf,
     pub port: u16,
     flags: Vec<String>,
@@ -536,7 +536,7 @@ impl Drop for Cluster {
                 }
             }
         }
-        let said = self.corten(&["down"], &["--purge"]);
+        let said = self.corten(&["down"], &["--purge-all"]);
         if said.code != 0 {
             eprintln!("{said}");
             assert!(std::thread::panicking(), "the cluster could not be removed: {said}");

@@ -195,7 +195,7 @@ fn check_cluster(lan: &Lan, cluster_cidr: &str, node_ips: [&[&str]; 2], pool: &[
     }
 
     step("down leaves no rule and no route");
-    b.corten(&["down"], &["--purge", "--grace-period=0"]).ok();
+    b.corten(&["down"], &["--purge-all", "--grace-period=0"]).ok();
     let left = b.sh("ip6tables -S; ip6tables -t nat -S; nft list tables; ip -6 route").ok();
     assert!(["corten", "CNI-", "fd00:42"].iter().all(|word| !left.out.contains(word)), "{left}");
 }

@@ -110,7 +110,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         let network = format!("--net=/run/netns/{}", self.name);
-        let down = ["down", "--purge", "--data-dir"];
+        let down = ["down", "--purge-all", "--yes", "--data-dir"];
         let _ = Command::new("nsenter").args([&network, CORTEN]).args(down).arg(&self.dir).status();
         let _ = Command::new("ip").args(["netns", "del", &self.name]).status();
     }

@@ -139,7 +139,7 @@ fn drivers_find_the_kubelet_at_upstreams_paths() {
     machine
         .sh(&format!(
             "mkdir -p share {busy}; echo kept > share/f; mount --bind share {busy}; exec 3< {busy}/f
-             corten down --purge --grace-period 0"
+             corten down --purge-all --grace-period 0"
         ))
         .ok()
         .has(&["is busy or does not respond"]);

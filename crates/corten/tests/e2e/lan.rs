@@ -108,7 +108,7 @@ impl Drop for Lan {
             host.kill();
         }
         for host in &self.hosts {
-            host.corten(&["down"], &["--purge", "--grace-period=0"]);
+            host.corten(&["down"], &["--purge-all", "--grace-period=0"]);
             let _ = Command::new("ip").args(["netns", "del", &host.namespace]).status();
         }
         let _ = Command::new("ip").args(["netns", "del", &self.switch]).status();

@@ -121,7 +121,7 @@ fn neighbours(c: &Cluster) {
     }
     let containers = ids(&other);
     step("the other is removed, the first goes on");
-    other.corten(&["down"], &["--purge"]).ok();
+    other.corten(&["down"], &["--purge-all"]).ok();
     assert!(!other.dir.exists());
     for id in &containers {
         assert_eq!(container_processes(id), [0; 0], "container {id} runs on");
@@ -213,6 +213,11 @@ fn backups(c: &Cluster) {
     c.corten(&["down"], &[]).ok();
     std::fs::write(c.dir.join("store/log-0000000000000001"), b"damage").unwrap();
     c.up().fails().has(&["log-0000000000000001 is damaged", "corten snapshot restore FILE"]);
+    for (name, error) in [("store", "store is missing"), ("pki", "CA is missing")] {
+        std::fs::rename(c.dir.join(name), c.home.join(name)).unwrap();
+        c.up().fails().has(&[error]);
+        std::fs::rename(c.home.join(name), c.dir.join(name)).unwrap();
+    }
     c.corten(&["snapshot", "restore"], &[file.to_str().unwrap()]).ok();
     let keys = c.home.join("keys.yaml");
     let encrypting = format!("--encryption-provider-config={}", keys.display());
@@ -272,12 +277,21 @@ fn versions(c: &Cluster) {
 }
 
 fn purge(c: Cluster) {
-    step("down --purge leaves nothing");
+    step("on a terminal, a purge asks, and no stops nothing");
     let id: tree::Value =
         serde_json::from_slice(&std::fs::read(c.dir.join("cluster.json")).unwrap()).unwrap();
     let id = id["id"].as_str().unwrap().to_owned();
     c.until_field("shop", "deploy/web", "{.status.readyReplicas}", "3");
-    c.corten(&["down"], &["--purge"]).ok();
+    let mut script = Command::new("script");
+    script.args(["-qec", r#""$CORTEN" down --data-dir "$D" --purge-all"#, "/dev/null"]);
+    let asked = run(script.env("CORTEN", super::cluster::CORTEN).env("D", &c.dir), "n\n");
+    asked.fails().has(&["To be deleted:", "/pki: the keys", "nothing was stopped or deleted"]);
+    c.kubectl(&["get", "deployment", "web", "-n", "shop"]).ok();
+
+    step("--purge keeps the keys, and --purge-all leaves nothing");
+    c.corten(&["down"], &["--purge"]).ok().has(&["set aside in", "/pki: the keys"]);
+    assert_eq!(std::fs::read_dir(&c.dir).unwrap().count(), 1);
+    c.corten(&["down"], &["--purge-all"]).ok();
     assert!(!c.dir.exists());
     let dir = c.dir.to_str().unwrap();
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap();

@@ -177,6 +177,6 @@ fn manifests_are_applied_and_what_is_ignored_gets_a_warning() {
     until_config_maps(&c, "c d f");
 
     step("a purge leaves the files");
-    c.corten(&["down"], &["--purge"]).ok();
+    c.corten(&["down"], &["--purge-all"]).ok();
     assert!(folder.join("typo.yaml").exists());
 }

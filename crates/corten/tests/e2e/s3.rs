@@ -148,7 +148,8 @@ fn snapshots_go_to_s3_and_come_back_on_a_new_machine() {
     assert_eq!(urls(&snapshot("ls", &[]).ok().out), listed());
     snapshot("restore", &["snapshot-none.db"]).fails().has(&["NoSuchKey"]);
     assert!(!new.dir.join("snapshots").exists());
-    snapshot("restore", &[url]).ok().has(&["restored"]);
+    snapshot("restore", &[url]).fails().has(&["ca.crt is missing", "--new-keys"]);
+    snapshot("restore", &[url, "--keys", cluster.dir.join("pki").to_str().unwrap()]).ok().has(&["restored"]);
     new.up().ok();
     new.kubectl(&["get", "configmap", "c8"]).ok();
 }

@@ -75,7 +75,7 @@ impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", fs::read_to_string(self.home.join("journal")).unwrap_or_default());
-            self.corten("uninstall --purge --grace-period=0");
+            self.corten("uninstall --purge-all --grace-period=0");
         }
     }
 }
@@ -168,6 +168,16 @@ fn a_service_is_installed_configured_restarted_and_removed() {
     assert_eq!(container(), first);
     kubectl("exec p -- true").ok();
 
+    step("while its disk is missing, nothing creates a cluster in its place");
+    machine.corten("stop").ok();
+    let disk = c.dir.display();
+    machine.run("mount", &format!("-t tmpfs empty {disk}")).ok();
+    for command in ["up --detach", "install", "restart"] {
+        machine.corten(command).fails().has(&["mount its disk"]);
+    }
+    assert_eq!(fs::read_dir(machine.path(&disk.to_string())).unwrap().count(), 0);
+    machine.run("umount", &disk.to_string()).ok();
+
     step("uninstall keeps the data");
     machine.corten("uninstall --grace-period=0").ok().has(&["volumes stay"]);
     assert!(!machine.path(UNIT).exists() && c.dir.join("store").exists());
@@ -181,7 +191,7 @@ fn a_service_is_installed_configured_restarted_and_removed() {
     machine.corten("install").ok();
     assert_ne!(c.pid().to_string(), pid);
     kubectl("get pod p").ok();
-    machine.corten("down --purge --grace-period=0").ok().has(&["removed /etc/systemd"]);
+    machine.corten("down --purge-all --grace-period=0").ok().has(&["removed /etc/systemd"]);
     for left in [machine.path(UNIT), machine.path("/run/corten-start.lock"), c.dir.clone()] {
         assert!(!left.exists(), "{left:?}");
     }

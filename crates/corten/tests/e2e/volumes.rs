@@ -239,7 +239,7 @@ fn volumes_follow_a_moved_data_directory_and_not_a_copy() {
     delete(&c, "inner", &inner);
     delete(&c, "outer", &outer);
     assert!(directories(&c).is_empty());
-    c.corten(&["down"], &["--purge"]).ok();
+    c.corten(&["down"], &["--purge-all"]).ok();
     c.dir = moved.clone();
     until_starts(&inside, 2);
     until_starts(&ssd.join(&fast), 2);
@@ -254,9 +254,22 @@ fn volumes_follow_a_moved_data_directory_and_not_a_copy() {
     delete(&c, "fast", &fast);
     assert!(!inside.exists() && !ssd.join(&fast).exists());
 
-    step("a purge deletes the cluster's volumes on the other disk, and nothing else");
-    std::fs::create_dir(disk.join("pvc-of-another-cluster")).unwrap();
+    step("a purge keeps a retained volume and the one on the other disk, and a new cluster starts");
+    c.corten(&["stop"], &[]).ok();
+    c.up_with(&["--reset=default-local-storage-path"]).ok();
+    let [retained, scratch] = ["retained", "scratch"].map(|name| create(&c, name, "local-path"));
+    c.kubectl(&["patch", "pv", &retained, "-p", r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#])
+        .ok();
+    until_starts(&moved.join("volumes").join(&retained), 1);
     c.dir = moved;
-    c.corten(&["down"], &["--purge"]).ok();
+    c.corten(&["down"], &["--purge"]).ok().has(&["the volume of the claim default/retained"]);
+    let kept = std::fs::read_dir(c.dir.join("corten.kept")).unwrap().next().unwrap().unwrap().path();
+    until_starts(&kept.join("volumes").join(&retained), 1);
+    assert!(!kept.join("volumes").join(&scratch).exists() && disk.join(&outer).exists());
+    c.up().ok();
+
+    step("--purge-all deletes the cluster's volumes on the other disk, and nothing else");
+    std::fs::create_dir(disk.join("pvc-of-another-cluster")).unwrap();
+    c.corten(&["down"], &["--purge-all"]).ok();
     assert!(!disk.join(&outer).exists() && disk.join("pvc-of-another-cluster").exists());
 }

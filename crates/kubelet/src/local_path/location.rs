@@ -10,11 +10,14 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::directory;
+use super::disks::Disks;
 
 const RECORD_VERSION: u32 = 1;
+const RECORDS: &str = "corten.state/volumes";
 
 /// The record of a volume outside `D/volumes`. It is written before the volume's directory is created, and
 /// removed after the directory.
@@ -47,6 +50,7 @@ pub enum Location {
 #[derive(Clone, Debug)]
 pub struct Locations {
     data_dir: PathBuf,
+    records: PathBuf,
 }
 
 fn is_same_file(one: &Path, other: &Path) -> bool {
@@ -58,9 +62,41 @@ fn in_file(path: &Path, error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("{}: {error}", path.display()))
 }
 
+/// Reads a JSON file whose `version` is [`RECORD_VERSION`], if it exists.
+pub(super) fn read_record<T: DeserializeOwned>(file: &Path) -> io::Result<Option<T>> {
+    let text = match fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text.map_err(|error| in_file(file, error))?,
+    };
+    let record: serde_json::Value = serde_json::from_slice(&text).map_err(|error| in_file(file, error))?;
+    if record["version"] != RECORD_VERSION {
+        return Err(in_file(file, "it was written by a newer version of Corten"));
+    }
+    serde_json::from_value(record).map(Some).map_err(|error| in_file(file, error))
+}
+
+/// Writes a JSON file atomically and durably.
+pub(super) fn write_record(file: &Path, record: &impl Serialize) -> io::Result<()> {
+    let (temporary, folder) = (file.with_extension("new"), file.parent().unwrap_or(file));
+    let write = || {
+        fs::create_dir_all(folder)?;
+        let mut open = fs::File::create(&temporary)?;
+        open.write_all(&serde_json::to_vec(record)?)?;
+        open.sync_all()?;
+        fs::rename(&temporary, file)?;
+        fs::File::open(folder)?.sync_all()
+    };
+    write().map_err(|error: io::Error| in_file(file, error))
+}
+
 impl Locations {
     pub fn new(data_dir: &Path) -> Locations {
-        Locations { data_dir: data_dir.to_owned() }
+        Locations { data_dir: data_dir.to_owned(), records: data_dir.join(RECORDS) }
+    }
+
+    /// The volumes whose records were moved from the data directory into `folder`.
+    pub fn with_records_in(self, folder: &Path) -> Locations {
+        Locations { records: folder.join(RECORDS), ..self }
     }
 
     /// The volumes of the data directory whose kubelet has this root directory: `D/kubelet`, or upstream's path
@@ -77,39 +113,16 @@ impl Locations {
         self.data_dir.join("volumes")
     }
 
-    fn records(&self) -> PathBuf {
-        self.data_dir.join("corten.state/volumes")
-    }
-
     fn record_file(&self, name: &str) -> io::Result<PathBuf> {
-        directory::within(&self.records(), &format!("{name}.json"))
+        directory::within(&self.records, &format!("{name}.json"))
     }
 
     fn record(&self, name: &str) -> io::Result<Option<Record>> {
-        let file = self.record_file(name)?;
-        let text = match fs::read(&file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            text => text.map_err(|error| in_file(&file, error))?,
-        };
-        let record: Record = serde_json::from_slice(&text).map_err(|error| in_file(&file, error))?;
-        if record.version != RECORD_VERSION {
-            return Err(in_file(&file, "it was written by a newer version of Corten"));
-        }
-        Ok(Some(record))
+        read_record(&self.record_file(name)?)
     }
 
     fn save(&self, name: &str, record: &Record) -> io::Result<()> {
-        let file = self.record_file(name)?;
-        let temporary = file.with_extension("new");
-        let write = || {
-            fs::create_dir_all(self.records())?;
-            let mut open = fs::File::create(&temporary)?;
-            open.write_all(&serde_json::to_vec(record)?)?;
-            open.sync_all()?;
-            fs::rename(&temporary, &file)?;
-            fs::File::open(self.records())?.sync_all()
-        };
-        write().map_err(|error: io::Error| in_file(&file, error))
+        write_record(&self.record_file(name)?, record)
     }
 
     fn forget(&self, name: &str) -> io::Result<()> {
@@ -120,7 +133,7 @@ impl Locations {
     }
 
     fn recorded_names(&self) -> io::Result<Vec<String>> {
-        let entries = match fs::read_dir(self.records()) {
+        let entries = match fs::read_dir(&self.records) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?.collect::<io::Result<Vec<_>>>()?,
         };
@@ -160,13 +173,23 @@ impl Locations {
         })
     }
 
+    /// Creates a directory for volumes.
+    ///
+    /// # Errors
+    /// Also if the disk that it was on is not mounted.
+    pub fn prepare(&self, directory: &Path) -> io::Result<()> {
+        Disks::of(&self.data_dir)?.prepare(directory)
+    }
+
     /// Creates a volume in `wanted`, unless an earlier attempt has put it elsewhere. Returns the directory
     /// that holds it.
     pub fn create(&self, name: &str, wanted: &Path) -> io::Result<PathBuf> {
         let path = directory::within(wanted, name)?;
         if let Location::Own(directory) = self.locate(name, Path::new(""))? {
+            self.prepare(&directory)?;
             return directory::make(&directory, name).map(|()| directory);
         }
+        self.prepare(wanted)?;
         if wanted != self.default_directory() {
             // A copy of this cluster has claims with the same UIDs.
             if path.symlink_metadata().is_ok() {
@@ -193,6 +216,12 @@ impl Locations {
     /// are removed.
     pub fn remove(&self, name: &str, named: &Path) -> io::Result<Location> {
         let location = self.locate(name, named)?;
+        // Otherwise its data would stay on the missing disk, with nothing that points to it.
+        let parent =
+            if let Location::Own(directory) = &location { directory } else { &self.default_directory() };
+        if matches!(location, Location::Own(_)) || named.starts_with(parent) {
+            Disks::of(&self.data_dir)?.check(parent)?;
+        }
         if let Location::Own(directory) = &location {
             directory::remove(directory, name)?;
         }
@@ -214,23 +243,20 @@ impl Locations {
         Ok(())
     }
 
-    /// Removes this node's volumes outside `D/volumes`. Returns the volumes that it keeps because they were
-    /// last used from another data directory: a backup that was never started is indistinguishable from a
-    /// moved directory.
-    pub fn purge(&self) -> io::Result<Vec<PathBuf>> {
-        let mut left = Vec::new();
+    /// The volumes outside `D/volumes` that exist, each with whether this node may remove it. It may not if the
+    /// volume was last used from another data directory: a backup that was never started is indistinguishable
+    /// from a moved directory.
+    pub fn recorded(&self) -> io::Result<Vec<(PathBuf, bool)>> {
+        let mut volumes = Vec::new();
         for name in self.recorded_names()? {
             let Some(record) = self.record(&name)? else { continue };
-            let directory = self.data_dir.join(&record.directory);
-            let path = directory.join(&name);
-            if self.is_owner(&record) {
-                directory::remove(&directory, &name).map_err(|error| in_file(&path, error))?;
-                self.forget(&name)?;
-            } else if path.exists() {
-                left.push(path);
+            let path = directory::within(&self.data_dir.join(&record.directory), &name)?;
+            if path.exists() {
+                volumes.push((path, self.is_owner(&record)));
             }
         }
-        Ok(left)
+        volumes.sort();
+        Ok(volumes)
     }
 }
 
@@ -298,7 +324,7 @@ mod tests {
         symlink(old.join("volumes"), new.join("volumes")).expect("link");
         assert_eq!(remove(&new, &inside), Foreign(old.clone()), "on a shared disk");
         assert!(copied.create("out", &disk).is_err());
-        assert_eq!(copied.purge().expect("purge"), std::slice::from_ref(&outside));
+        assert_eq!(copied.recorded().expect("records"), [(outside.clone(), false)]);
         assert!(inside.join("data").exists());
 
         copied.adopt().expect("adopt");
@@ -308,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_removes_what_this_cluster_created() {
+    fn only_what_this_cluster_created_is_its_own() {
         let root = tempfile::tempdir().expect("tempdir");
         let [old, new, disk] = cluster(root.path());
         let earlier = root.path().join("earlier");
@@ -318,11 +344,10 @@ mod tests {
         assert_eq!(remove(&old, &disk.join("pvc-other")), Unrecorded);
         fs::rename(&old, &new).expect("move");
         let moved = Locations::new(&new);
-        assert_eq!(moved.purge().expect("purge").len(), 2, "it may be a backup");
+        let volumes = |is_own| [(disk.join("out"), is_own), (earlier.join("first"), is_own)];
+        assert_eq!(moved.recorded().expect("records"), volumes(false), "it may be a backup");
         moved.adopt().expect("adopt");
-        assert_eq!(moved.purge().expect("purge").len(), 0);
-        let exist = [earlier.join("first"), disk.join("out"), disk.join("pvc-other")].map(|p| p.exists());
-        assert_eq!(exist, [false, false, true]);
+        assert_eq!(moved.recorded().expect("records"), volumes(true));
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! creates and removes them. Only volumes that [`Locations`] finds are ever removed.
 
 pub mod directory;
+mod disks;
 mod location;
 mod parameters;
 mod plan;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Read;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -20,6 +21,8 @@ use crate::pod::spec;
 const DEFAULT_FS_TYPE: &str = "ext4";
 /// For formatting or checking a large disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How much of a device must be zeros for it to be formatted.
+const BLANK_BYTES: u64 = 16 << 20;
 /// The options that belong to a mount, rather than to its file system.
 const MOUNT_FLAGS: [&str; 18] = [
     "ro",
@@ -90,6 +93,14 @@ fn plan(probe: Result<String, ProgramError>, fs_type: &str, read_only: bool) -> 
         None if read_only => Err("the device has no file system".into()),
         None => Ok(Preparation::Format),
     }
+}
+
+/// Whether a device begins with zeros. `blkid` also finds nothing on one with a damaged superblock, with
+/// encryption that has no header, or with a database's raw data.
+fn is_blank(device: impl Read) -> std::io::Result<bool> {
+    let mut start = Vec::new();
+    device.take(BLANK_BYTES).read_to_end(&mut start)?;
+    Ok(!start.is_empty() && start.iter().all(|byte| *byte == 0))
 }
 
 /// Serializes the pods that mount one device, so that it is neither formatted twice nor checked while mounted.
@@ -202,10 +213,15 @@ impl LocalMount {
         match plan(probe, &self.fs_type, read_only).map_err(|why| format!("{device}: {why}"))? {
             Preparation::Nothing => Ok(()),
             Preparation::Format => {
-                // blkid finds nothing on a disk that fails to read, either.
                 let source = self.source.clone();
-                let read = move || std::io::Read::read_exact(&mut fs::File::open(source)?, &mut [0; 4096]);
-                linux::run_blocking(read).await.map_err(setup::io("reading", &self.source))?;
+                let is_blank = linux::run_blocking(move || is_blank(fs::File::open(source)?));
+                if !is_blank.await.map_err(setup::io("reading", &self.source))? {
+                    return Err(format!(
+                        "{device} has no file system that blkid knows, but is not blank, so it is not formatted: \
+                         repair it, or run mkfs.{} on it if its data is not needed",
+                        self.fs_type
+                    ));
+                }
                 tracing::info!(device, fs_type = self.fs_type, "formatting a blank device");
                 let flags: &[&str] = match self.fs_type.as_str() {
                     "ext3" | "ext4" => &["-F", "-m0"],
@@ -227,6 +243,14 @@ impl LocalMount {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_device_with_a_wiped_superblock_is_not_blank() {
+        let zeros = |bytes| std::io::repeat(0).take(bytes);
+        assert!(is_blank(zeros(u64::MAX)).expect("read") && is_blank(zeros(4096)).expect("read"));
+        assert!(!is_blank(zeros(1 << 20).chain(&b"data"[..])).expect("read"));
+        assert!(!is_blank(zeros(0)).expect("read"));
+    }
 
     #[tokio::test]
     async fn only_a_blank_device_is_formatted() {

@@ -77,7 +77,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        let down = self.corten(&["down", "--purge", "--grace-period=0"]);
+        let down = self.corten(&["down", "--purge-all", "--grace-period=0"]);
         if !down.status.success() {
             eprintln!("{}{}", String::from_utf8_lossy(&down.stdout), String::from_utf8_lossy(&down.stderr));
         }

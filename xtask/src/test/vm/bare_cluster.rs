@@ -15,7 +15,7 @@ pub fn start(guest: &Guest, command: &str) -> Result<()> {
 
 /// Kills the pods, which ignore SIGTERM, and deletes the cluster.
 pub fn remove(guest: &Guest) -> Result<()> {
-    guest.sh("corten down --purge --grace-period 0")?;
+    guest.sh("corten down --purge-all --yes --grace-period 0")?;
     cluster::purge(guest)
 }
 

@@ -155,6 +155,8 @@ pub fn ensure_no_containers(guest: &Guest) -> Result<()> {
 /// Deletes the cluster, and the manifests, which are the user's.
 pub fn purge(guest: &Guest) -> Result<()> {
     guest
-        .sh(&format!("corten uninstall --purge; rm -rf {DATA}/manifests; [ ! -e {DATA} ] || rmdir {DATA}"))
+        .sh(&format!(
+            "corten uninstall --purge-all --yes; rm -rf {DATA}/manifests; [ ! -e {DATA} ] || rmdir {DATA}"
+        ))
         .map(drop)
 }

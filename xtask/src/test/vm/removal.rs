@@ -31,7 +31,7 @@ pub fn down(Scenario { guest, .. }: &Scenario) -> Result<()> {
     cluster::ensure_running(guest)?;
     // A service that systemd is going to start again is in the state auto-restart.
     let is_down = format!("test ! -e {DATA}/cluster.json; systemctl show corten --property SubState");
-    guest.sh("corten down --purge")?;
+    guest.sh(&format!("corten down --purge --yes; test -e {DATA}/corten.kept/purge-*/pki/ca.key"))?;
     guest.expect(&is_down, "SubState=dead")?;
     cluster::ensure_no_containers(guest)?;
     guest.reboot()?;
