@@ -18,6 +18,7 @@ pub use crate::images::access::plan::Verification;
 pub use crate::images::gc::plan::ImageGc;
 pub use crate::images::providers::CredentialProviderPaths;
 pub use crate::log_rotation::plan::LogRotation;
+pub use crate::rate_limit::RateLimit;
 pub use crate::shutdown::settings::{GracefulShutdown, PriorityGroup};
 pub use crate::static_pods::url::ManifestUrl;
 
@@ -71,6 +72,14 @@ pub struct Config {
     /// `Webhook` sends a SubjectAccessReview to the API server; `AlwaysAllow` skips authorization.
     pub authorization: Authorization,
     pub max_pods: u32,
+    /// `podPidsLimit`. `None` means half of the machine's PIDs, and 0 or less no limit.
+    pub pod_pids_limit: Option<i64>,
+    /// `kubeAPIQPS` and `kubeAPIBurst`.
+    pub api_rate: RateLimit,
+    /// `eventRecordQPS` and `eventBurst`.
+    pub event_rate: RateLimit,
+    /// `registryPullQPS` and `registryBurst`.
+    pub pull_rate: RateLimit,
     /// The parent cgroup of all of this kubelet's pods (`cgroupRoot`).
     pub cgroup_root: String,
     /// Used only if the container runtime does not report its own driver (`cgroupDriver`).
@@ -174,6 +183,10 @@ impl Config {
             anonymous_auth: false,
             authorization: Authorization::Webhook,
             max_pods: 110,
+            pod_pids_limit: None,
+            api_rate: RateLimit { qps: 0, burst: 100 },
+            event_rate: RateLimit { qps: 0, burst: 100 },
+            pull_rate: RateLimit { qps: 0, burst: 10 },
             cgroup_root: "/".into(),
             cgroup_driver: CgroupDriver::default(),
             kubelet_cgroups: String::new(),

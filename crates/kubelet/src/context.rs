@@ -121,6 +121,17 @@ impl Context {
         self.config.cpu_cfs_quota && !self.cpus.has_exclusive(spec::uid(pod))
     }
 
+    /// Why this node cannot enforce the limits of a container, if it cannot.
+    pub fn unenforceable_limit(&self, pod: &Pod, container: &Container) -> Option<String> {
+        let mut needed = crate::cm::limits::needed_controllers(pod, container, self.config.cpu_cfs_quota);
+        needed.extend(self.config.pod_pids_limit.filter(|limit| *limit > 0).map(|_| "pids"));
+        let name = needed.into_iter().find(|name| !self.cgroups.has_controller(name))?;
+        Some(format!(
+            "the {name} limit cannot be enforced, because the node lacks the {name} cgroup controller: enable it \
+             on the kernel's command line, or remove the limit"
+        ))
+    }
+
     /// Adapts a container's limits to its exclusive CPUs and to this node's cgroup controllers, and limits
     /// its huge pages and swap.
     pub fn fit_resources(&self, pod: &Pod, container: &Container, limits: &mut LinuxContainerResources) {

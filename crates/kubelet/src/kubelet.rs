@@ -89,6 +89,7 @@ impl Kubelet {
         if !linux::is_root() {
             return Err(Error::NotRoot);
         }
+        let client = crate::rate_limit::throttle(client, &config);
         let machine_error = |e: linux::Error| Error::Machine(e.chain());
         for path in [&config.root_dir, &config.pod_logs_dir] {
             std::fs::create_dir_all(path)

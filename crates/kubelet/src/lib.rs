@@ -31,6 +31,7 @@ mod plugins;
 pub mod pod;
 mod pods;
 mod probe;
+mod rate_limit;
 mod runtime;
 mod runtime_health;
 #[cfg(test)]

@@ -124,7 +124,8 @@ fn findings(release: &str, observed: &[(&Feature, Support)]) -> Vec<Finding> {
         .iter()
         .any(|feature| feature.is_required)
     {
-        true => Finding::error(subject, message, remedy),
+        true => Finding::error(subject, message, remedy)
+            .blocking_if(features.iter().any(|it| it.module == "veth")),
         false => Finding::warning(subject, message, remedy),
     };
     let (not_configured, not_installed, unknown) =

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::core::v1::Node;
-use client::{Access, Client, HttpTransport, ListParams};
+use client::{Client, HttpTransport, ListParams};
 use http_body_util::BodyExt as _;
 
 use super::{ClusterState, Finding, NEEDS_ROOT, Target};
@@ -50,7 +50,7 @@ async fn api(directory: &Directory, settings: &Settings) -> Vec<Finding> {
         return vec![Finding::skipped(API_SERVER, "a witness runs none; `corten status` shows the servers")];
     }
     let nodes = in_time(async {
-        let access = Access::from_kubeconfig(&directory.admin_conf(), None)?;
+        let access = crate::cluster::admin_kubeconfig::access(directory)?;
         let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-check");
         let response = client.raw(http::Request::get("/readyz").body(bytes::Bytes::new())?).await?;
         let status = response.status();

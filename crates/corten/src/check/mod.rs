@@ -44,6 +44,16 @@ impl Finding {
         Finding::Problem(Problem::warning(subject, message, remedy))
     }
 
+    /// Marks an error as one that lets no pod start.
+    fn blocking_if(self, blocks_pods: bool) -> Finding {
+        match self {
+            Finding::Problem(problem) if problem.severity == Severity::Error => {
+                Finding::Problem(Problem { blocks_pods, ..problem })
+            }
+            other => other,
+        }
+    }
+
     /// The problems as findings, or one OK finding if there are none.
     fn problems_or_ok(problems: Vec<Problem>, subject: &str, message: &str) -> Vec<Finding> {
         match problems.is_empty() {
@@ -141,6 +151,20 @@ pub fn everything(directory: &Directory, settings: Option<&Settings>) -> Vec<Fin
     })
 }
 
+/// Below the default eviction thresholds a node admits no pod, but those that run already go on.
+fn disk_of_node(target: Target<'_>) -> Vec<Finding> {
+    let blocks_pods = || {
+        target.settings.is_some_and(|settings| {
+            settings.eviction.is_empty()
+                && settings.node.kubelet_arg.is_empty()
+                && !wiring::cgroups::has_processes(settings)
+        })
+    };
+    let mark =
+        |finding: Finding| if finding.is_error() { finding.blocking_if(blocks_pods()) } else { finding };
+    disk::examine(target.directory).into_iter().map(mark).collect()
+}
+
 async fn examine_host(target: Target<'_>) -> Vec<Finding> {
     if target.settings.is_some_and(Settings::is_witness) {
         return [disk::examine(target.directory), vec![clock::examine(target).await]].concat();
@@ -150,7 +174,7 @@ async fn examine_host(target: Target<'_>) -> Vec<Finding> {
         [
             kernel::examine(target.settings.map(Settings::pod_network)),
             Finding::problems_or_ok(wiring::cgroups::problems(), "cgroups", "all controllers are available"),
-            disk::examine(target.directory),
+            disk_of_node(target),
             network::examine(target, &routes),
             pod_network::examine(target).await,
             vec![name_servers::examine(target.settings)],

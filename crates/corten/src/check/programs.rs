@@ -105,7 +105,8 @@ fn program_finding(wanted: Requirement, observed: &Observation, manager: Option<
             return Finding::error(program, format!("not installed; it {purpose}"), install());
         }
         Observation::Failed(why) => {
-            return Finding::error(program, format!("`{program} --version` fails: {why}"), "reinstall it");
+            return Finding::error(program, format!("`{program} --version` fails: {why}"), "reinstall it")
+                .blocking_if(["runc", "crun"].contains(&program));
         }
         Observation::Present => None,
         Observation::Printed(text) => version(text),
@@ -133,6 +134,7 @@ fn plugins_finding(directory: &Path, observed: &Observation, manager: Option<Pac
         ),
         Observation::Failed(why) => {
             Finding::error(SUBJECT, format!("{directory}/bridge fails: {why}"), "reinstall them")
+                .blocking_if(true)
         }
         // Older plugins do not print the list.
         Observation::Printed(text) if text.contains("versions supported") && !text.contains(CNI_VERSION) => {

@@ -2,6 +2,7 @@
 //! problems.
 
 pub mod address;
+pub mod admin_kubeconfig;
 pub mod config_file;
 pub mod contents;
 pub mod directory;

@@ -27,6 +27,9 @@ pub struct Problem {
     pub subject: String,
     pub message: String,
     pub remedy: String,
+    /// A fault of the host that lets no pod start. `up --detach`, `restart` and `install` then fail.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_pods: bool,
 }
 
 impl Problem {
@@ -40,7 +43,17 @@ impl Problem {
             subject: subject.into(),
             message: message.into(),
             remedy: remedy.into(),
+            blocks_pods: false,
         }
+    }
+
+    /// An error that lets no pod start.
+    pub fn blocking(
+        subject: impl Into<String>,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Problem {
+        Problem { blocks_pods: true, ..Problem::error(subject, message, remedy) }
     }
 
     pub fn warning(

@@ -43,7 +43,7 @@ fn entry(finding: &Finding) -> Entry<'_> {
         Finding::Skipped { subject, reason } => {
             Entry { status: "skipped", subject, message: reason, remedy: None }
         }
-        Finding::Problem(Problem { severity, subject, message, remedy }) => {
+        Finding::Problem(Problem { severity, subject, message, remedy, .. }) => {
             let status = if *severity == Severity::Error { "error" } else { "warning" };
             Entry { status, subject, message, remedy: Some(remedy) }
         }

@@ -9,6 +9,7 @@ use client::{Access, ApiResource, Client, HttpTransport};
 use kubectl::Connection;
 
 use super::DataDirFlag;
+use crate::cluster::admin_kubeconfig;
 
 #[derive(Args, Clone, Debug)]
 pub struct ClusterFlags {
@@ -39,10 +40,11 @@ impl ClusterFlags {
     pub fn kubectl_flags(&self) -> Result<Vec<String>> {
         let of_directory = |_| DataDirFlag { data_dir: self.data_dir.clone() }.directory();
         let directory = self.data_dir.as_ref().map(of_directory).transpose()?;
+        let context = self.context.clone().or_else(|| admin_kubeconfig::own_context(directory.as_ref()?));
         let kubeconfig = self.kubeconfig.clone().or(directory.map(|directory| directory.admin_conf()));
         let flags = [
             kubeconfig.map(|file| format!("--kubeconfig={}", file.display())),
-            self.context.as_ref().map(|name| format!("--context={name}")),
+            context.map(|name| format!("--context={name}")),
         ];
         Ok(flags.into_iter().flatten().collect())
     }

@@ -14,6 +14,7 @@ use super::{DataDirFlag, detach, require_root, up};
 use crate::cluster::run_record::{Outcome, RunRecord};
 use crate::cluster::{Directory, pid_file};
 use crate::service::{Service, units};
+use crate::wiring::progress;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -49,6 +50,7 @@ pub fn restart(flags: Flags) -> Result<ExitCode> {
     {
         units::control("restart", &unit)?;
         println!("restarted {unit}");
+        check_start(&directory)?;
         return Ok(ExitCode::SUCCESS);
     }
     if service.is_none() && !directory.settings_path().exists() {
@@ -125,5 +127,16 @@ pub fn start_service(service: &Service, directory: &Directory) -> Result<()> {
         std::thread::sleep(POLL_INTERVAL);
     }
     // The service manager reports it as active only after that.
-    starting.and_then(|thread| thread.join().ok()).unwrap_or(Ok(()))
+    starting.and_then(|thread| thread.join().ok()).unwrap_or(Ok(()))?;
+    check_start(directory)
+}
+
+/// Fails if the running process has found at its start that no pod can start.
+fn check_start(directory: &Directory) -> Result<()> {
+    let pid = pid_file::running(&directory.pid_file())?.map(i32::unsigned_abs);
+    let record = RunRecord::read(directory).filter(|record| Some(record.pid) == pid);
+    record
+        .iter()
+        .flat_map(|record| &record.lines)
+        .try_for_each(|line| progress::check_last_line(line, directory))
 }

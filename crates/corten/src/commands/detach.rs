@@ -18,7 +18,7 @@ use crate::wiring::progress;
 pub const READY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs this program with the arguments `words` in the background, and prints its output until the node is
-/// Ready.
+/// Ready. Fails if no pod can start, although that process then keeps running.
 pub fn run(directory: &Directory, words: impl Iterator<Item = OsString>) -> Result<()> {
     let program = std::env::current_exe().context("finding this program")?;
     directory.create()?;
@@ -43,7 +43,7 @@ pub fn run(directory: &Directory, words: impl Iterator<Item = OsString>) -> Resu
         let line = line.context("reading the output of the cluster's process")?;
         println!("{line}");
         if progress::is_last_line(&line) {
-            return Ok(());
+            return progress::check_last_line(&line, directory);
         }
     }
     let status = child.wait().context("waiting for the cluster's process")?;

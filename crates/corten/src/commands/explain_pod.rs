@@ -33,13 +33,13 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     if namespace.is_empty() || name.is_empty() || name.contains('/') {
         bail!("invalid pod {:?}: expected NAMESPACE/NAME", flags.pod);
     }
-    let kubeconfig = match flags.kubeconfig {
-        Some(file) => file,
-        None => flags.which.directory()?.admin_conf(),
+    let access = match flags.kubeconfig {
+        Some(file) => Access::from_kubeconfig(&file, None)?,
+        None => crate::cluster::admin_kubeconfig::access(&flags.which.directory()?)?,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let access = Access::from_kubeconfig(&kubeconfig, None)?.or_proxy_of_environment();
+        let access = access.or_proxy_of_environment();
         let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-explain-pod");
         let world = World::real();
         let informers = SharedInformers::new(client.clone(), world.entropy.clone());

@@ -49,6 +49,9 @@ pub fn install(own: Flags) -> Result<ExitCode> {
     let kept = directory.settings()?;
     let wanted = settings::resolve(&directory, kept.as_ref(), &flags)?;
     up::check_machine(invitation.as_ref().and_then(join::Membership::settings).unwrap_or(&wanted))?;
+    if invitation.is_none() {
+        crate::wiring::cgroups::check_new_node(&directory)?;
+    }
     refuse_another_service(manager, &directory)?;
 
     let mut arguments = flags.sources.command_line();

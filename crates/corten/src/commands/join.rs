@@ -149,6 +149,9 @@ pub struct WorkerMembership {
 pub fn prepare(flags: Flags) -> Result<(up::Flags, Membership)> {
     let directory = flags.which.directory()?;
     let kept = directory.settings()?;
+    if !flags.witness {
+        crate::wiring::cgroups::check_new_node(&directory)?;
+    }
     let (is_server, root) = (flags.control_plane || flags.witness, directory.root.display());
     match kept.as_ref().map(|kept| (kept.server.is_some(), kept.replication.is_some())) {
         Some((false, false)) => bail!("{root} holds a cluster of its own; give another --data-dir"),

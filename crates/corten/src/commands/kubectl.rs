@@ -7,6 +7,8 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::DataDirFlag;
+use crate::cluster::admin_kubeconfig;
+use crate::wiring::kubeconfigs;
 
 /// Only for `corten --help` and the reference: [`own_arguments`] takes the command line before clap sees it.
 #[derive(Args)]
@@ -28,11 +30,24 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
 
 /// The administrator's kubeconfig of this machine's cluster. kubectl must work with other clusters even if this
 /// one's settings are damaged or unreadable, so errors only mean that there is none.
+///
+/// A copy of its entries in `~/.kube/config` takes precedence, so that copy is brought up to date.
 pub(super) fn local_kubeconfig() -> Option<PathBuf> {
     let which = DataDirFlag { data_dir: std::env::var_os("CORTEN_DATA_DIR").map(PathBuf::from) };
     let directory = which.or_service().ok()?.directory().ok()?;
-    let configured = directory.settings().ok().flatten().and_then(|settings| settings.kubeconfig);
-    Some(configured.unwrap_or_else(|| directory.admin_conf()))
+    let Ok(Some(settings)) = directory.settings() else { return Some(directory.admin_conf()) };
+    let local = settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf());
+    let (copy, name) = (kubectl::in_kube_directory("config"), admin_kubeconfig::name(&directory, &settings));
+    if std::env::var_os("KUBECONFIG").is_none_or(|list| list.is_empty()) {
+        match kubeconfigs::refresh_copy(&copy, &local, &name, admin_kubeconfig::server(&settings)) {
+            Ok(false) => {}
+            Ok(true) => eprintln!("Updated the credentials of {name} in {}", copy.display()),
+            Err(error) => {
+                eprintln!("Warning: the credentials of {name} in {} are outdated: {error:#}", copy.display())
+            }
+        }
+    }
+    Some(local)
 }
 
 #[cfg(test)]

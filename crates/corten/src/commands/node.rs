@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use api::core::v1::Node;
 use clap::Subcommand;
-use client::{Access, Client, HttpTransport};
+use client::{Client, HttpTransport};
 use etcd::proto::etcdserverpb::MemberRemoveRequest;
 use tokio::time::Instant;
 
@@ -62,7 +62,7 @@ async fn remove(directory: &Directory, settings: &Settings, name: &str) -> Resul
             .await
             .with_context(|| format!("removing {name} from the store's members"))?;
     }
-    let access = Access::from_kubeconfig(&directory.admin_conf(), None)?;
+    let access = crate::cluster::admin_kubeconfig::access(directory)?;
     let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-node-remove");
     // The removed server may have been the leader, so the first attempts can fail.
     let deadline = Instant::now() + CHANGE_TIMEOUT;

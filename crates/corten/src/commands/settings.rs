@@ -292,9 +292,8 @@ fn try_writing(file: &Path) -> std::io::Result<()> {
     if file.is_dir() {
         return Err(std::io::ErrorKind::IsADirectory.into());
     }
-    // The temporary name that the atomic write uses.
     let mut trial = file.as_os_str().to_owned();
-    trial.push(".new");
+    trial.push(".corten-trial");
     etcd::disk::create_anew(Path::new(&trial))?;
     std::fs::remove_file(&trial)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::core::v1::{Node, Pod};
 use clap::Args;
-use client::{Access, Client, HttpTransport, ListParams};
+use client::{Client, HttpTransport, ListParams};
 use serde::Serialize;
 
 use super::{DataDirFlag, Output, logs, require_root};
@@ -166,7 +166,7 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
     };
     let access = match joined {
         true => wiring::node::access(directory, settings, &World::real())?,
-        false => Access::from_kubeconfig(&directory.admin_conf(), None)?,
+        false => crate::cluster::admin_kubeconfig::access(directory)?,
     };
     let client = Client::new(std::sync::Arc::new(HttpTransport::new(access)?), "corten-status");
     let version: tree::Value = client.get_path("/version").await.context("requesting the version")?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use api::core::v1::Secret;
 use clap::{Args, Subcommand};
-use client::{Access, Client, HttpTransport, ListParams};
+use client::{Client, HttpTransport, ListParams};
 use serde::Serialize;
 
 use super::{DataDirFlag, Output, require_root, server_tokens};
@@ -108,7 +108,7 @@ impl Server {
         if pid_file::running(&directory.pid_file())?.is_none() {
             bail!("the cluster is not running: corten up{} starts it", directory.as_flag());
         }
-        let access = Access::from_kubeconfig(&directory.admin_conf(), None)?;
+        let access = crate::cluster::admin_kubeconfig::access(&directory)?;
         let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-token");
         Ok(Server { directory, settings, client })
     }

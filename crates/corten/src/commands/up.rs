@@ -39,6 +39,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let runtime =
         wiring::runtime::expected(&directory, kept.as_ref(), &flags.node, endpoint.map(String::as_str));
     preflight::check(nix::unistd::geteuid().is_root(), runtime)?;
+    wiring::cgroups::check_new_node(&directory)?;
     endpoint.map_or(Ok(()), |endpoint| preflight::check_runtime_endpoint(endpoint))?;
     if let Some(pid) = pid_file::running(&directory.pid_file())? {
         bail!(
@@ -116,7 +117,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
             let (directory, settings) = (directory.clone(), settings.clone());
             tokio::task::spawn_blocking(move || check::host(&directory, Some(&settings)))
         };
-        let cluster = wiring::cluster::start(directory, &settings, flags.moved, progress, &shutdown).await;
+        let cluster = wiring::cluster::start(directory, &settings, progress, &shutdown).await;
         let host = host.await.unwrap_or_default();
         // A host problem may be the cause of the failure.
         let cluster = cluster.inspect_err(|_| progress.list(&host))?;

@@ -78,7 +78,7 @@ pub struct Flags {
     /// The API server's port [default: 6443]
     #[arg(long, value_name = "P", alias = "https-listen-port")]
     pub secure_port: Option<u16>,
-    /// Write the administrator's kubeconfig here [default: D/admin.conf]
+    /// Also merge the administrator's credentials into this kubeconfig [default: only D/admin.conf]
     #[arg(long, value_name = "FILE")]
     pub write_kubeconfig: Option<PathBuf>,
     /// The pod CIDR, IPv4 or IPv6, or one of each with a comma between them [default: a free one, 10.244.0.0/16 first]

@@ -64,7 +64,6 @@ pub const NO_RATE_LIMIT: &str =
     "there is no client-side rate limit: the API server applies priority and fairness";
 pub const FLEX_VOLUMES: &str = "FlexVolume drivers are not supported";
 const PROFILING: &str = "profiling is not supported";
-const PULL_RATE: &str = "image pulls are not rate-limited";
 const CLOUD: &str = "cloud providers run their own controller manager";
 
 const OF_BOTH: FlagRules = &[
@@ -95,14 +94,8 @@ const OF_KUBELET: FlagRules = &[
     ("cloud-config", Ignored(Text, CLOUD)),
     ("containerd", Ignored(Text, "there is no cAdvisor; --container-runtime-endpoint names the runtime")),
     ("enforce-node-allocatable", Only(&["pods"], "only the cgroup of all pods gets limits")),
-    ("event-burst", Ignored(Integer, NO_RATE_LIMIT)),
-    ("event-qps", IgnoredUnless(Integer, &["0"], NO_RATE_LIMIT)),
-    ("kube-api-burst", Ignored(Integer, NO_RATE_LIMIT)),
-    ("kube-api-qps", Ignored(Integer, NO_RATE_LIMIT)),
     ("make-iptables-util-chains", IgnoredUnless(Bool, &["false"], "the kubelet creates no iptables chains")),
     ("pod-infra-container-image", Ignored(Text, "the container runtime chooses the sandbox image")),
-    ("registry-burst", Ignored(Integer, PULL_RATE)),
-    ("registry-qps", IgnoredUnless(Integer, &["0"], PULL_RATE)),
     ("runtime-cgroups", Ignored(Text, "the runtime's own resource usage is not measured")),
     (
         "streaming-connection-idle-timeout",

@@ -10,7 +10,6 @@ use super::warnings::warn;
 type FieldDefault = (&'static str, &'static str, &'static str);
 
 const PROFILING: &str = "profiling is not supported";
-const PULL_RATE: &str = "image pulls are not rate-limited";
 const NO_CHAINS: &str = "the kubelet creates no iptables chains";
 const PROTOBUF: &str = r#""application/vnd.kubernetes.protobuf""#;
 const JSON_ONLY: &str = "requests are sent as JSON";
@@ -33,8 +32,6 @@ const KUBELET: &[FieldDefault] = &[
     // It applies only under the feature gate MemoryQoS.
     ("memoryThrottlingFactor", "0.9", ""),
     ("memoryReservationPolicy", r#""None""#, ""),
-    ("registryBurst", "10", PULL_RATE),
-    ("registryPullQPS", "5", PULL_RATE),
     ("topologyManagerScope", r#""container""#, ""),
 ];
 

@@ -4,20 +4,23 @@
 //! and reports failures ([`report`]). One pass runs at the start and one after each change ([`watch`]);
 //! passes repeat on a timer only while something fails. No object is kept in memory between them.
 //!
-//! An object is deleted only if the [`record`] has its UID, and never while a broken file may still define
-//! it.
+//! An object is deleted only if the [`record`] says that the folder created it, only if no data goes with it
+//! ([`deletion`]), and never while a broken file may still define it. Of several servers, only the leader runs
+//! the controller ([`shared_record`]).
 
+mod deletion;
 mod folder;
 mod parse;
 mod plan;
 mod record;
 mod report;
 mod requests;
+mod shared_record;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client::{ApiResource, Client, DiscoveryResult};
@@ -31,7 +34,8 @@ use folder::{Entries, Entry};
 use plan::{Item, Removal, Stage};
 use record::{ObjectId, Origin, Record};
 use report::Report;
-use requests::Failure;
+use requests::{ApplyResult, DataOwners, Failure};
+use shared_record::SharedRecord;
 use watch::FolderWatch;
 
 const FIRST_RETRY: Duration = Duration::from_millis(250);
@@ -56,13 +60,30 @@ pub struct Controller {
     watch: Option<FolderWatch>,
     record: Record,
     is_record_saved: bool,
+    has_other_servers: bool,
+    /// With other servers, from the first pass on.
+    shared: Option<SharedRecord>,
     attempts: BTreeMap<ObjectId, Attempt>,
     /// The subjects of the problems that are currently reported.
     reported: BTreeSet<String>,
 }
 
+/// Creates the folder, unless it has gone missing: an empty one in its place would delete everything.
+pub fn create_folder(folder: &Path, record_file: &Path) {
+    if record::load(record_file).is_ok_and(|record| record.is_empty()) {
+        // If it cannot be created, a pass reports that it cannot be listed.
+        let _ = std::fs::DirBuilder::new().mode(0o700).create(folder);
+    }
+}
+
 impl Controller {
-    pub fn new(folder: PathBuf, record_file: PathBuf, client: Client, problems: Problems) -> Controller {
+    pub fn new(
+        folder: PathBuf,
+        record_file: PathBuf,
+        has_other_servers: bool,
+        client: Client,
+        problems: Problems,
+    ) -> Controller {
         Controller {
             folder,
             record_file,
@@ -71,13 +92,15 @@ impl Controller {
             watch: None,
             record: Record::new(),
             is_record_saved: true,
+            has_other_servers,
+            shared: None,
             attempts: BTreeMap::new(),
             reported: BTreeSet::new(),
         }
     }
 
-    /// Runs until `shutdown`. `first_pass` is dropped when the first pass has ended.
-    pub async fn run(mut self, first_pass: oneshot::Sender<()>, shutdown: CancellationToken) {
+    /// Runs for one term as leader, until `shutdown`. `first_pass` is dropped when the first pass has ended.
+    pub async fn run(mut self, first_pass: Option<oneshot::Sender<()>>, shutdown: CancellationToken) {
         match record::load(&self.record_file) {
             Ok(record) => self.record = record,
             Err(error) => {
@@ -87,19 +110,15 @@ impl Controller {
                 return self.problems.report(&Problem::error("manifests", message, remedy));
             }
         }
-        // A folder that has gone missing is not replaced by an empty one, which would delete everything.
-        if self.record.is_empty() {
-            // If it cannot be created, the pass reports that it cannot be listed.
-            let _ = std::fs::DirBuilder::new().mode(0o700).create(&self.folder);
-        }
         shutdown.run_until_cancelled(self.follow(first_pass)).await;
+        self.reported.iter().for_each(|subject| self.problems.clear(subject));
         if let Some(problem) = self.save() {
             self.problems.report(&problem);
         }
     }
 
-    async fn follow(&mut self, first_pass: oneshot::Sender<()>) {
-        let (mut first_pass, mut delay) = (Some(first_pass), FIRST_RETRY);
+    async fn follow(&mut self, mut first_pass: Option<oneshot::Sender<()>>) {
+        let mut delay = FIRST_RETRY;
         loop {
             let needs_retry = self.pass().await;
             drop(first_pass.take());
@@ -142,11 +161,12 @@ impl Controller {
                 self.problems.report(&problem);
             }
         }
-        if (!entries.is_empty() || !self.record.is_empty())
+        if (!entries.is_empty() || !self.record.is_empty() || self.shared.is_some())
             && let Err(error) = self.sync(&entries, is_incomplete, &mut report).await
         {
-            let message = format!("listing the cluster's kinds: {}", error.chain());
-            problems.push(Problem::warning("API discovery for manifests", message, "Corten keeps trying"));
+            let message =
+                format!("listing the cluster's kinds, or recording the created objects: {}", error.chain());
+            problems.push(Problem::warning("API access for manifests", message, "Corten keeps trying"));
         }
         problems.extend(self.save());
         let needs_retry = is_incomplete || !problems.is_empty() || report.needs_retry(&entries);
@@ -188,6 +208,9 @@ impl Controller {
         is_incomplete: bool,
         report: &mut Report,
     ) -> client::Result<()> {
+        if self.has_other_servers && self.shared.is_none() {
+            self.shared = Some(SharedRecord::take_over(&self.client, &mut self.record).await?);
+        }
         let served = self.apply_definitions(entries).await?;
         let items = plan::items(entries, &served.resources, &self.record);
         let mut failed = Vec::new();
@@ -206,15 +229,19 @@ impl Controller {
         self.attempts.retain(|id, _| present.contains(id));
         // A file that was renamed during the scan may have been missed.
         let may_delete = !is_incomplete && !self.has_changed();
+        let mut owners = DataOwners::default();
         for (id, removal) in plan::removals(&self.record, entries, &items, &failed) {
             match removal {
                 Removal::WaitFor(path) => report.keep(path, &id),
-                Removal::Delete if may_delete => self.delete(&served, &id, report).await,
-                Removal::Delete => {}
-                Removal::Release => self.forget(&id),
+                Removal::Delete if may_delete => self.delete(&served, &id, &mut owners, report).await,
+                Removal::Release(reason) if may_delete => self.release(&id, reason),
+                Removal::Delete | Removal::Release(_) => {}
             }
         }
-        Ok(())
+        match &mut self.shared {
+            Some(shared) => shared.save().await,
+            None => Ok(()),
+        }
     }
 
     /// Applies Namespaces and CRDs, and returns the API discovery that results.
@@ -273,34 +300,64 @@ impl Controller {
             return self.last_failure(&item.id);
         }
         let applied = requests::apply(&self.client, resource, &item.id, &item.object.body).await;
-        // An object that the user has deleted and created again keeps its old UID here, and so is never
-        // deleted.
-        if let Some(result) =
-            applied.as_ref().ok().filter(|r| r.is_new || !self.record.contains_key(&item.id))
-        {
-            let (file, resource) = (item.file.to_owned(), resource.gvr.resource.to_string());
-            self.record.insert(item.id.clone(), Origin { file, resource, uid: result.uid.clone() });
-            self.is_record_saved = false;
-            tracing::info!("applied {} from the manifest {}", item.id, item.file);
+        if let Ok(result) = &applied {
+            self.note_applied(item, resource, result);
         }
         let failure = applied.err();
         self.attempts.insert(item.id.clone(), Attempt { stamp: item.stamp, failure: failure.clone() });
         failure
     }
 
-    async fn delete(&mut self, served: &DiscoveryResult, id: &ObjectId, report: &mut Report) {
+    fn note_applied(&mut self, item: &Item<'_>, resource: &ApiResource, result: &ApplyResult) {
+        // An object that the user has deleted and created again has another UID.
+        let before = self.record.get(&item.id).filter(|origin| origin.uid == result.uid);
+        if before.is_none() {
+            tracing::info!("applied {} from the manifest {}", item.id, item.file);
+        }
+        let created = result.is_new
+            || before.is_some_and(|origin| origin.created)
+            || self.shared.as_ref().is_some_and(|shared| shared.uids.contains(&result.uid));
+        let (file, resource) = (item.file.to_owned(), resource.gvr.resource.to_string());
+        let origin = Origin { file, resource, uid: result.uid.clone(), created };
+        self.is_record_saved &= before == Some(&origin);
+        let replaced = self.record.insert(item.id.clone(), origin);
+        if let Some(shared) = &mut self.shared {
+            if let Some(replaced) = replaced {
+                shared.uids.remove(&replaced.uid);
+            }
+            shared.uids.extend(created.then(|| result.uid.clone()));
+        }
+    }
+
+    async fn delete(
+        &mut self,
+        served: &DiscoveryResult,
+        id: &ObjectId,
+        owners: &mut DataOwners,
+        report: &mut Report,
+    ) {
         let Some(origin) = self.record.get(id) else { return };
-        match requests::delete(&self.client, served, id, origin).await {
-            Ok(()) => {
+        match requests::delete(&self.client, served, id, origin, owners).await {
+            Ok(None) => {
                 tracing::info!("{id} was removed from the manifest {}, and is deleted", origin.file);
                 self.forget(id);
             }
+            Ok(Some(reason)) => self.release(id, reason),
             Err(failure) => report.fail(&origin.file, "deleting", id, &failure),
         }
     }
 
+    fn release(&mut self, id: &ObjectId, reason: &str) {
+        tracing::info!("{id} is no longer in a manifest, and is not deleted: {reason}");
+        self.forget(id);
+    }
+
     fn forget(&mut self, id: &ObjectId) {
-        self.record.remove(id);
+        // Another server's folder may still have an object that this one has not applied in this term.
+        let origin = self.record.remove(id).filter(|origin| origin.created);
+        if let (Some(shared), Some(origin)) = (&mut self.shared, origin) {
+            shared.uids.remove(&origin.uid);
+        }
         self.is_record_saved = false;
     }
 

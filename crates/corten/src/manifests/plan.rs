@@ -5,6 +5,7 @@ use std::path::Path;
 
 use client::ApiResource;
 
+use super::deletion;
 use super::folder::{Entries, Entry};
 use super::parse::Object;
 use super::record::{ObjectId, Record};
@@ -32,11 +33,6 @@ impl ObjectId {
             ("admissionregistration.k8s.io", _) | ("apiregistration.k8s.io", "APIService") => Stage::Webhooks,
             _ => Stage::Objects,
         }
-    }
-
-    /// Deleting it would delete data that no manifest can bring back.
-    fn is_never_deleted(&self) -> bool {
-        matches!(self.group_kind(), ("", "Namespace" | "PersistentVolumeClaim") | CRD)
     }
 }
 
@@ -110,8 +106,8 @@ fn resolve<'a>(file: &'a str, stamp: u64, object: &'a Object, served: &'a [ApiRe
 #[derive(Debug, PartialEq, Eq)]
 pub enum Removal<'a> {
     Delete,
-    /// It stays in the cluster, and is the user's from now on.
-    Release,
+    /// It stays in the cluster for this reason, and is the user's from now on.
+    Release(&'static str),
     /// It stays until this file or folder is fixed, since that may still define it.
     WaitFor(&'a str),
 }
@@ -138,8 +134,9 @@ pub fn removals<'a>(
             |item: &&&Item| item.file == origin.file || (item.id.kind == id.kind && item.id.name == id.name);
         let blocker = entries.iter().find(may_hold_it).map(|(path, _)| path.as_str());
         let removal = match blocker.or_else(|| failed.iter().find(may_replace_it).map(|item| item.file)) {
-            _ if id.is_never_deleted() => Removal::Release,
+            _ if deletion::may_hold_data(id) => Removal::Release("it may hold data"),
             Some(path) => Removal::WaitFor(path),
+            None if !origin.created => Removal::Release("this folder is not known to have created it"),
             None => Removal::Delete,
         };
         removals.push((id.clone(), removal));
@@ -200,7 +197,7 @@ mod tests {
 
     fn record_of(path: &str, objects: &str) -> Record {
         let (entries, served) = (entries(vec![(path, file(objects))]), served());
-        let origin = Origin { file: path.into(), resource: "plural".into(), uid: "1".into() };
+        let origin = Origin { file: path.into(), resource: "plural".into(), uid: "1".into(), created: true };
         items(&entries, &served, &Record::new()).into_iter().map(|item| (item.id, origin.clone())).collect()
     }
 
@@ -265,6 +262,13 @@ mod tests {
             "v1 Namespace a, v1 PersistentVolumeClaim a, apiextensions.k8s.io/v1 CustomResourceDefinition a";
         let entries = Entries::new();
         let removals = removals(&record_of("a", objects), &entries, &[], &[]);
-        assert_eq!(removals.iter().filter(|(_, removal)| *removal == Removal::Release).count(), 3);
+        assert_eq!(removals.iter().filter(|(_, removal)| matches!(removal, Removal::Release(_))).count(), 3);
+    }
+
+    #[test]
+    fn what_the_folder_has_not_created_stays() {
+        let (entries, mut record) = (Entries::new(), record_of("a", "v1 Pod web"));
+        record.values_mut().for_each(|origin| origin.created = false);
+        assert!(matches!(removals(&record, &entries, &[], &[])[..], [(_, Removal::Release(_))]));
     }
 }

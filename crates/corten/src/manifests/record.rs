@@ -8,7 +8,8 @@ use anyhow::{Context, Result, bail};
 use pki::file::write_file;
 use serde::{Deserialize, Serialize};
 
-const VERSION: u32 = 1;
+/// Version 1 does not say which objects the folder has created, so none of them counts as created.
+const VERSION: u32 = 2;
 
 /// Identifies an object in any version of its API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,6 +37,9 @@ pub struct Origin {
     pub resource: String,
     /// An object with the same name but another UID is never deleted.
     pub uid: String,
+    /// Whether the folder created the object. One that existed before its file is never deleted.
+    #[serde(default)]
+    pub created: bool,
 }
 
 pub type Record = BTreeMap<ObjectId, Origin>;
@@ -53,7 +57,7 @@ pub fn load(path: &Path) -> Result<Record> {
     };
     let file: RecordFile =
         serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?;
-    if file.version != VERSION {
+    if !(1..=VERSION).contains(&file.version) {
         bail!("{} was written by a newer version of Corten", path.display());
     }
     Ok(file.objects.into_iter().collect())
@@ -70,8 +74,10 @@ mod tests {
 
     const VERSION_1: &str = r#"{"version":1,"objects":[[{"group":"apps","kind":"Deployment","namespace":"shop","name":"web"},{"file":"shop/web.yaml","resource":"deployments","uid":"7"}]]}"#;
 
+    const VERSION_2: &str = r#"{"version":2,"objects":[[{"group":"apps","kind":"Deployment","namespace":"shop","name":"web"},{"file":"shop/web.yaml","resource":"deployments","uid":"7","created":true}]]}"#;
+
     #[test]
-    fn version_1_is_read_and_written() {
+    fn version_1_has_created_nothing_and_version_2_is_written() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("manifests.json");
         assert_eq!(load(&path).unwrap(), Record::new());
@@ -79,8 +85,10 @@ mod tests {
         let record = load(&path).unwrap();
         assert_eq!(record.keys().next().unwrap().to_string(), "Deployment shop/web");
         save(&path, &record).unwrap();
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), VERSION_1);
-        std::fs::write(&path, VERSION_1.replace(":1,", ":2,")).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), VERSION_2.replace("true", "false"));
+        std::fs::write(&path, VERSION_2).unwrap();
+        assert!(load(&path).unwrap().values().next().unwrap().created);
+        std::fs::write(&path, VERSION_1.replace(":1,", ":3,")).unwrap();
         assert!(load(&path).unwrap_err().to_string().contains("newer version"));
     }
 }

@@ -73,8 +73,9 @@ impl Report {
                 Problem::error(subject, format!("reading it: {error}"), format!("repair or remove {path}"))
             }
             Some(Entry::Unlistable(error)) => {
-                let remedy =
-                    format!("make {path} a readable directory; if it is empty, its objects are deleted");
+                let remedy = format!(
+                    "make {path} a readable directory; if it is empty, the objects that it created are deleted"
+                );
                 Problem::error(subject, format!("listing it: {error}"), remedy)
             }
             Some(Entry::Empty) => {

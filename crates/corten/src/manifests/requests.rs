@@ -1,14 +1,17 @@
 //! Applies and deletes single objects.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use apimachinery::percent;
-use client::{ApiResource, Client, DiscoveryResult, Gvr};
+use client::{ApiResource, Client, DiscoveryResult, Gvr, ListParams};
 use http::{Request, StatusCode, header};
 use http_body_util::BodyExt as _;
 use tree::Value;
 
+use super::deletion;
 use super::record::{ObjectId, Origin};
 
-const FIELD_MANAGER: &str = "corten-manifests";
+pub const FIELD_MANAGER: &str = "corten-manifests";
 
 /// Why an object is not applied, or not deleted.
 #[derive(Clone, Debug)]
@@ -98,13 +101,40 @@ fn path(gvr: &Gvr, id: &ObjectId) -> Result<String, Failure> {
     Ok(path)
 }
 
-/// Deletes an object if it is still the one that was applied.
+/// The UIDs of the objects that own data, by namespace; the empty one stands for the whole cluster. Listed
+/// once in a pass.
+#[derive(Default)]
+pub struct DataOwners(BTreeMap<String, BTreeSet<String>>);
+
+impl DataOwners {
+    async fn contains(&mut self, client: &Client, namespace: &str, uid: &str) -> client::Result<bool> {
+        if !self.0.contains_key(namespace) {
+            let mut owners = BTreeSet::new();
+            // A cluster-scoped object cannot have a namespaced owner.
+            let can_be_owned = |resource: &&str| {
+                namespace.is_empty() || !["namespaces", "persistentvolumes"].contains(resource)
+            };
+            for resource in deletion::DATA_RESOURCES.into_iter().filter(can_be_owned) {
+                let all = client.dynamic(&Gvr::new("", "v1", resource));
+                let all = all.list_metadata(namespace, &ListParams::default()).await?.items;
+                let references = all.into_iter().filter_map(|object| object.metadata.owner_references);
+                owners.extend(references.flatten().map(|owner| owner.uid));
+            }
+            self.0.insert(namespace.to_owned(), owners);
+        }
+        Ok(self.0.get(namespace).is_some_and(|owners| owners.contains(uid)))
+    }
+}
+
+/// Deletes an object if it is still the one that was applied, and no data goes with it. Returns the reason if
+/// it stays.
 pub async fn delete(
     client: &Client,
     served: &DiscoveryResult,
     id: &ObjectId,
     origin: &Origin,
-) -> Result<(), Failure> {
+    owners: &mut DataOwners,
+) -> Result<Option<&'static str>, Failure> {
     let is_of_object = |r: &&ApiResource| r.gvr.group == id.group && r.kind == id.kind && r.preferred;
     let Some(resource) = served.resources.iter().find(is_of_object) else {
         // Right after a start, a CRD may exist and not be served yet.
@@ -112,18 +142,33 @@ pub async fn delete(
         let crd = crds.get_metadata("", &format!("{}.{}", origin.resource, id.group)).await;
         let is_down = served.failed.keys().any(|version| version.split('/').next() == Some(&id.group));
         return match crd {
-            Err(error) if error.is_not_found() && !is_down => Ok(()),
+            Err(error) if error.is_not_found() && !is_down => Ok(None),
             _ => Err(Failure::temporary("its API is not available")),
         };
     };
-    let options = client::with_uid(client::background(), &origin.uid);
-    match client.dynamic(&resource.gvr).delete(&id.namespace, &id.name, &options).await {
-        Err(error) if !error.is_not_found() && !error.is_conflict() => {
-            let code = StatusCode::from_u16(error.code()).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-            Err(refusal(id, code, &error.chain()))
+    let objects = client.dynamic(&resource.gvr);
+    let deleted: client::Result<_> = async {
+        let object = objects.get(&id.namespace, &id.name).await?;
+        if object["metadata"]["uid"] != *origin.uid {
+            return Ok(Some("another client has created it again"));
         }
-        _ => Ok(()),
+        if let Some(reason) = deletion::reason_to_keep(id, &object) {
+            return Ok(Some(reason));
+        }
+        if owners.contains(client, &id.namespace, &origin.uid).await? {
+            return Ok(Some("it owns objects that hold data"));
+        }
+        // If it has changed since the check, the conflict makes the next pass check again.
+        let mut options = client::with_uid(client::background(), &origin.uid);
+        options.preconditions.get_or_insert_default().resource_version =
+            object["metadata"]["resourceVersion"].as_str().map(str::to_owned);
+        objects.delete(&id.namespace, &id.name, &options).await.map(|()| None)
     }
+    .await;
+    deleted.or_else(|error| {
+        let code = StatusCode::from_u16(error.code()).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
+        if error.is_not_found() { Ok(None) } else { Err(refusal(id, code, &error.chain())) }
+    })
 }
 
 #[cfg(test)]

@@ -89,6 +89,26 @@ pub fn validate(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
+/// Refuses to create a node on which one pod could use up the machine's memory or PIDs. An existing node starts
+/// anyway, so that its containers and its API server stay.
+pub fn check_new_node(directory: &Directory) -> Result<()> {
+    if directory.settings_path().exists() {
+        return Ok(());
+    }
+    let cgroups = Cgroups::discover().context("mount them with `mount -t cgroup2 cgroup2 /sys/fs/cgroup`")?;
+    check_controllers(&cgroups.missing_controllers()?, cgroups.version())
+}
+
+fn check_controllers(missing: &[&str], version: Version) -> Result<()> {
+    match missing.iter().find(|name| ["memory", "pids"].contains(name)) {
+        Some(name) => bail!(
+            "this machine lacks the {name} cgroup controller, so pods' {name} limits cannot be enforced: {}",
+            missing_controller(name, version).remedy
+        ),
+        None => Ok(()),
+    }
+}
+
 /// Makes the machine's cgroups usable. Must be called before containerd starts.
 pub fn prepare(settings: &Settings) -> Result<()> {
     let cgroups = Cgroups::discover()?;
@@ -128,7 +148,7 @@ async fn driver_problem(settings: &Settings, driver: CgroupDriver) -> Option<Pro
     if driver == CgroupDriver::Systemd
         && let Err(error) = async { systemd::Manager::connect().await?.version().await }.await
     {
-        return Some(Problem::error(
+        return Some(Problem::blocking(
             DRIVER_SUBJECT,
             format!("pods cannot start, because the driver is systemd and systemd is unreachable: {error}"),
             "check `systemctl status dbus`, then run `corten restart`",
@@ -183,9 +203,9 @@ pub fn problems() -> Vec<Problem> {
     let found = Cgroups::discover().and_then(|cgroups| Ok((cgroups.missing_controllers()?, cgroups)));
     match found {
         Err(error) => {
-            vec![Problem::error("cgroups", error.chain(), "mount -t cgroup2 cgroup2 /sys/fs/cgroup")]
+            vec![Problem::blocking("cgroups", error.chain(), "mount -t cgroup2 cgroup2 /sys/fs/cgroup")]
         }
-        Ok((_, cgroups)) if cgroups.is_read_only() => vec![Problem::error(
+        Ok((_, cgroups)) if cgroups.is_read_only() => vec![Problem::blocking(
             "cgroups",
             "/sys/fs/cgroup is read-only, so no container can start",
             "in a container, run it with --privileged",
@@ -209,11 +229,14 @@ fn missing_controller(name: &str, version: Version) -> Problem {
         }
     };
     match name {
-        "devices" => Problem::error(subject, "it is missing, so runc starts no container", remedy),
-        _ => {
-            let message = format!("it is missing, so pods' {name} usage is neither limited nor measured");
-            Problem::warning(subject, message, remedy)
-        }
+        "devices" => Problem::blocking(subject, "it is missing, so runc starts no container", remedy),
+        "memory" | "cpu" => Problem::error(
+            subject,
+            format!("it is missing, so no container with a {name} limit starts"),
+            remedy,
+        ),
+        "pids" => Problem::error(subject, "it is missing, so one pod can use up the machine's PIDs", remedy),
+        _ => Problem::warning(subject, "it is missing, so pods' CPU usage is not measured", remedy),
     }
 }
 
@@ -221,6 +244,12 @@ fn missing_controller(name: &str, version: Version) -> Problem {
 pub fn has_cgroups(settings: &Settings) -> bool {
     Cgroups::discover()
         .is_ok_and(|cgroups| DRIVERS.iter().any(|driver| cgroups.exists(&root_group(settings, *driver))))
+}
+
+/// Whether any of the cluster's containers runs.
+pub fn has_processes(settings: &Settings) -> bool {
+    let root = root_group(settings, driver(settings));
+    Cgroups::discover().and_then(|cgroups| cgroups.pids(&root)).is_ok_and(|pids| !pids.is_empty())
 }
 
 /// Removes the cluster's cgroups and its drop-in for logind. The groups are empty by now, unless containerd
@@ -283,10 +312,13 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_memory_controller_is_a_warning_with_the_remedy() {
+    fn a_missing_controller_refuses_a_new_node_and_is_an_error_on_an_existing_one() {
+        let refusal = check_controllers(&["cpu", "memory"], Version::V2).unwrap_err().to_string();
+        assert!(refusal.contains("cgroup_enable=memory") && refusal.contains("cmdline.txt"), "{refusal}");
+        assert!(check_controllers(&["pids"], Version::V1).is_err());
+        assert!(check_controllers(&["cpuacct"], Version::V1).is_ok());
         let memory = missing_controller("memory", Version::V2);
-        assert_eq!(memory.severity, Severity::Warning);
-        assert!(memory.remedy.contains("cgroup_enable=memory") && memory.remedy.contains("cmdline.txt"));
-        assert_eq!(missing_controller("devices", Version::V1).severity, Severity::Error);
+        assert_eq!((memory.severity, memory.blocks_pods), (Severity::Error, false));
+        assert!(missing_controller("devices", Version::V1).blocks_pods);
     }
 }

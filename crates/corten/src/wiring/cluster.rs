@@ -40,11 +40,10 @@ pub struct Cluster {
 }
 
 /// Starts all parts, and waits until the node is Ready or until `shutdown`. If one fails to start, the others
-/// are stopped. `moved` means that the process has re-executed itself for a new node IP.
+/// are stopped.
 pub async fn start(
     directory: &Directory,
     settings: &Settings,
-    moved: bool,
     progress: &Progress,
     shutdown: &CancellationToken,
 ) -> Result<Cluster> {
@@ -54,7 +53,7 @@ pub async fn start(
     let parts = TaskTracker::new();
     let started = match &settings.server {
         None if settings.is_witness() => witness(directory, settings, progress, &parts, shutdown).await,
-        None => begin(directory, settings, moved, progress, &parts, shutdown).await,
+        None => begin(directory, settings, progress, &parts, shutdown).await,
         Some(server) => join(directory, settings, server, progress, &parts, shutdown).await,
     };
     if started.is_err() {
@@ -68,7 +67,6 @@ pub async fn start(
 async fn begin(
     directory: &Directory,
     settings: &Settings,
-    moved: bool,
     progress: &Progress,
     parts: &TaskTracker,
     shutdown: &CancellationToken,
@@ -88,7 +86,7 @@ async fn begin(
     let bundle = rotate::ensure(&pki, &wanted, world.clock.now())?;
     let identities = Identities::new(&bundle)?;
     let of_kubelets = pki::identity::CaBundle::new(&bundle.authority.certificate)?;
-    let mut kubeconfigs = Kubeconfigs::start(directory, settings, moved, &bundle)?;
+    let mut kubeconfigs = Kubeconfigs::start(directory, settings, &bundle)?;
     let signing = certificates::authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
 
     let opened = store::open(directory, settings, &world, progress, &node_parts).await?;

@@ -31,16 +31,27 @@ pub async fn start(
     let (clock, entropy) = (world.clock.clone(), world.entropy.clone());
     let sent = directory.state().join("warnings");
     let warner = client.clone();
-    super::leases::while_leading(leads, parts, move |ended| {
+    super::leases::while_leading(leads.clone(), parts, move |ended| {
         unsupported_features::run(warner.clone(), sent.clone(), clock.clone(), entropy.clone(), ended)
     });
 
     let (folder, problems) = (directory.manifests(), Problems::of(directory));
     if settings.is_enabled(Feature::Manifests) {
         let record = directory.state().join("manifests.json");
-        let controller = Controller::new(folder, record, client.clone(), problems);
+        manifests::create_folder(&folder, &record);
         let (passed, first_pass) = tokio::sync::oneshot::channel();
-        parts.tracker.spawn(controller.run(passed, parts.shutdown.clone()));
+        let (client, has_other_servers, mut passed) =
+            (client.clone(), settings.replication.is_some(), Some(passed));
+        super::leases::while_leading(leads, parts, move |ended| {
+            Controller::new(
+                folder.clone(),
+                record.clone(),
+                has_other_servers,
+                client.clone(),
+                problems.clone(),
+            )
+            .run(passed.take(), ended)
+        });
         // After the timeout, the pass continues in the background.
         let _ = tokio::time::timeout(FIRST_PASS, first_pass).await;
     } else if !settings.node.disable.contains(&Feature::Manifests) && manifests::has_files(&folder) {

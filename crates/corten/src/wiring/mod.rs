@@ -10,7 +10,7 @@ mod dns_objects;
 mod failover;
 mod history;
 pub mod joined_nodes;
-mod kubeconfigs;
+pub mod kubeconfigs;
 pub mod kubelet;
 pub mod kubelet_root;
 mod leases;

@@ -36,8 +36,8 @@ impl State {
     }
 }
 
-/// Returns whether the node is Ready. If not, its status cannot be written or it awaits the user's CNI plugin, and
-/// that is a reported problem.
+/// Returns whether the node is Ready. If not, its status cannot be written, it awaits the user's CNI plugin, or
+/// a server's wait has timed out. That is a reported problem.
 pub async fn wait(
     client: Client,
     directory: &Directory,
@@ -75,9 +75,15 @@ pub async fn wait(
         _ => "the kubelet has not reported yet".to_owned(),
     };
     let what = format!("node {name} to be Ready");
-    let is_ready = progress
+    let waited = progress
         .wait_with_notices(&what, why, progress.ready_within, outcome(state.clone(), awaits_plugin))
-        .await??;
+        .await;
+    let (is_ready, timeout) = match waited {
+        Ok(is_ready) => (is_ready?, None),
+        // A server's API is of use without its node.
+        Err(error) if settings.server.is_none() => (false, Some(error)),
+        Err(error) => return Err(error),
+    };
     for pressure in nodes.store().list().iter().flat_map(|node| pressures(node)) {
         progress.say(&format!("but node {name} has {pressure}"));
     }
@@ -88,13 +94,17 @@ pub async fn wait(
         return Ok(true);
     }
     let lacks_plugin = awaits_plugin && state.borrow().lacks_network();
-    problems.report(&match lacks_plugin {
-        true => Problem::warning(
+    let awaits_ready = lacks_plugin || timeout.is_some();
+    problems.report(&match (timeout, lacks_plugin) {
+        (Some(error), _) => {
+            Problem::blocking(SUBJECT, error.to_string(), format!("see corten logs{}", directory.as_flag()))
+        }
+        (None, true) => Problem::warning(
             SUBJECT,
             format!("node {name} is not Ready until it has a CNI plugin (--pod-network none)"),
             "install one, such as flannel, into /etc/cni/net.d and /opt/cni/bin; NetworkPolicy is left to it",
         ),
-        false => Problem::error(
+        (None, false) => Problem::error(
             SUBJECT,
             format!("the kubelet has not updated the Node {name} since this start"),
             format!(
@@ -106,7 +116,7 @@ pub async fn wait(
     let mut state = state;
     parts.tracker.spawn(done.clone().run_until_cancelled_owned(async move {
         let is_over =
-            |state: &State| if lacks_plugin { *state == State::Ready } else { *state != State::Stale };
+            |state: &State| if awaits_ready { *state == State::Ready } else { *state != State::Stale };
         if state.wait_for(is_over).await.is_ok() {
             problems.clear(SUBJECT);
         }

@@ -14,6 +14,8 @@ use crate::service::notify;
 /// The prefixes of a start's last line, without and with errors.
 const READY: &str = "ready after";
 const WITH_ERRORS: &str = "running after";
+/// Follows the time in the last line, if a problem blocks all pods.
+const NO_PODS: &str = ", but no pod can start on this node";
 
 /// A step that takes this long is reported, and then again at each interval.
 const FIRST_NOTICE: Duration = Duration::from_secs(5);
@@ -24,6 +26,17 @@ const MAX_RECORDED_LINES: usize = 200;
 
 pub fn is_last_line(line: &str) -> bool {
     line.starts_with(READY) || line.starts_with(WITH_ERRORS)
+}
+
+/// The result of the command that has waited for a start with this last line.
+pub fn check_last_line(line: &str, directory: &Directory) -> Result<()> {
+    if line.split(';').next().is_some_and(|start| start.ends_with(NO_PODS)) {
+        let which = directory.as_flag();
+        bail!(
+            "no pod can start on this node; Corten keeps running, and corten check{which} shows what to fix"
+        );
+    }
+    Ok(())
 }
 
 pub struct Progress {
@@ -124,6 +137,9 @@ impl Progress {
 fn last_line(problems: &[Problem], after: Duration, usage: &str) -> String {
     let after = after.as_secs_f64();
     match problems.iter().filter(|problem| problem.severity == Severity::Error).count() {
+        _ if problems.iter().any(|problem| problem.blocks_pods) => {
+            format!("{WITH_ERRORS} {after:.2} s{NO_PODS}; {usage}")
+        }
         0 => format!("{READY} {after:.2} s; {usage}"),
         1 => format!("{WITH_ERRORS} {after:.2} s, with 1 error; {usage}"),
         errors => format!("{WITH_ERRORS} {after:.2} s, with {errors} errors; {usage}"),
@@ -140,5 +156,17 @@ mod tests {
         let line = |problems: &[Problem]| last_line(problems, Duration::from_secs(1), "use it");
         assert_eq!(line(std::slice::from_ref(&warning)), "ready after 1.00 s; use it");
         assert_eq!(line(&[warning, error]), "running after 1.00 s, with 1 error; use it");
+    }
+
+    #[test]
+    fn only_a_problem_that_blocks_all_pods_fails_the_command() {
+        let directory = Directory::new("/d".as_ref()).unwrap();
+        for (problem, succeeds) in
+            [(Problem::error("a", "b", "c"), true), (Problem::blocking("a", "b", "c"), false)]
+        {
+            let line = last_line(&[problem], Duration::ZERO, "use it");
+            assert!(is_last_line(&line));
+            assert_eq!(check_last_line(&line, &directory).is_ok(), succeeds, "{line}");
+        }
     }
 }

@@ -262,7 +262,7 @@ fn dra_failures(node: &TestNode, dra: &TestPlugin) {
     }
 
     step("a container gets the CDI devices of its request");
-    // A runtime without CDI gets a warning, and one with CDI cannot resolve the device.
+    // The kubelet refuses it for a runtime without CDI, and one with CDI cannot resolve the device.
     let warning = node.until_warning("cdi", "e2e.example/dev=first");
     assert!(!warning.contains("second"), "{warning}");
 

@@ -141,14 +141,27 @@ fn manifests_are_applied_and_what_is_ignored_gets_a_warning() {
     write("two.yaml", &config_maps(&["a", "d"]));
     c.up().ok();
     until_config_maps(&c, "a c d e");
-    eventually("the Widget is deleted", || c.kubectl(&["get", "widgets", "-A", "-o", "name"]).is(""));
-    for object in ["namespace/shop", "crd/widgets.example.com", "pvc/data"] {
+    for object in ["widget/w", "namespace/shop", "crd/widgets.example.com", "pvc/data"] {
         c.field("shop", object, "{.metadata.deletionTimestamp}").is("").unwrap();
     }
 
     step("what the user has created again stays, also after it was applied to");
     remove("two.yaml");
     until_config_maps(&c, "c d e");
+
+    step("what existed before its file stays, and so does what has data or owns some");
+    c.kubectl_with(&["create", "-f", "-"], &config_maps(&["older"])).ok();
+    write("data.yaml", &config_maps(&["filled", "older", "owner", "plain"]));
+    until_config_maps(&c, "c d e filled older owner plain");
+    c.kubectl(&["patch", "configmap/filled", "-p", r#"{"data": {"only": "copy"}}"#]).ok();
+    let uid = c.field("default", "configmap/owner", "{.metadata.uid}").ok().out;
+    c.apply(&format!(
+        "{{apiVersion: v1, kind: Secret, metadata: {{name: owned, \
+         ownerReferences: [{{apiVersion: v1, kind: ConfigMap, name: owner, uid: '{uid}'}}]}}}}"
+    ));
+    remove("data.yaml");
+    until_config_maps(&c, "c d e filled older owner");
+    c.kubectl(&["delete", "configmap", "filled", "older", "owner"]).ok();
 
     step("neither a restart nor an update repeats a warning");
     c.kubectl(&["annotate", "pod/shaped", "kubernetes.io/egress-bandwidth=1M"]).ok();

@@ -225,7 +225,7 @@ fn a_cluster_on_an_overlay_with_its_own_pause_image() {
         let _overlay = Overlay(c.dir.clone());
 
         step("a sandbox image that cannot be pulled is reported until it can");
-        c.up().ok();
+        c.up().fails().has(&["no pod can start on this node"]);
         assert_reported(&c, &["snapshotter", "native"]);
         assert_reported(&c, &["pod sandboxes", &pause, "--pause-image"]);
         registry.push("pause", "1", &small_image("pause"));
@@ -315,7 +315,7 @@ fn an_external_containerd() {
         let network = r#"{"cniVersion": "0.4.0", "name": "other", "plugins": [{"type": "loopback"}]}"#;
         let [first, last] =
             ["05-other.conflist", "90-other.conflist"].map(|name| write(conf_dir.join(name), network));
-        c.up_with(&[&flag(&external), "--registry-mirror=a.test=http://b.test"]).ok();
+        c.up_with(&[&flag(&external), "--registry-mirror=a.test=http://b.test"]).fails();
         assert_reported(&c, &["CNI configuration", "error", &first]);
         assert_reported(&c, &["CNI plugins", "ln -s"]);
         assert_reported(&c, &["pod sandboxes", &pause, "sandbox_image"]);

@@ -165,7 +165,7 @@ impl KubeconfigFiles {
         let has_new_entry =
             Section::ALL.iter().flat_map(|it| after[*it].values()).any(|it| it.origin.is_none());
         if let (Source::LocalCluster { home }, true) = (&self.source, has_new_entry) {
-            // The cluster rewrites its file at every start, which would lose the user's own entries.
+            // A purge deletes the cluster's file, which would lose the user's own entries.
             errln!("Creating {} from {}", home.display(), default_file.display());
             changed.0.insert(home.clone(), before.clone());
             default_file = home.clone();

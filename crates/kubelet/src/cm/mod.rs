@@ -6,12 +6,14 @@
 //!
 //! [`cgroups`] defines the names and limits of the cgroups. [`allocations`] tracks the resources that are
 //! allocated to pods. [`cpus`], [`hugepages`], [`swap`] and [`userns`] each manage one kind of resource.
+//! [`limits`] has the PID limit, and the controllers that a container needs.
 
 pub mod allocations;
 pub mod cgroups;
 pub mod cpus;
 mod driver;
 pub mod hugepages;
+pub mod limits;
 pub mod process_cgroups;
 pub mod qos;
 mod slices;
@@ -41,6 +43,8 @@ pub struct CgroupManager {
     /// Whether the kubelet creates cgroups (`cgroupsPerQOS`).
     per_qos: bool,
     missing_controllers: Vec<&'static str>,
+    /// The `pids.max` of each pod; -1 for none.
+    pub pod_pids_limit: i64,
     configured: CgroupTree,
     /// Set once the runtime has been asked for its driver.
     confirmed: OnceLock<CgroupTree>,
@@ -66,8 +70,8 @@ impl CgroupManager {
         for controller in &missing_controllers {
             tracing::warn!(
                 controller,
-                "a cgroup controller is missing: its limits are not enforced and its usage is not measured; \
-                 enable it on the kernel's command line"
+                "a cgroup controller is missing: containers with such a limit do not start, and usage is not \
+                 measured; enable it on the kernel's command line"
             );
         }
         // Only some features need these, so their absence is no reason for a warning.
@@ -82,6 +86,7 @@ impl CgroupManager {
             hierarchies,
             per_qos: config.cgroups_per_qos,
             missing_controllers,
+            pod_pids_limit: limits::pod_pids_limit(config.pod_pids_limit, linux::sysinfo::max_tasks()),
             configured: CgroupTree::new(&config.cgroup_root, config.cgroup_driver),
             confirmed: OnceLock::new(),
             slice_changes: Mutex::default(),
@@ -126,7 +131,8 @@ impl CgroupManager {
         self.hierarchies.as_ref().filter(|found| found.can_limit_swap()).map(Cgroups::version)
     }
 
-    /// Removes the limits whose controller is missing, because runc would reject the container.
+    /// Removes the settings whose controller is missing, because runc would reject the container. These are
+    /// weights and defaults: a container with such a limit in its spec does not start.
     pub fn drop_unsupported(&self, resources: &mut LinuxContainerResources) {
         if !self.has_controller("memory") {
             resources.memory_limit_in_bytes = 0;

@@ -24,8 +24,8 @@ pub fn add<'a>(config: &mut v1::ContainerConfig, names: impl IntoIterator<Item =
     config.cdi_devices.extend(new.map(|name| v1::CdiDevice { name: name.clone() }));
 }
 
-/// A warning if the container has CDI devices that the runtime would ignore in silence.
-pub async fn warning(context: &Context, config: &v1::ContainerConfig) -> Option<String> {
+/// Why the container must not start, if it has CDI devices that the runtime would ignore in silence.
+pub async fn refusal(context: &Context, config: &v1::ContainerConfig) -> Option<String> {
     let annotated = config.annotations.iter().filter(|(key, _)| key.starts_with("cdi.k8s.io/"));
     let names = config.cdi_devices.iter().map(|device| &device.name).chain(annotated.map(|(_, value)| value));
     let names = Vec::from_iter(names.map(String::as_str));
@@ -38,7 +38,7 @@ pub async fn warning(context: &Context, config: &v1::ContainerConfig) -> Option<
     let why = lack_of_support(RuntimeKind::of(&version.runtime_name), &version.runtime_version, &settings)?;
     let (name, version, names) =
         (version.runtime_name, version.runtime_version, rpc::shorten(&names.join(", ")));
-    Some(format!("{name} {version} {why}. The container starts without these devices: {names}"))
+    Some(format!("{name} {version} {why}. The container needs these devices: {names}"))
 }
 
 /// `settings` is containerd's configuration in JSON.

@@ -1,20 +1,27 @@
-//! Limits the number of concurrent image pulls: `serializeImagePulls` and `maxParallelImagePulls`.
+//! Limits image pulls: `serializeImagePulls`, `maxParallelImagePulls` and `registryPullQPS`.
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::config::Config;
+use crate::rate_limit::TokenBucket;
 
-pub struct PullLimit(Semaphore);
+pub struct PullLimit {
+    running: Semaphore,
+    rate: TokenBucket,
+}
 
 impl PullLimit {
     pub fn new(config: &Config) -> PullLimit {
         let most = if config.serialize_image_pulls { Some(1) } else { config.max_parallel_image_pulls };
-        PullLimit(Semaphore::new(most.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS)))
+        let running = Semaphore::new(most.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS));
+        PullLimit { running, rate: TokenBucket::new(config.pull_rate) }
     }
 
     /// Waits, in the order of the calls, until a pull may start. The pull holds the result.
     pub async fn acquire(&self) -> Option<SemaphorePermit<'_>> {
-        self.0.acquire().await.ok()
+        let permit = self.running.acquire().await.ok();
+        self.rate.acquire().await;
+        permit
     }
 }
 

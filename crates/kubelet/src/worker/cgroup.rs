@@ -2,21 +2,27 @@
 
 use api::core::v1::{Container, Pod};
 use cri::v1;
+use linux::cgroup::{Cgroups, Resources};
 
 use super::Worker;
 use crate::cm::cgroups;
-use crate::pod::{resources, spec};
+use crate::pod::spec;
 
 impl Worker {
     /// Creates the pod's cgroup with its limits, unless it exists.
     pub(super) async fn ensure_cgroup(&self, pod: &Pod) -> Result<(), String> {
         let context = &self.context;
         let group = context.cgroups.tree().pod(pod);
-        let Some(files) = context.cgroups.files().filter(|files| !files.exists(&group)) else {
+        let Some(files) = context.cgroups.files() else { return Ok(()) };
+        if files.exists(&group) {
+            self.update_pids_limit(files, &group).await;
             return Ok(());
+        }
+        let limits = Resources {
+            pids_limit: Some(context.cgroups.pod_pids_limit),
+            ..cgroups::pod_resources(pod, context.limits_pod_cpu(pod))
         };
-        let created =
-            context.cgroups.create(&group, &cgroups::pod_resources(pod, context.limits_pod_cpu(pod))).await;
+        let created = context.cgroups.create(&group, &limits).await;
         let Err(error) = created.and_then(|()| context.huge_pages.limit_pod(files, &group, pod)) else {
             return Ok(());
         };
@@ -27,7 +33,22 @@ impl Worker {
         Err(message)
     }
 
-    /// Adapts a new container's limits to the node, and reports those that the node cannot enforce.
+    /// A pod that was started under another setting gets the current PID limit, without a restart.
+    async fn update_pids_limit(&self, files: &Cgroups, group: &str) {
+        let manager = &self.context.cgroups;
+        let Ok(directory) = files.directory("pids", group) else { return };
+        let Ok(current) = std::fs::read_to_string(directory.join("pids.max")) else { return };
+        // No limit reads as `max`.
+        if current.trim().parse().unwrap_or(-1) == manager.pod_pids_limit {
+            return;
+        }
+        let limits = Resources { pids_limit: Some(manager.pod_pids_limit), ..Resources::default() };
+        if let Err(error) = manager.set(group, &limits).await {
+            tracing::warn!(group, "setting the PID limit: {error}");
+        }
+    }
+
+    /// Adapts a new container's limits to the node.
     pub(super) fn fit_new_container(
         &self,
         pod: &Pod,
@@ -35,18 +56,6 @@ impl Worker {
         config: &mut v1::ContainerConfig,
     ) {
         let context = &self.context;
-        let huge_pages =
-            context.huge_pages.container_limits(pod, container).iter().any(|size| size.limit > 0);
-        let has_limit = |name: &str| resources::limit_in(pod, container, name) > 0;
-        for (name, is_set) in
-            [("cpu", has_limit("cpu")), ("memory", has_limit("memory")), ("hugetlb", huge_pages)]
-        {
-            if is_set && !context.cgroups.has_controller(name) {
-                let message =
-                    format!("The {name} limit is not enforced: the node lacks that cgroup controller");
-                context.events.container(pod, &container.name, true, "LimitNotEnforced", &message);
-            }
-        }
         if let Some(limits) = config.linux.as_mut().and_then(|linux| linux.resources.as_mut()) {
             context.fit_resources(pod, container, limits);
             // From here on, only `cpus::reconcile` changes the cpuset.

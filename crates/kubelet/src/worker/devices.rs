@@ -126,10 +126,7 @@ impl Worker {
         let context = &self.context;
         Box::pin(device_plugin::add_to_container(context, pod, container, config)).await?;
         context.devices.dra.add_to_container(pod, container, config)?;
-        if let Some(warning) = Box::pin(cdi::warning(context, config)).await {
-            context.events.container(pod, &container.name, true, "CDIDevicesIgnored", &warning);
-        }
-        Ok(())
+        Box::pin(cdi::refusal(context, config)).await.map_or(Ok(()), Err)
     }
 
     /// Adds the health of devices to a status that is about to be published.

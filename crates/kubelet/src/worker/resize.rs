@@ -29,9 +29,14 @@ impl Worker {
         let [cpu, memory, _] = context.allocatable;
         let before = resize::with(pod, &resizing.allocated);
         let forbidden = swap::forbids_resize(context.swap_behavior(), &before, pod)
-            .or_else(|| context.cpus.forbids_resize(&before, pod));
+            .or_else(|| context.cpus.forbids_resize(&before, pod))
+            .map(str::to_owned)
+            .or_else(|| {
+                let mut containers = spec::init_containers(pod).iter().chain(&spec::spec(pod).containers);
+                containers.find_map(|container| context.unenforceable_limit(pod, container))
+            });
         let granted = match forbidden {
-            Some(why) => Err(("Infeasible", why.to_owned())),
+            Some(why) => Err(("Infeasible", why)),
             None => {
                 let fits = context.allocations.resize(uid, requests(pod), [cpu, memory], &self.wake);
                 fits.map_err(|short| ("Deferred", short))

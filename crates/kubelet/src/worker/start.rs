@@ -215,6 +215,9 @@ impl Worker {
             context.events.container(pod, name, true, "Failed", &format!("Error: {error}"));
             StartError::new(reason, error)
         };
+        if let Some(why) = context.unenforceable_limit(pod, container) {
+            return Err(failed(Reason::CreateContainerConfigError, why));
+        }
         let image_ref = context
             .images
             .ensure(pod, container, &secrets, &site.sandbox, observed)

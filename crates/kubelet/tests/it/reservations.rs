@@ -30,6 +30,28 @@ async fn the_limit_of_tasks_goes_with_its_reservation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pod_has_a_pid_limit_that_follows_the_setting() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("n1").await;
+    node.create("p", json!({"containers": [shell(WAIT)]}));
+    until_ready(&node, "p").await;
+    let (groups, class) =
+        (Cgroups::discover().expect("groups"), format!("{}/kubepods/besteffort", node.config.cgroup_root));
+    let pod = format!("{class}/{}", groups.children(&class).expect("the pods")[0]);
+    let file = groups.directory("pids", &pod).expect("pids").join("pids.max");
+    let read = || std::fs::read_to_string(&file).expect("the limit").trim().to_owned();
+    assert_eq!(read(), (linux::sysinfo::max_tasks().expect("a number") / 2).to_string());
+    for (limit, expect) in [(50, "50"), (-1, "max")] {
+        node.config.pod_pids_limit = Some(limit);
+        restart(&mut node, None).await;
+        node.api.until(expect, |_| (read() == expect).then_some(())).await;
+    }
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_limit_of_memory_comes_when_pods_use_less() {
     const LIMIT: u64 = 32 << 20;
     // cgroup v2 accepts the limit at once, and OOM-kills.

@@ -15,6 +15,7 @@ use kubelet::config::{
 };
 use serde::Deserialize;
 
+use super::resource_flags::set_rate;
 use super::unsupported_fields::{ACCEPTED_VALUES, IGNORED, UNSUPPORTED};
 use super::{node_flags, reservations};
 use crate::flags::component_config::decode_with;
@@ -67,6 +68,17 @@ struct File {
     enable_system_log_handler: Option<bool>,
     resolv_conf: Option<String>,
     max_pods: Option<u32>,
+    pod_pids_limit: Option<i64>,
+    #[serde(rename = "kubeAPIQPS")]
+    kube_api_qps: Option<u32>,
+    #[serde(rename = "kubeAPIBurst")]
+    kube_api_burst: Option<u32>,
+    #[serde(rename = "eventRecordQPS")]
+    event_record_qps: Option<u32>,
+    event_burst: Option<u32>,
+    #[serde(rename = "registryPullQPS")]
+    registry_pull_qps: Option<u32>,
+    registry_burst: Option<u32>,
     cgroup_root: Option<String>,
     cgroup_driver: Option<String>,
     rotate_certificates: Option<bool>,
@@ -227,8 +239,12 @@ fn set_shutdown(file: &File, shutdown: &mut GracefulShutdown) -> Result<()> {
     shutdown.check().map_err(anyhow::Error::msg)
 }
 
-/// Swap, the CPU manager and user namespaces.
+/// PIDs, rate limits, swap, the CPU manager and user namespaces.
 fn set_resources(file: &File, config: &mut Config) -> Result<()> {
+    config.pod_pids_limit = file.pod_pids_limit.or(config.pod_pids_limit);
+    set_rate(&mut config.api_rate, file.kube_api_qps, file.kube_api_burst);
+    set_rate(&mut config.event_rate, file.event_record_qps, file.event_burst);
+    set_rate(&mut config.pull_rate, file.registry_pull_qps, file.registry_burst);
     match file.memory_swap.as_ref().and_then(|swap| swap.swap_behavior.as_deref()) {
         None | Some("") => {}
         Some("NoSwap") => config.swap_behavior = SwapBehavior::NoSwap,
@@ -510,6 +526,15 @@ mod tests {
     }
 
     #[test]
+    fn pid_and_rate_limits() {
+        check("", Ok(|c| c.pod_pids_limit.is_none()));
+        check("podPidsLimit: 4096", Ok(|c| c.pod_pids_limit == Some(4096)));
+        check("eventRecordQPS: 5\neventBurst: 0", Ok(|c| (c.event_rate.qps, c.event_rate.burst) == (5, 100)));
+        check("kubeAPIQPS: 6\nkubeAPIBurst: 7", Ok(|c| (c.api_rate.qps, c.api_rate.burst) == (6, 7)));
+        check("registryPullQPS: 1\nregistryBurst: 2", Ok(|c| (c.pull_rate.qps, c.pull_rate.burst) == (1, 2)));
+    }
+
+    #[test]
     fn graceful_shutdown() {
         let by_priority = "shutdownGracePeriodByPodPriority: [{priority: 5, shutdownGracePeriodSeconds: 7}]";
         check("", Ok(|c| c.shutdown.period.is_none() && c.shutdown.groups().is_empty()));
@@ -590,7 +615,7 @@ mod tests {
         )
         .unwrap();
         assert!(asked.fail_swap_on && config.max_pods == 110);
-        check("registryPullQPS: 6", Err("registryPullQPS is not supported"));
+        check("podsPerCore: 6", Err("podsPerCore is not supported"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The kubelet's flags for the CPU manager and for image credential providers.
+//! The kubelet's flags for PID and rate limits, the CPU manager and image credential providers.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,9 +7,31 @@ use std::time::Duration;
 use anyhow::{Context, Error, Result, ensure};
 use clap::Args;
 use kubelet::Config;
+use kubelet::config::RateLimit;
 
 #[derive(Args)]
 pub struct ResourceFlags {
+    /// The maximum number of processes and threads in a pod; -1 for no limit [default: half of the machine's]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pod_max_pids: Option<i64>,
+    /// The maximum number of API requests per second [default: no limit]
+    #[arg(long, value_name = "N")]
+    kube_api_qps: Option<u32>,
+    /// How many API requests may exceed --kube-api-qps in a burst [default: 100]
+    #[arg(long, value_name = "N")]
+    kube_api_burst: Option<u32>,
+    /// The maximum number of events per second [default: no limit]
+    #[arg(long, value_name = "N")]
+    event_qps: Option<u32>,
+    /// How many events may exceed --event-qps in a burst [default: 100]
+    #[arg(long, value_name = "N")]
+    event_burst: Option<u32>,
+    /// The maximum number of image pulls per second [default: no limit]
+    #[arg(long, value_name = "N")]
+    registry_qps: Option<u32>,
+    /// How many image pulls may exceed --registry-qps in a burst [default: 10]
+    #[arg(long, value_name = "N")]
+    registry_burst: Option<u32>,
     /// With static, containers of Guaranteed pods that request whole CPUs get them to themselves [default:
     /// none]
     #[arg(long, value_name = "POLICY", value_parser = ["none", "static"])]
@@ -31,9 +53,19 @@ pub struct ResourceFlags {
     image_credential_provider_bin_dir: Option<PathBuf>,
 }
 
+/// As upstream, a burst of 0 means the default.
+pub fn set_rate(limit: &mut RateLimit, qps: Option<u32>, burst: Option<u32>) {
+    limit.qps = qps.unwrap_or(limit.qps);
+    limit.burst = burst.filter(|burst| *burst > 0).unwrap_or(limit.burst);
+}
+
 impl ResourceFlags {
     /// Applies the flags over the file's settings, and checks the result. The reservations must be final.
     pub fn apply(self, config: &mut Config) -> Result<()> {
+        config.pod_pids_limit = self.pod_max_pids.or(config.pod_pids_limit);
+        set_rate(&mut config.api_rate, self.kube_api_qps, self.kube_api_burst);
+        set_rate(&mut config.event_rate, self.event_qps, self.event_burst);
+        set_rate(&mut config.pull_rate, self.registry_qps, self.registry_burst);
         let cpus = &mut config.cpu_manager;
         if let Some(name) = &self.cpu_manager_policy {
             cpus.set_policy(name).map_err(Error::msg)?;

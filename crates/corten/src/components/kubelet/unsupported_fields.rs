@@ -1,14 +1,12 @@
 //! The fields of a `KubeletConfiguration` that Corten does not implement.
 
-use crate::flags::unsupported::{FLEX_VOLUMES, NO_RATE_LIMIT};
+use crate::flags::unsupported::FLEX_VOLUMES;
 
 /// Rejected, unless they have a zero value.
 pub const UNSUPPORTED: &[&str] = &[
     "enableServer",
     "readOnlyPort",
     "tlsCurvePreferences",
-    "registryPullQPS",
-    "registryBurst",
     "enableDebuggingHandlers",
     "enableContentionProfiling",
     "memoryManagerPolicy",
@@ -17,7 +15,6 @@ pub const UNSUPPORTED: &[&str] = &[
     "topologyManagerPolicyOptions",
     "qosReserved",
     "podCIDR",
-    "podPidsLimit",
     "runOnce",
     "cpuCFSQuotaPeriod",
     "contentType",
@@ -56,12 +53,10 @@ pub const ACCEPTED_VALUES: &[(&str, &str)] = &[
     ("memoryManagerPolicy", "\"None\""),
     ("topologyManagerPolicy", "\"none\""),
     ("cpuCFSQuotaPeriod", "\"100ms\""),
-    ("podPidsLimit", "-1"),
     ("podsPerCore", "0"),
     ("runOnce", "false"),
     ("failCgroupV1", "false"),
     ("makeIPTablesUtilChains", "false"),
-    ("registryPullQPS", "0"),
     ("containerLogMaxWorkers", "1"),
 ];
 
@@ -73,10 +68,6 @@ pub const IGNORED: &[(&str, &str)] = &[
     ("hairpinMode", "the pod network decides that, as upstream"),
     ("streamingConnectionIdleTimeout", "idle streams are not closed by the kubelet, as upstream"),
     ("volumePluginDir", FLEX_VOLUMES),
-    ("kubeAPIQPS", NO_RATE_LIMIT),
-    ("kubeAPIBurst", NO_RATE_LIMIT),
-    ("eventRecordQPS", NO_RATE_LIMIT),
-    ("eventBurst", NO_RATE_LIMIT),
     ("volumeStatsAggPeriod", "volume statistics have no aggregation period"),
     ("maxOpenFiles", "the limit is raised to the hard limit at startup"),
     ("kubeReservedCgroup", LIMITS),

@@ -43,7 +43,7 @@ fn problem(runtime: RuntimeKind, why: &str, plugins: Option<&Path>) -> Problem {
         Some(found) => found.display().to_string(),
         None => format!("a directory with the plugins {}", preflight::CNI_PLUGINS.join(", ")),
     };
-    Problem::error(
+    Problem::blocking(
         SUBJECT,
         format!("the runtime has not loaded the cluster's CNI configuration: {why}"),
         format!("set {conf_dir} to {}, and {bin_dir} to {plugins}", cni_file::DEFAULT_CONF_DIR),

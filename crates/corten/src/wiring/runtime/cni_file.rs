@@ -153,7 +153,7 @@ fn update_copy(source: &Path, copy: &Path) -> Option<Problem> {
     let wanted = configurations(source).first().and_then(|file| std::fs::read(file).ok());
     let outdated = wanted.filter(|wanted| may_copy && std::fs::read(copy).ok().as_ref() != Some(wanted));
     match outdated.map(|wanted| write_file(copy, &wanted, 0o644)) {
-        Some(Err(error)) => Some(Problem::error(
+        Some(Err(error)) => Some(Problem::blocking(
             CONFIGURATION,
             format!("{error:#}"),
             "make the runtime's CNI directory writable",
@@ -208,7 +208,7 @@ fn missing_plugins(bin_dirs: &[PathBuf]) -> Option<Problem> {
         }
         None => format!("install the CNI reference plugins into {first}"),
     };
-    Some(Problem::error(
+    Some(Problem::blocking(
         PLUGINS,
         format!("{first} lacks {}, so pods get no network", missing.join(", ")),
         remedy,

@@ -137,7 +137,7 @@ fn problem(error: &cri::Error, kind: RuntimeKind, own: Option<&Config>) -> Probl
         ),
         None => format!("see {} and correct its configuration", remedies::log(kind)),
     };
-    Problem::error(SUBJECT, message, remedy)
+    Problem::blocking(SUBJECT, message, remedy)
 }
 
 fn image_remedy(kind: RuntimeKind, own: Option<&Config>) -> String {
