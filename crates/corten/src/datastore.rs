@@ -219,8 +219,8 @@ impl Datastore {
                 let told = failure.wait_for(Option::is_some).await.ok().and_then(|told| Option::clone(&told));
                 match told {
                     Some(etcd::Error::Removed) => anyhow!(
-                        "this server has been removed from the cluster: corten uninstall --purge-all stops its pods and \
-                         deletes its data, and corten join --control-plane with a new token adds it again"
+                        "this server has been removed from the cluster: corten uninstall --purge stops its pods and \
+                         deletes its store, and corten join --control-plane with a new token adds it again"
                     ),
                     Some(error) => error.into(),
                     None => anyhow!("the store's thread has exited"),

@@ -59,7 +59,7 @@ impl KeptFolder {
     pub fn take_store(&self) -> Result<()> {
         let (origin, copy) = (&self.origin, Directory { root: self.path.clone() });
         if let Some(settings) = origin.settings()? {
-            // A snapshot of this state must not pass for the cluster's newest.
+            // Without the S3 credentials, and so that no snapshot of this state ends up among the cluster's.
             copy.save(&Settings { s3: Default::default(), snapshot_dir: None, ..settings })?;
         }
         fs::create_dir(copy.pki()).with_context(|| format!("creating {}", copy.pki().display()))?;

@@ -51,6 +51,7 @@ pub fn install(own: Flags) -> Result<ExitCode> {
     up::check_machine(invitation.as_ref().and_then(join::Membership::settings).unwrap_or(&wanted))?;
     if invitation.is_none() {
         crate::wiring::cgroups::check_new_node(&directory)?;
+        crate::cluster::missing_data::check(&directory, &wanted)?;
     }
     refuse_another_service(manager, &directory)?;
 

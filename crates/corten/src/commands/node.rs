@@ -77,7 +77,12 @@ async fn remove(directory: &Directory, settings: &Settings, name: &str) -> Resul
             Err(_) => tokio::time::sleep(Duration::from_millis(250)).await,
         }
     }
-    println!("removed {name}; if the machine still exists, run corten uninstall --purge-all there");
+    println!("removed {name}; if the machine still exists, run corten uninstall --purge there");
+    if server.is_some() {
+        println!(
+            "that keeps its snapshots and retained volumes, and a server's keys; --purge-all deletes them too"
+        );
+    }
     let rest: Vec<&Server> = servers.iter().filter(|other| other.name != name).collect();
     if server.is_some_and(|server| server.voter)
         && rest.len() > 1

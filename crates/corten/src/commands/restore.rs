@@ -16,7 +16,7 @@ use crate::cluster::directory::Settings;
 use crate::cluster::kept::KeptFolder;
 use crate::cluster::{Directory, pid_file, ranges, token};
 use crate::replication::admission::SHARED_FILES;
-use crate::replication::peer_tls;
+use crate::replication::{encryption_config, peer_tls};
 use crate::wiring::cgroups::has_cgroups;
 use crate::wiring::cluster_record::ClusterRecord;
 use crate::world::World;
@@ -35,6 +35,13 @@ pub struct KeyFlags {
     /// Create a new CA and service account key, which locks out every kubeconfig, token and joined node
     #[arg(long, conflicts_with = "keys")]
     new_keys: bool,
+}
+
+impl KeyFlags {
+    /// Takes the keys from `folder`, unless a flag says otherwise.
+    pub fn or_from(self, folder: PathBuf) -> KeyFlags {
+        KeyFlags { keys: self.keys.or((!self.new_keys).then_some(folder)), ..self }
+    }
 }
 
 pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<()> {
@@ -69,8 +76,19 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
         {
             bail!("the keys in {} are another cluster's: {KEYS_REMEDY}", keys.display());
         }
-        let settings =
-            directory.settings()?.map(|kept| settings_for(kept, &record, ca.as_deref(), directory));
+        let kept = directory.settings()?;
+        // Without settings, the first start asks for the file.
+        if let Some(kept) = kept.as_ref().filter(|_| record.is_encrypted && !flags.new_keys)
+            && encryption_config::file(directory, kept).is_none()
+            && !keys.join(encryption_config::COPY).exists()
+        {
+            bail!(
+                "its Secrets are encrypted: copy the file of its --encryption-provider-config to {}; nothing was \
+                 changed",
+                keys.join(encryption_config::COPY).display()
+            );
+        }
+        let settings = kept.map(|kept| settings_for(kept, &record, ca.as_deref(), directory));
         anyhow::Ok((revision, settings.transpose()?, record))
     };
     let prepared = prepare();
@@ -107,7 +125,7 @@ fn check_target(directory: &Directory) -> Result<()> {
         if settings.etcd.is_some() {
             bail!(
                 "the state is in the etcd of --etcd-servers: restore its members with `corten etcdutl \
-                 snapshot restore`"
+                 snapshot restore`. To restore into the built-in store, run corten up --reset etcd-servers first"
             );
         }
     } else if !directory.has_store() && snapshots::list(&directory.store())?.iter().any(|name| name != "LOCK")
@@ -202,8 +220,9 @@ fn replace(directory: &Directory, settings: Option<&Settings>, flags: &KeyFlags)
     if was_link {
         println!("{} was a link and becomes a directory: move it if it belongs elsewhere", store.display());
     }
-    replace_keys(directory, flags)?;
+    // Before the keys, by which a repeated restore tells whether the cluster's ID stays.
     settings.map_or(Ok(()), |settings| directory.save(settings))?;
+    replace_keys(directory, flags)?;
     let fresh = directory.restored_store();
     rename_durably(&fresh, &store).with_context(|| format!("moving {}", fresh.display()))
 }
@@ -211,7 +230,7 @@ fn replace(directory: &Directory, settings: Option<&Settings>, flags: &KeyFlags)
 /// The peer CA always goes: a new one keeps the former members out. The next start reissues the certificates.
 fn replace_keys(directory: &Directory, flags: &KeyFlags) -> Result<()> {
     let pki = pki::store::Store::open(&directory.pki())?;
-    for name in SHARED_FILES.into_iter().chain(["encryption.yaml"]) {
+    for name in SHARED_FILES.into_iter().chain([encryption_config::COPY]) {
         let (file, is_peer_ca) = (directory.pki().join(name), name.starts_with(peer_tls::CA));
         let source = flags.keys.as_ref().map(|keys| keys.join(name)).filter(|it| it.exists() && !is_peer_ca);
         let is_replaced = (flags.new_keys || flags.keys.is_some()) && SHARED_FILES.contains(&name);
@@ -244,7 +263,8 @@ mod tests {
     use super::*;
     use crate::cluster::directory::tests::settings;
     use crate::cluster::kept::entries;
-    use crate::commands::{settings::resolve, up};
+    use crate::commands::settings::{resolve, resolve_and_save};
+    use crate::commands::{snapshot, up};
     use crate::wiring::cluster_record::establish;
 
     const NEW_KEYS: KeyFlags = KeyFlags { keys: None, new_keys: true };
@@ -287,6 +307,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_kept_state_comes_back_with_its_keys_and_settings() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (a, file) = cluster(temporary.path(), "a", 1).await;
+        let (b, _) = cluster(temporary.path(), "b", 2).await;
+        let own_ca = ca(&b);
+        restore(&b, &file, &KeyFlags::default().or_from(a.pki())).unwrap();
+        let kept = entries(&b.kept()).unwrap().remove(0);
+        snapshot::restore_kept(&b, &kept, KeyFlags::default()).unwrap();
+        assert_eq!((ca(&b), b.settings().unwrap().unwrap().cluster_domain), (own_ca, "b.test".to_owned()));
+        assert_eq!(ClusterRecord::of_directory(&b).unwrap().domain.as_deref(), Some("b.test"));
+        assert!(Directory { root: kept }.has_store());
+    }
+
+    #[tokio::test]
     async fn another_clusters_snapshot_needs_its_keys_and_brings_its_settings() {
         let temporary = tempfile::tempdir().unwrap();
         let (a, file) = cluster(temporary.path(), "a", 1).await;
@@ -325,6 +359,42 @@ mod tests {
         assert_eq!(first.ranges.pods.to_string(), "10.1.0.0/16");
         let error = start("--cluster-cidr=10.9.0.0/16").unwrap_err().to_string();
         assert!(error.contains("is 10.1.0.0/16 in this cluster"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn encrypted_secrets_need_their_configuration() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (directory, file) = cluster(temporary.path(), "a", 1).await;
+        let opened = datastore::open(&directory.store(), &World::real()).unwrap();
+        opened.store.put(etcd::Put::new("/registry/secrets/a/b", "k8s:enc:aesgcm:v1:one:")).await.unwrap();
+        snapshots::save(&opened.store, &file).unwrap();
+        opened.close();
+        assert!(refusal(&directory, &file).contains("Secrets are encrypted"));
+
+        let new = Directory::new(&temporary.path().join("new")).unwrap();
+        restore(&new, &file, &KeyFlags::default().or_from(directory.pki())).unwrap();
+        let flags = up::Flags::parse(&["--data-dir".into(), new.root.clone().into()]).unwrap();
+        assert!(resolve(&new, None, &flags).unwrap_err().to_string().contains("are encrypted"));
+
+        std::fs::write(encryption_config::copy_path(&directory), "").unwrap();
+        restore(&directory, &file, &KeyFlags::default()).unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_cluster_returns_from_an_external_etcd_by_a_restore() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (directory, file) = cluster(temporary.path(), "a", 1).await;
+        std::fs::remove_dir_all(directory.store()).unwrap();
+        let start = |flag: &str| {
+            let words =
+                ["--data-dir".into(), directory.root.clone().into(), "--secure-port=0".into(), flag.into()];
+            resolve_and_save(&directory, &up::Flags::parse(&words).unwrap())
+        };
+        start("--etcd-servers=http://127.0.0.1:2379").unwrap();
+        assert!(refusal(&directory, &file).contains("--reset etcd-servers"));
+        assert!(start("--reset=etcd-servers").unwrap_err().to_string().contains("store is missing"));
+        restore(&directory, &file, &KeyFlags::default()).unwrap();
+        assert_eq!(start("--detach").unwrap().etcd, None);
     }
 
     #[tokio::test]

@@ -22,11 +22,10 @@ const KUBELET_PORT: u16 = 10250;
 /// Resolves the settings for this start, and saves them if they are new or changed.
 ///
 /// # Errors
-/// If a flag contradicts a setting that cannot change, or a port is in use.
+/// If a flag contradicts a setting that cannot change, a port is in use, or the cluster's data is missing.
 pub fn resolve_and_save(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let kept = directory.settings()?;
     let settings = resolve(directory, kept.as_ref(), flags)?;
-    missing_data::check(directory, &settings)?;
     if let Some(file) = &flags.write_kubeconfig {
         // Checked now, so that an unusable path is not saved.
         try_writing(file).with_context(|| format!("--write-kubeconfig {}", file.display()))?;
@@ -35,6 +34,8 @@ pub fn resolve_and_save(directory: &Directory, flags: &Flags) -> Result<Settings
         free(settings.secure_port, "the API server", "--secure-port")?;
     }
     save_if_changed(directory, kept.as_ref(), &settings)?;
+    // After the save: its remedy is a restore, which must see that `--etcd-servers` was reset.
+    missing_data::check(directory, &settings)?;
     Ok(settings)
 }
 

@@ -37,7 +37,7 @@ pub enum Command {
     Restore {
         #[command(flatten)]
         which: DataDirFlag,
-        /// The snapshot: a file, or s3://BUCKET/FOLDER/NAME
+        /// The snapshot: a file, s3://BUCKET/FOLDER/NAME, or the folder in which a restore has kept the state before it
         file: PathBuf,
         #[command(flatten)]
         keys: KeyFlags,
@@ -50,7 +50,9 @@ pub fn run(command: Command) -> Result<ExitCode> {
     match command {
         Command::Save { which, file, s3 } => {
             let directory = which.directory()?;
-            s3.upload(&directory, &save(&directory, file)?)?;
+            let file = save(&directory, file)?;
+            println!("saved {}", file.display());
+            s3.upload(&directory, &file)?;
         }
         Command::Ls { which, s3 } => {
             let directory = which.directory()?;
@@ -59,10 +61,26 @@ pub fn run(command: Command) -> Result<ExitCode> {
         }
         Command::Restore { which, file, keys, s3 } => {
             let directory = which.directory()?;
-            s3.restore(&directory, &file, |file| restore(&directory, file, &keys))?;
+            if file.is_dir() {
+                restore_kept(&directory, &file, keys)?;
+            } else {
+                s3.restore(&directory, &file, |file| restore(&directory, file, &keys))?;
+            }
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Restores the state in a folder of `D/corten.kept`, by a temporary snapshot of it.
+pub fn restore_kept(directory: &Directory, folder: &Path, keys: KeyFlags) -> Result<()> {
+    let kept = Directory { root: folder.to_owned() };
+    if !kept.has_store() || !kept.settings_path().exists() {
+        bail!("{} is neither a snapshot nor a state that a restore has kept", folder.display());
+    }
+    let file = save(&kept, Some(folder.join("corten.snapshot.db")))?;
+    let restored = restore(directory, &file, &keys.or_from(kept.pki()));
+    let _ = std::fs::remove_file(file);
+    restored
 }
 
 fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
@@ -97,7 +115,6 @@ fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
         }
         _ => ask(directory, &settings, &file)?,
     }
-    println!("saved {}", file.display());
     Ok(file)
 }
 

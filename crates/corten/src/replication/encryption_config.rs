@@ -21,8 +21,11 @@ use crate::world::World;
 const KEY: &str = "/corten/v1/encryption-config";
 const INTERVAL: Duration = Duration::from_secs(2);
 
+/// The name of the copy in `D/pki`.
+pub const COPY: &str = "encryption.yaml";
+
 pub fn copy_path(directory: &Directory) -> PathBuf {
-    directory.pki().join("encryption.yaml")
+    directory.pki().join(COPY)
 }
 
 /// The file that this server's API server reads, if any.

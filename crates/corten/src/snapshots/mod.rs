@@ -75,6 +75,7 @@ pub struct Snapshots {
     pub retention: usize,
     pub directory: PathBuf,
     pub mark: String,
+    former_mark: String,
     uploader: Option<Uploader>,
 }
 
@@ -89,7 +90,8 @@ impl Snapshots {
         let schedule = kinds::cron::parse(schedule).context("parsing the snapshot schedule")?;
         let uploader = Uploader::new(directory, settings)?;
         let directory = directory.snapshots(Some(settings));
-        Ok(Some(Snapshots { schedule, retention, directory, mark: mark(settings), uploader }))
+        let (mark, former_mark) = (mark(settings), former_mark(settings));
+        Ok(Some(Snapshots { schedule, retention, directory, mark, former_mark, uploader }))
     }
 
     /// Takes snapshots on schedule until `shutdown`. A failure is logged and retried.
@@ -110,7 +112,9 @@ impl Snapshots {
             let now = clock.now();
             begin = begin.min(now);
             let names = list(&self.directory).unwrap_or_default();
-            let Some(due) = plan::due(&self.schedule, &names, &self.mark, begin, now, &zone) else { return };
+            // The schedule goes on from the last snapshot before an upgrade.
+            let since = plan::newest(&names, &self.former_mark, now).unwrap_or(begin);
+            let Some(due) = plan::due(&self.schedule, &names, &self.mark, since, now, &zone) else { return };
             pause = MAX_SLEEP;
             if due > now {
                 let wait = Duration::try_from(due.duration_since(now)).unwrap_or(MAX_SLEEP);
@@ -211,6 +215,30 @@ mod tests {
             }
             assert_eq!(list(&directory).unwrap().len(), total, "{id:?} {snapshot_retention:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_schedule_goes_on_from_a_snapshot_without_the_identity_which_stays() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::new(temporary.path()).unwrap();
+        let (store, _writer) =
+            Store::open(etcd::Config::default(), Arc::new(etcd::disk::SimDisk::new())).unwrap();
+        let (state, folder) = (State::Here(store), directory.snapshots(None));
+        let old = take(&state, &folder, "", Timestamp::UNIX_EPOCH, 0).unwrap();
+        let base = crate::cluster::directory::tests::settings();
+        let settings = Settings { cluster_id: Some("1".into()), snapshot_retention: Some(1), ..base };
+        let (snapshots, shutdown) =
+            (Snapshots::new(&directory, &settings).unwrap().unwrap(), CancellationToken::new());
+        let running = tokio::spawn(snapshots.run(state, crate::world::World::real().clock, shutdown.clone()));
+        let overdue = async {
+            while !list(&folder).unwrap().iter().any(|name| name.ends_with(".a-1.db")) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), overdue).await.unwrap();
+        shutdown.cancel();
+        running.await.unwrap();
+        assert!(old.exists());
     }
 
     #[test]

@@ -176,6 +176,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_empty_etcd_is_refused_once_the_cluster_has_run() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::new(temporary.path()).unwrap();
+        let opened = datastore::open(&directory.store(), &World::real()).unwrap();
+        let new = Settings { etcd: Some(Default::default()), ..settings() };
+        let known = Settings { cluster_id: Some("1".into()), ..new.clone() };
+        refuse_empty_etcd(&directory, &new, &opened.store).unwrap();
+        refuse_empty_etcd(&directory, &known, &opened.store).unwrap_err();
+        opened.store.put(Put::new("/registry/namespaces/default", "")).await.unwrap();
+        refuse_empty_etcd(&directory, &known, &opened.store).unwrap();
+        opened.close();
+    }
+
+    #[tokio::test]
     async fn a_store_without_a_record_is_read_from_its_objects() {
         let temporary = tempfile::tempdir().unwrap();
         let opened = datastore::open(temporary.path(), &World::real()).unwrap();

@@ -36,6 +36,12 @@ pub fn provision(
     if !settings.is_enabled(Feature::LocalStorage) {
         return;
     }
+    let locations = Locations::new(&directory.root);
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = locations.record_disks() {
+            tracing::warn!("recording the disks of local volumes: {error}");
+        }
+    });
     let chosen = settings.node.default_local_storage_path.clone();
     if let Some(problem) = chosen.as_deref().and_then(|path| prepare_storage_path(directory, path)) {
         problems.report(&problem);

@@ -25,6 +25,10 @@ pub struct Disks<'a> {
     mount_points: Vec<PathBuf>,
 }
 
+fn has_content(directory: &Path) -> bool {
+    fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
+}
+
 impl Disks<'_> {
     pub fn of(data_dir: &Path) -> io::Result<Disks<'_>> {
         let mounts = linux::mount::list_mounts().map_err(io::Error::other)?;
@@ -41,9 +45,8 @@ impl Disks<'_> {
 
     /// Fails if the directory's disk is not mounted. If the directory has content, the user has moved it.
     pub fn check(&self, directory: &Path) -> io::Result<()> {
-        let has_content = || fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
         match self.load()?.mount_points.get(directory) {
-            Some(disk) if !self.mount_points.contains(disk) && !has_content() => {
+            Some(disk) if !self.mount_points.contains(disk) && !has_content(directory) => {
                 Err(io::Error::other(format!(
                     "the disk at {} is not mounted: mount it, or remove {} if it is gone for good",
                     disk.display(),
@@ -52,6 +55,11 @@ impl Disks<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Records the disks of those directories that have volumes.
+    pub fn record_used(&self, directories: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
+        directories.into_iter().filter(|it| has_content(it)).try_for_each(|it| self.prepare(&it))
     }
 
     /// Creates a directory of volumes, unless its disk is missing, and records the disk.
@@ -98,5 +106,9 @@ mod tests {
         unmounted.prepare(&volumes).expect("moved");
         fs::remove_dir(volumes.join("pvc-1")).expect("its claim is deleted");
         unmounted.check(&volumes).expect("the disk is forgotten");
+
+        fs::create_dir(volumes.join("pvc-2")).expect("a volume of a release without the record");
+        mounted.record_used([volumes.clone(), disk.join("unused")]).expect("record");
+        assert_eq!(fs::read_to_string(mounted.file()).expect("the record"), golden);
     }
 }

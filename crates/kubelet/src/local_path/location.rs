@@ -5,6 +5,7 @@
 //! name: in `D/volumes`, or through a record in `D/corten.state/volumes` if it was created elsewhere. Only
 //! volumes found that way are ever removed.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -17,7 +18,6 @@ use super::directory;
 use super::disks::Disks;
 
 const RECORD_VERSION: u32 = 1;
-const RECORDS: &str = "corten.state/volumes";
 
 /// The record of a volume outside `D/volumes`. It is written before the volume's directory is created, and
 /// removed after the directory.
@@ -90,13 +90,16 @@ pub(super) fn write_record(file: &Path, record: &impl Serialize) -> io::Result<(
 }
 
 impl Locations {
+    /// The folder of the records, in the data directory.
+    pub const RECORDS: &str = "corten.state/volumes";
+
     pub fn new(data_dir: &Path) -> Locations {
-        Locations { data_dir: data_dir.to_owned(), records: data_dir.join(RECORDS) }
+        Locations { data_dir: data_dir.to_owned(), records: data_dir.join(Self::RECORDS) }
     }
 
     /// The volumes whose records were moved from the data directory into `folder`.
     pub fn with_records_in(self, folder: &Path) -> Locations {
-        Locations { records: folder.join(RECORDS), ..self }
+        Locations { records: folder.join(Self::RECORDS), ..self }
     }
 
     /// The volumes of the data directory whose kubelet has this root directory: `D/kubelet`, or upstream's path
@@ -179,6 +182,15 @@ impl Locations {
     /// Also if the disk that it was on is not mounted.
     pub fn prepare(&self, directory: &Path) -> io::Result<()> {
         Disks::of(&self.data_dir)?.prepare(directory)
+    }
+
+    /// Records the disks of the existing volumes, which an earlier release may have created. Blocks on a share
+    /// that does not respond.
+    pub fn record_disks(&self) -> io::Result<()> {
+        let mut directories = BTreeSet::from([self.default_directory()]);
+        directories
+            .extend(self.recorded()?.iter().filter_map(|(volume, _)| Some(volume.parent()?.to_owned())));
+        Disks::of(&self.data_dir)?.record_used(directories)
     }
 
     /// Creates a volume in `wanted`, unless an earlier attempt has put it elsewhere. Returns the directory

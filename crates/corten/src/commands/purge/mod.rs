@@ -4,7 +4,7 @@
 //! follows a symlink, deletes through a mount, or touches an entry that is not in [`contents`]. An interrupted
 //! purge can be repeated.
 
-mod plan;
+mod inventory;
 mod policies;
 #[cfg(test)]
 mod tests;
@@ -21,7 +21,7 @@ use crate::cluster::kept::{KeptFolder, entries};
 use crate::cluster::{Directory, contents};
 use crate::wiring;
 use crate::world::World;
-use plan::{Action, Item};
+use inventory::{Action, Item};
 use policies::Policies;
 
 #[derive(Args)]
@@ -71,17 +71,20 @@ impl Purge {
         let directory = Directory::new(&which.path()?)?;
         let asks = !flags.yes && std::io::stdin().is_terminal();
         let read = || settings.map(|settings| Policies::read(&directory, settings)).unwrap_or_default();
+        let mut policies = if asks || scope == Scope::Cluster { read() } else { Policies::default() };
         if asks {
-            let items = plan::plan(&directory, settings, scope, &read())?;
+            let items = inventory::list(&directory, settings, scope, &policies)?;
             if settings.is_some() || items.iter().any(|item| item.action == Action::Delete) {
                 eprint!("{}", question(&directory, settings.is_some(), &items));
                 if !super::ask("Continue?")? {
                     bail!("nothing was stopped or deleted");
                 }
             }
+            if scope == Scope::Cluster {
+                // A policy may have changed while the question was open. What the list showed as kept stays so.
+                policies = read().no_laxer_than(&policies);
+            }
         }
-        // A policy may have changed while the question was open.
-        let policies = if scope == Scope::Cluster { read() } else { Policies::default() };
         Ok(Some(Purge { directory, settings: settings.cloned(), scope, policies }))
     }
 
@@ -117,8 +120,8 @@ impl Purge {
             bail!("it is a link: give --data-dir {} to delete that; nothing was deleted", real.display());
         }
         nothing_mounted_in(root)?;
-        let items = plan::plan(directory, self.settings.as_ref(), self.scope, &self.policies)?;
-        // In the plan's order: data in other directories goes before the records of where it is.
+        let items = inventory::list(directory, self.settings.as_ref(), self.scope, &self.policies)?;
+        // In the inventory's order: data in other directories goes before the records of where it is.
         for item in items.iter().filter(|item| item.action == Action::Delete) {
             remove(&item.path)?;
         }

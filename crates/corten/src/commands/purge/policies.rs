@@ -61,6 +61,12 @@ impl Policies {
         policies
     }
 
+    /// Keeps each volume that `earlier` keeps.
+    pub fn no_laxer_than(mut self, earlier: &Policies) -> Policies {
+        self.disposable.retain(|name| earlier.disposable.contains(name));
+        self
+    }
+
     pub fn is_disposable(&self, volume: &Path) -> bool {
         volume.file_name().and_then(|name| name.to_str()).is_some_and(|name| self.disposable.contains(name))
     }
@@ -75,7 +81,7 @@ impl Policies {
 
 /// A stopped member's store may lag behind a change of policy, and is not read.
 fn persistent_volumes(directory: &Directory, settings: &Settings) -> Result<Vec<PersistentVolume>> {
-    if !super::plan::has_volumes(directory) {
+    if !super::inventory::has_volumes(directory) {
         return Ok(Vec::new());
     }
     if settings.server.is_none() && pid_file::running(&directory.pid_file())?.is_none() {

@@ -125,7 +125,7 @@ fn the_question_lists_what_goes_and_what_stays() {
     let text = question(
         &directory,
         true,
-        &plan::plan(&directory, settings.as_ref(), Scope::Cluster, &policies).unwrap(),
+        &inventory::list(&directory, settings.as_ref(), Scope::Cluster, &policies).unwrap(),
     );
     let scratch = directory.volumes().join("scratch");
     let deleted = format!(
@@ -133,6 +133,29 @@ fn the_question_lists_what_goes_and_what_stays() {
         scratch.display()
     );
     assert!(text.contains(&deleted) && text.contains("outside-1: a volume\n"), "{text}");
+}
+
+#[test]
+fn a_volume_goes_only_if_its_policy_allowed_that_before_and_after_the_question() {
+    let of = |policies: [&str; 3]| {
+        Policies::of(&Vec::from_iter(
+            ["a", "b", "c"].iter().zip(policies).map(|(name, it)| volume(name, it, "")),
+        ))
+    };
+    let agreed = of(["Delete", "Retain", "Delete"]).no_laxer_than(&of(["Delete", "Delete", "Retain"]));
+    assert_eq!(["a", "b", "c"].map(|name| agreed.is_disposable(Path::new(name))), [true, false, false]);
+}
+
+#[test]
+fn a_server_without_its_cas_key_keeps_its_other_keys_and_a_worker_none() {
+    for server in [None, Some("https://192.0.2.9:6443".to_owned())] {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::new(&temporary.path().join("d")).unwrap();
+        write(&directory.pki().join("sa.key"));
+        directory.save(&Settings { server: server.clone(), ..settings() }).unwrap();
+        run(&directory, Scope::Cluster, &[]);
+        assert_eq!(directory.kept().exists(), server.is_none());
+    }
 }
 
 #[test]

@@ -13,11 +13,10 @@ use crate::cluster::directory::Settings;
 use crate::cluster::kept::entries;
 use crate::snapshots;
 
-const VOLUME_RECORDS: &str = "corten.state/volumes";
-
 /// The entries that a purge sets aside if they have content.
-const VALUABLES: [(&str, &str); 5] = [
+const VALUABLES: [(&str, &str); 6] = [
     ("snapshots", "snapshots"),
+    ("s3-secrets.json", "the credentials for S3"),
     ("store.before-restore", "a state that a restore has replaced"),
     ("images", "your image archives"),
     ("containerd/config.d", "your containerd drop-ins"),
@@ -39,14 +38,14 @@ pub struct Item {
 }
 
 pub fn has_volumes(directory: &Directory) -> bool {
-    has_content(&directory.volumes()) || has_content(&directory.root.join(VOLUME_RECORDS))
+    has_content(&directory.volumes()) || has_content(&directory.root.join(Locations::RECORDS))
 }
 
 fn has_content(path: &Path) -> bool {
     path.is_symlink() || path.is_file() || path.read_dir().is_ok_and(|mut all| all.next().is_some())
 }
 
-struct Planner<'a> {
+struct Inventory<'a> {
     directory: &'a Directory,
     scope: Scope,
     policies: &'a Policies,
@@ -54,16 +53,16 @@ struct Planner<'a> {
 }
 
 /// Without `settings` there is no cluster, and only what earlier commands have kept counts.
-pub fn plan(
+pub fn list(
     directory: &Directory,
     settings: Option<&Settings>,
     scope: Scope,
     policies: &Policies,
 ) -> Result<Vec<Item>> {
-    let mut planner = Planner { directory, scope, policies, items: Vec::new() };
+    let mut inventory = Inventory { directory, scope, policies, items: Vec::new() };
     if let Some(settings) = settings {
-        planner.own_entries()?;
-        planner.outside(&directory.root, Some(settings))?;
+        inventory.own_entries(settings)?;
+        inventory.outside(&directory.root, Some(settings))?;
     }
     for folder in entries(&directory.kept())? {
         if scope == Scope::Everything {
@@ -72,17 +71,17 @@ pub fn plan(
             let is_own = |settings: &Settings| {
                 settings.data_dir.as_ref().is_some_and(|root| Directory { root: root.into() }.is(directory))
             };
-            planner.outside(&folder, serde_json::from_slice(&saved).ok().filter(is_own).as_ref())?;
+            inventory.outside(&folder, serde_json::from_slice(&saved).ok().filter(is_own).as_ref())?;
         }
-        planner.add(planner.unless_all(Action::Leave), folder, "set aside earlier");
+        inventory.add(inventory.unless_all(Action::Leave), folder, "set aside earlier");
     }
     if has_content(&directory.manifests()) {
-        planner.add(Action::Leave, directory.manifests(), "your manifests, which a new cluster applies");
+        inventory.add(Action::Leave, directory.manifests(), "your manifests, which a new cluster applies");
     }
-    Ok(planner.items)
+    Ok(inventory.items)
 }
 
-impl Planner<'_> {
+impl Inventory<'_> {
     fn add(&mut self, action: Action, path: PathBuf, description: &str) {
         if action == Action::Delete
             && let Ok(target) = path.read_link()
@@ -96,7 +95,7 @@ impl Planner<'_> {
         if self.scope == Scope::Everything { Action::Delete } else { action }
     }
 
-    fn own_entries(&mut self) -> Result<()> {
+    fn own_entries(&mut self, settings: &Settings) -> Result<()> {
         let (directory, keep) = (self.directory, self.unless_all(Action::SetAside));
         if directory.volumes().is_symlink() {
             self.add(keep, directory.volumes(), "the link to the volumes on another disk");
@@ -108,12 +107,11 @@ impl Planner<'_> {
         }
         let mut valuables = VALUABLES.to_vec();
         // Also without a snapshot here: `corten snapshot save FILE` may have put one anywhere.
-        if directory.pki().join("ca.key").exists() {
+        if settings.server.is_none() && !settings.is_witness() {
             valuables.push(("pki", "the keys, without which no snapshot restores this cluster"));
-            valuables.push(("s3-secrets.json", "the credentials for S3"));
         }
         if self.scope == Scope::Cluster {
-            valuables.push((VOLUME_RECORDS, "the list of volumes in other directories"));
+            valuables.push((Locations::RECORDS, "the list of volumes in other directories"));
         }
         for (name, description) in valuables {
             let path = directory.root.join(name);
