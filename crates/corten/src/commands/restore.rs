@@ -10,7 +10,7 @@ use etcd::bbolt::{Checksum, Contents, Restore, checksum};
 use etcd::disk::{Disk as _, RealDisk, read_only, rename_durably};
 use pki::file::write_file;
 use pki::identity::{Identity, certificates};
-use pki::issue::CertKeyPair;
+use pki::issue::{CertKeyPair, CertificateAuthority};
 
 use crate::cluster::directory::Settings;
 use crate::cluster::kept::KeptFolder;
@@ -161,6 +161,13 @@ fn read_ca(keys: &Path) -> Result<String> {
     }
     let pair = CertKeyPair { certificate: text::read(&files[0])?, key: text::read(&files[1])? };
     Identity::new(&pair).with_context(|| format!("reading the CA in {}", keys.display()))?;
+    // Otherwise the restore would succeed, and every start fail.
+    if CertificateAuthority::new("kubernetes", Some(&pair.key), World::real().clock.now()).is_err() {
+        bail!(
+            "{} is not a PKCS #8 key: convert it with openssl pkey -in ca.key; nothing was changed",
+            files[1].display()
+        );
+    }
     Ok(pair.certificate)
 }
 
@@ -421,6 +428,25 @@ mod tests {
         let opened = datastore::of_cluster(&directory, &settings, &World::real()).await.unwrap();
         assert!(opened.store.revision() < SKIP_REVISIONS);
         opened.close();
+    }
+
+    #[tokio::test]
+    async fn a_ca_key_that_no_start_could_use_is_refused() {
+        use base64::prelude::{BASE64_STANDARD, Engine as _};
+        let temporary = tempfile::tempdir().unwrap();
+        let (directory, file) = cluster(temporary.path(), "a", 1).await;
+        let path = directory.pki().join("ca.key");
+        let pem = text::read(&path).unwrap();
+        let pkcs8 =
+            BASE64_STANDARD.decode(String::from_iter(pem.lines().filter(|line| !line.starts_with('-'))));
+        // A P-256 key in PKCS #8 is the SEC 1 key after a header of this length.
+        let sec1 = BASE64_STANDARD.encode(&pkcs8.unwrap()[29..]);
+        std::fs::write(
+            path,
+            format!("-----BEGIN EC PRIVATE KEY-----\n{sec1}\n-----END EC PRIVATE KEY-----\n"),
+        )
+        .unwrap();
+        assert!(refusal(&directory, &file).contains("is not a PKCS #8 key"));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use super::cluster::{CORTEN, CommandOutput, can_run_cluster, eventually, run};
 /// arguments.
 const BOOT: &str = r#"
 mount -t proc proc /proc
+if mountpoint -q /run/netns; then umount --lazy /run/netns; fi
 mount -t tmpfs tmpfs /run
 for path in /etc /opt /usr/libexec; do
   mkdir -p "upper$path" "work$path"

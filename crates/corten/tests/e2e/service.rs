@@ -31,6 +31,8 @@ esac
 const SET_UP: &str = r#"set -e
 mkdir "$0/upper" "$0/work"
 mount -t overlay -o "lowerdir=/etc,upperdir=$0/upper,workdir=$0/work" etc /etc
+# Another test's cluster may have mounted it, and it would stay in the mount table, hidden.
+if mountpoint -q /run/netns; then umount --lazy /run/netns; fi
 mount -t tmpfs run /run; mount -t tmpfs log /var/log; mount -t tmpfs lib /var/lib
 rm -rf /etc/corten /etc/systemd/system/corten.service
 mkdir -p /run/systemd/system /etc/systemd/system /etc/corten/config.yaml.d
