@@ -521,6 +521,10 @@ async fn a_node_sees_only_labels_addresses_and_ports_of_other_pods() {
         format!("resourceVersion={before}&timeoutSeconds=1"),
     );
     let table = "application/json;as=Table;g=meta.k8s.io;v=v1";
+    // Frames are cached, and each watcher must get those of its own view.
+    let whole =
+        async || world.send("GET", &format!("/api/v1/pods?watch=true&{since}"), &[], Vec::new()).await;
+    assert!(whole().await.text.contains("hidden"));
     for (path, accept, expect) in [
         (format!("/api/v1/pods?{at}&includeObject=Object"), table, "10.244.1.2"),
         (format!("/api/v1/pods?{at}"), "application/vnd.kubernetes.protobuf", "10.244.1.2"),
@@ -532,6 +536,7 @@ async fn a_node_sees_only_labels_addresses_and_ports_of_other_pods() {
         let text = get(&path, accept).await.text;
         assert!(text.contains(expect) && !text.contains("hidden"), "{path}: {text}");
     }
+    assert!(whole().await.text.contains("hidden"));
     for path in [
         "/api/v1/pods?fieldSelector=spec.serviceAccountName%3Ddefault",
         "/api/v1/watch/pods?fieldSelector=spec.serviceAccountName%3Ddefault",

@@ -9,7 +9,6 @@ use tree::{Value, json};
 
 use super::{table, transform};
 use crate::negotiation::{Format, Output, Transform};
-use crate::registry::core::network_peer::PeerView;
 use crate::storage::{self, Selection, Storage, encoding::Form, splice};
 use crate::store_format::codec;
 use crate::{crd, response};
@@ -22,8 +21,6 @@ enum Shape {
     Other(Form),
     /// Table rows. Column definitions are sent only once.
     Table(&'static str, table::Options),
-    /// Reduced objects in JSON.
-    Peers(PeerView),
 }
 
 pub(super) struct View {
@@ -47,7 +44,7 @@ impl View {
         fields: fields::Selector,
     ) -> Result<Self, Status> {
         let shape = match (output.transform, output.format) {
-            _ if let Some(view) = call.peer_view => Shape::Peers(view),
+            _ if call.peer_view.is_some() => Shape::Other(Form::NetworkPeer),
             (Transform::None, Format::Protobuf) => Shape::Other(Form::Protobuf),
             (Transform::None, _) => Shape::Json,
             (Transform::Table(version), _) => Shape::Table(version, table::Options::parse(call.query)?),
@@ -100,11 +97,8 @@ impl View {
         match self.shape {
             Shape::Json => self.storage.json_frame(&self.resource, event, state, at),
             Shape::Other(form) => self.storage.watch_frame(&self.resource, form, event, state, at),
-            Shape::Table(..) | Shape::Peers(_) => {
+            Shape::Table(..) => {
                 let mut object = self.storage.decode(&self.resource, state)?;
-                if let Shape::Peers(view) = self.shape {
-                    object = view.0(&object);
-                }
                 object["metadata"]["resourceVersion"] = json!(at.mod_revision.to_string());
                 Ok(self.made(event, object))
             }
@@ -114,7 +108,7 @@ impl View {
     /// The frame for a decoded or synthetic object.
     fn made(&mut self, event: &str, object: Value) -> Bytes {
         let json = match &mut self.shape {
-            Shape::Json | Shape::Peers(_) => object,
+            Shape::Json | Shape::Other(Form::NetworkPeer) => object,
             Shape::Other(Form::Metadata(version)) => transform::metadata(object, version),
             Shape::Other(Form::ProtobufMetadata(version)) => {
                 return packed(event, &transform::metadata(object, version));

@@ -26,7 +26,7 @@ use super::{
 use crate::body::{Body, BoxError};
 use crate::negotiation::{Format, Output, Transform};
 use crate::options::ListOptions;
-use crate::registry::core::network_peer::PeerView;
+use crate::registry::core::network_peer;
 use crate::response::{self, Gzip};
 use crate::storage::{
     ItemReader, METADATA_ONLY, Rows, Selection,
@@ -51,19 +51,16 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
     }
     let found = find(call, name.as_deref(), &options).await?;
     match call.peer_view {
-        Some(view) => respond_with_peers(call, view, output, &found),
+        Some(_) => respond_with_peers(call, output, &found),
         None => respond(call, shape, output, found),
     }
 }
 
-fn respond_with_peers(
-    call: &Call<'_>,
-    view: PeerView,
-    output: Output,
-    found: &Listing,
-) -> Result<Response<Body>, Status> {
-    let peer =
-        |kv: &Arc<KeyValue>| call.server.storage.decode(call.resource, kv).map(|object| view.0(&object));
+fn respond_with_peers(call: &Call<'_>, output: Output, found: &Listing) -> Result<Response<Body>, Status> {
+    let peer = |kv: &Arc<KeyValue>| {
+        let object = call.server.storage.decode(call.resource, kv)?;
+        Ok::<_, Status>(network_peer::reduce(&call.resource.kind, &object))
+    };
     let items = found.items.iter().map(peer).collect::<Result<tree::List, _>>()?;
     let list = tree::json!({"kind": format!("{}List", call.resource.kind), "apiVersion": "v1",
         "metadata": ListMeta::of(found).to_value(), "items": items});

@@ -60,7 +60,7 @@ pub(crate) struct Call<'a> {
     pub deadline: Option<Instant>,
     /// The client only needs the status code, not the response body.
     pub unread: bool,
-    /// A list or watch may show no more than this of each object, in JSON.
+    /// If it is set, a list or watch shows only reduced objects, in JSON.
     pub peer_view: Option<PeerView>,
 }
 

@@ -176,6 +176,8 @@ pub enum Form {
     Metadata(&'static str),
     /// The same in protobuf.
     ProtobufMetadata(&'static str),
+    /// What a node may see of a Pod or a Namespace, in JSON.
+    NetworkPeer,
 }
 
 /// A table row, without the included object.

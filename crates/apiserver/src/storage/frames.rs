@@ -19,8 +19,9 @@ use super::{
     splice::{self, Message},
     unreadable,
 };
+use crate::registry::core::network_peer;
 use crate::store_format::{codec, scan};
-use crate::{crd, strategy};
+use crate::{crd, response, strategy};
 
 impl Storage {
     /// The JSON of a stored object in the resource's version, cached for the next reader.
@@ -177,6 +178,11 @@ impl Storage {
                 frame = frame.derive(event, Some(revision));
             }
             return Ok(encoding::frame(event, |out| metadata_only(&frame, version, out)).into());
+        }
+        if form == Form::NetworkPeer {
+            let mut peer = network_peer::reduce(&resource.kind, &self.decode(resource, state)?);
+            peer["metadata"]["resourceVersion"] = revision.to_string().into();
+            return Ok(encoding::frame(event, |out| response::write_json(&peer, out)).into());
         }
         let raw = self.message(resource, state)?;
         let message = Message::new(&raw, revision);

@@ -1,8 +1,7 @@
 //! The view of Pods and Namespaces that a node needs to enforce NetworkPolicies: labels, addresses and ports.
 //!
 //! The Node authorizer shows a node only its own pods. A node that may not list or watch them all gets this
-//! view instead, if it has that verb on the subresource [`SUBRESOURCE`]. Objects are reduced as they are sent,
-//! and nothing is stored.
+//! view instead, if it has that verb on the subresource [`SUBRESOURCE`]. Objects are reduced as they are sent.
 
 use tree::{List, Value, json};
 
@@ -13,9 +12,9 @@ pub const SUBRESOURCE: &str = "peers";
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// Reduces an object. As an extension of a request, it applies to every object of the response.
+/// Marks a request whose response has only reduced objects.
 #[derive(Clone, Copy)]
-pub struct PeerView(pub fn(&Value) -> Value);
+pub struct PeerView;
 
 impl PeerView {
     /// Only for requests without selectors, which would reveal the fields that they test.
@@ -25,15 +24,15 @@ impl PeerView {
             && info.namespace.is_empty()
             && info.parts.len() == 1
             && query.all("fieldSelector").chain(query.all("labelSelector")).all(str::is_empty);
-        if !is_whole_collection || !user.groups.iter().any(|group| group == "system:nodes") {
-            return None;
-        }
-        match &*info.resource {
-            "pods" => Some(PeerView(pod)),
-            "namespaces" => Some(PeerView(namespace)),
-            _ => None,
-        }
+        let is_node = || user.groups.iter().any(|group| group == "system:nodes");
+        (is_whole_collection && matches!(&*info.resource, "pods" | "namespaces") && is_node())
+            .then_some(PeerView)
     }
+}
+
+/// What a node may see of a Pod or a Namespace.
+pub fn reduce(kind: &str, object: &Value) -> Value {
+    if kind == "Pod" { pod(object) } else { identity(kind, object) }
 }
 
 /// An object with those of these fields that are set.
@@ -47,10 +46,6 @@ fn identity(kind: &str, object: &Value) -> Value {
     let fields =
         ["namespace", "name", "uid", "resourceVersion", "labels", "creationTimestamp", "deletionTimestamp"];
     json!({"kind": kind, "apiVersion": "v1", "metadata": only(&object["metadata"], &fields)})
-}
-
-fn namespace(object: &Value) -> Value {
-    identity("Namespace", object)
 }
 
 fn pod(object: &Value) -> Value {
