@@ -123,11 +123,14 @@ pub fn warn_of_unsupported(
     custom.add_handler(move |event| {
         let is_new = match event {
             Event::Added(_) => true,
-            Event::Updated { old, new } => old.data != new.data,
+            Event::Updated { old, new } => old.data != new.data || old.binary_data != new.binary_data,
             Event::Deleted(_) => false,
         };
-        let Some(data) = event.object().data.as_ref().filter(|_| is_new) else { return };
-        let mut warnings = dns::CustomConfig::parse(data, &domain, &own).warnings;
+        if !is_new {
+            return;
+        }
+        let mut warnings =
+            dns::CustomConfig::parse(&dns::custom_files(event.object()), &domain, &own).warnings;
         if warnings.is_empty() {
             return;
         }

@@ -54,7 +54,7 @@ pub fn parse(text: &str) -> Result<Vec<Directive>, String> {
 
 /// The words of each line, without comments.
 pub fn lines(text: &str) -> impl Iterator<Item = Vec<&str>> {
-    text.trim_start_matches('\u{feff}').lines().map(|line| {
+    text.trim_start_matches('\u{feff}').lines().flat_map(|line| line.split('\r')).map(|line| {
         let content = line.split('#').next().unwrap_or_default();
         content.split_whitespace().flat_map(without_brace).filter(|word| !word.is_empty()).collect()
     })

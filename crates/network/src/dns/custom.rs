@@ -12,6 +12,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use api::core::v1::ConfigMap;
 use hickory_proto::rr::Name;
 use linux::netlink::IpNet;
 
@@ -45,17 +46,31 @@ pub struct CustomConfig {
     pub warnings: Vec<String>,
 }
 
+/// The ConfigMap's keys. kubectl puts a file into `binaryData` if as much as a comment of it is not UTF-8.
+pub fn custom_files(map: &ConfigMap) -> BTreeMap<String, String> {
+    let binary = map.binary_data.iter().flatten();
+    let mut files = map.data.clone().unwrap_or_default();
+    files.extend(binary.map(|(key, bytes)| (key.clone(), String::from_utf8_lossy(&bytes.0).into_owned())));
+    files
+}
+
 impl CustomConfig {
     /// `domain` is the cluster's, and `own` are the addresses that lead back to this server.
     pub fn parse(data: &BTreeMap<String, String>, domain: &str, own: &[IpAddr]) -> CustomConfig {
         let (config, files, exceptions) = Default::default();
         let mut parser = Parser { data, domain: normalize(domain), own, key: "", files, exceptions, config };
-        let is_corefile = |key: &str| key.ends_with(".server") || key.ends_with(".override");
         // The first rule for a zone counts, and a server block takes its zone from the overrides.
         let of_kind = |suffix: &'static str| data.iter().filter(move |(key, _)| key.ends_with(suffix));
         for (key, text) in of_kind(".server").chain(of_kind(".override")) {
             parser.key = key;
             match corefile::parse(text) {
+                _ if text.contains('\0') => {
+                    parser.config.zones.insert(String::new(), Upstream::Failure);
+                    parser
+                        .config
+                        .warnings
+                        .push(format!("{key}: save it as UTF-8; until then outside names fail"));
+                }
                 Ok(blocks) if key.ends_with(".server") => {
                     blocks.iter().for_each(|block| parser.server(block))
                 }
@@ -83,6 +98,10 @@ pub fn zones_of(name: &str) -> impl Iterator<Item = &str> {
 
 fn is_within(name: &str, zone: &str) -> bool {
     zones_of(name).any(|parent| parent == zone)
+}
+
+fn is_corefile(key: &str) -> bool {
+    key.ends_with(".server") || key.ends_with(".override")
 }
 
 fn is_name(name: &str) -> bool {
@@ -124,8 +143,18 @@ fn intersection<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
     if is_within(one, other) { Some(one) } else { is_within(other, one).then_some(other) }
 }
 
+/// Whether these words name other servers, also after a misspelled plugin.
+fn is_forwarding(words: &[impl AsRef<str>]) -> bool {
+    let mut words = words.iter().map(AsRef::as_ref);
+    words.next().is_some_and(is_forwarder) || words.any(|word| word.starts_with("tls://"))
+}
+
+fn is_forwarder(word: &str) -> bool {
+    FORWARDERS.iter().any(|name| name.eq_ignore_ascii_case(word))
+}
+
 fn forwards(block: &[Directive]) -> bool {
-    block.iter().any(|plugin| FORWARDERS.contains(&plugin.words[0].as_str()))
+    block.iter().any(|plugin| is_forwarding(&plugin.words))
 }
 
 struct Parser<'a> {
@@ -187,19 +216,17 @@ impl Parser<'_> {
     /// Fails whatever looks like a zone of a key whose braces do not match, if it has a rule that forwards.
     fn unreadable_key(&mut self, text: &str, error: &str) {
         let lines = Vec::from_iter(corefile::lines(text).filter(|words| !words.is_empty()));
-        let is_forwarder = |word: &&str| FORWARDERS.contains(word);
-        if !lines.iter().flatten().any(is_forwarder) {
+        if !lines.iter().flatten().any(|word| is_forwarder(word)) {
             return self.config.warnings.push(format!("{}: {error}; the whole key is ignored", self.key));
         }
         self.config.warnings.push(format!("{}: {error}; the names of its zones fail", self.key));
-        let has_blocks = self.key.ends_with(".server") && !is_forwarder(&lines[0][0]);
+        let has_blocks = self.key.ends_with(".server") && !is_forwarder(lines[0][0]);
         for (index, words) in lines.iter().enumerate() {
             if !has_blocks {
-                if let Some(at) = words.iter().position(is_forwarder) {
+                if let Some(at) = words.iter().position(|word| is_forwarder(word)) {
                     self.fail("", words.get(at + 1).copied().unwrap_or("."));
                 }
-            } else if index == 0 || (words.contains(&"{") && !is_forwarder(&words[0]) && words[0] != "hosts")
-            {
+            } else if index == 0 || (words.contains(&"{") && !is_forwarder(words[0]) && words[0] != "hosts") {
                 let head =
                     words.iter().copied().skip_while(|word| *word == "}").take_while(|word| *word != "{");
                 addresses(head).filter(|(_, is_served)| *is_served).for_each(|(zone, _)| self.fail("", zone));
@@ -208,7 +235,7 @@ impl Parser<'_> {
     }
 
     fn server(&mut self, server: &Directive) {
-        if FORWARDERS.contains(&server.words[0].as_str()) {
+        if is_forwarder(&server.words[0]) {
             self.fail("", server.words.get(1).map_or(".", String::as_str));
             return self.warn(server, "expected ZONE { PLUGINS }; the names of this rule fail".to_owned());
         }
@@ -235,31 +262,27 @@ impl Parser<'_> {
     }
 
     fn plugins(&mut self, zone: &str, plugins: &[Directive]) {
-        let mut last = None;
+        if let Some(acl) = plugins.iter().find(|plugin| plugin.words[0] == "acl") {
+            self.config.zones.insert(zone.to_owned(), Upstream::Failure);
+            return self.warn(acl, "the plugin acl is not supported; the names of its block fail".to_owned());
+        }
+        let mut ends_at_hosts = false;
         for plugin in plugins {
             match Vec::from_iter(plugin.words.iter().map(String::as_str)).as_slice() {
-                ["hosts", arguments @ ..] => {
-                    // Not for the root zone: one forgotten `fallthrough` would hide every external name.
-                    if !self.hosts(zone, plugin, arguments) && !zone.is_empty() {
-                        last.get_or_insert(Upstream::None);
-                    }
-                }
+                ["hosts", arguments @ ..] => ends_at_hosts |= !self.hosts(zone, plugin, arguments),
                 ["forward", from, servers @ ..] if !servers.is_empty() => {
                     self.forward(zone, plugin, from, servers)
                 }
-                [name, arguments @ ..] if FORWARDERS.contains(name) => {
+                [_, arguments @ ..] if is_forwarding(&plugin.words) => {
                     self.fail(zone, arguments.first().copied().unwrap_or("."));
                     self.warn(
                         plugin,
                         "expected forward ZONE ADDRESS; the names of this rule fail".to_owned(),
                     );
                 }
-                ["acl", ..] => {
-                    last = Some(Upstream::Failure);
-                    self.warn(
-                        plugin,
-                        "the plugin acl is not supported; the names of its block fail".to_owned(),
-                    );
+                ["import", ..] if self.has_unread_rules() => {
+                    self.set(zone, &Upstream::Failure);
+                    self.warn(plugin, "import is not supported; the names of its block fail".to_owned());
                 }
                 // The server always does these.
                 ["reload" | "loadbalance", ..] | [] => {}
@@ -278,8 +301,17 @@ impl Parser<'_> {
         for exception in std::mem::take(&mut self.exceptions) {
             self.set(&exception, &next);
         }
-        // These plugins run before `forward`, wherever they are written.
-        self.config.zones.extend(last.map(|upstream| (zone.to_owned(), upstream)));
+        // `hosts` runs before `forward`, wherever it is written. Not for the root zone: one forgotten
+        // `fallthrough` would hide every external name.
+        if ends_at_hosts && !zone.is_empty() {
+            self.config.zones.insert(zone.to_owned(), Upstream::None);
+        }
+    }
+
+    /// Whether a key that only `import` can reach has a rule that forwards.
+    fn has_unread_rules(&self) -> bool {
+        let others = self.data.iter().filter(|(key, _)| !is_corefile(key));
+        others.flat_map(|(_, text)| corefile::lines(text)).any(|words| is_forwarding(&words))
     }
 
     /// `hosts [FILE [ZONES]] { ADDRESS NAMES }`. Returns whether other names go on to the next plugin.

@@ -29,7 +29,7 @@ mod server;
 mod zone;
 
 pub use checkpoint::Checkpoint;
-pub use custom::{CUSTOM_NAME, CUSTOM_NAMESPACE, CustomConfig, Upstream};
+pub use custom::{CUSTOM_NAME, CUSTOM_NAMESPACE, CustomConfig, Upstream, custom_files};
 pub use forward::{ResolvConf, Resolvers, parse_resolv_conf};
 pub use forward_rule::NameServer;
 pub use objects::service_objects;

@@ -1,6 +1,7 @@
 //! The DNS server's UDP and TCP listeners, around [`answer`](super::answer).
 
 use super::checkpoint::{self, Checkpoint};
+use super::custom::custom_files;
 use super::external_names::{ExternalNames, Source};
 use super::forward::{ForwardError, ResolvConf, Resolvers};
 use super::zone::{Answer, Question, Zone, answer};
@@ -218,8 +219,8 @@ impl Server {
         let (core, domain, changed) = (Arc::downgrade(&self.core), self.domain.clone(), self.changed.clone());
         informer.add_handler(move |event| {
             let Some(core) = core.upgrade() else { return };
-            let data = event.object().data.clone().filter(|_| !matches!(event, Event::Deleted(_)));
-            core.external_names.set_custom(Some(data.unwrap_or_default()), &domain, &own);
+            let files = (!matches!(event, Event::Deleted(_))).then(|| custom_files(event.object()));
+            core.external_names.set_custom(Some(files.unwrap_or_default()), &domain, &own);
             changed.notify_one();
         });
     }

@@ -120,6 +120,10 @@ fn a_rule_that_cannot_be_understood_fails_its_names() {
         ("k.override", "forward . 192.0.2.1 {\nexcept *.corp\n}", "."),
         ("k.override", "forward . tls://192.0.2.1 {\ntls_servername a.test", "."),
         ("k.override", "grpc corp 192.0.2.1", "corp."),
+        ("k.override", "Forward corp 192.0.2.1", "corp."),
+        ("k.override", "foward . tls://192.0.2.1", "."),
+        ("k.override", "f\0o\0r\0", "."),
+        ("k.server", "corp {\nforward a.corp 192.0.2.1\nacl {\nblock\n}\n}", "corp."),
         ("k.override", "corp:53 {\nforward . 192.0.2.1\n}", "corp."),
         ("k.override", "forward . 192.0.2.1\nacl {\nblock net 10.0.0.0/8\n}", "."),
         ("k.server", "forward . tls://192.0.2.1 {\ntls_servername a.test\n}", "."),
@@ -135,6 +139,22 @@ fn a_rule_that_cannot_be_understood_fails_its_names() {
         );
         assert!(!config.warnings.is_empty(), "{text}");
     }
+}
+
+#[test]
+fn an_import_fails_names_only_if_it_may_hide_a_rule() {
+    for (file, expect) in [("forward . tls://192.0.2.1", &[". Failure"][..]), ("log", &[])] {
+        let config = config(&[("k.override", "import /etc/coredns/custom/more"), ("more", file)]);
+        assert_eq!(zones(&config), expect);
+    }
+}
+
+#[test]
+fn a_key_in_binary_data_counts() {
+    let latin1 = api::ByteString(b"# B\xfcro\rforward . tls://192.0.2.1\r".to_vec());
+    let map = ConfigMap { binary_data: Some([("k.override".into(), latin1)].into()), ..ConfigMap::default() };
+    let config = CustomConfig::parse(&custom_files(&map), "cluster.local", &[]);
+    assert_eq!(zones(&config), [". Servers([192.0.2.1:853 as 192.0.2.1])"]);
 }
 
 proptest! {
