@@ -325,6 +325,10 @@ fn certificates_are_issued_and_renewed_by_acme() {
     c.until_event("web", "CertificateIssued");
     eventually("it is renewed", || served().ok().filter(|now| *now != first).ok_or("it is the first one"));
 
+    step("a certificate without a fingerprint can be recognized by its field manager");
+    let fields = r#"-o=jsonpath={.metadata.managedFields[?(@.manager=="corten-ingress")].fieldsV1}"#;
+    c.kubectl(&["get", "secret/web-tls", "--show-managed-fields", fields]).ok().has(&["f:tls.crt"]);
+
     step("a failure is an event");
     drop(server);
     c.apply(&ingress("bad", "tls: [{hosts: [bad.example.com], secretName: bad-tls}]"));

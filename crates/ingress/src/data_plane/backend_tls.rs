@@ -16,13 +16,9 @@ use crate::model::{AlternativeName, BackendTls};
 pub fn connector(policy: Option<&Arc<BackendTls>>, http2: bool) -> Result<TlsConnector, Error> {
     let verifier: Arc<dyn ServerCertVerifier> = match policy {
         None => Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() }),
+        Some(policy) if policy.alternative_names.is_empty() => policy.verifier(),
         Some(policy) => {
-            let by_name = tls::server_verifier(policy.authorities.clone().unwrap_or_else(tls::system_roots));
-            if policy.alternative_names.is_empty() {
-                by_name
-            } else {
-                Arc::new(AlternativeNameVerifier { by_name, policy: policy.clone() })
-            }
+            Arc::new(AlternativeNameVerifier { by_name: policy.verifier(), policy: policy.clone() })
         }
     };
     let builder = ClientConfig::builder_with_provider(Arc::new(tls::provider()));

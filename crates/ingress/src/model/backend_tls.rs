@@ -1,6 +1,9 @@
 //! How a backend's certificate is verified.
 
+use std::sync::{Arc, OnceLock};
+
 use ring::digest::{SHA256, digest};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName};
 
 #[derive(Debug)]
@@ -8,11 +11,12 @@ pub struct BackendTls {
     /// Sent as SNI. The certificate must be valid for it, unless there are `alternative_names`.
     pub server_name: ServerName<'static>,
     /// `None` stands for the system's CAs.
-    pub authorities: Option<Vec<CertificateDer<'static>>>,
+    authorities: Option<Vec<CertificateDer<'static>>>,
     /// If there are any, the certificate must have one of them.
     pub alternative_names: Vec<AlternativeName>,
-    /// A digest of the other fields. A connection is reused only under the settings that verified it.
+    /// A digest of the fields above. A connection is reused only under the settings that verified it.
     pub id: [u8; 32],
+    verifier: OnceLock<Arc<dyn ServerCertVerifier>>,
 }
 
 #[derive(Debug)]
@@ -30,6 +34,12 @@ impl BackendTls {
         let mut id = [0; 32];
         let settings = format!("{server_name:?} {authorities:?} {alternative_names:?}");
         id.copy_from_slice(digest(&SHA256, settings.as_bytes()).as_ref());
-        BackendTls { server_name, authorities, alternative_names, id }
+        BackendTls { server_name, authorities, alternative_names, id, verifier: OnceLock::new() }
+    }
+
+    /// Verifies the chain and the server name. It is built on first use, because that parses every CA.
+    pub fn verifier(&self) -> Arc<dyn ServerCertVerifier> {
+        let build = || tls::server_verifier(self.authorities.clone().unwrap_or_else(tls::system_roots));
+        self.verifier.get_or_init(build).clone()
     }
 }

@@ -63,11 +63,12 @@ struct Reader<'a> {
 /// Whether ignoring this annotation, named without its prefix, could let in clients that it keeps out, or send
 /// traffic with less protection than it asks for.
 fn is_protection(name: &str, value: &str) -> bool {
-    const WORDS: &str = "allowed allowlist auth authentication authorization blacklist blocklist denylist jwt \
-        middlewares modsecurity oauth oidc owasp plugin plugins policies snippet snippets waf wafv2 whitelist";
+    const WORDS: &str = "allowed allowlist auth authenticated authentication authorization blacklist blocklist \
+        denylist jwt middlewares modsecurity oauth oidc owasp plugin plugins policies snippet snippets waf wafv2 \
+        whitelist";
     const PARTS: &str = "allow-list app-protect client-ca deny-list inbound-cidrs limit-connections limit-req \
         limit-rpm limit-rps rate-limit router.tls.options secure-verify security-groups server-ca skipper-filter \
-        source-range ssl-passthrough ssl-redirect ssl-services";
+        source-range ssl-services";
     let value = value.to_ascii_lowercase();
     match name {
         // These only exempt clients from other annotations.
@@ -89,7 +90,7 @@ fn implies_https(name: &str, value: &str) -> bool {
     let redirects = ["permanent-redirect", "temporal-redirect", "redirect-replacement", "redirect-to"];
     (redirects.contains(&name) && value.starts_with("https://"))
         || name.starts_with("router.tls.")
-        || name.ends_with("FrontendConfig")
+        || name.ends_with("frontendconfig")
 }
 
 impl Options {
@@ -105,14 +106,14 @@ impl Options {
         reader.options.affinity = reader.affinity();
         let Reader { unread, mut options } = reader;
         for (name, value) in unread {
-            options.unsupported(&format!("{NGINX}{name}"), value);
+            other_controllers::apply(&format!("{NGINX}{name}"), value, &mut options);
         }
         other_controllers::read(annotations, &mut options);
         options
     }
 
-    pub fn unsupported(&mut self, key: &str, value: &str) {
-        let name = key.rsplit('/').next().unwrap_or(key);
+    /// `name` is the `key` in lower case, without its prefix.
+    pub fn unsupported(&mut self, key: &str, name: &str, value: &str) {
         let verdict = if name.ends_with("-snippet") { "is refused" } else { "is not supported" };
         let message = format!("the annotation {key} {verdict}");
         if is_protection(name, value) {
@@ -140,9 +141,9 @@ impl<'a> Reader<'a> {
         let parsed = parse(value);
         if parsed.is_none() {
             let message = format!("the annotation {NGINX}{name} must be {expected}");
-            // Without its rewrite, a route would expose other paths of the backend than were meant. A mistyped
-            // protocol may be one with TLS.
-            if is_protection(name, value) || ["rewrite-target", "backend-protocol"].contains(&name) {
+            // Without its rewrite, a route would expose other paths of the backend than were meant.
+            let may_ask_for_tls = name.contains("ssl-") || name == "backend-protocol";
+            if is_protection(name, value) || may_ask_for_tls || name == "rewrite-target" {
                 self.options.refuse("InvalidAnnotation", message);
             } else {
                 self.options

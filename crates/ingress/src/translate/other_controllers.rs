@@ -8,7 +8,7 @@ use super::Warning;
 use super::annotations::{NGINX, Options, boolean, list};
 
 /// The domains of annotations that configure an Ingress controller. Their subdomains count too.
-const DOMAINS: [&str; 18] = [
+const DOMAINS: [&str; 19] = [
     "contour.heptio.com",
     "haproxy-ingress.github.io",
     "haproxy.com",
@@ -16,6 +16,7 @@ const DOMAINS: [&str; 18] = [
     "haproxy.router.openshift.io",
     "higress.io",
     "ingress.appscode.com",
+    "ingress.bluemix.net",
     "ingress.cilium.io",
     "ingress.citrix.com",
     "ingress.kubernetes.io",
@@ -29,23 +30,45 @@ const DOMAINS: [&str; 18] = [
     "route.openshift.io",
 ];
 /// Annotations of Ingress controllers in domains that have other uses.
-const KEYS: [&str; 3] =
-    ["kubernetes.io/ingress.allow-http", "kubernetes.io/elb.ssl-redirect", "zalando.org/skipper-filter"];
+const KEYS: [&str; 3] = [
+    "kubernetes.io/ingress.allow-http",
+    "zalando.org/skipper-filter",
+    "zalando.org/skipper-ingress-redirect",
+];
 /// The usual names of Traefik's entry points for the ports 80 and 443.
 const HTTP_ENTRY_POINTS: [&str; 2] = ["web", "http"];
 const HTTPS_ENTRY_POINTS: [&str; 3] = ["websecure", "web-secure", "https"];
 
 pub fn read(annotations: &BTreeMap<String, String>, options: &mut Options) {
     for (key, value) in annotations.iter().filter(|(key, _)| !key.starts_with(NGINX)) {
-        let Some((domain, name)) = key.split_once('/') else { continue };
+        let (domain, name) = key.split_once('/').unwrap_or(("", key));
         let is_within = |parent: &&str| {
             domain.strip_suffix(*parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         };
-        let is_setting = DOMAINS.iter().any(is_within) || KEYS.contains(&key.as_str());
-        if is_setting && !honour(key, name, value.trim(), options) {
-            options.unsupported(key, value.trim());
+        if DOMAINS.iter().any(is_within) || KEYS.contains(&key.as_str()) {
+            apply(key, value.trim(), options);
+        } else {
+            options.https_only |= asks_for_https(name, value.trim());
         }
     }
+}
+
+/// Honours a controller's annotation, or else reports it. As in Traefik, the case of its name does not matter.
+pub fn apply(key: &str, value: &str, options: &mut Options) {
+    let name = key.rsplit('/').next().unwrap_or(key).to_ascii_lowercase();
+    if !honour(key, &name, value, options) {
+        options.unsupported(key, &name, value);
+    }
+}
+
+/// Whether an annotation of any controller turns on something like `redirect-to-https` or `force-ssl`.
+fn asks_for_https(name: &str, value: &str) -> bool {
+    let (name, value) = (name.to_ascii_lowercase(), value.to_ascii_lowercase());
+    let has_any = |words: &[&str]| words.iter().any(|word| name.contains(word));
+    has_any(&["redirect", "force"])
+        && has_any(&["https", "ssl", "tls"])
+        && !has_any(&["disable", "no-", "skip-"])
+        && ["true", "on", "yes", "enabled"].contains(&value.as_str())
 }
 
 /// Returns whether the annotation has its full effect. Whatever is not clearly "off" turns a protection on.
@@ -56,7 +79,7 @@ fn honour(key: &str, name: &str, value: &str, options: &mut Options) -> bool {
         "ssl-redirect"
         | "force-ssl-redirect"
         | "ssl-temporary-redirect"
-        | "elb.ssl-redirect"
+        | "skipper-ingress-redirect"
         | "redirect-to-https"
         | "http-to-https"
         | "force-https"
@@ -76,11 +99,12 @@ fn honour(key: &str, name: &str, value: &str, options: &mut Options) -> bool {
         "ssl-passthrough" | "tls-passthrough" => options.passthrough |= is_on,
         "secure-backends" | "server-ssl" => options.protocol.tls |= is_on,
         "protocol" | "backend-protocol" | "upstream-scheme"
-            if ["https", "grpcs"].contains(&value.as_str()) =>
+            if ["https", "grpcs", "h1-ssl", "h2-ssl"].contains(&value.as_str()) =>
         {
             options.protocol.tls = true;
-            options.protocol.http2 |= value == "grpcs";
+            options.protocol.http2 |= ["grpcs", "h2-ssl"].contains(&value.as_str());
         }
+        _ if asks_for_https(name, &value) => options.https_only = true,
         _ => return false,
     }
     true

@@ -103,6 +103,7 @@ fn an_annotation_that_cannot_protect_makes_the_route_unavailable() {
         ("enable-modsecurity=false", "web", "UnsupportedAnnotation"),
         ("backend-protocol=HTPS", "503", "InvalidAnnotation"),
         ("ssl-redirect=yes", "503", "InvalidAnnotation"),
+        ("ssl-passthrough=yes", "503", "InvalidAnnotation"),
         ("canary=true", "404", "UnsupportedAnnotation"),
     ] {
         let mut cluster = Cluster::default();
@@ -134,6 +135,7 @@ fn the_protections_of_other_controllers_are_given_or_requests_are_refused() {
         "@/ssl-temporary-redirect=true",
         "traefik.@/router.entrypoints=websecure",
         "traefik.@/router.entrypoints=private, websecure",
+        "traefik.@/router.entryPoints=websecure",
         "traefik.@/router.tls=true",
         "traefik.@/router.tls.certresolver=default",
         "traefik.@/frontend-entry-points=https",
@@ -148,6 +150,13 @@ fn the_protections_of_other_controllers_are_given_or_requests_are_refused() {
         "k8s.apisix.apache.org/http-to-https=true",
         "networking.gke.io/v1beta1.FrontendConfig=redirect",
         "kubernetes.io/ingress.allow-http=false",
+        "kubernetes.io/elb.ssl-redirect=true",
+        "zalando.org/skipper-ingress-redirect=true",
+        "ingress.bluemix.net/redirect-to-https=True",
+        "nginx.@/redirect-to-https=true",
+        "nginx.ingress.k8s.io/force-ssl-redirect=true",
+        "example.com/httpsRedirect=on",
+        "ssl-redirect=true",
     ];
     let open = [
         "traefik.@/router.entrypoints=web,websecure",
@@ -157,11 +166,15 @@ fn the_protections_of_other_controllers_are_given_or_requests_are_refused() {
         "konghq.com/strip-path=true",
         "kubernetes.io/ingress.allow-http=true",
         "example.com/auth-url=x",
-        "notnginx.org/ssl-redirect=true",
+        "notnginx.org/basic-auth-secret=users",
+        "haproxy.org/ssl-redirect-code=301",
+        "caddy.@/disable-ssl-redirect=true",
+        "example.com/ssl-redirect=false",
     ];
     let refused = [
         "traefik.@/router.entrypoints=private",
         "traefik.@/router.middlewares=n-auth",
+        "traefik.@/router.Middlewares=n-auth",
         "traefik.@/router.tls.options=n-clients",
         "@/whitelist-source-range=10.0.0.0/8",
         "haproxy.org/allow-list=10.0.0.0/8",
@@ -190,9 +203,13 @@ fn the_protections_of_other_controllers_are_given_or_requests_are_refused() {
             assert!(http != "308" || cluster.planner.needs_https());
         }
     }
-    let mut cluster = Cluster::default();
-    cluster.add("Ingress", "n/i", &with_annotation("haproxy.org/server-ssl=true", "Prefix:/=web"));
-    assert!(cluster.route("x.test/").unwrap().backends[0].protocol.tls);
+    for annotation in
+        ["haproxy.org/server-ssl=true", "nginx.@/secure-backends=true", "@/backend-protocol=h1-ssl"]
+    {
+        let mut cluster = Cluster::default();
+        cluster.add("Ingress", "n/i", &with_annotation(annotation, "Prefix:/=web"));
+        assert!(cluster.route("x.test/").unwrap().backends[0].protocol.tls, "{annotation}");
+    }
 }
 
 #[test]
