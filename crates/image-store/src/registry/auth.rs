@@ -38,7 +38,10 @@ pub fn login_for(
         Ok(Login::Credentials(Credentials::Password { username: username.into(), password: password.into() }))
     };
     match auth.filter(|auth| auth.server_address.is_empty() || is_for_host(&auth.server_address)) {
-        Some(auth) if !auth.identity_token.is_empty() => {
+        // As with containerd, a password comes first. Docker stores a token with a user name, but no password.
+        Some(auth)
+            if !auth.identity_token.is_empty() && (auth.username.is_empty() || auth.password.is_empty()) =>
+        {
             Ok(Login::Credentials(Credentials::IdentityToken(auth.identity_token.clone())))
         }
         Some(auth) if !auth.username.is_empty() => password(&auth.username, &auth.password),
@@ -124,6 +127,20 @@ mod tests {
         );
         assert_eq!(all[1].parameters["realm"], r#"https://a/t?x="1""#);
         assert_eq!(all[1].parameters["scope"], "repository:a:pull,push");
+    }
+
+    #[test]
+    fn a_password_comes_before_an_identity_token() {
+        for (password, expect) in [
+            ("p", Credentials::Password { username: "u".into(), password: "p".into() }),
+            ("", Credentials::IdentityToken("t".into())),
+        ] {
+            let (username, password, identity_token) = ("u".into(), password.into(), "t".into());
+            let auth = AuthConfig { username, password, identity_token, ..AuthConfig::default() };
+            assert!(
+                login_for("a.test", Some(&auth), &BTreeMap::new()).unwrap() == Login::Credentials(expect)
+            );
+        }
     }
 
     #[test]

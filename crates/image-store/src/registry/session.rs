@@ -50,6 +50,14 @@ struct Grant {
     renewal: Option<(Instant, Challenge)>,
 }
 
+impl Grant {
+    /// A token is good only for the scope that it was fetched for.
+    fn meets(&self, bearer: Option<&Challenge>) -> bool {
+        let scope = |challenge: &Challenge| challenge.parameters.get("scope").cloned();
+        self.renewal.as_ref().map(|(_, own)| scope(own)) == bearer.map(scope)
+    }
+}
+
 /// The redirects of one request.
 pub struct Redirects {
     count: usize,
@@ -190,6 +198,8 @@ impl Session {
                     why if why.contains("corrupt message") => {
                         format!("tls: server gave HTTP response to HTTPS client: {why}")
                     }
+                    // The server was reached, so this is asked again like any broken connection.
+                    why if why.contains("handshake eof") => why,
                     why => format!("dial tcp {address}: {why}"),
                 }))
             }
@@ -216,21 +226,24 @@ impl Session {
 
     /// Sends a request, follows its redirects, and logs in at each server that asks. The reply is a success.
     pub async fn request(&self, method: Method, first: &Url, headers: HeaderMap) -> Result<Reply> {
-        let (mut url, mut redirects, mut has_logged_in) = (first.clone(), Redirects::new(first), false);
+        // The header of this request's own login. A parallel request may replace the server's grant at once.
+        let mut own_login: Option<HeaderValue> = None;
+        let (mut url, mut redirects) = (first.clone(), Redirects::new(first));
         loop {
-            let (sent, mut headers) = (self.authorization(&url).await?, headers.clone());
+            let sent = if own_login.is_some() { own_login.clone() } else { self.authorization(&url).await? };
+            let mut headers = headers.clone();
             headers.extend(sent.clone().map(|value| (header::AUTHORIZATION, value)));
             let reply = self.exchange(&method, &url, headers, Bytes::new()).await?;
             if let Some(next) = redirects.target(&reply)? {
-                (url, has_logged_in) = (next, false);
+                (url, own_login) = (next, None);
                 continue;
             }
-            if reply.response.status() != StatusCode::UNAUTHORIZED || has_logged_in {
+            if reply.response.status() != StatusCode::UNAUTHORIZED || own_login.is_some() {
                 return self.check(reply).await;
             }
             let offered = reply.challenges();
-            has_logged_in = self.log_in(&url, &offered, sent).await?;
-            if !has_logged_in {
+            own_login = self.log_in(&url, &offered, sent).await?;
+            if own_login.is_none() {
                 return self.check(reply).await;
             }
         }
@@ -260,16 +273,22 @@ impl Session {
         Ok(Some(grant.header.clone()))
     }
 
-    /// Meets one of the challenges, unless a parallel request has replaced the header that was `refused`.
-    /// Returns whether there is a new header to try.
-    async fn log_in(&self, url: &Url, offered: &[Challenge], refused: Option<HeaderValue>) -> Result<bool> {
+    /// Meets one of the challenges, unless a parallel request has done so since the header was `refused`.
+    /// Returns the new header to try, if there is one.
+    async fn log_in(
+        &self,
+        url: &Url,
+        offered: &[Challenge],
+        refused: Option<HeaderValue>,
+    ) -> Result<Option<HeaderValue>> {
         let (origin, mut grants) = (url.origin().ascii_serialization(), self.grants.lock().await);
-        if grants.get(&origin).is_some_and(|grant| Some(&grant.header) != refused.as_ref()) {
-            return Ok(true);
-        }
         let find = |scheme: &str| offered.iter().find(|challenge| challenge.scheme == scheme);
+        let newer = grants.get(&origin).filter(|grant| Some(&grant.header) != refused.as_ref());
+        if let Some(grant) = newer.filter(|grant| grant.meets(find("bearer"))) {
+            return Ok(Some(grant.header.clone()));
+        }
         let grant = match (self.login_at(url)?, find("bearer"), find("basic")) {
-            (Login::RegistryToken(_), ..) | (_, None, None) => return Ok(false),
+            (Login::RegistryToken(_), ..) | (_, None, None) => return Ok(None),
             (_, Some(challenge), _) => self.bearer_grant(url, challenge).await?,
             (Login::Credentials(Credentials::Password { username, password }), ..) => {
                 Grant { header: secret_header(&auth::basic(&username, &password))?, renewal: None }
@@ -282,8 +301,9 @@ impl Session {
                 )));
             }
         };
+        let header = grant.header.clone();
         grants.insert(origin, grant);
-        Ok(true)
+        Ok(Some(header))
     }
 
     async fn bearer_grant(&self, url: &Url, challenge: &Challenge) -> Result<Grant> {

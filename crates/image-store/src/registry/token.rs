@@ -98,14 +98,21 @@ impl Session {
         let realm = realm.filter(|realm| matches!(realm.scheme(), "http" | "https"));
         let realm = realm.ok_or_else(|| Error::Refused("the registry names no valid token server".into()))?;
         let no_token = || Error::Refused(format!("{} returned no token", shown(&realm)));
-        if *login != Login::Anonymous && realm.scheme() == "http" && challenger.scheme() == "https" {
+        let drops_tls = realm.scheme() == "http" && challenger.scheme() == "https";
+        if *login != Login::Anonymous && drops_tls {
             return Err(Error::Refused(format!(
                 "the token server {} would get the credentials without TLS",
                 shown(&realm)
             )));
         }
+        // As with containerd, the endpoint's headers go where its credentials go.
+        let gets_headers = is_same_server(&self.endpoint.url, challenger) && !drops_tls;
+        let mut configured = if gets_headers { self.endpoint.headers.clone() } else { HeaderMap::new() };
+        configured.remove(header::HOST);
         let mut refusals = Vec::new();
-        for request in requests(&realm, challenge, &self.scope, login)? {
+        for mut request in requests(&realm, challenge, &self.scope, login)? {
+            let own_headers = std::mem::replace(&mut request.headers, configured.clone());
+            request.headers.extend(own_headers);
             let is_fallback_to_oauth = request.method == Method::POST && !refusals.is_empty();
             let reply = self.send_token_request(request).await?;
             let lacks_method =

@@ -1,5 +1,6 @@
 //! Pulls from mock registries: rate limits, tokens that expire, OAuth, and logins after a redirect.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::pull::password;
 use crate::support::http::{Message, Server};
-use crate::support::images::TestImage;
+use crate::support::images::{Tar, TestImage};
 use crate::support::mock_registry::MockRegistry;
 use crate::support::{Node, assert_fails};
 
@@ -148,6 +149,76 @@ async fn the_target_of_a_redirect_gets_its_own_login() {
     node.config.credentials.insert(back.address.clone(), credentials);
     node.open().await.pull(&name, password("s3cret")).await.unwrap();
     assert_eq!(sent("/token"), ["", "Basic Yjpj"]);
+}
+
+#[tokio::test]
+async fn configured_headers_go_only_to_the_registry_and_its_token_server() {
+    let Some(node) = Node::new() else { return };
+    let tokens = Server::start(|_| ok(r#"{"token": "t"}"#));
+    let realm = tokens.address.clone();
+    let log_in = move |request: &Message, service: &str| {
+        let value = format!("Bearer realm=\"http://{realm}/token\",service={service}");
+        (request.header("authorization") != "Bearer t")
+            .then(|| Message::status(401).with("www-authenticate", &value))
+    };
+    let log_in_at_back = log_in.clone();
+    let (back, _) = registry(move |request| log_in_at_back(request, "back"));
+    let target = back.address.clone();
+    let (front, name) = registry(move |request| {
+        let location = format!("http://{target}{}", request.line.split_once(' ')?.1);
+        log_in(request, "front").or_else(|| Some(Message::status(307).with("location", &location)))
+    });
+    node.write_hosts(&front.address, &format!("server = 'http://{}'\nheader.x-key = 'k'", front.address));
+    node.open().await.pull(&name, None).await.unwrap();
+    for (server, part, expect) in
+        [(&front, "", "k"), (&tokens, "service=front", "k"), (&back, "", ""), (&tokens, "service=back", "")]
+    {
+        let sent = BTreeSet::from_iter(server.requests(part).iter().map(|it| it.header("x-key").to_owned()));
+        assert_eq!(sent, [expect.to_owned()].into(), "{part}");
+    }
+}
+
+/// A registry that groups repositories redirects each blob to the one that has it.
+#[tokio::test]
+async fn parallel_downloads_each_get_a_token_for_their_scope() {
+    let Some(node) = Node::new() else { return };
+    let image = TestImage::new(["a", "b", "c", "d"].map(|name| Tar::new().file(name, name)));
+    let contents = MockRegistry::of(&image);
+    let server = Server::start(move |request| {
+        if request.line.contains("/token") {
+            return ok(&serde_json::json!({"token": request.line}).to_string());
+        }
+        let Some((_, hex)) = request.line.split_once("/blobs/sha256:") else {
+            return contents.respond(request);
+        };
+        if request.line.contains("/v2/app/") {
+            Message::status(307).with("location", &format!("/v2/{hex}/blobs/sha256:{hex}"))
+        } else if request.header("authorization").contains(hex) {
+            contents.respond(request)
+        } else {
+            challenge(request, &format!(",scope=\"repository:{hex}:pull\",error=insufficient_scope"))
+        }
+    });
+    node.open().await.pull(&format!("{}/app:1", server.address), None).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_connection_that_ends_in_the_tls_handshake_is_tried_again() {
+    let Some(node) = Node::new() else { return };
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, connections) = (listener.local_addr().unwrap().to_string(), Arc::new(AtomicUsize::new(0)));
+    let counter = connections.clone();
+    let serve = move || {
+        for mut stream in listener.incoming().flatten() {
+            counter.fetch_add(1, Ordering::Relaxed);
+            stream.shutdown(std::net::Shutdown::Write).unwrap();
+            let _ = std::io::copy(&mut stream, &mut std::io::sink());
+        }
+    };
+    std::thread::Builder::new().spawn(serve).unwrap();
+    node.write_hosts(&address, &format!("server = 'https://{address}'\nskip_verify = true"));
+    assert_fails(node.open().await.pull(&format!("{address}/app:1"), None).await, "handshake eof");
+    assert_eq!(connections.load(Ordering::Relaxed), 4);
 }
 
 #[tokio::test]
