@@ -104,6 +104,7 @@ mod tests {
                 size: 0,
                 pinned: false,
                 config: crate::ImageConfig::default(),
+                config_error: None,
                 stack: Arc::default(),
             };
             catalog.insert(id, image);

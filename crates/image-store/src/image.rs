@@ -17,6 +17,8 @@ pub struct Image {
     pub size: u64,
     pub pinned: bool,
     pub config: ImageConfig,
+    /// Why the stored configuration cannot be used. `config` is empty then, and no container is created.
+    pub(crate) config_error: Option<String>,
     pub(crate) stack: Arc<Stack>,
 }
 

@@ -51,6 +51,13 @@ impl Store {
     /// Another call with the same key returns the same files, with all changes, even after a restart. Until
     /// [`Store::remove_rootfs`] the layers are kept, even if the image is removed.
     pub async fn mount_rootfs(&self, key: &str, image: &Image, options: RootfsOptions) -> Result<PathBuf> {
+        // An image volume needs no configuration. A container without one would run as root.
+        if let Some(why) = image.config_error.as_ref().filter(|_| !options.read_only) {
+            return Err(Error::Content(format!(
+                "the image {} cannot run: {why}; remove it, and pull or import a valid one",
+                image.id
+            )));
+        }
         let wanted = RootfsRecord {
             image: image.id.clone(),
             stack: (*image.stack).clone(),

@@ -195,7 +195,7 @@ impl Store {
                 config: file.text,
             };
             files::commit_record(&store.0.layout.image(file.id), &record)?;
-            let losers = insert(&mut store.state().catalog, file.id, file.config, record);
+            let losers = insert(&mut store.state().catalog, file.id, Ok(file.config), record);
             store.update_records(losers);
             store
                 .state()
@@ -252,14 +252,20 @@ impl Store {
 }
 
 /// Returns the images that lost a name.
-fn insert(catalog: &mut Catalog, id: Digest, config: ImageConfig, record: ImageRecord) -> Vec<Digest> {
+fn insert(
+    catalog: &mut Catalog,
+    id: Digest,
+    config: Result<ImageConfig>,
+    record: ImageRecord,
+) -> Vec<Digest> {
     let image = Image {
         id: id.to_string(),
         repo_tags: Vec::new(),
         repo_digests: Vec::new(),
         size: record.size,
         pinned: false,
-        config,
+        config_error: config.as_ref().err().map(Error::to_string),
+        config: config.unwrap_or_default(),
         stack: Arc::new(record.stack),
     };
     catalog.insert(id, image);

@@ -10,7 +10,7 @@ use super::{Shared, State, Store, insert};
 use crate::catalog::Catalog;
 use crate::layout::{FormatRecord, ImageRecord, LayerRecord, Layout, RootfsRecord, VERSION};
 use crate::manifest::ConfigFile;
-use crate::{Config, Digest, Error, Reference, Result, Snapshotter, Usage, files, rootfs};
+use crate::{Config, Digest, Error, ImageConfig, Reference, Result, Snapshotter, Usage, files, rootfs};
 
 pub fn open(mut config: Config) -> Result<Store> {
     let pinned =
@@ -153,17 +153,24 @@ fn load_images(layout: &Layout, state: &mut State) -> Result<Vec<Digest>> {
         let Some(id) = name.strip_suffix(".json").and_then(Digest::from_hex) else { continue };
         let Some(mut record) = read_intact::<ImageRecord>(&path)? else { continue };
         let is_complete = record.stack.layers.iter().all(|layer| state.layers.contains_key(layer));
-        match ConfigFile::parse(std::mem::take(&mut record.config).into_bytes(), record.stack.layers.len()) {
-            Ok(file) if file.id == id && file.diff_ids == record.stack.layers && is_complete => {
-                outdated.extend(insert(&mut state.catalog, id, file.config, record))
-            }
-            _ => tracing::warn!(
-                "the image {id} {:?} is damaged, and must be pulled or imported again",
-                record.names.keys()
-            ),
+        if !is_complete || Digest::of(record.config.as_bytes()) != id {
+            let names = record.names.keys();
+            tracing::warn!("the image {id} {names:?} is damaged, and must be pulled or imported again");
+            continue;
         }
+        // It stays listed even if it cannot run, because the store may have the only copy of its layers.
+        let config = parse_config(std::mem::take(&mut record.config), &record.stack.layers);
+        outdated.extend(insert(&mut state.catalog, id, config, record));
     }
     Ok(outdated)
+}
+
+fn parse_config(text: String, layers: &[Digest]) -> Result<ImageConfig> {
+    let file = ConfigFile::parse(text.into_bytes(), layers.len())?;
+    if file.diff_ids != layers {
+        return Err(Error::Content("its configuration lists other layers than those stored".into()));
+    }
+    Ok(file.config)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use image_store::{Digest, Snapshotter, Store};
+use image_store::{Digest, RootfsOptions, Snapshotter, Store};
 use serde_json::Value;
 
 use crate::support::images::{Tar, TestImage};
@@ -78,20 +78,43 @@ async fn the_sample_opens_and_a_later_version_is_left_alone() {
     assert_eq!(node.stored("tmp"), ["theirs"]);
 }
 
+/// Imports `app`, and replaces the user in its stored configuration with `members`.
+async fn store_with_members(node: &Node, members: &str) -> Store {
+    node.import(&node.open().await, &TestImage::named("a").docker_archive("app")).await.unwrap();
+    let path = node.config.root.join("images").join(&node.stored("images")[0]);
+    let mut record: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    let config = record["config"].as_str().unwrap().replace(r#""User":"7:8""#, members);
+    let name = Digest::of(config.as_bytes()).hex() + ".json";
+    record["config"] = config.into();
+    fs::remove_file(&path).unwrap();
+    fs::write(path.with_file_name(name), record.to_string()).unwrap();
+    node.open().await
+}
+
 /// Earlier versions stored such an image, and ignored its user.
 #[tokio::test]
 async fn a_stored_configuration_is_parsed_again() {
     let Some(node) = Node::new() else { return };
-    node.import(&node.open().await, &TestImage::named("a").docker_archive("app")).await.unwrap();
-    let images = node.config.root.join("images");
-    let mut record: Value =
-        serde_json::from_slice(&fs::read(images.join(&node.stored("images")[0])).unwrap()).unwrap();
-    let usual = record["config"].as_str().unwrap().to_owned();
-    for (member, user) in [(r#""user":"1000""#, Some("1000")), (r#""user":1000"#, None)] {
-        let config = usual.replace(r#""User":"7:8""#, member);
-        fs::remove_file(images.join(&node.stored("images")[0])).unwrap();
-        record["config"] = config.clone().into();
-        fs::write(images.join(Digest::of(config.as_bytes()).hex() + ".json"), record.to_string()).unwrap();
-        assert_eq!(node.open().await.image("app").as_ref().map(|image| image.config.user.as_str()), user);
-    }
+    let store = store_with_members(&node, r#""user":"1000""#).await;
+    assert_eq!(store.image("app").unwrap().config.user, "1000");
+}
+
+#[tokio::test]
+async fn an_image_with_an_invalid_stored_configuration_is_kept_but_does_not_run() {
+    let Some(node) = Node::new() else { return };
+    let store = store_with_members(&node, r#""user":1000"#).await;
+    // This collects the layers that no image has.
+    node.import(&store, &TestImage::named("b").docker_archive("other")).await.unwrap();
+    store.remove("other").await.unwrap();
+
+    let image = store.image("app").unwrap();
+    let container = store.mount_rootfs("container", &image, RootfsOptions::default()).await;
+    assert_fails(container, "cannot run: invalid image configuration: config: User: expected a string");
+    let read_only = RootfsOptions { read_only: true, ..RootfsOptions::default() };
+    let volume = store.mount_rootfs("volume", &image, read_only).await.unwrap();
+    assert_eq!(fs::read(volume.join("name")).unwrap(), b"a");
+
+    store.remove_rootfs("volume").await.unwrap();
+    store.remove("app").await.unwrap();
+    assert_eq!([node.stored("images"), node.stored("layers")].concat(), [""; 0]);
 }
