@@ -3,8 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, ensure};
-use kinds::certificates::pem;
-use p256::pkcs8::EncodePrivateKey as _;
 use pki::issue::{CertKeyPair, CertificateAuthority, Subject};
 use pki::store::Store;
 
@@ -68,28 +66,8 @@ pub fn create_authorities(host: &Host) -> Result<()> {
 pub fn authority(host: &Host, name: &str) -> Result<CertificateAuthority> {
     let certificate = host.read(&format!("{PKI_DIR}/{name}.crt"))?;
     let key = host.read(&format!("{PKI_DIR}/{name}.key")).context("a CA without its key is not supported")?;
-    let key =
-        pkcs8(&key).with_context(|| format!("{PKI_DIR}/{name}.key is neither an RSA nor a P-256 key"))?;
+    pki::issue::signing_key(&key).with_context(|| format!("reading {PKI_DIR}/{name}.key"))?;
     Ok(CertificateAuthority { pair: CertKeyPair { certificate, key } })
-}
-
-/// Converts the PKCS #1 and SEC 1 keys that upstream's kubeadm writes.
-fn pkcs8(key: &str) -> Option<String> {
-    /// Version 0, and the algorithm rsaEncryption.
-    const RSA_HEADER: &[u8] = b"\x02\x01\x00\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00";
-    // Any RSA key is between 256 and 65,535 bytes long, so its DER length takes two.
-    let wrap = |tag: u8, content: &[u8]| {
-        Some([&[tag, 0x82][..], &u16::try_from(content.len()).ok()?.to_be_bytes(), content].concat())
-    };
-    let content = pem::blocks(key.as_bytes()).pop()?.content;
-    let der = if key.contains("BEGIN RSA PRIVATE KEY") {
-        wrap(0x30, &[RSA_HEADER, &wrap(0x04, &content)?].concat())?
-    } else if key.contains("BEGIN EC PRIVATE KEY") {
-        p256::SecretKey::from_der(&content).ok()?.to_pkcs8_der().ok()?.as_bytes().to_vec()
-    } else {
-        content
-    };
-    Some(pem::encode("PRIVATE KEY", &der))
 }
 
 /// The subjects of [`LEAVES`], in that order.
