@@ -1,6 +1,7 @@
 //! Opens the built-in store as a Raft member, and connects it to its peers.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -144,9 +145,43 @@ pub fn read_stopped<T>(directory: &Directory, read: impl FnOnce(&etcd::Store) ->
         "{} holds no member's store",
         path.display()
     );
-    let (store, replica) = Replica::open(etcd::Config::default(), raft, disk, drop)
-        .map_err(|error| datastore::refused(error, &path))?;
+    let (store, replica) =
+        Replica::open(etcd::Config::default(), raft, disk, drop).map_err(|error| unreadable(error, &path))?;
     let result = read(&store);
     replica.finish();
     result
+}
+
+/// A member that goes on without its log's end would forget what it has promised to the others.
+fn unreadable(error: OpenError, path: &Path) -> anyhow::Error {
+    if !error.is_lost_end() {
+        return datastore::refused(error, path);
+    }
+    anyhow!(
+        "opening the store in {}: {error}. No file was changed. Start this server, and the others repair it. Only \
+         if they are lost for good, delete {} to give up the lost writes, and run corten recover",
+        path.display(),
+        path.join(etcd::END_MARK).display()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_single_store_is_told_to_go_on_without_its_lost_end() {
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path();
+        (0..2).for_each(|_| datastore::open(path, &World::real()).unwrap().close());
+        let segments = std::fs::read_dir(path).unwrap().map(|file| file.unwrap().path());
+        let last =
+            segments.filter(|file| file.file_name().unwrap().to_string_lossy().starts_with("log-")).max();
+        std::fs::remove_file(last.unwrap()).unwrap();
+        let damage = || etcd::Store::open(Default::default(), Arc::new(RealDisk::new(path))).err().unwrap();
+        assert!(format!("{:#}", datastore::refused(damage(), path)).contains("only the lost writes instead"));
+        assert!(
+            unreadable(damage(), path).to_string().contains("Start this server, and the others repair it")
+        );
+    }
 }
