@@ -10,7 +10,7 @@ use etcd::bbolt::{Checksum, Contents, Restore, checksum};
 use etcd::disk::{Disk as _, RealDisk, read_only, rename_durably};
 use pki::file::write_file;
 use pki::identity::{Identity, certificates};
-use pki::issue::{CertKeyPair, CertificateAuthority};
+use pki::issue::{CertKeyPair, signing_key};
 
 use crate::cluster::directory::Settings;
 use crate::cluster::kept::KeptFolder;
@@ -100,10 +100,11 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
     let is_member = directory.settings()?.is_some_and(|kept| kept.replication.is_some());
     replace(directory, settings.as_ref(), flags).with_context(|| format!("restoring {}", file.display()))?;
     println!("restored {}, at revision {revision}; corten up starts the cluster", file.display());
-    if settings.is_none() && (record.pod_cidrs.is_none() || record.domain.is_none()) {
-        println!(
-            "the snapshot does not show --cluster-cidr or --cluster-domain: give the old ones to corten up"
-        );
+    let unknown = record.unknown_flags().join(", ");
+    if settings.is_none() && !unknown.is_empty() {
+        println!("the snapshot does not show {unknown}: give the old values to corten up");
+    } else if !unknown.is_empty() {
+        println!("the snapshot does not show {unknown}: this machine's values stay");
     }
     if is_member {
         println!(
@@ -162,11 +163,8 @@ fn read_ca(keys: &Path) -> Result<String> {
     let pair = CertKeyPair { certificate: text::read(&files[0])?, key: text::read(&files[1])? };
     Identity::new(&pair).with_context(|| format!("reading the CA in {}", keys.display()))?;
     // Otherwise the restore would succeed, and every start fail.
-    if CertificateAuthority::new("kubernetes", Some(&pair.key), World::real().clock.now()).is_err() {
-        bail!(
-            "{} is not a PKCS #8 key: convert it with openssl pkey -in ca.key; nothing was changed",
-            files[1].display()
-        );
+    for file in ["ca.key", "front-proxy-ca.key"].map(|name| keys.join(name)).iter().filter(|it| it.exists()) {
+        signing_key(&text::read(file)?).with_context(|| format!("reading {}", file.display()))?;
     }
     Ok(pair.certificate)
 }
@@ -202,17 +200,32 @@ fn settings_for(
     let (pods, services) = (record.pod_cidrs, record.service_cidrs);
     let ranges = ranges::plan(pods.or(Some(kept.ranges.pods)), services.or(Some(kept.ranges.services)), &[])?;
     let cluster_domain = record.domain.clone().unwrap_or_else(|| kept.cluster_domain.clone());
-    if (ranges != kept.ranges || cluster_domain != kept.cluster_domain) && has_cgroups(&kept) {
+    // The snapshot's local volumes are tied to its node's name. One of several servers is known by its own.
+    let node_name = record.node_name.clone().filter(|_| kept.replication.is_none());
+    let node_name = node_name.unwrap_or_else(|| kept.node_name.clone());
+    let differs =
+        ranges != kept.ranges || cluster_domain != kept.cluster_domain || node_name != kept.node_name;
+    if differs && has_cgroups(&kept) {
         bail!(
-            "the snapshot has other CIDRs or another domain than the pods that may still run: run corten down{} \
-             first; nothing was changed",
+            "the snapshot has other CIDRs, another domain or another node name than the pods that may still run: \
+             run corten down{} first; nothing was changed",
             directory.as_flag()
         );
     }
     // Another cluster takes this one's place, and must not delete its snapshots.
     let present = text::read(&directory.authority()).unwrap_or_default();
-    let cluster_id = kept.cluster_id.clone().filter(|_| ca.is_some_and(|ca| is_same_ca(ca, &present)));
-    Ok(Settings { ranges, cluster_domain, cluster_id, replication: None, ..kept })
+    let is_same_cluster = ca.is_some_and(|ca| is_same_ca(ca, &present));
+    let cluster_id = kept.cluster_id.clone().filter(|_| is_same_cluster);
+    let default_pod_network = record.pod_network.filter(|_| !is_same_cluster).or(kept.default_pod_network);
+    Ok(Settings {
+        node_name,
+        ranges,
+        cluster_domain,
+        cluster_id,
+        default_pod_network,
+        replication: None,
+        ..kept
+    })
 }
 
 /// The old store goes first and the new one comes last: in between, `corten up` refuses to start.
@@ -282,7 +295,8 @@ mod tests {
             (Directory::new(&parent.join(name)).unwrap(), parent.join(format!("{name}.db")));
         replace_keys(&directory, &NEW_KEYS).unwrap();
         let ranges = ranges::plan(format!("10.{subnet}.0.0/16").parse().ok(), None, &[]).unwrap();
-        let settings = Settings { ranges, cluster_domain: format!("{name}.test"), ..settings() };
+        let settings =
+            Settings { ranges, node_name: name.into(), cluster_domain: format!("{name}.test"), ..settings() };
         directory.save(&settings).unwrap();
         let opened = datastore::open(&directory.store(), &World::real()).unwrap();
         establish(&directory, &settings, &opened.store, &ca(&directory)).await;
@@ -340,7 +354,7 @@ mod tests {
         restore(&b, &file, &KeyFlags { keys: Some(a.pki()), new_keys: false }).unwrap();
         let after = b.settings().unwrap().unwrap();
         assert_eq!((ca(&b), after.cluster_domain.as_str(), after.cluster_id), (ca(&a), "a.test", None));
-        assert_eq!(after.ranges.pods.to_string(), "10.1.0.0/16");
+        assert_eq!((after.ranges.pods.to_string().as_str(), after.node_name.as_str()), ("10.1.0.0/16", "a"));
         assert_eq!(ca(&Directory { root: entries(&b.kept()).unwrap().remove(0) }), own_ca);
 
         restore(&b, &file, &NEW_KEYS).unwrap();
@@ -431,7 +445,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_ca_key_that_no_start_could_use_is_refused() {
+    async fn a_ca_key_in_kubeadms_form_works_and_an_unusable_one_is_refused() {
         use base64::prelude::{BASE64_STANDARD, Engine as _};
         let temporary = tempfile::tempdir().unwrap();
         let (directory, file) = cluster(temporary.path(), "a", 1).await;
@@ -446,7 +460,14 @@ mod tests {
             format!("-----BEGIN EC PRIVATE KEY-----\n{sec1}\n-----END EC PRIVATE KEY-----\n"),
         )
         .unwrap();
-        assert!(refusal(&directory, &file).contains("is not a PKCS #8 key"));
+        restore(&directory, &file, &KeyFlags::default()).unwrap();
+        let now = World::real().clock.now();
+        let ca =
+            pki::store::Store::open(&directory.pki()).unwrap().authority("ca", "kubernetes", now).unwrap();
+        ca.sign(&pki::issue::Subject::client("a", &[]), now).unwrap();
+
+        std::fs::write(directory.pki().join("front-proxy-ca.key"), "no key").unwrap();
+        assert!(refusal(&directory, &file).contains("front-proxy-ca.key: it is neither an RSA nor"));
     }
 
     #[test]

@@ -54,6 +54,16 @@ impl ClusterRecord {
         datastore::read_stopped(&directory.store(), ClusterRecord::read).map(Option::unwrap_or_default)
     }
 
+    /// The flags of the settings that must not change, and that the store does not show.
+    pub fn unknown_flags(&self) -> Vec<&'static str> {
+        let flags = [
+            ("--cluster-cidr", self.pod_cidrs.is_none()),
+            ("--service-cidr", self.service_cidrs.is_none()),
+            ("--cluster-domain", self.domain.is_none()),
+        ];
+        flags.into_iter().filter_map(|(flag, is_unknown)| is_unknown.then_some(flag)).collect()
+    }
+
     fn from_objects(store: &Store) -> Result<ClusterRecord> {
         let get = |key: &str| decode_object(&store.get(format!("/registry/{key}").as_bytes())?.value);
         let config_map = |name: &str| get(&format!("configmaps/kube-system/{name}"));
@@ -79,7 +89,11 @@ impl ClusterRecord {
         let ranges = own.as_ref().map(|own| own.ranges);
         Ok(ClusterRecord {
             pod_cidrs: ranges.map(|ranges| ranges.pods).or_else(|| of_kubeadm("podSubnet: ")?.parse().ok()),
-            service_cidrs: ranges.map(|ranges| ranges.services).or_else(service_cidr),
+            service_cidrs: ranges
+                .map(|ranges| ranges.services)
+                .or_else(service_cidr)
+                // Upstream has ServiceCIDR objects by default only from v1.33.
+                .or_else(|| of_kubeadm("serviceSubnet: ")?.parse().ok()),
             pod_network: own.as_ref().and_then(|own| own.pod_network),
             domain: own.map(|own| own.cluster_domain).or(of_kubeadm("dnsDomain: ").map(str::to_owned)),
             node_name: servers.pop().filter(|_| servers.is_empty()).and_then(|node| node.metadata.name),
@@ -202,9 +216,13 @@ mod tests {
         };
         let read = || ClusterRecord::read(&opened.store).unwrap();
         assert_eq!(read(), ClusterRecord::default());
+        assert_eq!(read().unknown_flags(), ["--cluster-cidr", "--service-cidr", "--cluster-domain"]);
 
-        let kubeadm = "networking:\n  dnsDomain: up.stream\n  podSubnet: 10.1.0.0/16\n";
+        let kubeadm =
+            "networking:\n  dnsDomain: up.stream\n  podSubnet: 10.1.0.0/16\n  serviceSubnet: 10.96.0.0/12\n";
         config_map("kubeadm-config", json!({"ClusterConfiguration": kubeadm})).await;
+        assert_eq!(read().service_cidrs, Some("10.96.0.0/12".parse().unwrap()));
+        assert!(read().unknown_flags().is_empty());
         config_map("kube-root-ca.crt", json!({"ca.crt": "PEM"})).await;
         let cidr = json!({"spec": {"cidrs": ["10.2.0.0/16"]}});
         put("servicecidrs/kubernetes", "networking.k8s.io/v1", "ServiceCIDR", cidr).await;
