@@ -69,7 +69,8 @@ pub fn remove_with_mounts(dir: &Path) -> Result<()> {
 
 /// Opens `path` with `O_PATH`, as a process whose root is `root` would find it.
 fn open_in_root(root: &Path, path: &Path) -> io::Result<OwnedFd> {
-    let root = File::open(root)?;
+    // A volume may be a FIFO or a device, which must not be opened.
+    let root = rustix::fs::open(root, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     loop {
         match rustix::fs::openat2(&root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve) {
@@ -146,6 +147,7 @@ mod tests {
         assert_eq!(read_in_root(&root, "/etc/passwd").unwrap(), "inside");
         assert_eq!(read_in_root(&root, "/etc/group").unwrap(), "");
         assert!(read_in_root(&root, "/etc/fifo").unwrap_err().to_string().contains("not a regular file"));
+        assert!(read_in_root(&root.join("etc/fifo"), "passwd").is_err());
         assert_eq!(resolve_in_root(&root, Path::new("etc/passwd")).unwrap(), root.join("users"));
     }
 }

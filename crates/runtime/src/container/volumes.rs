@@ -48,12 +48,11 @@ pub fn prepare(draft: &Draft, read_only_rootfs: bool) -> Result<Vec<Mount>> {
         }
     }
     let pod_uid = draft.sandbox.record.config.metadata.as_ref().map_or("", |metadata| &metadata.uid);
-    for mount in &mut all {
+    for (index, mount) in all.iter_mut().enumerate() {
         let mut flags = statvfs(&mount.source).at("reading the mount flags of", &mount.source)?.flags();
         // With containerd, a ConfigMap's script also runs if the kubelet's directory is on a `noexec` disk.
-        if mount.options.iter().all(|option| option != "rw")
-            && mount.source.iter().any(|name| name == pod_uid)
-        {
+        let is_the_pods = |mount: &v1::Mount| Path::new(&mount.host_path).iter().any(|name| name == pod_uid);
+        if wanted.get(index).is_some_and(|mount| mount.readonly && is_the_pods(mount)) {
             flags.remove(FsFlags::ST_NOEXEC);
         }
         mount.keep_flags(flags);

@@ -23,6 +23,11 @@ impl View<'_> {
         let mut view = View { rootfs, mounts: Vec::new() };
         for mount in mounts {
             let destination = view.resolve(&mount.destination)?;
+            // AppArmor guards these by their paths, so runc refuses to mount them through a link.
+            if matches!(mount.kind.as_str(), "proc" | "sysfs") && destination != mount.destination {
+                let path = mount.destination.display();
+                return Err(Error::invalid(format!("the image's {path} must be a directory, not a link")));
+            }
             view.mounts.push(Mount { destination, ..mount });
         }
         Ok(view)
@@ -109,6 +114,16 @@ mod tests {
             let resolved =
                 View::new(&rootfs, mounts.into()).ok().map(|view| view.mounts[1].destination.clone());
             assert_eq!(resolved, expected.map(PathBuf::from), "{destination}");
+        }
+    }
+
+    #[test]
+    fn an_image_cannot_move_proc_or_sys() {
+        for (link, is_allowed) in [("proc", false), ("sys", false), ("dev", true)] {
+            let rootfs = tempfile::tempdir().unwrap();
+            symlink("elsewhere", rootfs.path().join(link)).unwrap();
+            let defaults = crate::spec::mounts::arrange(Vec::new(), Vec::new(), false, false);
+            assert_eq!(View::new(rootfs.path(), defaults).is_ok(), is_allowed, "{link}");
         }
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cri::v1;
+use nix::mount::MsFlags;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -38,15 +39,18 @@ pub fn has_programs(programs: &[&str]) -> bool {
     is_possible
 }
 
-/// Runs a test with a mount namespace, a `/run` and a umask of its own. crun refuses to see both versions of
-/// cgroups.
+/// Runs a test with a mount namespace, a `/run`, a `/dev/null` and a umask of its own. crun refuses to see both
+/// versions of cgroups, and may change the owner of `/dev/null`.
 pub fn with_crun(test: impl AsyncFnOnce(Fixture) + Send) {
     use linux::mount::{Propagation, set_propagation};
     let isolated = || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
         set_propagation(Path::new("/"), Propagation::Private, true).unwrap();
         let _ = linux::mount::unmount_lazily(Path::new("/sys/fs/cgroup/unified"));
-        linux::mount::tmpfs(Path::new("/run"), None, 0o755).unwrap();
+        linux::mount::mount("tmpfs", Path::new("/run"), "tmpfs", MsFlags::empty(), "mode=755").unwrap();
+        let null = Path::new("/run/null");
+        create_device(null, 1, 3);
+        linux::mount::bind(null, Path::new("/dev/null"), Default::default()).unwrap();
         set_propagation(Path::new("/"), Propagation::Shared, true).unwrap();
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             if let Some(node) = Fixture::new().await {
@@ -55,6 +59,13 @@ pub fn with_crun(test: impl AsyncFnOnce(Fixture) + Send) {
         });
     };
     std::thread::scope(|scope| scope.spawn(isolated).join().unwrap());
+}
+
+/// A character device that all users can read and write.
+pub fn create_device(path: &Path, major: u32, minor: u32) {
+    use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
+    mknodat(CWD, path, FileType::CharacterDevice, Mode::empty(), makedev(major, minor)).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o666)).unwrap();
 }
 
 pub fn busybox() -> oci::Image {

@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
 use cri::v1::{self, NamespaceMode, security_profile::ProfileType};
+use nix::mount::MsFlags;
 
-use crate::fixture::{Fixture, bind, container, security};
+use crate::fixture::{Fixture, Pod, bind, container, has_programs, security, with_crun, write_program};
 
 #[tokio::test]
 async fn the_security_context_confines_a_container() {
@@ -114,13 +115,13 @@ async fn root_in_a_user_namespace_is_not_the_hosts() {
 
 #[test]
 fn no_process_can_change_the_nodes_null_device() {
-    if !crate::fixture::has_programs(&["crun"]) {
+    if !has_programs(&["crun"]) {
         return;
     }
-    crate::fixture::with_crun(async |node| {
+    with_crun(async |node| {
         let config = node.pod_config("web");
         let id = node.client.run_pod_sandbox(config.clone(), "crun").await.unwrap();
-        let pod = crate::fixture::Pod { id, config };
+        let pod = Pod { id, config };
         for user in ["root", "web"] {
             let mut config = container(user, "exec sleep 600");
             security(&mut config).run_as_username = user.into();
@@ -128,6 +129,34 @@ fn no_process_can_change_the_nodes_null_device() {
             let seen = node.exec(&id, "stat -Lc '%u %t:%T' /dev/stdin; wc -c; chmod 666 /dev/stdin").await;
             assert_eq!(seen, "0 1:3\n0\nchmod: /dev/stdin: Read-only file system\n");
         }
+        node.finish().await;
+    });
+}
+
+#[test]
+fn a_volume_keeps_the_flags_of_its_disk_but_a_config_maps_script_runs() {
+    if !has_programs(&["crun"]) {
+        return;
+    }
+    with_crun(async |node| {
+        let config = node.pod_config("web");
+        let id = node.client.run_pod_sandbox(config.clone(), "crun").await.unwrap();
+        let (pod, disk) = (Pod { id, config }, node.path("disk"));
+        fs::create_dir(&disk).unwrap();
+        linux::mount::mount("tmpfs", &disk, "tmpfs", MsFlags::MS_NOEXEC, "").unwrap();
+        for (name, source, readonly, expected) in [
+            ("host-path", "shared", true, "denied"),
+            ("empty-dir", "pods/web/scratch", false, "denied"),
+            ("config-map", "pods/web/scripts", true, "ran"),
+        ] {
+            let source = disk.join(source);
+            fs::create_dir_all(&source).unwrap();
+            write_program(&source.join("script"), "echo ran");
+            let mut config = container(name, "/volume/script 2>/dev/null || echo denied");
+            config.mounts = vec![v1::Mount { readonly, ..bind(&source, "/volume") }];
+            assert_eq!(node.output(&pod, config).await, [expected], "{name}");
+        }
+        linux::mount::unmount_lazily(&disk).unwrap();
         node.finish().await;
     });
 }

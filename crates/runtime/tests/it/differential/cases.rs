@@ -1,12 +1,15 @@
 //! Generates an image and a container's configuration from a seed.
 
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use cri::v1::{self, MountPropagation, NamespaceMode, security_profile::ProfileType};
 use nix::libc;
+use nix::mount::MsFlags;
 use serde_json::{Value, json};
 
-use crate::fixture::{bind, security};
+use crate::fixture::{bind, create_device, security};
 
 /// Links of every image, and what leads through them.
 const LINKS: [(&str, &str); 7] = [
@@ -206,6 +209,9 @@ fn layer(random: &mut Random, name: &str) -> oci::Image {
     if random.one_in(4) {
         layer = layer.symlink("/etc/resolv.conf", "../run/resolve/resolv.conf");
     }
+    if random.one_in(30) {
+        layer = layer.directory("/elsewhere", 0o755).symlink(random.word("/proc /sys"), "elsewhere");
+    }
     let (accounts, groups) = (random.text(&ACCOUNTS), random.text(&GROUPS));
     match random.below(10) {
         0 => layer,
@@ -290,12 +296,6 @@ pub fn namespace_options(uses_host_namespaces: bool) -> v1::NamespaceOption {
 
 /// Creates the sources of a case's mounts on a new tmpfs, which the caller unmounts.
 pub fn create_volumes(dir: &Path) {
-    use std::fs;
-    use std::os::unix::fs::{PermissionsExt as _, symlink};
-
-    use nix::mount::MsFlags;
-    use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
-
     let mount = |dir: &Path, flags| {
         fs::create_dir_all(dir).unwrap();
         linux::mount::mount("tmpfs", dir, "tmpfs", flags, "mode=755").unwrap();
@@ -310,8 +310,6 @@ pub fn create_volumes(dir: &Path) {
     }
     fs::write(dir.join("file"), "mounted\n").unwrap();
     fs::write(dir.join("passwd"), "root:x:0:0::/mounted:\nother:x:1000:9::/mounted/other:\n").unwrap();
-    for (name, device) in [("tun", makedev(10, 200)), ("unassigned", makedev(60, 77))] {
-        mknodat(CWD, dir.join(name), FileType::CharacterDevice, Mode::empty(), device).unwrap();
-        fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o666)).unwrap();
-    }
+    create_device(&dir.join("tun"), 10, 200);
+    create_device(&dir.join("unassigned"), 60, 77);
 }
