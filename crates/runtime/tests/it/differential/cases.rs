@@ -32,7 +32,8 @@ const ACCOUNTS: [&str; 12] = [
     "toor:x:0:7::/toor:/bin/sh",
     "root:x:0:0:root:/root:/bin/sh",
     "",
-    "# a comment",
+    // runc 1.1 takes a comment for an account, which without an ID is root's, and has no home.
+    "# a comment:x:77",
     "web:x:1000:1001:Web, Server:/home/web:/bin/sh",
     "web:x:1002:1002::/second:/bin/sh",
     "alias:x:1000:50::/alias:/bin/sh",

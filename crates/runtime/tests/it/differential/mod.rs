@@ -84,7 +84,11 @@ fn differences(case: &Case, outcomes: (Outcome, Outcome)) -> Option<String> {
         (_, Err(error)) => format!("  only containerd fails: {error}\n"),
     };
     let Case { seed, handler, image_config, container, .. } = case;
-    Some(format!("seed {seed}, handler {handler:?}\n{lines}  image: {image_config}\n  {container:?}\n"))
+    let mut container = container.clone();
+    let show = |pair: v1::KeyValue| format!("{}={}", pair.key, String::from_utf8_lossy(&pair.value));
+    let variables: Vec<String> = container.envs.drain(..).map(show).collect();
+    let input = format!("  image: {image_config}\n  variables: {variables:?}\n  {container:?}");
+    Some(format!("seed {seed}, handler {handler:?}\n{lines}{input}\n"))
 }
 
 /// Leaves out what differs between crun and runc and means nothing to a program.
