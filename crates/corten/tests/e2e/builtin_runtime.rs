@@ -1,6 +1,7 @@
 //! The built-in container runtime: changing to it from containerd, its monitor, its images, and
 //! `corten runtime`. All other tests with pods run on it too.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -46,6 +47,14 @@ fn processes_of(directory: &Path) -> Vec<String> {
         .collect()
 }
 
+/// Whether a CNI plugin's agent finds the container's network namespace.
+fn is_in_netns_dir(container: &str) -> bool {
+    let identity = |path: &Path| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    let pid = container_processes(container)[0];
+    let namespace = identity(Path::new(&format!("/proc/{pid}/ns/net"))).unwrap();
+    std::fs::read_dir("/var/run/netns").unwrap().flatten().any(|pin| identity(&pin.path()) == Some(namespace))
+}
+
 #[test]
 fn a_node_changes_its_runtime_and_outlives_corten() {
     isolated(|| {
@@ -67,6 +76,7 @@ fn a_node_changes_its_runtime_and_outlives_corten() {
             "ports: [{containerPort: 80, hostPort: 8080}]",
         );
         let old = running_in(&c, "web", "containerd");
+        assert!(is_in_netns_dir(&old));
         eventually("the host port", || fetch().is("start"));
 
         step("a killed containerd comes back, and no container is restarted");
@@ -89,6 +99,7 @@ fn a_node_changes_its_runtime_and_outlives_corten() {
         step("the built-in runtime takes over the images, and the pod with its emptyDir");
         c.up_with(&["--runtime", "builtin"]).ok();
         let web = running_in(&c, "web", "corten");
+        assert!(is_in_netns_dir(&web));
         eventually("the host port", || fetch().is("start\nstart"));
         assert!(container_processes(&old).is_empty());
         assert!(!nat().contains("CNI-DN-"), "{}", nat());

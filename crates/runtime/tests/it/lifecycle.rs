@@ -1,12 +1,16 @@
 //! Pods and containers from start to removal.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use cri::Code;
 use cri::v1::{self, ContainerEventType, NamespaceMode};
+use linux::mount::Propagation;
 
-use crate::fixture::{Fixture, IMAGE, POD_IP, bind, container, eventually, security, shell, texts};
+use crate::fixture::{
+    Fixture, IMAGE, POD_IP, bind, container, eventually, has_programs, security, shell, texts, with_crun,
+};
 
 #[tokio::test]
 async fn a_pod_runs_logs_and_stops() {
@@ -245,4 +249,30 @@ async fn a_wrapper_sees_create_and_the_containers_oom_score() {
         ["hi"]
     );
     node.finish().await;
+}
+
+#[test]
+fn a_pin_is_removed_after_ip_netns_has_used_its_directory() {
+    if !has_programs(&["ip"]) {
+        return;
+    }
+    for propagation in [Propagation::Private, Propagation::Shared] {
+        with_crun(async |mut node| {
+            linux::mount::set_propagation(Path::new("/run"), propagation, false).unwrap();
+            runtime::share_netns_dir().unwrap();
+            node.stop_runtime().await;
+            node.config.netns_dir = runtime::NETNS_DIR.into();
+            node.start_runtime().await;
+            let pod = node.pod(node.pod_config("web")).await;
+            let names = || {
+                Vec::from_iter(fs::read_dir(runtime::NETNS_DIR).unwrap().map(|it| it.unwrap().file_name()))
+            };
+            assert_eq!(names(), [format!("corten-{}", pod.id).as_str()]);
+
+            let mut ip = linux::program::command("ip");
+            assert!(ip.args(["netns", "add", "other"]).status().await.unwrap().success());
+            node.finish().await;
+            assert_eq!(names(), ["other"]);
+        });
+    }
 }
