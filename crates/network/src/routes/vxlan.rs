@@ -134,7 +134,7 @@ impl Vxlan {
     async fn apply_filter(&mut self, peers: &BTreeSet<IpAddr>) -> linux::Result<()> {
         let (script, generation) = (self.filter(peers), nftables::generation().ok());
         let is_in_place = match self.filter.take().filter(|(applied, _)| *applied == script) {
-            Some((_, seen)) => (seen.is_some() && seen == generation) || self.has_filter().await?,
+            Some((_, seen)) => (seen.is_some() && seen == generation) || self.is_filter_intact().await?,
             None => false,
         };
         if !is_in_place {
@@ -142,6 +142,12 @@ impl Vxlan {
         }
         self.filter = Some((script, generation));
         Ok(())
+    }
+
+    /// A flush of the table leaves its chains, without their rules.
+    async fn is_filter_intact(&self) -> linux::Result<bool> {
+        let found = nftables::list_table(Family::Inet, &self.table).await?.unwrap_or_default();
+        Ok(!found.has_flags && ["input", "forward"].iter().all(|chain| found.chains.get(*chain) == Some(&2)))
     }
 
     async fn has_filter(&self) -> linux::Result<bool> {

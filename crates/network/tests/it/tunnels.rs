@@ -113,6 +113,11 @@ fn vxlan_crosses_a_router_and_accepts_only_nodes() {
                 || sender.send_to(b"x", "10.244.1.1:9").and_then(|_| receiver.recv(&mut [0])).is_ok();
             until("the outsider has its tunnel", || sh(outsider, "ip route").contains("onlink"));
             assert!(!arrives() && !arrives());
+            for reload in ["flush table inet corten-0-vxlan", "flush ruleset"] {
+                sh(a, &format!("nft {reload}"));
+                until(reload, || sh(a, "nft list ruleset inet").contains("ct status dnat drop"));
+                assert!(!arrives());
+            }
             api.set("nodes", &node(3));
             until("its packets arrive once it is a node", arrives);
 
