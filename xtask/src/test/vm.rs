@@ -10,6 +10,7 @@ mod guest;
 mod isolation;
 mod kubeadm;
 mod nfs;
+mod pod_network;
 mod policy;
 mod proxy;
 mod pulls;
@@ -34,6 +35,7 @@ const STEPS: &[Step] = &[
     ("guestbook", "`corten install` starts a service, and the sample answers", service::guestbook),
     ("status", "`status` and `logs` work under the service", service::status_and_logs),
     ("limits", "memory and CPU limits are enforced with the systemd driver", service::limits),
+    ("network", "a pod cannot forge its address, and ports outlast a reload", pod_network::protections),
     ("sctp", "NetworkPolicy filters SCTP", policy::sctp),
     ("proxy", "every proxy mode passes the table of behaviours, with IPVS and SCTP", proxy::behaviours),
     ("restart", "a restart, a crash and a package upgrade restart no container", service::restart),

@@ -65,7 +65,7 @@ pub fn limits(Scenario { guest, .. }: &Scenario) -> Result<()> {
     ensure_limits(guest)
 }
 
-fn delete_hogs(guest: &Guest) -> Result<()> {
+pub fn delete_hogs(guest: &Guest) -> Result<()> {
     guest.kubectl(&["delete", "--ignore-not-found", "-f", "tests/vm/limits.yaml"]).map(drop)
 }
 

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::cluster::{self, Containers, DATA, Marker};
 use super::guest::FILES;
-use super::{Scenario, shutdown};
+use super::{Scenario, pod_network, shutdown};
 use crate::test::previous_release;
 
 pub fn from_previous_release(scenario @ Scenario { guest, previous, .. }: &Scenario) -> Result<()> {
@@ -23,6 +23,7 @@ pub fn from_previous_release(scenario @ Scenario { guest, previous, .. }: &Scena
     guest.sh("corten install; systemctl is-active corten")?;
     guest.expect("readlink /proc/$(pgrep -x corten)/exe", "/usr/bin/corten")?;
     containers.ensure_unchanged(guest, "the upgrade")?;
+    pod_network::ensure_own_source_only(guest)?;
     marker.ensure_in_cluster(guest)?;
     let unasked = guest.kubectl(&["get", "namespace", "unasked", "--ignore-not-found"])?;
     ensure!(unasked.is_empty(), "a manifest in the old data directory was applied");
