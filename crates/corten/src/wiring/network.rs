@@ -74,12 +74,12 @@ pub async fn open_firewall(directory: &Directory, settings: &Settings) {
 }
 
 /// Keeps pods from sending with other addresses than their own, and keeps their host ports. The built-in
-/// runtime does both for the pods that it starts. Call it before the kubelet runs.
+/// runtime does both for the pods that it starts; `other_runtime` is `None` then. Call it before the kubelet runs.
 pub async fn guard_pods(
     directory: &Directory,
     settings: &Settings,
     kubelet: &Kubelet,
-    is_builtin_runtime: bool,
+    other_runtime: Option<cri::Client>,
     parts: &Parts,
 ) {
     if !settings.has_own_pod_network() {
@@ -95,14 +95,15 @@ pub async fn guard_pods(
         )
     });
     status(directory).report(Part::SourceFilter, failure);
-    if is_builtin_runtime {
-        return;
-    }
+    let Some(runtime) = other_runtime else { return };
     kubelet.add_network_gate(Box::new(move |_, _| {
         let guard = guard.clone();
         Box::pin(async move { guard.filter_new_pods().await.map_err(|error| error.chain()) })
     }));
-    let host_ports = async move { cni::maintain_host_ports(&config).await };
+    let host_ports = async move {
+        let plugin_dirs = super::runtime::cni_plugin_directories(&runtime).await;
+        cni::HostPortGuard::new(config, plugin_dirs).run().await;
+    };
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(host_ports));
 }
 

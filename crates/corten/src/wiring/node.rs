@@ -143,7 +143,8 @@ pub async fn start(
     runtime::import_images(directory, settings, &runtime).await?;
     let mut config = super::kubelet::config(directory, settings, &endpoint)?;
     config.in_process_runtime = runtime.in_process();
-    let is_builtin_runtime = config.in_process_runtime.is_some();
+    let other_runtime =
+        config.in_process_runtime.is_none().then(|| cri::Client::lazy(&endpoint)).transpose()?;
     super::cgroups::configure(&mut config, settings).await?;
     if settings.server.is_some() {
         let [_, serving] = own_certificates(directory, settings, world);
@@ -160,7 +161,7 @@ pub async fn start(
         super::metrics::add_server(&handles.1, directory, settings, admin.scheduler.clone(), world)?;
     }
     let admin = clients.admin.as_ref().map(|admin| &admin.client);
-    super::network::guard_pods(directory, settings, &kubelet, is_builtin_runtime, parts).await;
+    super::network::guard_pods(directory, settings, &kubelet, other_runtime, parts).await;
     let policies =
         super::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, parts);
     let handles = (handles.0, handles.1, policies);

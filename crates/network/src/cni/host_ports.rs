@@ -1,99 +1,27 @@
-//! Restores and removes the rules of the `portmap` plugin in the iptables `nat` table.
+//! Reads and removes the rules of the `portmap` plugin in the iptables `nat` table.
 //!
 //! The plugin creates a chain `CNI-DN-…` for each pod with a host port, and three chains that all its users
 //! on the machine share. It never removes the shared ones, and removes a pod's only if the runtime deletes
 //! the sandbox's network.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use linux::nftables::Watch;
-use tokio::time::{sleep, timeout};
-
-use super::{Config, leases};
 use crate::ip_family::IpFamily;
 use crate::iptables;
 
 /// Has one rule for each pod, which jumps to the pod's chain.
-const DISPATCH: &str = "CNI-HOSTPORT-DNAT";
+pub(super) const DISPATCH: &str = "CNI-HOSTPORT-DNAT";
 const SET_MARK: &str = "CNI-HOSTPORT-SETMARK";
-const SHARED: [&str; 3] = [DISPATCH, SET_MARK, "CNI-HOSTPORT-MASQ"];
+const MASQUERADE: &str = "CNI-HOSTPORT-MASQ";
+const SHARED: [&str; 3] = [DISPATCH, SET_MARK, MASQUERADE];
 
-/// For `iptables-legacy`, of which the kernel sends no notifications.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Lets a reload finish, and a sandbox that is being removed release its address.
-const SETTLE: Duration = Duration::from_millis(500);
-
-/// Restores the host ports of running pods after a reload of the firewall. Runs until it is dropped.
-pub async fn maintain(config: &Config) {
-    let mut changes =
-        Watch::open(|change| change.affects_built_in_chain("nat") || change.affects("nat", DISPATCH));
-    let is_used = |family: &IpFamily| config.service_cidrs.iter().any(|cidr| family.has(cidr.addr()));
-    let mut tables = Vec::from_iter(IpFamily::ALL.into_iter().filter(is_used).map(NatTable::new));
-    loop {
-        for table in &mut tables {
-            if let Err(error) = table.restore(config).await {
-                tracing::warn!("host ports could not be restored: {}", error.chain());
-            }
-        }
-        if timeout(CHECK_INTERVAL, changes.changed()).await.is_ok() {
-            sleep(SETTLE).await;
-            changes.skip_queued();
-        }
-    }
-}
-
-struct NatTable {
-    family: IpFamily,
-    /// The last listing from which no host port was missing.
-    complete: String,
-    /// The sandboxes whose rules were restored. The plugin may have just deleted them, and will not again.
-    restored: BTreeSet<String>,
-}
-
-impl NatTable {
-    fn new(family: IpFamily) -> NatTable {
-        NatTable { family, complete: String::new(), restored: BTreeSet::new() }
-    }
-
-    async fn restore(&mut self, config: &Config) -> linux::Result<()> {
-        // The plugin cannot have written to a table that iptables cannot read.
-        let Ok(listing) = iptables::list(self.family, "nat").await else { return Ok(()) };
-        let running: BTreeSet<String> = leases::read(config).into_iter().map(|(_, id)| id).collect();
-        let network = config.network.as_str();
-        let missing = restoration(network, &self.complete, &listing, &running);
-        let stale = pod_removal(network, &listing, |id| self.restored.contains(id) && !running.contains(id));
-        if !missing.is_empty() || !stale.is_empty() {
-            iptables::apply(self.family, "nat", &(stale + &missing)).await?;
-        }
-        self.restored.retain(|id| running.contains(id));
-        if missing.is_empty() {
-            self.complete = listing;
-        } else {
-            tracing::warn!("another program removed the rules of host ports; restored them");
-            self.restored.extend(running);
-        }
-        Ok(())
-    }
-}
-
-/// The lines that add to the listing `now` what the host ports of the `running` sandboxes had `before`.
-fn restoration(network: &str, before: &str, now: &str, running: &BTreeSet<String>) -> String {
-    let pods = pod_rules(network, before).filter(|(id, ..)| running.contains(*id));
-    let pod_chains: BTreeSet<&str> = pods.map(|(.., chain)| chain).collect();
-    if pod_chains.is_empty() {
-        return String::new();
-    }
-    let is_needed = |chain: &str, target: &str| match chain {
-        DISPATCH => pod_chains.contains(target),
-        _ if chain.starts_with("CNI-DN-") => pod_chains.contains(chain),
-        _ => SHARED.contains(&chain) || SHARED.contains(&target),
-    };
-    let chains = SHARED.iter().chain(&pod_chains).map(|chain| format!("-N {chain}"));
-    let rules = rules(before).filter(|(chain, _, target)| is_needed(chain, target));
-    let present: BTreeSet<&str> = now.lines().collect();
-    let lines = chains.chain(rules.map(|(_, rule, _)| format!("-A {rule}")));
-    lines.filter(|line| !present.contains(line.as_str())).map(|line| line + "\n").collect()
+/// The sandboxes of a network whose host ports are reached, according to a listing of the table.
+pub(super) fn published<'a>(network: &str, listing: &'a str) -> BTreeSet<&'a str> {
+    let jumps = [("PREROUTING", DISPATCH), ("OUTPUT", DISPATCH), ("POSTROUTING", MASQUERADE)];
+    let jumps = jumps.into_iter().chain([(SET_MARK, "MARK"), (MASQUERADE, "MASQUERADE")]);
+    let found: BTreeSet<(&str, &str)> = rules(listing).map(|(chain, _, target)| (chain, target)).collect();
+    let has_shared_rules = found.is_superset(&jumps.collect());
+    pod_rules(network, listing).map(|(id, ..)| id).filter(|_| has_shared_rules).collect()
 }
 
 /// Removes the host ports of a network, and then the shared chains if no other network has a rule in them.
@@ -140,7 +68,7 @@ fn pod_rules<'a>(
 }
 
 /// The lines for `iptables-restore` that delete the pod chains of some sandboxes of one network.
-fn pod_removal(network: &str, listing: &str, is_meant: impl Fn(&str) -> bool) -> String {
+pub(super) fn pod_removal(network: &str, listing: &str, is_meant: impl Fn(&str) -> bool) -> String {
     let (mut lines, mut chains) = (String::new(), BTreeSet::new());
     for (_, rule, target) in pod_rules(network, listing).filter(|(id, ..)| is_meant(id)) {
         lines += &format!("-D {rule}\n");

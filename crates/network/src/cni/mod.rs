@@ -12,6 +12,7 @@
 //! too). Otherwise the reply from a Service's endpoint on the same bridge would go straight to the client
 //! pod, from an address that the client never connected to.
 
+mod host_port_guard;
 mod host_ports;
 mod ipv6;
 mod leases;
@@ -19,7 +20,7 @@ mod reconcile;
 mod source_guard;
 mod sweep;
 
-pub use host_ports::maintain as maintain_host_ports;
+pub use host_port_guard::HostPortGuard;
 pub use leases::{Leases, sandboxes_with};
 pub use reconcile::{BridgeState, reconcile_bridge};
 pub use source_guard::SourceGuard;

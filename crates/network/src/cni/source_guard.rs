@@ -45,7 +45,8 @@ impl SourceGuard {
                 Err(error) => failures.push((port.index, error)),
             }
         }
-        for (index, sources) in plan(&observed, &leases::read(&self.config)) {
+        let leases = if observed.is_empty() { Vec::new() } else { leases::read(&self.config) };
+        for (index, sources) in plan(&observed, &leases) {
             if includes_unknown || !sources.addresses.is_empty() {
                 match netlink.ensure_source_filter(index, &sources).await {
                     Ok(()) => _ = filtered.insert(index),

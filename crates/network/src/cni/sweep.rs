@@ -8,7 +8,7 @@ use std::path::Path;
 use super::{Config, leases};
 
 /// Where libcni caches plugin results, as `NETWORK-SANDBOX-INTERFACE`, for all runtimes on the machine.
-const RESULTS: &str = "/var/lib/cni/results";
+pub(super) const RESULTS: &str = "/var/lib/cni/results";
 
 /// Removes the empty files. Call it only while the cluster is not creating sandboxes.
 pub fn sweep(config: &Config) {

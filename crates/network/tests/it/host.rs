@@ -43,23 +43,40 @@ fn host_ports_outlast_a_reload_but_not_their_pod() {
     if !root_or_skip("host ports") {
         return;
     }
-    let world = World::new(1);
+    let (world, cache) = (World::new(2), tempfile::tempdir().unwrap());
+    for (number, port) in [(0, 8002), (1, 8003)] {
+        // As containerd leaves it.
+        let ports = json!([{"HostPort": port, "ContainerPort": 8080, "Protocol": "tcp", "HostIP": ""}]);
+        let result = world.pods[number].result.clone();
+        let cached =
+            json!({"kind": "cniCacheV1", "capabilityArgs": {"portMappings": ports}, "result": result});
+        std::fs::write(cache.path().join(format!("test-pod{number}-eth0")), cached.to_string()).unwrap();
+    }
+    // After a reboot, a sandbox has its lease and no interface.
+    ip(&world.pods[1].namespace, "link delete eth0");
+    let guard = cni::HostPortGuard {
+        results_dir: cache.path().to_owned(),
+        ..cni::HostPortGuard::new(world.network.clone(), vec!["/nonexistent".into(), PLUGINS.into()])
+    };
+    let is_published = async || {
+        let has_rules = nat().await.contains("-A CNI-HOSTPORT-DNAT");
+        has_rules && ask(&world.host, "10.244.3.1:8002").is_ok_and(|name| name == "pod0")
+    };
     let run = async || {
-        add_host_port(&world, "test", 8002);
-        let before = nat().await;
         let steps = async {
-            // Lets it list the rules first.
-            tokio::time::sleep(Duration::from_secs(3)).await;
-            for _ in 0..2 {
-                nftables::apply("flush ruleset").await.unwrap();
-                until("the rules are back", async || nat().await == before).await;
-                assert_eq!(ask(&world.host, "10.244.3.1:8002").unwrap(), "pod0");
+            until("rules that were removed before the start are back", is_published).await;
+            for reload in ["flush ruleset", "flush table ip nat", "flush chain ip nat OUTPUT"] {
+                nftables::apply(reload).await.unwrap();
+                until(reload, is_published).await;
             }
+            assert!(!nat().await.contains("8003"));
             std::fs::remove_file(world.network.state_dir.join("test/10.244.3.2")).unwrap();
+            // Any change of a built-in chain starts a check.
+            nftables::apply("add rule ip nat OUTPUT counter").await.unwrap();
             until("the rules are gone", async || !nat().await.contains("8002")).await;
         };
         tokio::select! {
-            () = cni::maintain_host_ports(&world.network) => unreachable!(),
+            () = guard.run() => unreachable!(),
             () = steps => {}
         }
     };

@@ -46,6 +46,8 @@ pub struct World {
 pub struct Pod {
     pub namespace: Namespace,
     pub address: IpAddr,
+    /// What the `bridge` plugin has returned.
+    pub result: Value,
 }
 
 impl World {
@@ -74,10 +76,12 @@ impl World {
             .map(|i| {
                 let namespace = Namespace::new().unwrap();
                 loopback(&namespace);
-                let address = attach(&host, &namespace, &format!("pod{i}"), &plugin);
+                let result = attach(&host, &namespace, &format!("pod{i}"), &plugin);
+                let cidr = result["ips"][0]["address"].as_str().unwrap();
+                let address = cidr.split('/').next().unwrap().parse().unwrap();
                 Answers::serve(&namespace, "0.0.0.0:8080", &format!("pod{i}"));
                 answer_udp(&namespace, &format!("pod{i}"));
-                Pod { namespace, address }
+                Pod { namespace, address, result }
             })
             .collect();
         World { host, pods, network, _dir: dir }
@@ -93,7 +97,7 @@ fn loopback(namespace: &Namespace) {
     namespace.run_async(up).unwrap();
 }
 
-fn attach(host: &Namespace, pod: &Namespace, name: &str, plugin: &Value) -> IpAddr {
+fn attach(host: &Namespace, pod: &Namespace, name: &str, plugin: &Value) -> Value {
     let handle = format!("/proc/{}/fd/{}", std::process::id(), pod.as_raw_fd());
     let run = || {
         let mut child = Command::new(format!("{PLUGINS}/bridge"))
@@ -112,9 +116,7 @@ fn attach(host: &Namespace, pod: &Namespace, name: &str, plugin: &Value) -> IpAd
     let output = host.run(run).unwrap();
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{said}");
-    let result: Value = serde_json::from_str(&said).unwrap();
-    let address = result["ips"][0]["address"].as_str().unwrap();
-    address.split('/').next().unwrap().parse().unwrap()
+    serde_json::from_str(&said).unwrap()
 }
 
 pub struct Answers;

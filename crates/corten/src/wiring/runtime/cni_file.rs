@@ -55,6 +55,12 @@ impl CniDirectories {
     }
 }
 
+/// Where a runtime may have its CNI plugins: the directories that it reports, and then the usual ones.
+pub fn plugin_directories(configuration: &tree::Value) -> Vec<PathBuf> {
+    let usual = preflight::CNI_DIRECTORIES.iter().map(PathBuf::from);
+    CniDirectories::of(configuration).bin_dirs.into_iter().chain(usual).collect()
+}
+
 /// Keeps the copy current until the shutdown. Conflicts are reported before this returns.
 pub fn maintain(directory: &Directory, configuration: &tree::Value, parts: &Parts) -> Result<()> {
     let CniDirectories { conf_dir, bin_dirs } = CniDirectories::of(configuration);

@@ -91,7 +91,7 @@ async fn configuration(client: &cri::Client) -> Result<(RuntimeKind, tree::Value
 }
 
 /// Waits until the runtime responds, and returns its [`configuration`].
-async fn connect(client: &cri::Client) -> Result<(RuntimeKind, tree::Value)> {
+pub(super) async fn connect(client: &cri::Client) -> Result<(RuntimeKind, tree::Value)> {
     loop {
         match configuration(client).await {
             Ok(configuration) => return Ok(configuration),

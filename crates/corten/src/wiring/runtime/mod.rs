@@ -15,7 +15,7 @@ mod remedies;
 mod switch;
 mod trial_sandbox;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cri::containerd::{Containerd, Images};
@@ -62,6 +62,13 @@ impl Runtime {
     pub fn in_process(&self) -> Option<cri::Client> {
         matches!(self.backend, Backend::Builtin(_)).then(|| self.client.clone())
     }
+}
+
+/// Where containerd or an external runtime may have its CNI plugins. Waits until it responds.
+pub async fn cni_plugin_directories(client: &cri::Client) -> Vec<PathBuf> {
+    // The start reports a runtime that does not serve the CRI.
+    let configuration = external_runtime::connect(client).await.map(|(_, configuration)| configuration);
+    cni_file::plugin_directories(&configuration.unwrap_or_default())
 }
 
 /// Rejects settings, and files that they name, which the runtime could not honour.
