@@ -180,7 +180,8 @@ fn a_neighbour_reaches_only_published_ports_unless_it_is_a_node() {
         let sync_period = Duration::from_secs(86_400);
         let proxy = start_proxy(&api, proxy::Config { sync_period, ..proxy::Config::new("here") }).await;
         let former_rule = "-A FORWARD -o crt0 -m comment --comment \"corten crt0\" -j ACCEPT\n";
-        iptables::apply(&format!("-P FORWARD DROP\n{former_rule}")).await.unwrap();
+        let from_pods = former_rule.replace("-o crt0", "-i crt0");
+        iptables::apply(&format!("-P FORWARD DROP\n{from_pods}{former_rule}")).await.unwrap();
         until("the neighbour is connected", async || ask(&neighbour, "10.244.3.2:8080").is_ok()).await;
         assert_eq!(reached(), [true; 3]);
 

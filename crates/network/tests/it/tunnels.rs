@@ -113,8 +113,8 @@ fn vxlan_crosses_a_router_and_accepts_only_nodes() {
                 || sender.send_to(b"x", "10.244.1.1:9").and_then(|_| receiver.recv(&mut [0])).is_ok();
             until("the outsider has its tunnel", || sh(outsider, "ip route").contains("onlink"));
             assert!(!arrives() && !arrives());
-            for reload in ["flush table inet corten-0-vxlan", "flush ruleset"] {
-                sh(a, &format!("nft {reload}"));
+            for reload in ["flush", "delete"] {
+                sh(a, &format!("nft {reload} table inet corten-0-vxlan"));
                 until(reload, || sh(a, "nft list ruleset inet").contains("ct status dnat drop"));
                 assert!(!arrives());
             }
