@@ -130,9 +130,41 @@ fn change(message: &[u8]) -> Option<Change<'_>> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
     use tokio::time::timeout;
 
     use super::*;
+
+    fn deleted_rule(table: &str, chain: &str) -> Vec<u8> {
+        let mut message = vec![0; 20];
+        for (kind, name) in [(NFTA_TABLE, table), (NFTA_RULE_CHAIN, chain)] {
+            message.extend([name.len() as u16 + 5, kind].map(u16::to_ne_bytes).concat());
+            message.extend(name.bytes());
+            message.resize((message.len() + 1).next_multiple_of(4), 0);
+        }
+        let (length, kind) = (message.len() as u32, (NFNL_SUBSYS_NFTABLES << 8) | NFT_MSG_DELRULE);
+        message[..4].copy_from_slice(&length.to_ne_bytes());
+        message[4..6].copy_from_slice(&kind.to_ne_bytes());
+        message
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn messages_are_read_whatever_follows_them(
+            names in prop::collection::vec(("[a-z-]{1,9}", "[A-Z/]{1,9}"), 0..5),
+            (offset, byte) in (0..32usize, any::<u8>()),
+        ) {
+            let mut damaged = deleted_rule("a", "b");
+            damaged[offset] = byte;
+            let whole = names.iter().flat_map(|(table, chain)| deleted_rule(table, chain));
+            let datagram = Vec::from_iter(whole.chain(damaged));
+            let expect = Vec::from_iter(names.iter().map(|(table, chain)| Change { table, chain: Some(chain) }));
+            prop_assert!(Vec::from_iter(changes(&datagram)).starts_with(&expect));
+        }
+    }
 
     #[test]
     fn only_relevant_changes_are_reported_and_each_once() {
@@ -140,10 +172,10 @@ mod tests {
             return;
         }
         let run = async || {
-            let mut watch = Watch::open(|change| change.affects("ours", "hook"));
+            let mut watch = Watch::open(|change| change.affects("ours", "guarded"));
             for (script, is_relevant) in [
-                ("table ip ours {\nchain hook { accept; }\nchain service { accept; }\n}", true),
-                ("table ip theirs {\nchain hook { accept; }\n}", false),
+                ("table ip ours {\nchain guarded { accept; }\nchain service { accept; }\n}", true),
+                ("table ip theirs {\nchain guarded { accept; }\n}", false),
                 ("flush chain ip ours service", false),
                 ("flush table ip ours", true),
                 ("add table ip ours { flags dormant; }", true),
