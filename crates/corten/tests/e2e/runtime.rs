@@ -116,8 +116,8 @@ fn registries_drop_ins_and_archives() {
         let flags = ["--private-registry", &registries, &mirror];
         let containerd = c.dir.join("containerd");
 
-        step("bad files are refused, with their lines");
-        c.up_with(&flags).fails().has(&["registries.yaml", "endpoints", "line 3"]);
+        step("bad files are refused, with the place of the mistake");
+        c.up_with(&flags).fails().has(&["registries.yaml", "mirrors: docker.io: unknown field `endpoints`"]);
         write(registries.clone().into(), format!("\u{feff}{mirrors}{configs}").replace('\n', "\r\n"));
         let section = "[plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.second]";
         let drop_in = containerd.join("config.d/second.toml");
