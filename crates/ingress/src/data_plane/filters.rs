@@ -96,8 +96,8 @@ pub async fn apply(
             }
             Filter::HttpOnly if connection.port.is_tls => return Some(respond(StatusCode::NOT_FOUND)),
             Filter::HttpOnly => {}
-            Filter::RedirectToHttps { always } => {
-                if (*always || host.has_tls) && !connection.port.is_tls {
+            Filter::RedirectToHttps(when) => {
+                if !connection.port.is_tls && when.applies(host, request.headers()) {
                     let (is_tls, port) = (Some(true), Some(connection.state.config.https_port));
                     let to = Redirect {
                         status: StatusCode::PERMANENT_REDIRECT,

@@ -65,10 +65,7 @@ pub enum Filter {
     Unavailable,
     /// Responds with 404 on a port with TLS.
     HttpOnly,
-    /// Redirects plain HTTP. Unless `always`, only if [`VirtualHost::has_tls`].
-    RedirectToHttps {
-        always: bool,
-    },
+    RedirectToHttps(HttpsRedirect),
     RedirectToHost(String),
     AllowSources(Vec<IpNet>),
     DenySources(Vec<IpNet>),
@@ -104,6 +101,28 @@ pub enum PathChange {
         old: String,
         new: String,
     },
+}
+
+/// Which requests in plain HTTP are redirected. Each variant includes those of the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HttpsRedirect {
+    /// All, if [`VirtualHost::has_tls`].
+    IfHostHasTls,
+    /// Not those whose `X-Forwarded-Proto` is `https`: behind a proxy that ends TLS, the redirect would loop. A
+    /// client that sets the header gives up only its own protection.
+    UnlessForwarded,
+    Always,
+}
+
+impl HttpsRedirect {
+    pub fn applies(self, host: &VirtualHost, headers: &http::HeaderMap) -> bool {
+        match self {
+            _ if host.has_tls => true,
+            HttpsRedirect::IfHostHasTls => false,
+            HttpsRedirect::UnlessForwarded => headers.get("x-forwarded-proto").is_none_or(|it| it != "https"),
+            HttpsRedirect::Always => true,
+        }
+    }
 }
 
 /// What is `None` is taken from the request, except that a scheme brings its own default port.

@@ -29,6 +29,8 @@ pub struct Options {
     pub ssl_redirect: bool,
     /// Plain HTTP is redirected in any case.
     pub https_only: bool,
+    /// The same, unless a proxy in front has ended TLS.
+    pub https_unless_forwarded: bool,
     pub http_only: bool,
     /// It is to be served on the HTTPS port, even without a `tls` entry.
     pub names_https: bool,
@@ -66,9 +68,9 @@ fn is_protection(name: &str, value: &str) -> bool {
     const WORDS: &str = "allowed allowlist auth authenticated authentication authorization blacklist blocklist \
         denylist jwt middlewares modsecurity oauth oidc owasp plugin plugins policies snippet snippets waf wafv2 \
         whitelist";
-    const PARTS: &str = "allow-list app-protect client-ca deny-list inbound-cidrs limit-connections limit-req \
-        limit-rpm limit-rps rate-limit router.tls.options secure-verify security-groups server-ca skipper-filter \
-        source-range ssl-services";
+    const PARTS: &str = "allow-list app-protect client-ca deny-list http-allow-methods http-block-methods \
+        inbound-cidrs limit-connections limit-req limit-rpm limit-rps rate-limit router.tls.options secure-verify \
+        security-groups server-ca skipper-filter source-range ssl-services";
     let value = value.to_ascii_lowercase();
     match name {
         // These only exempt clients from other annotations.
@@ -163,7 +165,8 @@ impl<'a> Reader<'a> {
         self.options.use_regex = self.flag("use-regex").unwrap_or(false);
         let (redirect, forced) = (self.flag("ssl-redirect"), self.flag("force-ssl-redirect"));
         self.options.ssl_redirect = redirect.unwrap_or(true);
-        self.options.https_only = redirect == Some(true) || forced == Some(true);
+        self.options.https_only = forced == Some(true);
+        self.options.https_unless_forwarded = redirect == Some(true);
         self.options.www_redirect = self.flag("from-to-www-redirect").unwrap_or(false);
         self.options.passthrough = self.flag("ssl-passthrough").unwrap_or(false);
         self.options.rewrite =

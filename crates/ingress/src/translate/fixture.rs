@@ -140,7 +140,9 @@ impl Cluster {
                 let refusal = route.filters.iter().find_map(|filter| match filter {
                     Filter::Unavailable => Some("503"),
                     Filter::HttpOnly if is_tls => Some("404"),
-                    Filter::RedirectToHttps { always } if !is_tls && (*always || host.has_tls) => Some("308"),
+                    Filter::RedirectToHttps(when) if !is_tls && when.applies(&host, &Default::default()) => {
+                        Some("308")
+                    }
                     _ => None,
                 });
                 if let Some(status) = refusal {

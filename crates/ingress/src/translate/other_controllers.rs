@@ -80,13 +80,14 @@ fn honour(key: &str, name: &str, value: &str, options: &mut Options) -> bool {
         | "force-ssl-redirect"
         | "ssl-temporary-redirect"
         | "skipper-ingress-redirect"
-        | "redirect-to-https"
         | "http-to-https"
         | "force-https"
         | "router.tls" => {
             options.https_only |= is_on;
             options.ssl_redirect &= is_on || name != "ssl-redirect";
         }
+        // F5 defines it by `X-Forwarded-Proto`.
+        "redirect-to-https" => options.https_unless_forwarded |= is_on,
         "ingress.allow-http" => options.https_only |= boolean(&value) != Some(true),
         "router.entrypoints" | "frontend-entry-points" => entry_points(key, &value, options),
         "redirect-entry-point" => options.https_only |= !HTTP_ENTRY_POINTS.contains(&value.as_str()),

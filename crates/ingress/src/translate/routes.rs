@@ -13,7 +13,8 @@ use super::annotations::{BasicAuth, Options};
 use super::secrets::{certificate, password_file};
 use super::{Ingress, Warning};
 use crate::model::{
-    ACME_CHALLENGES, ANY_HOST, Backend, Filter, PathMatch, Port, Route, ServicePort, Source, wildcard_of,
+    ACME_CHALLENGES, ANY_HOST, Backend, Filter, HttpsRedirect, PathMatch, Port, Route, ServicePort, Source,
+    wildcard_of,
 };
 
 #[derive(Default)]
@@ -64,7 +65,11 @@ pub fn translate(ingress: &Ingress, secrets: &Store<Secret>) -> Translation {
     translator.add_certificates(ingress.spec.tls.as_deref().unwrap_or_default());
     let Translator { options, mut result, .. } = translator;
     let has_tls = ingress.spec.tls.as_ref().is_some_and(|entries| !entries.is_empty());
-    result.needs_tls = has_tls || options.passthrough || options.https_only || options.names_https;
+    result.needs_tls = has_tls
+        || options.passthrough
+        || options.https_only
+        || options.https_unless_forwarded
+        || options.names_https;
     result.warnings.extend(options.warnings);
     result
 }
@@ -155,7 +160,7 @@ impl Translator<'_> {
             let mut filters = self.filters(may_redirect);
             // An ACME client's own rule is served before there is a certificate.
             if text.starts_with(ACME_CHALLENGES.trim_end_matches('/')) {
-                filters.retain(|filter| !matches!(filter, Filter::RedirectToHttps { .. }));
+                filters.retain(|filter| !matches!(filter, Filter::RedirectToHttps(_)));
             }
             match self.condition(text, &path.path_type) {
                 Ok((condition, rewrite)) => {
@@ -208,7 +213,8 @@ impl Translator<'_> {
         let mut filters = self.options.source_filters.clone();
         filters.extend(self.options.unavailable.then_some(Filter::Unavailable));
         let tunnel = self.route(PathMatch::Fallback, filters, root.map(|path| &path.backend).or(default));
-        let redirect = self.route(PathMatch::Fallback, vec![Filter::RedirectToHttps { always: true }], None);
+        let redirect =
+            self.route(PathMatch::Fallback, vec![Filter::RedirectToHttps(HttpsRedirect::Always)], None);
         HostClaim { routes: vec![redirect], passthrough: Some(tunnel), ..HostClaim::default() }
     }
 
@@ -220,9 +226,15 @@ impl Translator<'_> {
             filters.push(Filter::Unavailable);
             return filters;
         }
-        let always = options.https_only;
-        let redirect = always || (options.ssl_redirect && may_redirect && !options.http_only);
-        filters.extend(redirect.then_some(Filter::RedirectToHttps { always }));
+        let redirect = if options.https_only {
+            Some(HttpsRedirect::Always)
+        } else if options.https_unless_forwarded {
+            Some(HttpsRedirect::UnlessForwarded)
+        } else {
+            (options.ssl_redirect && may_redirect && !options.http_only)
+                .then_some(HttpsRedirect::IfHostHasTls)
+        };
+        filters.extend(redirect.map(Filter::RedirectToHttps));
         filters.extend(options.source_filters.iter().cloned());
         filters.extend(options.cors.clone().map(Filter::Cors));
         filters.extend(self.auth.clone());

@@ -183,6 +183,8 @@ fn the_protections_of_other_controllers_are_given_or_requests_are_refused() {
         "nginx.org/ssl-services=web",
         "nginx.com/jwt-key=key",
         "konghq.com/plugins=key-auth",
+        "k8s.apisix.apache.org/http-block-methods=DELETE",
+        "k8s.apisix.apache.org/http-allow-methods=GET",
     ];
     let http_only = ["traefik.@/router.entrypoints=web"];
     for (annotations, http, https) in [

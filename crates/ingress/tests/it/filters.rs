@@ -10,8 +10,13 @@ async fn annotations() {
     let cors = [("enable-cors", "true"), ("cors-allow-origin", "https://*.a.test")];
     let rewrite = [("rewrite-target", "/new/$2")];
     let preflight = "origin: https://b.a.test\r\naccess-control-request-method: PUT\r\n";
+    let forwarded = "x-forwarded-proto: https\r\n";
     type Row<'a> = (&'a [(&'a str, &'a str)], &'a str, &'a str, &'a [&'a str]);
-    let table: [Row<'_>; 10] = [
+    let table: [Row<'_>; 14] = [
+        (&[("ssl-redirect", "true")], "GET /api/", "", &["308"]),
+        (&[("ssl-redirect", "true")], "GET /api/", forwarded, &["200 OK"]),
+        (&[("redirect-to-https", "true")], "GET /api/", forwarded, &["200 OK"]),
+        (&[("force-ssl-redirect", "true")], "GET /api/", forwarded, &["308"]),
         (&rewrite, "GET /api/a%20b?q=1", "", &["GET /new/a%20b?q=1 "]),
         (&rewrite, "GET /api/a%3Fb%0D%0Ac", "", &["GET /new/a%3Fb%0D%0Ac "]),
         (&[("force-ssl-redirect", "true")], "GET /api/", "", &["308", "location: https://x.test/api/"]),
