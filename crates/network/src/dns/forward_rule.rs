@@ -10,18 +10,22 @@ use super::corefile::{Directive, MOUNT};
 use super::over_tls::TlsSettings;
 
 /// Options that change neither which servers may see a query, nor how it is protected.
-const TUNING: [&str; 11] = [
+const TUNING: [&str; 15] = [
     "expire",
     "failfast_all_unhealthy_upstreams",
     "failover",
     "force_tcp",
     "health_check",
+    "max_age",
     "max_concurrent",
+    "max_connect_attempts",
     "max_fails",
     "max_idle_conns",
     "next",
+    "next_on_nodata",
     "policy",
     "prefer_udp",
+    "read_timeout",
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -45,6 +45,10 @@ fn server_blocks() {
             "a. Servers([192.0.2.1:54]); b. Servers([192.0.2.1:54]); k.server, line 3: the plugin cache is not supported",
         ),
         ("a {\nforward . /etc/resolv.conf\n}", "a. Node"),
+        (
+            "a {\nforward . 192.0.2.1 {\nmax_age 30s\n}\n}",
+            "a. Servers([192.0.2.1:53]); k.server, line 3: the option max_age 30s has no effect",
+        ),
         ("a {\nforward . tls://192.0.2.1\n}", "a. Servers([192.0.2.1:853 as 192.0.2.1])"),
         (
             "a {\nforward . 10.96.0.10\n}",
