@@ -50,9 +50,13 @@ pub fn prepare(draft: &Draft, read_only_rootfs: bool) -> Result<Vec<Mount>> {
     let pod_uid = draft.sandbox.record.config.metadata.as_ref().map_or("", |metadata| &metadata.uid);
     for (index, mount) in all.iter_mut().enumerate() {
         let mut flags = statvfs(&mount.source).at("reading the mount flags of", &mount.source)?.flags();
-        // With containerd, a ConfigMap's script also runs if the kubelet's directory is on a `noexec` disk.
-        let is_the_pods = |mount: &v1::Mount| Path::new(&mount.host_path).iter().any(|name| name == pod_uid);
-        if wanted.get(index).is_some_and(|mount| mount.readonly && is_the_pods(mount)) {
+        // With containerd and runc 1.2 or later, a program in a ConfigMap or an emptyDir also runs if the
+        // kubelet's directory is on a `noexec` disk.
+        let is_the_pods = |mount: &v1::Mount| {
+            let is_below = |name: &str| Path::new(&mount.host_path).iter().any(|part| part == name);
+            is_below(pod_uid) && (mount.readonly || is_below("kubernetes.io~empty-dir"))
+        };
+        if wanted.get(index).is_some_and(is_the_pods) {
             flags.remove(FsFlags::ST_NOEXEC);
         }
         mount.keep_flags(flags);

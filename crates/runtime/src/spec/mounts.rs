@@ -92,10 +92,17 @@ pub fn clean(path: &Path) -> PathBuf {
     cleaned
 }
 
-/// The mount that has `path`, which has no links.
+/// The mount that has `path`, which has no links. It descends as the kernel does, so that it passes over the
+/// mounts that a later one hides.
 pub fn holder<'a>(path: &Path, table: &'a [linux::mount::Mount]) -> Option<&'a linux::mount::Mount> {
-    let holders = table.iter().filter(|holder| path.starts_with(&holder.target));
-    holders.max_by_key(|holder| holder.target.components().count())
+    let above = Vec::from_iter(table.iter().filter(|mount| path.starts_with(&mount.target)));
+    let depth = |mount: &&linux::mount::Mount| mount.target.components().count();
+    let is_child = |mount: &linux::mount::Mount, of: u32| mount.parent == of && mount.id != of;
+    let root = above.iter().copied().filter(|mount| !above.iter().any(|other| is_child(mount, other.id)));
+    let next = |holder: &&linux::mount::Mount| {
+        above.iter().copied().filter(|mount| is_child(mount, holder.id)).min_by_key(depth)
+    };
+    std::iter::successors(root.min_by_key(depth), next).last()
 }
 
 /// Fails unless mounts can propagate as `mount` asks. `source` has no links.

@@ -207,8 +207,10 @@ pub fn with_enosys_for_new_calls(mut profile: Value) -> Value {
     let lists =
         [ALWAYS, ARCHITECTURES.1, NEVER, RECENT].into_iter().chain(BY_CAPABILITY.map(|(_, names)| names));
     let known = lists.flat_map(|names| names.split(' '));
+    // On 32-bit x86, a rule for one of these two would override those for the calls that it multiplexes.
+    let may_deny = |name: &&str| !["socketcall", "ipc"].contains(name);
     let denied: BTreeSet<&str> =
-        known.filter(|name| !named.contains(name) && !newer.contains(name)).collect();
+        known.filter(|name| !named.contains(name) && !newer.contains(name)).filter(may_deny).collect();
     let mut denials = vec![json!({"names": denied, "action": "SCMP_ACT_ERRNO", "errnoRet": errno})];
     for (name, mask, value) in usual_denials(&rules) {
         let condition = json!({"index": 0, "op": "SCMP_CMP_MASKED_EQ", "value": mask, "valueTwo": value});

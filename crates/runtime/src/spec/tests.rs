@@ -90,6 +90,10 @@ fn mounts_replace_defaults_and_come_after_their_parents() {
     assert!(mounts::check_propagation(&slave, Path::new("/privateer"), &table).is_ok());
     assert!(mounts::check_propagation(&slave, Path::new("/private/x"), &table).is_err());
 
+    let stacked = "3 2 0:3 / /run/netns rw - tmpfs a rw\n2 1 0:2 / /run rw - tmpfs b rw\n\
+                   1 1 0:1 / / rw - ext4 c rw\n4 2 0:4 / /run rw - tmpfs d rw\n";
+    assert_eq!(mounts::holder(Path::new("/run/netns/x"), &linux::mount::parse(stacked)).unwrap().id, 4);
+
     let recursive = v1::Mount { readonly: true, recursive_read_only: true, ..Default::default() };
     assert_eq!(Mount::from_cri(&recursive, "/".into(), true).unwrap().options, strings("rbind rprivate rro"));
     assert!(
@@ -169,6 +173,7 @@ fn only_calls_that_are_newer_than_a_seccomp_profile_get_enosys() {
     let is_denied = |name: &str| denial["names"].as_array().unwrap().contains(&name.into());
     assert_eq!(["write", "keyctl", "pkey_free"].map(is_denied), [true; 3]);
     assert_eq!(["read", "statx", "rseq", "clone3", "faccessat2"].map(is_denied), [false; 5]);
+    assert_eq!(["socketcall", "ipc"].map(is_denied), [false; 2]);
     for kept in [changed.clone(), json!({"defaultAction": "SCMP_ACT_LOG"})] {
         assert_eq!(seccomp::with_enosys_for_new_calls(kept.clone()), kept);
     }

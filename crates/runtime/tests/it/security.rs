@@ -146,7 +146,8 @@ fn a_volume_keeps_the_flags_of_its_disk_but_a_config_maps_script_runs() {
         linux::mount::mount("tmpfs", &disk, "tmpfs", MsFlags::MS_NOEXEC, "").unwrap();
         for (name, source, readonly, expected) in [
             ("host-path", "shared", true, "denied"),
-            ("empty-dir", "pods/web/scratch", false, "denied"),
+            ("claim", "pods/web/volumes/kubernetes.io~csi/data", false, "denied"),
+            ("empty-dir", "pods/web/volumes/kubernetes.io~empty-dir/scratch", false, "ran"),
             ("config-map", "pods/web/scripts", true, "ran"),
         ] {
             let source = disk.join(source);
