@@ -37,7 +37,7 @@ fn access(table: &Table, cidr: IpNet) -> Access {
         Vec::from_iter(actions.iter().filter(|it| it.starts_with("goto ") || it.starts_with("jump ")));
     if zones.is_empty() {
         Access::NoZone
-    } else if !zones.iter().any(|target| target.ends_with("trusted")) {
+    } else if !zones.iter().any(|target| target.split('_').any(|part| part == "trusted")) {
         Access::OtherZone
     } else if actions.iter().any(|action| action.starts_with("reject")) {
         Access::Limited
@@ -168,6 +168,10 @@ mod tests {
             (&["reject with icmp port-unreachable"][..], Access::NoZone),
             (&["goto filter_IN_trusted", "goto filter_FWD_trusted"][..], Access::WholeHost),
             (&["jump filter_IN_trusted", "reject with icmp port-unreachable"][..], Access::Limited),
+            // The chains of firewalld 2.5.
+            (&["jump filter_IN_trusted_to_HOST"][..], Access::WholeHost),
+            (&["jump filter_FWD_trusted_dispatch_stage2", "reject"][..], Access::Limited),
+            (&["jump filter_IN_untrusted_to_HOST"][..], Access::OtherZone),
             (&["goto filter_IN_internal"][..], Access::OtherZone),
         ] {
             let rules = actions.iter().map(|action| format!("ip saddr 10.244.0.0/16 {action}")).collect();
