@@ -3,6 +3,9 @@
 //! **Invariant.** Nothing is deleted that holds data which its manifest cannot bring back, or whose deletion
 //! takes such data along.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::ApiResource;
 use tree::Value;
 
 use super::record::ObjectId;
@@ -32,14 +35,48 @@ const CONFIGURATION_GROUPS: [&str; 16] = [
 /// The core kinds that hold data, or take it along. A Node takes its pods.
 const DATA_KINDS: [&str; 5] = ["Namespace", "Node", "PersistentVolume", "PersistentVolumeClaim", "Secret"];
 
-/// The core resources that the garbage collector must not delete along with their owner.
-pub const DATA_RESOURCES: [&str; 5] =
-    ["configmaps", "namespaces", "persistentvolumeclaims", "persistentvolumes", "secrets"];
-
 /// Whether objects of this kind are never deleted.
 pub fn may_hold_data(id: &ObjectId) -> bool {
     !CONFIGURATION_GROUPS.contains(&id.group.as_str())
         || (id.group.is_empty() && DATA_KINDS.contains(&id.kind.as_str()))
+}
+
+/// An object that the garbage collector deletes along with its owners.
+pub struct Dependent {
+    pub uid: String,
+    pub owners: Vec<String>,
+    pub holds_data: bool,
+}
+
+/// Whether the garbage collector must not delete such objects along with their owner. Other custom resources may go:
+/// operators give them to ordinary objects, such as a Certificate to an Ingress.
+pub fn holds_data(resource: &ApiResource) -> bool {
+    match (&*resource.gvr.group, resource.kind.as_str()) {
+        ("", kind) => kind == "ConfigMap" || DATA_KINDS.contains(&kind),
+        kind => kind == super::plan::CRD || kind.0 == "snapshot.storage.k8s.io",
+    }
+}
+
+/// Whether such objects can lie between an owner and its data. What a pod owns is ephemeral by definition.
+pub fn may_lead_to_data(resource: &ApiResource) -> bool {
+    let is_transient = matches!(
+        (&*resource.gvr.group, resource.kind.as_str()),
+        ("", "Pod" | "Event") | ("events.k8s.io", _)
+    );
+    resource.preferred && resource.can("list") && resource.can("delete") && !is_transient
+}
+
+/// The UIDs of the objects that own data, directly or through other objects.
+pub fn data_owners(dependents: &[Dependent]) -> BTreeSet<String> {
+    let owners_by_uid: BTreeMap<_, _> = dependents.iter().map(|it| (&it.uid, &it.owners)).collect();
+    let mut pending = Vec::from_iter(dependents.iter().filter(|it| it.holds_data).flat_map(|it| &it.owners));
+    let mut found = BTreeSet::new();
+    while let Some(uid) = pending.pop() {
+        if found.insert(uid.clone()) {
+            pending.extend(owners_by_uid.get(uid).copied().into_iter().flatten());
+        }
+    }
+    found
 }
 
 /// Why this object stays, although others of its kind are deleted.
@@ -90,6 +127,22 @@ mod tests {
         ] {
             assert_eq!(may_hold_data(&id(group, kind)), stays, "{kind}");
         }
+    }
+
+    #[test]
+    fn the_owners_of_data_are_found_through_other_objects_and_cycles() {
+        let dependents = [
+            ("claim", "database", true),
+            ("database", "operator", false),
+            ("operator", "database", false),
+            ("replica-set", "web", false),
+        ]
+        .map(|(uid, owner, holds_data)| Dependent {
+            uid: uid.into(),
+            owners: vec![owner.into()],
+            holds_data,
+        });
+        assert_eq!(Vec::from_iter(data_owners(&dependents)), ["database", "operator"]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use http::{Request, StatusCode, header};
 use http_body_util::BodyExt as _;
 use tree::Value;
 
-use super::deletion;
+use super::deletion::{self, Dependent};
 use super::record::{ObjectId, Origin};
 
 pub const FIELD_MANAGER: &str = "corten-manifests";
@@ -107,23 +107,42 @@ fn path(gvr: &Gvr, id: &ObjectId) -> Result<String, Failure> {
 pub struct DataOwners(BTreeMap<String, BTreeSet<String>>);
 
 impl DataOwners {
-    async fn contains(&mut self, client: &Client, namespace: &str, uid: &str) -> client::Result<bool> {
+    async fn contains(
+        &mut self,
+        client: &Client,
+        served: &DiscoveryResult,
+        namespace: &str,
+        uid: &str,
+    ) -> client::Result<bool> {
         if !self.0.contains_key(namespace) {
-            let mut owners = BTreeSet::new();
-            // A cluster-scoped object cannot have a namespaced owner.
-            let can_be_owned = |resource: &&str| {
-                namespace.is_empty() || !["namespaces", "persistentvolumes"].contains(resource)
-            };
-            for resource in deletion::DATA_RESOURCES.into_iter().filter(can_be_owned) {
-                let all = client.dynamic(&Gvr::new("", "v1", resource));
-                let all = all.list_metadata(namespace, &ListParams::default()).await?.items;
-                let references = all.into_iter().filter_map(|object| object.metadata.owner_references);
-                owners.extend(references.flatten().map(|owner| owner.uid));
-            }
-            self.0.insert(namespace.to_owned(), owners);
+            let dependents = list_dependents(client, served, namespace).await?;
+            self.0.insert(namespace.to_owned(), deletion::data_owners(&dependents));
         }
         Ok(self.0.get(namespace).is_some_and(|owners| owners.contains(uid)))
     }
+}
+
+async fn list_dependents(
+    client: &Client,
+    served: &DiscoveryResult,
+    namespace: &str,
+) -> client::Result<Vec<Dependent>> {
+    // A cluster-scoped object cannot have a namespaced owner.
+    let can_be_owned = |resource: &&ApiResource| namespace.is_empty() || resource.namespaced;
+    let mut dependents = Vec::new();
+    for resource in served.resources.iter().filter(can_be_owned).filter(|it| deletion::may_lead_to_data(it)) {
+        let objects =
+            match client.dynamic(&resource.gvr).list_metadata(namespace, &ListParams::default()).await {
+                // Its CRD has just been deleted.
+                Err(error) if error.is_not_found() => continue,
+                list => list?.items,
+            };
+        dependents.extend(objects.into_iter().filter_map(|object| {
+            let owners = object.metadata.owner_references?.into_iter().map(|owner| owner.uid).collect();
+            Some(Dependent { uid: object.metadata.uid?, owners, holds_data: deletion::holds_data(resource) })
+        }));
+    }
+    Ok(dependents)
 }
 
 /// Deletes an object if it is still the one that was applied, and no data goes with it. Returns the reason if
@@ -155,7 +174,7 @@ pub async fn delete(
         if let Some(reason) = deletion::reason_to_keep(id, &object) {
             return Ok(Some(reason));
         }
-        if owners.contains(client, &id.namespace, &origin.uid).await? {
+        if owners.contains(client, served, &id.namespace, &origin.uid).await? {
             return Ok(Some("it owns objects that hold data"));
         }
         // If it has changed since the check, the conflict makes the next pass check again.

@@ -154,11 +154,13 @@ fn manifests_are_applied_and_what_is_ignored_gets_a_warning() {
     write("data.yaml", &config_maps(&["filled", "older", "owner", "plain"]));
     until_config_maps(&c, "c d e filled older owner plain");
     c.kubectl(&["patch", "configmap/filled", "-p", r#"{"data": {"only": "copy"}}"#]).ok();
-    let uid = c.field("default", "configmap/owner", "{.metadata.uid}").ok().out;
-    c.apply(&format!(
-        "{{apiVersion: v1, kind: Secret, metadata: {{name: owned, \
-         ownerReferences: [{{apiVersion: v1, kind: ConfigMap, name: owner, uid: '{uid}'}}]}}}}"
-    ));
+    for (kind, owner_kind) in [("ServiceAccount", "ConfigMap"), ("Secret", "ServiceAccount")] {
+        let uid = c.field("default", &format!("{owner_kind}/owner"), "{.metadata.uid}").ok().out;
+        c.apply(&format!(
+            "---\n{{apiVersion: v1, kind: {kind}, metadata: {{name: owner, \
+             ownerReferences: [{{apiVersion: v1, kind: {owner_kind}, name: owner, uid: '{uid}'}}]}}}}"
+        ));
+    }
     remove("data.yaml");
     until_config_maps(&c, "c d e filled older owner");
     c.kubectl(&["delete", "configmap", "filled", "older", "owner"]).ok();

@@ -295,9 +295,7 @@ fn servers_renew_their_certificates_and_share_the_leases() {
     a.found(&["--certificate-validity-period=30s"]);
     b.join(&a.token(&["--control-plane"])).ok();
 
-    step(
-        "only the leader applies its manifests, and the next leader deletes only what leaves its own folder",
-    );
+    step("only the leader applies its manifests, and the next deletes only what leaves its own folder");
     let file = |host: &Host, name: &str| host.dir.join(format!("manifests/{name}.yaml"));
     let holder = ["get", "-n", "kube-system", "lease/corten", "-o", "jsonpath={.spec.holderIdentity}"];
     let holder = eventually("a server leads", || a.kubectl(&holder, "").done()).out;
