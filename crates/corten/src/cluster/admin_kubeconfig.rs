@@ -51,7 +51,11 @@ pub fn own_context(directory: &Directory) -> Option<String> {
     document["contexts"].as_array()?.iter().any(|context| context["name"] == *name).then_some(name)
 }
 
-/// The administrator's access to this cluster.
+/// The administrator's access to this machine's server, whichever address the user has put into the file.
 pub fn access(directory: &Directory) -> Result<Access> {
-    Ok(Access::from_kubeconfig(&directory.admin_conf(), own_context(directory).as_deref())?)
+    let mut access = Access::from_kubeconfig(&directory.admin_conf(), own_context(directory).as_deref())?;
+    if let Ok(Some(settings)) = directory.settings() {
+        access.server = server(&settings);
+    }
+    Ok(access)
 }

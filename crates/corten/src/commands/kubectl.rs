@@ -36,10 +36,14 @@ pub(super) fn local_kubeconfig() -> Option<PathBuf> {
     let which = DataDirFlag { data_dir: std::env::var_os("CORTEN_DATA_DIR").map(PathBuf::from) };
     let directory = which.or_service().ok()?.directory().ok()?;
     let Ok(Some(settings)) = directory.settings() else { return Some(directory.admin_conf()) };
-    let local = settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf());
     let (copy, name) = (kubectl::in_kube_directory("config"), admin_kubeconfig::name(&directory, &settings));
     if std::env::var_os("KUBECONFIG").is_none_or(|list| list.is_empty()) {
-        match kubeconfigs::refresh_copy(&copy, &local, &name, admin_kubeconfig::server(&settings)) {
+        match kubeconfigs::refresh_copy(
+            &copy,
+            &directory.admin_conf(),
+            &name,
+            admin_kubeconfig::server(&settings),
+        ) {
             Ok(false) => {}
             Ok(true) => eprintln!("Updated the credentials of {name} in {}", copy.display()),
             Err(error) => {
@@ -47,7 +51,7 @@ pub(super) fn local_kubeconfig() -> Option<PathBuf> {
             }
         }
     }
-    Some(local)
+    Some(settings.kubeconfig.unwrap_or_else(|| directory.admin_conf()))
 }
 
 #[cfg(test)]

@@ -14,9 +14,9 @@ const CA: &str = "certificate-authority-data";
 const CERTIFICATE: &str = "client-certificate-data";
 const KEY: &str = "client-key-data";
 
-/// The names that are the same in every cluster. Contexts of the user's may refer to them.
+/// The names in a stored `admin.conf` from before clusters had names of their own. Those entries are renewed, since
+/// the user's contexts may refer to them.
 const COMMON_CLUSTER: &str = "corten";
-const COMMON_USER: &str = "kubernetes-admin";
 const COMMON_CONTEXT: &str = "kubernetes-admin@corten";
 
 /// A cluster and its administrator. The certificates and the key are in base64, as in a kubeconfig.
@@ -34,8 +34,6 @@ pub struct Credentials {
 pub enum Target {
     /// `admin.conf`, in which the entries with the cluster's name are always the cluster's.
     Own,
-    /// The same in the default data directory, which also has the common cluster and user names.
-    OwnDefault,
     User,
 }
 
@@ -58,11 +56,11 @@ impl Credentials {
         entries(document, "cluster").any(|entry| authorities.include(&entry["cluster"]))
     }
 
-    /// Whether the document has entries of this cluster that need a renewal.
-    pub fn is_outdated_in(&self, document: &Value) -> bool {
+    /// The user's document with this cluster's entries renewed, if they need that. Nothing is added or selected.
+    pub fn renewed(&self, document: &Value) -> Option<Value> {
         let mut renewed = document.clone();
         self.renew(&mut renewed, Target::User);
-        renewed != *document
+        (renewed != *document).then_some(renewed)
     }
 
     /// Whether the document has credentials besides this cluster's administrator's.
@@ -82,9 +80,8 @@ impl Credentials {
         let common_context =
             common_context.filter(|it| it["cluster"] == COMMON_CLUSTER && common_cluster.is_some());
         let current = document["current-context"].as_str().unwrap_or_default();
-        let is_new = body(document, "context", &name).is_none();
-        let selects = body(document, "context", current).is_none()
-            || (is_new && (!was_known || (current == COMMON_CONTEXT && common_context.is_some())));
+        let selects = body(document, "context", &name).is_none()
+            && (!was_known || (current == COMMON_CONTEXT && common_context.is_some()));
 
         let (mut cluster, mut user) = (json!({"server": self.server.as_str()}), json!({}));
         cluster[CA] = self.authority.as_str().into();
@@ -95,13 +92,9 @@ impl Credentials {
         context["user"] = name.as_str().into();
         document["apiVersion"] = "v1".into();
         document["kind"] = "Config".into();
-        add(document, "cluster", &name, common_cluster.unwrap_or_else(|| cluster.clone()));
-        add(document, "user", &name, user.clone());
+        add(document, "cluster", &name, common_cluster.unwrap_or(cluster));
+        add(document, "user", &name, user);
         add(document, "context", &name, context);
-        if target == Target::OwnDefault {
-            add(document, "cluster", COMMON_CLUSTER, cluster);
-            add(document, "user", COMMON_USER, user);
-        }
         if selects {
             document["current-context"] = name.as_str().into();
         }
@@ -109,16 +102,19 @@ impl Credentials {
 
     fn renew(&self, document: &mut Value, target: Target) {
         let authorities = self.authorities(document, target);
-        for cluster in bodies_mut(document, "cluster").filter(|cluster| authorities.include(cluster)) {
-            cluster[CA] = self.authority.as_str().into();
-            // Any other address is the user's choice.
-            if cluster["server"].as_str().is_some_and(|url| url.starts_with("https://127.0.0.1:")) {
-                cluster["server"] = self.server.as_str().into();
+        let given_names = [self.name.as_str(), &self.suffixed_name(), COMMON_CLUSTER];
+        for entry in entries_mut(document, "cluster").filter(|entry| authorities.include(&entry["cluster"])) {
+            entry["cluster"][CA] = self.authority.as_str().into();
+            // The port may have changed. Any other address or entry is the user's choice, such as a tunnel.
+            let is_local =
+                entry["cluster"]["server"].as_str().is_some_and(|url| url.starts_with("https://127.0.0.1:"));
+            if is_local && given_names.iter().any(|name| entry["name"] == **name) {
+                entry["cluster"]["server"] = self.server.as_str().into();
             }
         }
         let subject = |data: &str| inspect(data, |it| it.subject().as_raw().to_vec());
         let admin = subject(&self.certificate);
-        for user in bodies_mut(document, "user") {
+        for user in entries_mut(document, "user").filter_map(|entry| entry.get_mut("user")) {
             let Some(data) = user[CERTIFICATE].as_str() else { continue };
             if subject(data) == admin && authorities.have_signed(data) {
                 user[CERTIFICATE] = self.certificate.as_str().into();
@@ -128,7 +124,7 @@ impl Credentials {
     }
 
     fn authorities(&self, document: &Value, target: Target) -> Authorities {
-        // `admin.conf` has the common name for itself too.
+        // In another file, the common name may be any cluster's.
         let names = [Some(self.name.as_str()), (target != Target::User).then_some(COMMON_CLUSTER)];
         let named =
             names.into_iter().flatten().filter_map(|name| Some((name, body(document, "cluster", name)?)));
@@ -146,9 +142,10 @@ impl Credentials {
         };
         let is_taken =
             is_foreign("cluster", CA, &self.authority) || is_foreign("user", CERTIFICATE, &self.certificate);
-        if target != Target::User || !is_taken {
-            return self.name.clone();
-        }
+        if target == Target::User && is_taken { self.suffixed_name() } else { self.name.clone() }
+    }
+
+    fn suffixed_name(&self) -> String {
         let digest = Sha256::digest(public_key(&self.authority).unwrap_or_default());
         format!("{}-{:02x}{:02x}{:02x}", self.name, digest[0], digest[1], digest[2])
     }
@@ -188,9 +185,9 @@ fn body<'a>(document: &'a Value, section: &str, name: &str) -> Option<&'a Value>
     entries(document, section).find(|entry| entry["name"] == *name).map(|entry| &entry[section])
 }
 
-fn bodies_mut<'a>(document: &'a mut Value, section: &'a str) -> impl Iterator<Item = &'a mut Value> {
+fn entries_mut<'a>(document: &'a mut Value, section: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
     let list = document.get_mut(format!("{section}s").as_str()).and_then(Value::as_array_mut);
-    list.into_iter().flatten().filter_map(move |entry| entry.get_mut(section))
+    list.into_iter().flatten()
 }
 
 /// Does nothing if the name exists.
@@ -212,6 +209,7 @@ pub(super) mod tests {
     use crate::cluster::{admin_kubeconfig, kubeconfig};
 
     const SERVER: &str = "https://127.0.0.1:6443";
+    const COMMON_USER: &str = "kubernetes-admin";
 
     pub fn new_authority() -> CertificateAuthority {
         CertificateAuthority::new("kubernetes", None, Timestamp::now()).unwrap()
@@ -241,17 +239,35 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_the_default_directory_has_the_common_names() {
+    fn every_entry_has_the_clusters_name() {
         let own = issue(&new_authority());
-        for (target, expect) in [
-            (Target::Own, ["corten-a"; 3]),
-            (Target::OwnDefault, ["corten-a corten", "corten-a kubernetes-admin", "corten-a"]),
-        ] {
-            let document = merged(Value::Null, &own, target);
-            assert_eq!(["cluster", "user", "context"].map(|section| names(&document, section)), expect);
-            assert_eq!(document["current-context"], "corten-a");
-            assert_eq!(Credentials::from_document(&document, "corten-a", SERVER.into()).as_ref(), Some(&own));
+        let document = merged(Value::Null, &own, Target::Own);
+        assert_eq!(["cluster", "user", "context"].map(|section| names(&document, section)), ["corten-a"; 3]);
+        assert_eq!(document["current-context"], "corten-a");
+        assert_eq!(Credentials::from_document(&document, "corten-a", SERVER.into()), Some(own));
+    }
+
+    #[test]
+    fn the_context_is_selected_only_once() {
+        let own = issue(&new_authority());
+        for current in ["", "of-another-file"] {
+            let mut document = merged(Value::Null, &own, Target::User);
+            document["current-context"] = current.into();
+            assert_eq!(merged(document.clone(), &own, Target::User), document);
         }
+    }
+
+    #[test]
+    fn a_new_port_reaches_the_clusters_entry_and_not_the_users_tunnel() {
+        let own = issue(&new_authority());
+        let mut document = merged(Value::Null, &own, Target::User);
+        let mut tunnel = document["clusters"][0]["cluster"].clone();
+        tunnel["server"] = "https://127.0.0.1:7000".into();
+        add(&mut document, "cluster", "tunnel", tunnel);
+        let after =
+            Credentials { server: "https://127.0.0.1:6444".into(), ..own }.renewed(&document).unwrap();
+        assert_eq!(after["clusters"][0]["cluster"]["server"], "https://127.0.0.1:6444");
+        assert_eq!(after["clusters"][1], document["clusters"][1]);
     }
 
     #[test]

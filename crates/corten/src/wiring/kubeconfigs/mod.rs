@@ -1,16 +1,14 @@
 //! Keeps the administrator's credentials up to date in `admin.conf`, in the file of `--write-kubeconfig`, and in
 //! a copy in `~/.kube/config`. Each file is [merged](merge), never overwritten.
 
+mod file;
 mod merge;
 mod permissions;
 
-use std::fs::Metadata;
-use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, bail};
-use apimachinery::codec::yaml;
+use anyhow::{Context, Result, anyhow};
 use kubectl::FileLock;
 use tree::Value;
 
@@ -22,8 +20,6 @@ use merge::{Credentials, Target};
 pub use permissions::Permissions;
 
 const SUBJECT: &str = "kubeconfig";
-/// The kernel's limit for a chain of symbolic links.
-const MAX_LINKS: usize = 40;
 
 pub struct Kubeconfigs {
     directory: Directory,
@@ -52,12 +48,11 @@ impl Kubeconfigs {
 
     /// Does nothing unless a certificate has changed, or the last attempt has failed.
     pub fn write(&mut self, bundle: &Bundle) -> Result<()> {
-        let text = kubeconfig::render("c", &self.server, &bundle.authority.certificate, "c", &bundle.admin);
+        let (name, authority) = (&self.name, &bundle.authority.certificate);
+        let text = kubeconfig::render(name, &self.server, authority, name, &bundle.admin);
         let own =
-            Credentials::from_document(&admin_kubeconfig::parse(text.as_bytes())?, "c", self.server.clone());
-        let mut own = own.context("encoding the administrator's certificate")?;
-        own.name.clone_from(&self.name);
-        self.write_credentials(own)
+            Credentials::from_document(&admin_kubeconfig::parse(text.as_bytes())?, name, self.server.clone());
+        self.write_credentials(own.context("encoding the administrator's certificate")?)
     }
 
     fn write_credentials(&mut self, own: Credentials) -> Result<()> {
@@ -65,9 +60,8 @@ impl Kubeconfigs {
             return Ok(());
         }
         let (admin_conf, problems) = (self.directory.admin_conf(), Problems::of(&self.directory));
-        let target = if self.directory.is_default() { Target::OwnDefault } else { Target::Own };
         let permissions = if self.users_file.is_none() { self.permissions } else { Permissions::default() };
-        let mut warning = update(&admin_conf, &own, target, permissions)?;
+        let mut warning = update(&admin_conf, &own, Target::Own, permissions)?;
         if let Some(file) = &self.users_file {
             match update(file, &own, Target::User, self.permissions) {
                 Ok(found) => warning = found,
@@ -94,11 +88,11 @@ impl Kubeconfigs {
 fn update(path: &Path, own: &Credentials, target: Target, wanted: Permissions) -> Result<Option<Problem>> {
     // A lock that is still held after the wait is left from a crash.
     let _lock = FileLock::acquire(path).ok();
-    let (file, mut about) = follow_links(path)?;
+    let (file, mut about) = file::follow_links(path)?;
     let before = match about.as_ref().map(|_| admin_kubeconfig::read(&file)).transpose() {
         // Corten's own commands need a working `admin.conf`.
-        Err(error) if target != Target::User => {
-            set_aside(&file, &format!("{error:#}"))?;
+        Err(error) if target == Target::Own => {
+            file::set_aside(&file, &format!("{error:#}"))?;
             about = None;
             Value::Null
         }
@@ -113,7 +107,9 @@ fn update(path: &Path, own: &Credentials, target: Target, wanted: Permissions) -
         permissions.apply(&file)?;
     }
     if after != before {
-        replace(&file, &after)?;
+        if let Some(copy) = file::rewrite(&file, &before, &after)? {
+            tracing::warn!("{} has the earlier text of {}", copy.display(), file.display());
+        }
         permissions.apply(&file)?;
     }
     Ok(exposes_others.then(|| {
@@ -122,53 +118,8 @@ fn update(path: &Path, own: &Credentials, target: Target, wanted: Permissions) -
     }))
 }
 
-fn replace(file: &Path, document: &Value) -> Result<()> {
-    let text = yaml::to_string(document);
-    kubectl::replace_file(file, text.as_bytes(), permissions::PRIVATE).map_err(|error| anyhow!("{error}"))
-}
-
-/// The file that a path leads to, with its metadata if it exists. A file or link that another user may have
-/// planted is set aside.
-fn follow_links(path: &Path) -> Result<(PathBuf, Option<Metadata>)> {
-    let mut file = path.to_owned();
-    for _ in 0..MAX_LINKS {
-        let about = match file.symlink_metadata() {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok((file, None)),
-            about => about.with_context(|| format!("reading {}", file.display()))?,
-        };
-        if !about.is_file() && !about.is_symlink() {
-            bail!("{} is not a regular file", file.display());
-        } else if !is_trusted(&file, about.uid()) {
-            set_aside(&file, "another user owns it, in a directory that others can write to")?;
-            return Ok((file, None));
-        } else if about.is_file() {
-            return Ok((file, Some(about)));
-        }
-        file = file.with_file_name(file.read_link()?);
-    }
-    bail!("{} is a loop of symbolic links", path.display())
-}
-
-/// Whether a file's owner may get the key: it is this process's user or the directory's owner, or only the
-/// directory's owner can write to it. In `/tmp`, any user could have created the file to obtain the key.
-fn is_trusted(file: &Path, owner: u32) -> bool {
-    let directory = std::fs::metadata(file.with_file_name("."));
-    owner == nix::unistd::geteuid().as_raw()
-        || directory.is_ok_and(|it| it.uid() == owner || it.mode() & 0o022 == 0)
-}
-
-/// Renames a file to `NAME.saved-N`.
-fn set_aside(file: &Path, why: &str) -> Result<()> {
-    let mut names = (1..u32::MAX).map(|number| file.with_added_extension(format!("saved-{number}")));
-    let free = names.find(|name| name.symlink_metadata().is_err()).context("no name is free")?;
-    std::fs::rename(file, &free)
-        .with_context(|| format!("moving {} to {}", file.display(), free.display()))?;
-    tracing::warn!("moved {} to {}: {why}", file.display(), free.display());
-    Ok(())
-}
-
-/// Updates the cluster's entries in the user's own `copy`, after a renewal or a purge. `source` is the cluster's
-/// kubeconfig. Returns whether the copy has changed.
+/// Updates the cluster's entries in the user's own `copy`, after a renewal or a purge. `source` is
+/// `admin.conf`. Returns whether the copy has changed.
 pub fn refresh_copy(copy: &Path, source: &Path, name: &str, server: String) -> Result<bool> {
     // Under sudo, the file may be another user's.
     if !copy.metadata().is_ok_and(|it| it.is_file() && it.uid() == nix::unistd::geteuid().as_raw()) {
@@ -178,14 +129,16 @@ pub fn refresh_copy(copy: &Path, source: &Path, name: &str, server: String) -> R
     let own =
         admin_kubeconfig::read(source).ok().and_then(|it| Credentials::from_document(&it, name, server));
     let Some(own) = own else { return Ok(false) };
-    let outdated = || admin_kubeconfig::read(copy).ok().filter(|document| own.is_outdated_in(document));
-    if outdated().is_none() {
+    let renewal = || {
+        let before = admin_kubeconfig::read(copy).ok()?;
+        own.renewed(&before).map(|after| (before, after))
+    };
+    if renewal().is_none() {
         return Ok(false);
     }
     let _lock = FileLock::acquire(copy).map_err(|error| anyhow!("{error}"))?;
-    let Some(mut document) = outdated() else { return Ok(false) };
-    own.merge_into(&mut document, Target::User);
-    replace(copy, &document).map(|()| true)
+    let Some((before, after)) = renewal() else { return Ok(false) };
+    file::rewrite(copy, &before, &after).map(|_| true)
 }
 
 #[cfg(test)]
@@ -227,7 +180,7 @@ mod tests {
             files.write_credentials(own.clone()).unwrap();
             for (name, expect) in [("admin.conf", 0o600), ("config", 0o664)] {
                 let path = root.path().join(name);
-                assert!(!own.is_outdated_in(&admin_kubeconfig::read(&path).unwrap()));
+                assert_eq!(own.renewed(&admin_kubeconfig::read(&path).unwrap()), None);
                 assert_eq!(mode(&path), expect);
             }
         }
@@ -265,17 +218,6 @@ mod tests {
             files.write_credentials(credentials).unwrap();
             assert!(text(&users).contains("corten-a"));
             assert_eq!(Problems::of(&files.directory).list(), []);
-        }
-    }
-
-    #[test]
-    fn another_users_file_in_a_shared_directory_gets_no_key() {
-        let root = tempfile::tempdir().unwrap();
-        let path = root.path().join("config");
-        for (mode, expect) in [(0o755, true), (0o1777, false)] {
-            std::fs::set_permissions(root.path(), std::fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(is_trusted(&path, 4711), expect);
-            assert!(is_trusted(&path, nix::unistd::geteuid().as_raw()));
         }
     }
 
