@@ -114,6 +114,28 @@ mod tests {
         }
     }
 
+    struct Server;
+
+    impl Transport for Server {
+        fn send(&self, _: Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
+            Box::pin(std::future::ready(Ok(Response::new(client::full_body("{}")))))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_event_beyond_the_limit_waits_and_delays_no_other_request() {
+        use futures::FutureExt as _;
+        let config = Config { event_rate: RateLimit { qps: 1, burst: 1 }, ..Config::new("n") };
+        let client = throttle(Client::new(Arc::new(Server), "test"), &config);
+        let send = |uri| client.raw(Request::post(uri).body(Bytes::new()).expect("a request"));
+        let events = "/api/v1/namespaces/a/events";
+        assert!(send(events).now_or_never().is_some());
+        let mut second = std::pin::pin!(send(events));
+        assert!(second.as_mut().now_or_never().is_none());
+        assert!(send("/api/v1/pods").now_or_never().is_some());
+        assert!(second.await.is_ok());
+    }
+
     #[test]
     fn events_have_their_own_limit_and_heartbeats_none() {
         for (uri, expect) in [

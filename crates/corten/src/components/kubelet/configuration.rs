@@ -1,5 +1,5 @@
 //! Reads the supported fields of a `KubeletConfiguration`. Any other field is an error, since it would not
-//! take effect, unless it only tunes something that Corten does not have (see `kubelet_unbuilt`).
+//! take effect, unless it only tunes something that Corten does not have (see `unsupported_fields`).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
