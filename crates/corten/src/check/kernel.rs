@@ -77,7 +77,7 @@ pub fn examine(mode: Option<PodNetworkMode>) -> Vec<Finding> {
         }
         (feature, support_of_unlisted(feature, config.as_deref(), index.is_some(), in_container))
     });
-    findings(&release, &Vec::from_iter(observed))
+    findings(&release, &Vec::from_iter(observed), mode)
 }
 
 /// The files of the modules that are installed or built in.
@@ -116,7 +116,16 @@ fn support_of_unlisted(
     }
 }
 
-fn findings(release: &str, observed: &[(&Feature, Support)]) -> Vec<Finding> {
+/// Whether no pod gets a network without the feature.
+fn blocks_pods(feature: &Feature, mode: Option<PodNetworkMode>) -> bool {
+    match feature.module {
+        "veth" => true,
+        "bridge" | "sch_ingress" | "cls_bpf" => mode != Some(PodNetworkMode::None),
+        _ => false,
+    }
+}
+
+fn findings(release: &str, observed: &[(&Feature, Support)], mode: Option<PodNetworkMode>) -> Vec<Finding> {
     let with =
         |wanted| Vec::from_iter(observed.iter().filter(|(_, it)| *it == wanted).map(|(feature, _)| *feature));
     let names = |features: &[&Feature]| Vec::from_iter(features.iter().map(|it| it.module)).join(", ");
@@ -125,7 +134,7 @@ fn findings(release: &str, observed: &[(&Feature, Support)]) -> Vec<Finding> {
         .any(|feature| feature.is_required)
     {
         true => Finding::error(subject, message, remedy)
-            .blocking_if(features.iter().any(|it| it.module == "veth")),
+            .blocking_if(features.iter().any(|it| blocks_pods(it, mode))),
         false => Finding::warning(subject, message, remedy),
     };
     let (not_configured, not_installed, unknown) =
@@ -193,7 +202,21 @@ mod tests {
             (OVERLAY, Support::NotConfigured, "warning: kernel: 6.1 was built without overlay"),
             (BRIDGE, Support::Unknown, "skipped: kernel"),
         ] {
-            assert_findings(&findings("6.1", &[(feature, support)]), &[expect]);
+            assert_findings(&findings("6.1", &[(feature, support)], None), &[expect]);
+        }
+    }
+
+    #[test]
+    fn only_what_each_pod_needs_fails_the_start() {
+        for (module, mode, expect) in [
+            ("veth", PodNetworkMode::None, true),
+            ("cls_bpf", PodNetworkMode::Auto, true),
+            ("cls_bpf", PodNetworkMode::None, false),
+            ("nf_nat", PodNetworkMode::Auto, false),
+        ] {
+            let feature = FEATURES.iter().find(|it| it.module == module).unwrap();
+            let found = findings("6.1", &[(feature, Support::NotInstalled)], Some(mode));
+            assert_eq!(found[0].problem().unwrap().blocks_pods, expect, "{module} {mode}");
         }
     }
 }

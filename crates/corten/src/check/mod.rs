@@ -155,8 +155,11 @@ pub fn everything(directory: &Directory, settings: Option<&Settings>) -> Vec<Fin
 fn disk_of_node(target: Target<'_>) -> Vec<Finding> {
     let blocks_pods = || {
         target.settings.is_some_and(|settings| {
+            let may_set_thresholds = |arg: &String| {
+                ["eviction-hard", "config"].iter().any(|it| arg.trim_start_matches('-').starts_with(it))
+            };
             settings.eviction.is_empty()
-                && settings.node.kubelet_arg.is_empty()
+                && !settings.node.kubelet_arg.iter().any(may_set_thresholds)
                 && !wiring::cgroups::has_processes(settings)
         })
     };

@@ -17,6 +17,7 @@ mod devices;
 mod eviction;
 mod history;
 mod host;
+mod host_faults;
 mod images;
 mod ingress;
 mod ipv6;

@@ -25,8 +25,7 @@ impl Cgroups {
 
     /// Whether cgroups cannot be created, as in an unprivileged container.
     pub fn is_read_only(&self) -> bool {
-        self.root("cpu")
-            .is_ok_and(|root| statvfs(root).is_ok_and(|it| it.flags().contains(FsFlags::ST_RDONLY)))
+        self.roots.values().any(|root| statvfs(root).is_ok_and(|it| it.flags().contains(FsFlags::ST_RDONLY)))
     }
 
     /// Whether the kernel accounts swap to cgroups, so that it can be limited.
@@ -46,7 +45,8 @@ impl Cgroups {
     /// processes, so this moves the processes to a child cgroup and enables the controllers. Does nothing
     /// outside such a namespace.
     pub fn evacuate_namespace_root(&self) -> Result<()> {
-        if self.version == Version::V1 {
+        // With read-only cgroups no pod starts anyway, and the caller may have other work.
+        if self.version == Version::V1 || self.is_read_only() {
             return Ok(());
         }
         let root = self.root(UNIFIED)?;

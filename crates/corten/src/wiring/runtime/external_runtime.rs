@@ -121,6 +121,6 @@ async fn set_up(
         cni_directories::check(directory, client, kind, parts);
     }
     archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
-    trial_sandbox::check(directory, client, kind, None, parts).await;
+    trial_sandbox::check(directory, client, trial_sandbox::Backend::External(kind), parts).await;
     Ok(())
 }

@@ -179,12 +179,26 @@ fn link_reference_plugins(folder: &Path) -> Result<()> {
 /// does not work.
 pub async fn import_images(directory: &Directory, settings: &Settings, runtime: &Runtime) -> Result<()> {
     let Runtime { client, backend, parts } = runtime;
+    // A running container shows that the machine can run them, and unusable cgroups show that it cannot.
+    let needs_trial = !super::cgroups::has_processes(settings)
+        && !super::cgroups::problems().iter().any(|problem| problem.blocks_pods);
     let (handle, config) = match backend {
         Backend::Containerd(handle, config) => (handle, &**config),
         Backend::External => return external_runtime::prepare(directory, settings, client, parts).await,
         Backend::Builtin(store) => {
             switch::enter_builtin(directory, settings, store).await?;
-            return archives::import(directory, &Images::at(client.path()), Some(client.path())).await;
+            archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
+            if needs_trial {
+                let systemd_cgroup = super::cgroups::uses_systemd(settings);
+                trial_sandbox::check(
+                    directory,
+                    client,
+                    trial_sandbox::Backend::Builtin { systemd_cgroup },
+                    parts,
+                )
+                .await;
+            }
+            return Ok(());
         }
     };
     handle.ready().await.context("starting containerd")?;
@@ -202,11 +216,11 @@ pub async fn import_images(directory: &Directory, settings: &Settings, runtime: 
         images.import(&file).await.with_context(context)?;
     }
     archives::import(directory, &images, None).await?;
-    // The defaults are known to work by now, and a trial would slow every start down.
     let is_default =
         config.sandbox_image == PAUSE && config.snapshotter == "overlayfs" && config.drop_ins.is_empty();
-    if !is_default {
-        trial_sandbox::check(directory, client, cri::RuntimeKind::Containerd, Some(config), parts).await;
+    if needs_trial || !is_default {
+        let backend = trial_sandbox::Backend::Containerd(Box::new(config.clone()));
+        trial_sandbox::check(directory, client, backend, parts).await;
     }
     Ok(())
 }
