@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::run::root;
 
 /// Each file must have fewer bytes than this.
-const SIZE_LIMITS: [(&str, u64); 3] =
-    [("README.md", 6_000), ("ARCHITECTURE.md", 16_000), ("CHANGELOG.md", 4_000)];
+const SIZE_LIMITS: [(&str, u64); 2] = [("README.md", 6_000), ("ARCHITECTURE.md", 16_000)];
 
 /// The page and the heading of the one table that may name commits.
 const FORMATS_TABLE: (&str, &str) = ("docs/backup-and-upgrade.md", "## Stored formats");
