@@ -267,7 +267,7 @@ impl Cluster {
         let mut value = serde_json::to_value(self)?;
         value["apiVersion"] = API_VERSION.into();
         value["kind"] = "ClusterConfiguration".into();
-        Ok(crate::yaml::to_string(&value)?)
+        crate::yaml::to_string(&value)
     }
 }
 

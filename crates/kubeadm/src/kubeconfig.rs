@@ -32,14 +32,14 @@ pub fn cluster_info(server: &str, authority: &str) -> String {
 
 /// A kubeconfig with these fields in its one cluster and its one user.
 pub(crate) fn with_credentials(cluster: Value, user: Value) -> anyhow::Result<String> {
-    Ok(crate::yaml::to_string(&json!({
+    crate::yaml::to_string(&json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{"name": "default", "cluster": cluster}],
         "users": [{"name": "default", "user": user}],
         "contexts": [{"name": "default", "context": {"cluster": "default", "user": "default"}}],
         "current-context": "default",
-    }))?)
+    }))
 }
 
 /// Converts a P-256 key to SEC 1, as Go programs write it. The fabric8 client assumes that any PKCS #8 key is
