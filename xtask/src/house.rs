@@ -14,6 +14,7 @@ use crate::run::root;
 /// use any.
 const MAY_DEPEND: &[(&str, &str)] = &[
     ("tree", ""),
+    ("clock", ""),
     ("go-compat", ""),
     ("exposition", ""),
     ("tls", ""),
@@ -23,8 +24,8 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("systemd", ""),
     ("unix-grpc", ""),
     ("plugin-api", ""),
-    ("apimachinery", "go-compat tree"),
-    ("linux", "apimachinery"),
+    ("apimachinery", "clock go-compat tree"),
+    ("linux", "clock"),
     ("streaming", "apimachinery tree"),
     ("cel", "apimachinery tree"),
     ("apiextensions", "apimachinery cel tree"),

@@ -4,7 +4,6 @@
 //! Start at [`schema`] for the field plan that describes a type, and at [`codec`] for the normal form of
 //! objects. Time and randomness are never globals; their traits are in [`clock`].
 
-pub mod clock;
 pub mod codec;
 pub mod field;
 pub mod fields;
@@ -22,3 +21,5 @@ pub mod status;
 pub mod time;
 pub mod version;
 pub mod wildcard;
+
+pub use clock;

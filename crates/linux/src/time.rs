@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use apimachinery::clock::{Clock, Entropy};
+use clock::{Clock, Entropy};
 use jiff::tz::TimeZone;
 use ring::rand::{SecureRandom, SystemRandom};
 
