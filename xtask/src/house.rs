@@ -44,7 +44,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("runtime", "apimachinery cri image-store linux oci streaming systemd tree unix-grpc"),
     ("network", "api apimachinery client exposition linux tls tree"),
     ("ingress", "api apimachinery client exposition go-compat tls tree"),
-    ("proxy", "api apimachinery client exposition kinds linux network tree"),
+    ("proxy", "api apimachinery client exposition linux network tree"),
     (
         "apiserver",
         "api apiextensions apimachinery cel client etcd exposition http-plumbing kinds linux streaming tls tree",

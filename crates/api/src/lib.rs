@@ -9,6 +9,7 @@
 //! defaults and validation are in `kinds`.
 
 mod descriptions;
+pub mod labels;
 mod read;
 mod tables;
 

@@ -9,6 +9,7 @@ pub mod field;
 pub mod fields;
 pub mod gvk;
 pub mod intstr;
+pub mod ip;
 pub mod jsonpath;
 pub mod labels;
 pub mod managed_fields;

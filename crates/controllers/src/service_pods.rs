@@ -121,7 +121,7 @@ pub(crate) fn addresses(pod: &Pod, v6: bool) -> Vec<String> {
     if all.is_empty() {
         all.extend(status.pod_ip.as_deref());
     }
-    let parsed = all.into_iter().filter_map(kinds::ip::parse);
+    let parsed = all.into_iter().filter_map(apimachinery::ip::parse);
     parsed.filter(|ip| ip.is_ipv6() == v6).map(|ip| ip.to_string()).collect()
 }
 

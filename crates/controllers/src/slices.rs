@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
+pub(crate) use api::labels::SERVICE_NAME;
 use api::meta::v1::DeleteOptions;
 use apimachinery::names::BASE_MAX;
 use client::{Client, Event, Key, Store, key_of};
@@ -15,8 +16,6 @@ use crate::metrics::Metric;
 use crate::write_tracker::WriteTracker;
 use crate::{Metrics, Result};
 
-/// The label that names a slice's Service.
-pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The label that names the controller of a slice.
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::ip;
 use apimachinery::names;
 use tree::Value;
 
 use crate::check::{immutable, items, label, messages, present, qualified, subdomain, text};
-use crate::ip;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload;
 

@@ -27,7 +27,6 @@ pub mod defaults;
 mod discovery;
 mod events;
 mod flowcontrol;
-pub mod ip;
 pub mod jwt;
 mod meta;
 mod networking;

@@ -62,7 +62,7 @@ pub(super) fn service_and_slices(
     let mut found = Vec::new();
     if let (true, Some(resource)) = (slices, api::resource("discovery.k8s.io", "v1", "endpointslices")) {
         for kv in storage.all(resource, &reference.namespace) {
-            if scan::label(&kv.value, "kubernetes.io/service-name") == Some(&reference.name) {
+            if scan::label(&kv.value, api::labels::SERVICE_NAME) == Some(&reference.name) {
                 found.extend(storage.decode(resource, &kv).ok());
             }
         }

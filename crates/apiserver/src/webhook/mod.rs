@@ -363,7 +363,7 @@ impl Client {
             let slices = served("discovery.k8s.io", "endpointslices")?;
             let mut of_service = Vec::new();
             for kv in self.storage.all(slices, namespace) {
-                if crate::store_format::scan::label(&kv.value, "kubernetes.io/service-name") == Some(name) {
+                if crate::store_format::scan::label(&kv.value, api::labels::SERVICE_NAME) == Some(name) {
                     of_service.push(self.storage.decode(slices, &kv)?);
                 }
             }

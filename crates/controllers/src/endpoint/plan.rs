@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
+use api::labels::HEADLESS;
 use api::meta::v1::ObjectMeta;
 use jiff::Timestamp;
-use kinds::core::service::HEADLESS;
 
 use crate::cached_pod::Pod;
 use crate::context::name;
@@ -66,7 +66,7 @@ fn address(service: &Service, pod: &Pod) -> Option<String> {
         (None, Some(ip)) if !matches!(ip, "" | "None") => ip.contains(':'),
         _ => {
             let own = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
-            own.and_then(kinds::ip::parse).is_some_and(|ip| ip.is_ipv6())
+            own.and_then(apimachinery::ip::parse).is_some_and(|ip| ip.is_ipv6())
         }
     };
     service_pods::addresses(pod, v6).into_iter().next()

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use api::core::v1::{Node, Service};
 use api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use api::labels::HEADLESS;
 use api::meta::v1::ObjectMeta;
 use jiff::Timestamp;
-use kinds::core::service::HEADLESS;
 
 use super::hints::Slices;
 use crate::cached_pod::Pod;

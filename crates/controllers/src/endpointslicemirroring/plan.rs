@@ -127,7 +127,7 @@ fn most_slices(meta: &ObjectMeta) -> usize {
 
 /// The family of an address, and its endpoint.
 fn endpoint(address: &EndpointAddress, ready: bool) -> Option<(&'static str, Endpoint)> {
-    let ip = kinds::ip::parse(&address.ip)?;
+    let ip = apimachinery::ip::parse(&address.ip)?;
     let endpoint = Endpoint {
         addresses: vec![ip.to_string()],
         conditions: Some(EndpointConditions { ready: Some(ready), ..EndpointConditions::default() }),

@@ -53,6 +53,6 @@ impl References {
 }
 
 pub fn service_of(slice: &EndpointSlice) -> Option<Key> {
-    let name = slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name")?;
+    let name = slice.metadata.labels.as_ref()?.get(api::labels::SERVICE_NAME)?;
     Some(Key::new(slice.metadata.namespace.as_deref()?, name))
 }

@@ -1,12 +1,13 @@
 //! The strategy and validation of Endpoints.
 
 use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::ip;
 use apimachinery::names;
 use tree::Value;
 
 use crate::check::{int, items, label, messages, one_of, present, qualified, subdomain, text};
+use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
-use crate::{ip, meta};
 
 pub const STRATEGY: Strategy = Strategy {
     allow_create_on_update: true,

@@ -3,13 +3,13 @@
 use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::ip;
 use apimachinery::labels::validate_label_name;
 use apimachinery::names;
 use tree::{Value, json};
 
 use super::resources;
 use crate::check::{entries, int, items, label, messages, one_of, present, subdomain, text};
-use crate::ip;
 use crate::strategy::{GENERIC, Strategy};
 
 pub const STRATEGY: Strategy = Strategy {

@@ -1,12 +1,12 @@
 //! The strategy and validation of Ingress.
 
 use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::ip;
 use apimachinery::names;
 use tree::Value;
 
 use super::typed_reference;
 use crate::check::{int, items, label, messages, port, present, subdomain, text};
-use crate::ip;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::SPEC;
 

@@ -1,11 +1,11 @@
 //! Validation of IPAddress, which records an address in use and has that address as its name.
 
 use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::ip;
 use tree::Value;
 
 use super::{required_segment, segment};
 use crate::check::{immutable, present, subdomain, text};
-use crate::ip;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::SPEC;
 

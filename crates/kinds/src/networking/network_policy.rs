@@ -4,10 +4,10 @@ use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
 use crate::check::{int, items, port, present, text};
-use crate::ip::{self, Cidr};
 use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::SPEC;
+use apimachinery::ip::{self, Cidr};
 
 pub const STRATEGY: Strategy = Strategy {
     generation: true,

@@ -4,10 +4,10 @@ use apimachinery::field::{Error, ErrorList};
 use tree::{Value, json};
 
 use crate::check::items;
-use crate::ip::{self, Cidr};
 use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::SPEC;
+use apimachinery::ip::{self, Cidr};
 
 pub const STRATEGY: Strategy = Strategy { prepare_for_update, validate, validate_update, ..GENERIC };
 

@@ -4,13 +4,13 @@
 use std::collections::{BTreeSet, HashSet};
 
 use apimachinery::field::{Error, ErrorList, Path, go_json};
+use apimachinery::ip;
 use tree::Value;
 
 use super::claim::{MAX_CONFIG, RequestNames};
 use super::parts::{binding_conditions, configuration, list, name, pool_name, raw, set, uid};
 use crate::check::{invalid_without_value, items, one_of, present, text};
 use crate::core::pod::affinity::node_selector;
-use crate::ip;
 use crate::meta::{conditions, csi_driver_name, keep_for_status, same};
 
 const MAX_CONSUMERS: usize = 256;

@@ -431,7 +431,7 @@ fn key_of(metadata: &ObjectMeta) -> (&str, &str) {
 }
 
 fn service_of(slice: &EndpointSlice) -> Option<String> {
-    let name = slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name")?;
+    let name = slice.metadata.labels.as_ref()?.get(api::labels::SERVICE_NAME)?;
     Some(format!("{}/{name}", slice.metadata.namespace.as_deref()?))
 }
 

@@ -315,7 +315,7 @@ impl<'a> Planner<'a> {
 }
 
 pub fn service_name(slice: &EndpointSlice) -> Option<&str> {
-    slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name").map(String::as_str)
+    slice.metadata.labels.as_ref()?.get(api::labels::SERVICE_NAME).map(String::as_str)
 }
 
 fn requested(service: &Service) -> Option<&str> {

@@ -2,7 +2,7 @@
 
 use api::core::v1::{Service, ServicePort as ApiPort, ServiceSpec};
 use api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
-use kinds::core::service::HEADLESS;
+use api::labels::{HEADLESS, SERVICE_NAME};
 use linux::netlink::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 /// Services with this label belong to another proxy (KEP-2447 and the well-known labels page).
 const LABEL_PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
-const LABEL_SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Protocol {
@@ -140,7 +139,7 @@ pub fn observe(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], node: &
     for slice in slices {
         let labels = slice.metadata.labels.as_ref();
         if let (Some(namespace), Some(name)) =
-            (slice.metadata.namespace.as_deref(), labels.and_then(|l| l.get(LABEL_SERVICE_NAME)))
+            (slice.metadata.namespace.as_deref(), labels.and_then(|l| l.get(SERVICE_NAME)))
             && labels.is_none_or(|l| !l.contains_key(LABEL_PROXY_NAME) && !l.contains_key(HEADLESS))
         {
             by_service.entry((namespace, name)).or_default().push(slice);
@@ -159,7 +158,7 @@ pub fn observe(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], node: &
 
 /// `NAMESPACE/NAME` of the slice's Service.
 pub fn service_of(slice: &EndpointSlice) -> Option<String> {
-    let name = slice.metadata.labels.as_ref()?.get(LABEL_SERVICE_NAME)?;
+    let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
     Some(format!("{}/{name}", slice.metadata.namespace.as_deref()?))
 }
 
@@ -245,7 +244,7 @@ fn add_service(
 /// Services from before strict validation may have leading zeros, which are ignored. Skipping such a CIDR
 /// could leave the list empty, which would allow all sources.
 fn source_range(text: &str) -> Option<IpNet> {
-    kinds::ip::Cidr::parse(text)?.canonical().parse().ok()
+    apimachinery::ip::Cidr::parse(text)?.canonical().parse().ok()
 }
 
 /// The affinity timeout. The API server normally fills it in; the fallback is its default.

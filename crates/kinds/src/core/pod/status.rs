@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::ip;
 use apimachinery::quantity::Quantity;
 use tree::{List, Value, json};
 
 use super::{annotations, security, update};
 use crate::check::{Lookup, entries, immutable, int, items, label, present, qualified, subdomain, text};
 use crate::core::{node::observed, resources};
-use crate::{ip, meta};
+use crate::meta;
 
 /// Keeps the QoS class and observed generations when a client that does not know them omits them.
 pub fn prepare(new: &mut Value, old: &Value) {

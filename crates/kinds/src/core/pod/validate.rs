@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::ip;
 use apimachinery::labels;
 use apimachinery::names;
 use tree::{Value, json};
@@ -11,7 +12,7 @@ use super::container::{self, Pod};
 use super::options::Options;
 use super::{TAINT_EFFECTS, affinity, annotations, env, resources, security, volumes};
 use crate::check::{flag, int, items, label, messages, one_of, present, qualified, subdomain, text};
-use crate::{ip, meta};
+use crate::meta;
 
 /// A new pod.
 pub fn create(pod: &Value, errors: &mut ErrorList) {

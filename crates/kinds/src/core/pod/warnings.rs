@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::field::{Path, quote};
+use apimachinery::ip;
 use apimachinery::names;
 use apimachinery::quantity::Quantity;
 use tree::Value;
@@ -12,8 +13,8 @@ use super::overlaps::overlapping_paths;
 use super::{annotations, visit};
 use crate::check::{entries, int, items, present, text};
 use crate::core::claim;
+use crate::meta;
 use crate::strategy::MAX_WARNINGS;
-use crate::{ip, meta};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";

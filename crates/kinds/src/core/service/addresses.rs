@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::ip;
 use tree::{Value, json};
 
 use super::is_headless;
 use crate::check::{items, present, text};
-use crate::{ip, meta};
+use crate::meta;
 
 fn is_external_name(spec: &Value) -> bool {
     text(spec, "type") == "ExternalName"

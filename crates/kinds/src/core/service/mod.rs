@@ -5,6 +5,7 @@ pub mod addresses;
 use std::collections::BTreeSet;
 
 use apimachinery::field::{Error, ErrorList, Path};
+use apimachinery::ip;
 use apimachinery::labels;
 use apimachinery::names;
 use tree::{Value, json};
@@ -12,11 +13,8 @@ use tree::{Value, json};
 use crate::check::{
     int, items, label, messages, one_of, one_of_if_set, port, present, qualified, subdomain, text,
 };
+use crate::meta;
 use crate::strategy::{GENERIC, Strategy, label as label_name};
-use crate::{ip, meta};
-
-/// The label on the Endpoints and EndpointSlices of headless Services, which proxies ignore.
-pub const HEADLESS: &str = "service.kubernetes.io/headless";
 
 pub const STRATEGY: Strategy = Strategy {
     name: label_name,

@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use apimachinery::field::{Error, ErrorList, Path, quote};
+use crate::field::{Error, ErrorList, Path, quote};
 
 /// Parses an address leniently, for old objects: IPv4 octets may have leading zeros. An IPv4-mapped IPv6
 /// address becomes its IPv4 address.
