@@ -30,7 +30,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("cel", "apimachinery tree"),
     ("apiextensions", "apimachinery cel tree"),
     ("api", "apimachinery tree"),
-    ("kinds", "api apiextensions apimachinery cel tree"),
+    ("kinds", "api apiextensions apimachinery cel go-compat tree"),
     ("etcd", "exposition go-compat http-plumbing linux tls"),
     ("etcd-cli", "etcd go-compat tls"),
     ("client", "api apimachinery http-plumbing linux tls tree"),
@@ -47,10 +47,10 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("proxy", "api apimachinery client exposition linux network tree"),
     (
         "apiserver",
-        "api apiextensions apimachinery cel client etcd exposition http-plumbing kinds linux streaming tls tree",
+        "api apiextensions apimachinery cel client etcd exposition go-compat http-plumbing kinds linux streaming tls tree",
     ),
-    ("controllers", "api apimachinery client exposition kinds tree"),
-    ("kubeadm", "api apimachinery client cri etcd go-compat kinds linux oci pki tree"),
+    ("controllers", "api apimachinery client exposition go-compat kinds tree"),
+    ("kubeadm", "api apimachinery client cri etcd go-compat linux oci pki tree"),
     ("scheduler", "api apimachinery client kinds tree"),
     (
         "kubelet",

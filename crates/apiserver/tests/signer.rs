@@ -8,7 +8,7 @@ use apiserver::authentication::service_account::{EXTENDED_SECONDS, Issuer, Verif
 use apiserver::authentication::signer::{Signer, TIMEOUT};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use kinds::certificates::pem;
+use go_compat::pem;
 use kinds::private_key::PrivateKey;
 use prost::Message;
 use tokio::net::UnixListener;

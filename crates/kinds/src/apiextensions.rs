@@ -7,10 +7,10 @@ use apimachinery::field::{Error, ErrorList, Path, is_print};
 use apimachinery::names;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use go_compat::pem;
 use tree::{Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::certificates::pem;
 use crate::check::{Lookup, flag, items, messages, one_of, present, text};
 use crate::meta::{same, texts, unchanged};
 use crate::strategy::{GENERIC, Strategy};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use go_compat::pem;
 use p521::ecdsa::signature::Verifier as _;
 use ring::signature::{self, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,6 @@ use x509_parser::der_parser;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
-use crate::certificates::pem;
 use crate::private_key::{self, PrivateKey};
 
 /// Why a key or a token cannot be used.

@@ -1,6 +1,7 @@
 //! Private keys that sign certificates and tokens: RSA, ECDSA over P-256, P-384 and P-521, and Ed25519, from PEM as
 //! OpenSSL and Go write it.
 
+use go_compat::pem::{self, Block};
 use p521::ecdsa::signature::Signer as _;
 use ring::rand::SystemRandom;
 use ring::signature::{
@@ -8,8 +9,6 @@ use ring::signature::{
     RSA_PKCS1_SHA256, RsaKeyPair,
 };
 use x509_parser::der_parser;
-
-use crate::certificates::pem::{self, Block};
 
 /// Why a key cannot be used. It never contains key material.
 #[derive(Debug, thiserror::Error)]

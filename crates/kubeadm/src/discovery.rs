@@ -10,7 +10,7 @@ use api::core::v1::ConfigMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use client::Access;
-use kinds::certificates::pem;
+use go_compat::pem;
 use ring::hmac;
 use serde_json::Value;
 

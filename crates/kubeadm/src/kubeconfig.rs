@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kinds::certificates::pem;
+use go_compat::pem;
 use pki::issue::CertKeyPair;
 use serde_json::{Value, json};
 

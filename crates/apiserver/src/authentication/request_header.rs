@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
+use go_compat::pem;
 use http::HeaderMap;
 use jiff::Timestamp;
-use kinds::certificates::pem;
 
 use super::{UserInfo, authenticated, x509};
 

@@ -2,8 +2,8 @@
 //! trust. It is the union of what all API servers have published. Otherwise two that differ, as during a CA
 //! rotation, would overwrite each other. Expired CAs are removed.
 
+use go_compat::pem;
 use jiff::Timestamp;
-use kinds::certificates::pem;
 use tree::{Map, Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 

@@ -2,8 +2,8 @@
 //! upstream's `PermissiveSigningPolicy` allows.
 
 use apimachinery::time::format;
+use go_compat::pem;
 use jiff::Timestamp;
-use kinds::certificates::pem;
 use kinds::certificates::signers::{ATTRIBUTES, ParsedCsr};
 use kinds::private_key::{Algorithm, PrivateKey};
 use x509_parser::prelude::{FromDer, X509Certificate};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use api::certificates::v1::CertificateSigningRequest;
 use api::meta::v1::{DeleteOptions, Time};
 use client::{Client, Key, Store, WorkQueue, with_uid};
+use go_compat::pem;
 use jiff::{SignedDuration, Timestamp};
-use kinds::certificates::pem;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{QUEUE, conditions, is_issued};

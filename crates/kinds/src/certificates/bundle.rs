@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use apimachinery::field::{Error, ErrorList, Path};
+use go_compat::pem;
 use tree::Value;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::pem;
 use crate::check::{messages, text};
 use crate::meta::{signer_name, unchanged};
 use crate::strategy;

@@ -2,7 +2,7 @@
 
 mod bundle;
 mod key;
-pub mod pem;
+pub use go_compat::pem;
 pub mod pod_request;
 mod request;
 pub mod signers;

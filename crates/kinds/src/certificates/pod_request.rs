@@ -4,13 +4,13 @@
 use apimachinery::field::{Error, ErrorList, Path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use go_compat::pem::{self, Block};
 use jiff::Timestamp;
 use tree::Value;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::key::{self, Key};
-use super::pem::{self, Block};
 use crate::check::{self, entries, int, invalid_without_value as invalid, items, text};
 use crate::meta;
 use crate::object_meta::ANNOTATION_BYTES;

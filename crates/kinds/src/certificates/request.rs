@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use apimachinery::field::{Error, ErrorList, Path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use go_compat::pem;
 use tree::{Value, json};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{pem, signers::LEGACY};
+use super::signers::LEGACY;
 use crate::check::{int, items, text};
 use crate::meta::{STATUSES, signer_name, texts};
 

@@ -169,7 +169,7 @@ fn client_fault(usages: &[String]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::pem;
+    use go_compat::pem;
 
     #[test]
     fn an_attribute_that_admission_does_not_know_is_not_signed() {

@@ -1,12 +1,11 @@
 //! Parses the subject of a CSR. Validation, admission and the signers all use this code, so that the subject
 //! that is checked is the one that is signed.
 
+use go_compat::pem;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::der_parser::der::Tag;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::AttributeTypeAndValue;
-
-use super::pem;
 
 /// The user and groups that a certificate for this request authenticates as.
 #[derive(Debug, PartialEq, Eq)]

@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn keys_that_are_not_taken() {
-        let der = &kinds::certificates::pem::blocks(include_bytes!("../testdata/ec-public.pem"))[0].content;
+        let der = &go_compat::pem::blocks(include_bytes!("../testdata/ec-public.pem"))[0].content;
         let key = Key { id: "a".into(), der: der.clone(), exclude_from_oidc_discovery: false };
         let time = |seconds, nanos| Some(Time { seconds, nanos });
         let good = FetchKeysResponse {
