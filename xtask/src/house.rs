@@ -38,7 +38,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("kubectl", "api apimachinery client go-compat linux streaming tls tree"),
     ("history", "apimachinery client tree"),
     ("diagnosis", "api apimachinery client kinds network scheduler tree"),
-    ("dashboard", "apimachinery client diagnosis history kubectl streaming tree"),
+    ("dashboard", "apimachinery client diagnosis history streaming tree"),
     ("cri", "linux"),
     ("image-store", "client cri linux tls"),
     ("runtime", "apimachinery cri image-store linux oci streaming systemd tree unix-grpc"),

@@ -39,7 +39,7 @@ fn write_path(path: &str, dry_run: bool) -> String {
 
 /// The objects in a user's text, with Lists flattened.
 fn parse(text: &str) -> Result<Vec<Value>> {
-    let (documents, syntax_error) = kubectl::parse_documents(text.as_bytes());
+    let (documents, syntax_error) = apimachinery::codec::documents::parse(text.as_bytes());
     if let Some(error) = syntax_error {
         return Err(Error::bad_request(error));
     }

@@ -42,7 +42,6 @@ mod tabwriter;
 mod typed;
 
 pub use connection::Connection;
-pub use query::documents::parse as parse_documents;
 pub use run::run;
 pub use settings::paths::in_kube_directory;
 pub use settings::rewrite::{FileLock, replace as replace_file};

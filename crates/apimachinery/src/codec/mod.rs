@@ -23,6 +23,7 @@
 //! the input before anything is allocated, and a decoded request body fits in 64 MiB ([`budget`]).
 
 mod budget;
+pub mod documents;
 pub mod json;
 pub mod normal_form;
 mod parts;
