@@ -11,11 +11,10 @@ pub fn parse(bytes: &[u8]) -> (Vec<Value>, Option<String>) {
         Ok(text) => text,
         Err(error) => return (Vec::new(), Some(error.to_string())),
     };
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let mut documents = Vec::new();
     let error = match text.trim_start().starts_with('{') {
-        true => parse_json_stream(text, &mut documents),
-        false => parse_yaml_stream(text, 0, &mut documents),
+        true => parse_json_stream(&text, &mut documents),
+        false => parse_yaml_stream(&text, 0, &mut documents),
     };
     documents.retain(|document| !document.is_null());
     (documents, error.err())

@@ -28,6 +28,7 @@ pub mod json;
 pub mod normal_form;
 mod parts;
 pub mod protobuf;
+pub mod text;
 pub mod whole_numbers;
 pub mod yaml;
 

@@ -101,8 +101,8 @@ pub fn load(directory: &Path) -> Result<ConfList, Error> {
 
 /// Reads a list, or the configuration of a single plugin.
 fn parse(text: &[u8]) -> Result<Value, String> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    let mut list: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+    let text = apimachinery::codec::text::decode(text).map_err(|error| error.to_string())?;
+    let mut list: Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
     if list["name"].as_str().is_none_or(|name| !is_file_name(name)) {
         return Err("the network needs a name without a slash".into());
     }

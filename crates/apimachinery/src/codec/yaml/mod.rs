@@ -80,21 +80,9 @@ pub fn mentions(bytes: &[u8], word: &str) -> bool {
     text_of(bytes).is_ok_and(|text| text.contains(word))
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which Windows PowerShell writes to files.
+/// The text of a YAML file, without its byte order mark.
 pub fn text_of(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd) = rest.as_chunks::<2>();
-        let text: Option<String> =
-            char::decode_utf16(pairs.iter().copied().map(unit)).map(Result::ok).collect();
-        text.filter(|_| odd.is_empty()).ok_or_else(|| Error::Syntax("yaml: invalid UTF-16".to_owned()))
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes).map(Cow::Owned),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes).map(Cow::Owned),
-        _ => std::str::from_utf8(bytes)
-            .map(Cow::Borrowed)
-            .map_err(|e| Error::Syntax(format!("yaml: invalid UTF-8 at byte {}", e.valid_up_to()))),
-    }
+    super::text::decode(bytes).map_err(|error| Error::Syntax(format!("yaml: {error}")))
 }
 
 /// Parses a configuration file in YAML or JSON. A null field counts as absent, as in Go, because templates
