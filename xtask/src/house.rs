@@ -27,7 +27,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("apimachinery", "clock go-compat tree"),
     ("linux", "clock"),
     ("streaming", "apimachinery tree"),
-    ("cel", "apimachinery tree"),
+    ("cel", "apimachinery go-compat tree"),
     ("apiextensions", "apimachinery cel tree"),
     ("api", "apimachinery tree"),
     ("kinds", "api apiextensions apimachinery cel go-compat tree"),

@@ -216,7 +216,7 @@ pub(crate) fn accept_header(headers: &HeaderMap) -> Cow<'_, str> {
 /// `pretty=…` decides. Without it, interactive user agents get indented JSON.
 fn pretty(headers: &HeaderMap, query: &Query) -> bool {
     if let Some(value) = query.get("pretty").filter(|v| !v.is_empty()) {
-        return matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True");
+        return go_compat::parse_bool(value) == Some(true);
     }
     let agent = headers.get(header::USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default();
     agent.starts_with("curl") || agent.starts_with("Wget") || agent.starts_with("Mozilla/5.0")

@@ -2,8 +2,9 @@
 //! (upstream's `apiserver/pkg/server/resourceconfig`).
 
 use apimachinery::{gvk, schema::Resource};
+use go_compat::parse_bool;
 
-use crate::feature_gates::{Gates, parse_bool};
+use crate::feature_gates::Gates;
 
 /// Resources that exist only while a feature is on, whatever their version (upstream's
 /// `registry/*/rest/storage_*.go`).

@@ -1,8 +1,10 @@
-//! Go's text forms, where they show in upstream's messages, flags and objects: quoted strings and durations.
+//! Go's text forms, where they show in upstream's messages, flags and objects: strings, booleans, durations and PEM.
 
+mod boolean;
 mod duration;
 pub mod pem;
 mod quote;
 
+pub use boolean::parse_bool;
 pub use duration::{DurationError, format_duration, format_std_duration, parse_duration};
 pub use quote::{is_print, quote, quote_bytes, quote_in_time_error, unquote};

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use go_compat::parse_bool;
 use tree::{Value, json};
 
-use crate::cli::{Args, Flag, parse_bool};
+use crate::cli::{Args, Flag};
 use crate::flags::DryRun;
 use crate::object::ValueExt as _;
 use crate::query::Item;

@@ -1,6 +1,8 @@
 //! Flags that many commands share.
 
-use crate::cli::{Args, Flag, parse_bool};
+use go_compat::parse_bool;
+
+use crate::cli::{Args, Flag};
 use crate::{Result, fail, log};
 
 pub const GLOBAL: &[Flag] = &[

@@ -96,7 +96,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &Value) -> Re
 /// Whether the service account limits its pods to the secrets that it lists.
 fn enforces(account: &Value) -> bool {
     let enforced = account["metadata"]["annotations"].get(MOUNTABLE).and_then(Value::as_str);
-    enforced.is_some_and(|v| matches!(v, "1" | "t" | "T" | "true" | "TRUE" | "True"))
+    enforced.and_then(go_compat::parse_bool) == Some(true)
 }
 
 /// A kubelet must not gain access to secrets by creating a mirror pod.

@@ -1,9 +1,8 @@
 //! The default PriorityLevelConfigurations and FlowSchemas (upstream `apis/flowcontrol/bootstrap`), and the
 //! `Dangling` condition of schemas.
 
+use go_compat::parse_bool;
 use tree::{Value, json};
-
-use crate::feature_gates::parse_bool;
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";

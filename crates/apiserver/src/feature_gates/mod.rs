@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+pub use go_compat::parse_bool;
+
 /// `Name stage on|off [locked]`, sorted by name. From the `kube_features.go` of v1.36.
 const TABLE: &str = include_str!("features.txt");
 
@@ -136,15 +138,6 @@ impl Gates {
         static ON: LazyLock<Vec<&str>> =
             LazyLock::new(|| all().filter(|f| f.default).map(|f| f.name).collect());
         self.0.get(name).copied().unwrap_or_else(|| ON.binary_search_by(|on| str::cmp(on, name)).is_ok())
-    }
-}
-
-/// Go's `strconv.ParseBool`.
-pub fn parse_bool(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
     }
 }
 

@@ -39,11 +39,9 @@ fn from_text(text: &str, to: &str) -> Error {
 fn to_bool<'a>(value: &Value<'a>) -> Result<Value<'a>> {
     Ok(match value {
         Value::Bool(it) => Value::Bool(*it),
-        Value::String(text) => match &**text {
-            "1" | "t" | "T" | "TRUE" | "true" | "True" => Value::Bool(true),
-            "0" | "f" | "F" | "FALSE" | "false" | "False" => Value::Bool(false),
-            text => return Err(from_text(text, "bool")),
-        },
+        Value::String(text) => {
+            Value::Bool(go_compat::parse_bool(text).ok_or_else(|| from_text(text, "bool"))?)
+        }
         _ => return Err(Error::no_such_overload()),
     })
 }

@@ -59,11 +59,8 @@ impl Flag {
 }
 
 fn parse_bool(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(format!("strconv.ParseBool: parsing {}: invalid syntax", go::quote(text.as_bytes()))),
-    }
+    go_compat::parse_bool(text)
+        .ok_or_else(|| format!("strconv.ParseBool: parsing {}: invalid syntax", go::quote(text.as_bytes())))
 }
 
 /// Flag values, validated when they are set.

@@ -70,7 +70,7 @@ impl Args {
     }
 
     pub(super) fn is(&self, name: &str) -> bool {
-        matches!(self.text(name), "true" | "1" | "t" | "T" | "TRUE" | "True")
+        go_compat::parse_bool(self.text(name)) == Some(true)
     }
 
     pub(super) fn number(&self, name: &str) -> Result<u64, String> {

@@ -75,12 +75,7 @@ impl Form {
 
     /// Returns `None` if the field is absent.
     fn flag(&self, name: &str) -> Result<Option<bool>, ()> {
-        match self.0.get(name).map(String::as_str) {
-            None => Ok(None),
-            Some("1" | "t" | "T" | "TRUE" | "true" | "True") => Ok(Some(true)),
-            Some("0" | "f" | "F" | "FALSE" | "false" | "False") => Ok(Some(false)),
-            Some(_) => Err(()),
-        }
+        self.0.get(name).map(|text| go_compat::parse_bool(text).ok_or(())).transpose()
     }
 
     fn is(&self, name: &str) -> Result<bool, Error> {

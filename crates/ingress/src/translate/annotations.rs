@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use go_compat::parse_bool;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 
@@ -79,7 +80,7 @@ fn is_protection(name: &str, value: &str) -> bool {
         "proxy-ssl-verify" => value != "off",
         "scheme" => value == "internal",
         "tls-minimum-protocol-version" => value == "1.3",
-        _ if name.starts_with("enable-") && boolean(&value) == Some(false) => false,
+        _ if name.starts_with("enable-") && parse_bool(&value) == Some(false) => false,
         _ => {
             name.split(['-', '.', '_']).any(|word| WORDS.split(' ').any(|it| it == word))
                 || PARTS.split(' ').any(|part| name.contains(part))
@@ -157,7 +158,7 @@ impl<'a> Reader<'a> {
     }
 
     fn flag(&mut self, name: &str) -> Option<bool> {
-        self.read(name, "true or false", boolean)
+        self.read(name, "true or false", parse_bool)
     }
 
     fn routing(&mut self) {
@@ -277,15 +278,6 @@ impl<'a> Reader<'a> {
         self.read("affinity-mode", "persistent", |value| (value == "persistent").then_some(()));
         self.read("affinity", "cookie", |value| (value == "cookie").then_some(()))?;
         Some(CookieAffinity { name: name.unwrap_or("INGRESSCOOKIE").to_owned(), attributes })
-    }
-}
-
-/// As Go's `strconv.ParseBool`.
-pub fn boolean(value: &str) -> Option<bool> {
-    match value {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
-        _ => None,
     }
 }
 

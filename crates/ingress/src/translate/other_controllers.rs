@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use go_compat::parse_bool;
+
 use super::Warning;
-use super::annotations::{NGINX, Options, boolean, list};
+use super::annotations::{NGINX, Options, list};
 
 /// The domains of annotations that configure an Ingress controller. Their subdomains count too.
 const DOMAINS: [&str; 19] = [
@@ -74,7 +76,7 @@ fn asks_for_https(name: &str, value: &str) -> bool {
 /// Returns whether the annotation has its full effect. Whatever is not clearly "off" turns a protection on.
 fn honour(key: &str, name: &str, value: &str, options: &mut Options) -> bool {
     let value = value.to_ascii_lowercase();
-    let is_on = boolean(&value) != Some(false) && !["disabled", "off", "no"].contains(&value.as_str());
+    let is_on = parse_bool(&value) != Some(false) && !["disabled", "off", "no"].contains(&value.as_str());
     match name {
         "ssl-redirect"
         | "force-ssl-redirect"
@@ -88,7 +90,7 @@ fn honour(key: &str, name: &str, value: &str, options: &mut Options) -> bool {
         }
         // F5 defines it by `X-Forwarded-Proto`.
         "redirect-to-https" => options.https_unless_forwarded |= is_on,
-        "ingress.allow-http" => options.https_only |= boolean(&value) != Some(true),
+        "ingress.allow-http" => options.https_only |= parse_bool(&value) != Some(true),
         "router.entrypoints" | "frontend-entry-points" => entry_points(key, &value, options),
         "redirect-entry-point" => options.https_only |= !HTTP_ENTRY_POINTS.contains(&value.as_str()),
         // Kong's.

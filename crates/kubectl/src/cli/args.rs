@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::parse::{parse_bool, parse_csv, parse_int};
+use go_compat::parse_bool;
+
+use super::parse::{parse_csv, parse_int};
 use super::{Flag, FlagKind};
 use crate::{Error, error};
 

@@ -11,7 +11,7 @@ use std::ops::Deref;
 
 pub use args::Args;
 pub use help::{global_options, help};
-pub use parse::{find, first_positional, parse, parse_bool, parse_csv, set_flag};
+pub use parse::{find, first_positional, parse, parse_csv, set_flag};
 
 use crate::{Context, Result};
 

@@ -1,6 +1,6 @@
 //! Finds the command in a command line, and parses its flags.
 
-use go_compat::quote;
+use go_compat::{parse_bool, quote};
 
 use super::{Args, Command, CommandPath, Flag, FlagKind};
 use crate::{Result, errln, error};
@@ -140,15 +140,6 @@ fn check(flag: &Flag, value: &str) -> Result<(), String> {
             Err("a value with a quotation mark must be quoted as in CSV".to_owned())
         }
         _ => Ok(()),
-    }
-}
-
-/// Go's `strconv.ParseBool`.
-pub fn parse_bool(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
     }
 }
 

@@ -172,14 +172,7 @@ pub fn options(pairs: &[(String, String)], now: Timestamp) -> Result<(Options, b
     let invalid = || text(StatusCode::UNPROCESSABLE_ENTITY, "{\"message\": \"Invalid request.\"}");
     let get =
         |name: &str| pairs.iter().find(|(k, _)| k == name).map(|(_, v)| v.as_str()).filter(|v| !v.is_empty());
-    let flag = |name: &str| match get(name) {
-        None => Ok(false),
-        Some(v) => match v {
-            "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-            "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-            _ => Err(bad()),
-        },
-    };
+    let flag = |name: &str| get(name).map_or(Ok(false), |v| go_compat::parse_bool(v).ok_or_else(bad));
     let number = |name: &str| get(name).map(|v| v.parse::<i64>().map_err(|_| bad())).transpose();
     let tail = match get("tail") {
         Some("all") => None,

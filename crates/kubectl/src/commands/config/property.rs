@@ -1,10 +1,10 @@
 //! `config set` and `config unset`: one value, named by a path such as `clusters.NAME.server`.
 
-use go_compat::quote;
+use go_compat::{parse_bool, quote};
 use tree::Value;
 
 use super::{unexpected_arguments, writable_files};
-use crate::cli::{Args, Command, Flag, parse_bool};
+use crate::cli::{Args, Command, Flag};
 use crate::kubeconfig::{Kubeconfig, Paths, Section};
 use crate::settings::schema::{Field, Type, decode_base64, encode_base64};
 use crate::{Context, Result, error, fail, outln, settings};

@@ -52,11 +52,8 @@ impl CpuManagerSettings {
     pub fn set_options(&mut self, options: &BTreeMap<String, String>) -> Result<(), String> {
         (self.full_pcpus_only, self.strict_cpu_reservation) = (false, false);
         for (name, value) in options {
-            let is_on = match value.as_str() {
-                "1" | "t" | "T" | "true" | "TRUE" | "True" => true,
-                "0" | "f" | "F" | "false" | "FALSE" | "False" => false,
-                _ => return Err(format!("cpuManagerPolicyOptions: {name} is {value:?}: give true or false")),
-            };
+            let is_on = go_compat::parse_bool(value)
+                .ok_or_else(|| format!("cpuManagerPolicyOptions: {name} is {value:?}: give true or false"))?;
             match name.as_str() {
                 FULL_CORES => self.full_pcpus_only = is_on,
                 STRICT_RESERVATION => self.strict_cpu_reservation = is_on,
