@@ -24,19 +24,12 @@ impl Digest {
     }
 
     pub fn hex(&self) -> String {
-        let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
-        self.0.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+        hex::encode(self.0)
     }
 
     pub(crate) fn from_hex(text: &str) -> Option<Digest> {
-        if text.len() != 64 || !text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
-            return None;
-        }
-        let mut bytes = [0; 32];
-        for (index, byte) in bytes.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok()?;
-        }
-        Some(Digest(bytes))
+        let is_lower_case = !text.bytes().any(|byte| byte.is_ascii_uppercase());
+        hex::FromHex::from_hex(text).ok().filter(|_| is_lower_case).map(Digest)
     }
 
     /// Fails unless `found` is this digest.

@@ -33,10 +33,10 @@ pub struct CertificateKey([u8; 32]);
 
 impl CertificateKey {
     pub fn parse(text: &str) -> Result<CertificateKey> {
-        let digits: Option<Vec<u8>> = text.chars().map(|it| it.to_digit(16)?.try_into().ok()).collect();
-        let digits =
-            digits.filter(|all| all.len() == 64).context("--certificate-key must be 64 hex digits")?;
-        Ok(CertificateKey(std::array::from_fn(|at| digits[2 * at] << 4 | digits[2 * at + 1])))
+        hex::FromHex::from_hex(text)
+            .ok()
+            .map(CertificateKey)
+            .context("--certificate-key must be 64 hex digits")
     }
 
     pub fn given_or_random(given: Option<&str>, host: &Host) -> Result<CertificateKey> {
@@ -46,7 +46,7 @@ impl CertificateKey {
     }
 
     pub fn expose(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(self.0)
     }
 
     fn cipher(&self) -> Option<LessSafeKey> {

@@ -130,7 +130,7 @@ pub fn ca_hash(certificate: &[u8]) -> Option<String> {
 
 /// `sha256:HEX` of a DER `SubjectPublicKeyInfo`.
 pub fn key_hash(public_key: &[u8]) -> String {
-    let hex: String = Sha256::digest(public_key).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(Sha256::digest(public_key));
     format!("sha256:{hex}")
 }
 

@@ -190,6 +190,6 @@ impl Context {
     pub fn random_name(&self) -> String {
         let mut bytes = [0; 4];
         self.entropy.fill(&mut bytes);
-        bytes.iter().map(|b| format!("{b:02x}")).collect()
+        hex::encode(bytes)
     }
 }

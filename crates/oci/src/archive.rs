@@ -119,7 +119,7 @@ impl Image {
     /// uncompressed tar.
     pub fn blobs(&self) -> (Vec<u8>, Vec<u8>) {
         let layer = self.layer();
-        let layer_id = hex(&Sha256::digest(&layer));
+        let layer_id = hex::encode(Sha256::digest(&layer));
         let config = json!({
             "architecture": architecture(),
             "os": "linux",
@@ -173,8 +173,8 @@ pub fn bundle(images: &[Image]) -> Vec<u8> {
     let (mut tar, mut manifest, mut written) = (tar::Builder::new(Vec::new()), Vec::new(), BTreeSet::new());
     for image in images {
         let (config, layer) = image.blobs();
-        let config_name = format!("{}.json", hex(&Sha256::digest(&config)));
-        let layer_name = format!("{}/layer.tar", hex(&Sha256::digest(&layer)));
+        let config_name = format!("{}.json", hex::encode(Sha256::digest(&config)));
+        let layer_name = format!("{}/layer.tar", hex::encode(Sha256::digest(&layer)));
         manifest.push(json!({ "Config": config_name, "RepoTags": image.names, "Layers": [layer_name] }));
         for (name, bytes) in [(config_name, config), (layer_name, layer)] {
             if written.insert(name.clone()) {
@@ -207,10 +207,6 @@ fn finish(tar: tar::Builder<Vec<u8>>) -> Vec<u8> {
     tar.into_inner().unwrap_or_default()
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -238,7 +234,7 @@ mod tests {
         let config: serde_json::Value = serde_json::from_slice(config).unwrap();
         assert_eq!(config["config"]["Entrypoint"][0], "/bin/a");
         let layer = &outer[manifest[0]["Layers"][0].as_str().unwrap()];
-        assert_eq!(config["rootfs"]["diff_ids"][0], format!("sha256:{}", hex(&Sha256::digest(layer))));
+        assert_eq!(config["rootfs"]["diff_ids"][0], format!("sha256:{}", hex::encode(Sha256::digest(layer))));
         assert_eq!(entries(layer).keys().collect::<Vec<_>>(), ["bin/", "bin/a"]);
         assert_eq!(image.to_bytes(), image.clone().to_bytes());
     }

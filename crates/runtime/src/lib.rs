@@ -52,7 +52,7 @@ fn now() -> i64 {
 fn random_id() -> String {
     let mut bytes = [0; 32];
     linux::time::SystemEntropy::new().fill(&mut bytes);
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -63,7 +63,7 @@ impl Specification {
             }
         }
         let sum = Sha256::new().chain_update(prefix).chain_update(text).finalize();
-        let sum = sum.iter().map(|b| format!("{b:02X}")).collect();
+        let sum = hex::encode_upper(sum);
         Ok(Self { paths, definitions, sum, as_v3: Default::default() })
     }
 }

@@ -177,7 +177,7 @@ fn user(cert: &X509Certificate<'_>, der: &[u8], uid: &str) -> Option<Arc<UserInf
     let mut user = UserInfo::new(name.as_str(), &[]);
     user.uid = uid.into();
     user.groups.extend(subject.iter_organization().filter_map(attribute_text));
-    let fingerprint: String = Sha256::digest(der).iter().map(|b| format!("{b:02x}")).collect();
+    let fingerprint = hex::encode(Sha256::digest(der));
     user.extra.insert(CREDENTIAL_ID.into(), vec![format!("X509SHA256={fingerprint}")]);
     Some(authenticated(user))
 }

@@ -244,7 +244,7 @@ fn wanted(headers: &HeaderMap) -> Form {
 
 /// The quoted ETag of a document: an upper-case SHA-512 hash, as upstream.
 fn etag(document: &[u8]) -> String {
-    let sum: String = Sha512::digest(document).iter().map(|b| format!("{b:02X}")).collect();
+    let sum = hex::encode_upper(Sha512::digest(document));
     format!("\"{sum}\"")
 }
 

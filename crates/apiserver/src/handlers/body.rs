@@ -284,11 +284,7 @@ fn summary(bytes: &[u8]) -> String {
     const LENGTH: usize = 30;
     let Some(first) = bytes.first() else { return "<empty>".into() };
     let (part, more) = if bytes.len() > LENGTH { (&bytes[..LENGTH], " ...") } else { (bytes, "") };
-    let text = if *first == b'{' {
-        String::from_utf8_lossy(part).into_owned()
-    } else {
-        part.iter().map(|b| format!("{b:02x}")).collect()
-    };
+    let text = if *first == b'{' { String::from_utf8_lossy(part).into_owned() } else { hex::encode(part) };
     text + more
 }
 

@@ -109,14 +109,14 @@ impl Documents {
                 hash.update(path_of(resource));
                 hash.update(&*resource.plural);
             }
-            hex(&hash.finalize())
+            hex::encode_upper(hash.finalize())
         });
         let mut hash = Sha256::new().chain_update(fingerprint).chain_update(path);
         for custom in definitions.filter_map(|resource| crate::crd::of(resource)) {
             hash.update(&*custom.definition.name);
             hash.update(custom.definition.revision().to_le_bytes());
         }
-        hex(&hash.finalize())
+        hex::encode_upper(hash.finalize())
     }
 
     fn index(&self, added: CustomResources<'_>) -> Value {
@@ -173,10 +173,6 @@ impl Documents {
         }
         Ok(Some(made))
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02X}")).collect()
 }
 
 /// The v3 document of an extension server that has only v2. It is cached with the v2 document, and dropped

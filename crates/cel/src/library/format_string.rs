@@ -159,8 +159,8 @@ fn one(clause: Clause, value: &Value<'_>) -> Result<String> {
         (Clause::Octal, Value::Uint(it)) => format!("{it:o}"),
         (Clause::Hex { upper }, Value::Int(it)) => signed(*it, |it| hex(upper, &format!("{it:x}"))),
         (Clause::Hex { upper }, Value::Uint(it)) => hex(upper, &format!("{it:x}")),
-        (Clause::Hex { upper }, Value::String(it)) => hex(upper, &bytes(it.as_bytes())),
-        (Clause::Hex { upper }, Value::Bytes(it)) => hex(upper, &bytes(it)),
+        (Clause::Hex { upper }, Value::String(it)) => hex(upper, &hex::encode(it.as_bytes())),
+        (Clause::Hex { upper }, Value::Bytes(it)) => hex(upper, &hex::encode(&**it)),
         _ => return Err(wrong()),
     })
 }
@@ -171,10 +171,6 @@ fn signed(value: i64, digits: impl Fn(u64) -> String) -> String {
 
 fn hex(upper: bool, digits: &str) -> String {
     if upper { digits.to_ascii_uppercase() } else { digits.to_owned() }
-}
-
-fn bytes(bytes: &[u8]) -> String {
-    bytes.iter().map(|it| format!("{it:02x}")).collect()
 }
 
 /// Formats a number for the en-US locale, with thousands separators and superscript exponents.

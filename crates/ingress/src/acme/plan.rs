@@ -113,7 +113,7 @@ impl Leaf {
         let (from, to) =
             (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
         let sum = digest(&SHA256, &pem.contents);
-        let fingerprint = sum.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let fingerprint = hex::encode(sum);
         Some(Leaf { fingerprint, hosts: hosts.collect(), due: from + (to - from) * 2 / 3 })
     }
 }

@@ -80,7 +80,7 @@ pub fn resolve(
     let salt = service.metadata.uid.as_deref().unwrap_or_default();
     let endpoint = |address: SocketAddr| {
         let sum = digest(&SHA256, format!("{salt} {address}").as_bytes());
-        Endpoint { address, id: sum.as_ref().iter().take(12).map(|byte| format!("{byte:02x}")).collect() }
+        Endpoint { address, id: hex::encode(&sum.as_ref()[..12]) }
     };
     let addresses = if ready.is_empty() { terminating } else { ready };
     (addresses.into_iter().map(endpoint).collect(), refused)

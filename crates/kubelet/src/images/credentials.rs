@@ -95,7 +95,7 @@ fn grant(secret: &Secret, auth: &v1::AuthConfig) -> Grant {
         secret: [&meta.namespace, &meta.name, &meta.uid]
             .map(|part| part.as_deref().unwrap_or_default())
             .join("/"),
-        hash: hasher.finalize().iter().map(|b| format!("{b:02x}")).collect(),
+        hash: hex::encode(hasher.finalize()),
     }
 }
 

@@ -107,8 +107,7 @@ fn parse(text: &str, node_name: &str) -> Result<Pod, String> {
 /// is that of `text`.
 pub fn static_pod(value: tree::Value, source: &str, text: &str, node_name: &str) -> Result<Pod, String> {
     let mut pod = manifest::checked(value, node_name)?;
-    let hash: String =
-        Sha256::digest(format!("{node_name}\n{text}")).iter().take(16).map(|b| format!("{b:02x}")).collect();
+    let hash = hex::encode(&Sha256::digest(format!("{node_name}\n{text}"))[..16]);
     let meta = &mut pod.metadata;
     if meta.uid.as_deref().unwrap_or_default().is_empty() {
         meta.uid = Some(hash.clone());

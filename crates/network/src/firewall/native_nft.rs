@@ -39,8 +39,7 @@ async fn replace(config: &Config, family: IpFamily, matches: &[String]) -> linux
     let matches = if chain.policy == "drop" { matches } else { &[] };
     // The kernel returns rules in another form, so their comment identifies the version.
     let (owner, ip) = (comment(&config.bridge), family.keyword());
-    let digest: String =
-        Sha256::digest(matches.concat()).iter().take(8).map(|it| format!("{it:02x}")).collect();
+    let digest = hex::encode(&Sha256::digest(matches.concat())[..8]);
     let (versioned, current) = (format!("{owner} "), format!("{owner} {digest}"));
     let ours =
         Vec::from_iter(chain.rules.iter().filter(|(_, it)| *it == owner || it.starts_with(&versioned)));

@@ -381,7 +381,7 @@ fn group_name(direction: Direction, policies: &[&NetworkPolicy]) -> String {
 
 /// Cryptographic, because users choose the input, and equal names would share rules.
 fn digest(text: &str) -> String {
-    Sha256::digest(text).iter().take(12).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(text)[..12])
 }
 
 #[cfg(test)]

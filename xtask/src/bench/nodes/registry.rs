@@ -52,7 +52,7 @@ pub fn write_image(directory: &Path, megabytes: usize) -> Result<()> {
 
 /// Returns the blob's descriptor.
 fn write_blob(directory: &Path, media_type: &str, bytes: &[u8]) -> Result<Value> {
-    let hash: String = Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(Sha256::digest(bytes));
     let digest = format!("sha256:{hash}");
     std::fs::write(directory.join(&digest), bytes)?;
     Ok(

@@ -30,7 +30,7 @@ pub(super) fn unique_name(source: &CSIPersistentVolumeSource) -> String {
 /// The name of the attachment of a volume to a node.
 pub(super) fn attachment_name(source: &CSIPersistentVolumeSource, node: &str) -> String {
     let digest = Sha256::digest(format!("{}{}{node}", source.volume_handle, source.driver));
-    let text: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let text = hex::encode(digest);
     format!("csi-{text}")
 }
 
