@@ -58,24 +58,18 @@ pub fn read_record<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 }
 
 /// Writes a record that a crash may truncate.
-pub fn write_record(path: &Path, record: &impl Serialize) -> Result<File> {
-    let write = || -> io::Result<File> {
+pub fn write_record(path: &Path, record: &impl Serialize) -> Result<()> {
+    let write = || {
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-        file.write_all(&serde_json::to_vec(record)?)?;
-        Ok(file)
+        file.write_all(&serde_json::to_vec(record)?)
     };
     write().map_err(Error::io("writing", path))
 }
 
 /// Replaces a record atomically and durably.
 pub fn commit_record(path: &Path, record: &impl Serialize) -> Result<()> {
-    let draft = path.with_added_extension("new");
-    write_record(&draft, record)
-        .and_then(|file| {
-            file.sync_all().and_then(|()| fs::rename(&draft, path)).map_err(Error::io("writing", path))
-        })
-        .inspect_err(|_| drop(fs::remove_file(&draft)))?;
-    path.parent().map_or(Ok(()), sync)
+    let write = || linux::file::replace(path, &serde_json::to_vec(record)?, 0o600);
+    write().map_err(Error::io("writing", path))
 }
 
 /// Removes a file or a tree, if it exists. Nothing may be mounted in it.

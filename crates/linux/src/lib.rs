@@ -1,8 +1,8 @@
 //! Linux kernel interfaces, one module each, and the real clock and entropy source. This is the only crate
 //! with `unsafe`.
 //!
-//! Start with the module that is named for what you need: [`arp`], [`cgroup`], [`conntrack`], [`idmap`], [`inotify`],
-//! [`iptables`], [`mount`], [`netlink`], [`netns`], [`nftables`], [`process`], [`program`], [`resolver`],
+//! Start with the module that is named for what you need: [`arp`], [`cgroup`], [`conntrack`], [`mod@file`], [`idmap`],
+//! [`inotify`], [`iptables`], [`mount`], [`netlink`], [`netns`], [`nftables`], [`process`], [`program`], [`resolver`],
 //! [`sockets`], [`sysctl`], [`sysinfo`], [`tcp`], [`time`], [`traffic`]. Each is a thin wrapper that turns one operation
 //! into system calls, and names the operation in its error. Logic that needs no kernel, such as parsing a
 //! mount table or choosing the files for a limit, is in pure functions.
@@ -14,6 +14,7 @@ mod blocking;
 pub mod cgroup;
 pub mod conntrack;
 pub mod disk;
+pub mod file;
 pub mod idmap;
 pub mod inotify;
 pub mod iptables;

@@ -9,7 +9,6 @@
 mod announcement;
 pub mod cni;
 pub mod dns;
-mod file;
 pub mod firewall;
 mod ip_family;
 mod iptables;

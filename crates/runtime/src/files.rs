@@ -1,11 +1,12 @@
 //! File operations that several modules need.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use linux::file::Draft;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 
 use crate::error::{Context as _, Error, Result};
@@ -24,12 +25,11 @@ pub fn create_dir(path: &Path, mode: u32) -> Result<()> {
 
 /// Replaces a file, so that a killed process leaves the old or the new content. Nothing is synced.
 pub fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
-    let temporary = path.with_extension("new");
     let write = || {
-        let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(bytes)?;
-        fs::rename(&temporary, path)
+        let draft = Draft::with_content(&path.with_added_extension("new"), bytes, mode)?;
+        // Whatever the umask is.
+        draft.file().set_permissions(Permissions::from_mode(mode))?;
+        draft.commit_unsynced(path)
     };
     write().at("writing", path)
 }

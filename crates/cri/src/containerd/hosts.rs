@@ -119,20 +119,10 @@ fn is_generated(file: &Path) -> bool {
     fs::read(file).is_ok_and(|bytes| bytes.is_empty() || bytes.starts_with(HEADER.as_bytes()))
 }
 
-/// Replaces a file atomically, readable by root only, and returns whether its content changed. A file that is
-/// up to date is not written, so that this works on a full disk.
+/// Writes a file that only root can read, and returns whether its content changed.
 pub(super) fn replace(path: &Path, text: &str) -> io::Result<bool> {
-    use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
-
-    if fs::read(path).is_ok_and(|old| old == text.as_bytes()) {
-        return Ok(false);
-    }
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let draft = path.with_added_extension("new");
-    let mut file = fs::File::options().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
-    file.write_all(text.as_bytes())?;
-    fs::rename(&draft, path).map(|()| true)
+    linux::file::update_unsynced(path, text.as_bytes(), 0o600)
 }
 
 /// The mirrors of one registry in the form that earlier versions wrote, without [`HEADER`]. Such a file is

@@ -9,10 +9,7 @@ use super::Config;
 
 /// Writes the PID file by a rename, so that a reader sees the old PID or the new one, never an empty file.
 pub(super) fn write_pid_file(config: &Config, pid: Pid) -> io::Result<()> {
-    let path = config.pid_file();
-    let new = path.with_extension("pid.new");
-    fs::write(&new, pid.to_string())?;
-    fs::rename(&new, &path)
+    linux::file::replace_unsynced(&config.pid_file(), pid.to_string().as_bytes(), 0o644)
 }
 
 /// Finds a running containerd that an earlier run started with the same configuration file.

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::Parser as _;
 use etcd::client::Client;
@@ -158,27 +158,17 @@ pub(super) async fn snapshot_save(call: &Call) -> Result<(), Exit> {
 /// # Errors
 /// A message for the user.
 pub async fn save(client: &Client, path: &Path) -> Result<(), String> {
-    let mut part = path.as_os_str().to_owned();
-    part.push(".part");
-    let part = PathBuf::from(part);
-    let done = async {
-        let failed = |error: std::io::Error| format!("could not open {} ({error})", part.display());
-        let mut file = etcd::disk::create_anew(&part).map_err(failed)?;
-        receive(client, &mut file).await?;
-        file.sync_all().map_err(|error| format!("writing {}: {error}", part.display()))?;
-        etcd::disk::rename_durably(&part, path)
-            .map_err(|error| format!("could not rename {} to {} ({error})", part.display(), path.display()))
-    };
-    let done = done.await;
-    if done.is_err() {
-        // The partial file is useless, and may not exist.
-        let _ = std::fs::remove_file(&part);
-    }
-    done
+    let part = path.with_added_extension("part");
+    let draft = linux::file::Draft::create(&part, 0o600)
+        .map_err(|error| format!("could not open {} ({error})", part.display()))?;
+    receive(client, draft.file()).await?;
+    draft
+        .commit(path)
+        .map_err(|error| format!("could not rename {} to {} ({error})", part.display(), path.display()))
 }
 
 /// Receives the database, and verifies the SHA-256 that follows it.
-async fn receive(client: &Client, file: &mut File) -> Result<(), String> {
+async fn receive(client: &Client, mut file: &File) -> Result<(), String> {
     const SUM: usize = 32;
     let text = |status| session::text(&status);
     let mut stream = client.maintenance().snapshot(SnapshotRequest {}).await.map_err(text)?.into_inner();

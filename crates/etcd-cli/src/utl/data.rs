@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd::bbolt::{Snapshot, defragment};
-use etcd::disk::{Disk, RealDisk, create_anew, rename_durably};
+use etcd::disk::{Disk, RealDisk};
 use etcd::{Backup, Config, Store, Writer};
 
 use super::{ERROR, Failure, open, reason, upstream};
@@ -87,21 +87,11 @@ pub(super) fn write_file(
     to: &Path,
     write: impl FnOnce(&mut BufWriter<File>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut part = to.as_os_str().to_owned();
-    part.push(".part");
-    let part = Path::new(&part);
-    let written = (|| {
-        let file = create_anew(part)?;
-        let mut out = BufWriter::with_capacity(1 << 20, file);
-        write(&mut out)?;
-        out.into_inner().map_err(|error| error.into_error())?.sync_all()?;
-        Ok(rename_durably(part, to)?)
-    })();
-    if written.is_err() {
-        // Report the first error, not this one.
-        let _ = fs::remove_file(part);
-    }
-    written
+    let draft = linux::file::Draft::create(&to.with_added_extension("part"), 0o600)?;
+    let mut out = BufWriter::with_capacity(1 << 20, draft.file().try_clone()?);
+    write(&mut out)?;
+    out.into_inner().map_err(|error| error.into_error())?;
+    Ok(draft.commit(to)?)
 }
 
 /// Copies the newest state, without older revisions. The store may be running.

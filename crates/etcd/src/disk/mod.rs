@@ -8,7 +8,8 @@ mod sim_disk;
 use std::io;
 use std::sync::Arc;
 
-pub use real_disk::{RealDisk, create_anew, read_only, rename_durably};
+pub use linux::file::rename_durably;
+pub use real_disk::{RealDisk, create_anew, read_only};
 pub use sim_disk::{Faults, SimDisk};
 
 /// One flat directory. Creating, renaming and removing files is durable only after `sync_dir`.

@@ -96,18 +96,7 @@ pub fn read_only(path: &Path) -> io::Result<Arc<dyn File>> {
 /// # Errors
 /// I/O errors, including a failure to remove the existing file.
 pub fn create_anew(path: &Path) -> io::Result<fs::File> {
-    let _ = fs::remove_file(path);
-    RealDisk::options().create_new(true).open(path)
-}
-
-/// Renames a file within its directory, so that the rename survives a power loss.
-///
-/// # Errors
-/// I/O errors.
-pub fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::File::open(directory)?.sync_all()
+    linux::file::create_anew(path, 0o600)
 }
 
 struct RealFile(fs::File);

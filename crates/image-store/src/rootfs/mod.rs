@@ -107,7 +107,7 @@ impl Store {
             }
             other => other,
         }?;
-        files::write_record(&layout.rootfs_record(key), &record).map(|_| path)
+        files::write_record(&layout.rootfs_record(key), &record).map(|()| path)
     }
 
     /// Unmounts a root file system, if it is mounted, and keeps its files.

@@ -1,10 +1,8 @@
 //! A checkpoint on disk, which is replaced atomically and durably.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::{fs, io};
 
 use tokio::sync::Mutex;
 
@@ -39,17 +37,8 @@ impl CheckpointFile {
         }
         let write = move || {
             written.clear();
-            replace(&path, &text).map(|()| *written = text)
+            linux::file::replace(&path, text.as_bytes(), 0o600).map(|()| *written = text)
         };
         linux::run_blocking(write).await.map_err(failed)
     }
-}
-
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    File::open(path.parent().unwrap_or(path))?.sync_all()
 }

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use cri::v1::Image;
@@ -70,16 +69,10 @@ pub fn names(image: &Image) -> impl Iterator<Item = &String> {
 
 /// Writes a file atomically. With `durable`, it survives a power loss. Calls must not run concurrently.
 pub fn replace(root_dir: &Path, path: &Path, bytes: &[u8], durable: bool) -> io::Result<()> {
-    let (draft, directory) = (root_dir.join(DRAFT), path.parent().unwrap_or(root_dir));
-    fs::create_dir_all(directory)?;
-    let mut file = fs::File::options().create(true).write(true).truncate(true).mode(0o600).open(&draft)?;
-    file.write_all(bytes)?;
-    if !durable {
-        return fs::rename(draft, path);
-    }
-    file.sync_all()?;
-    fs::rename(draft, path)?;
-    fs::File::open(directory)?.sync_all()
+    fs::create_dir_all(path.parent().unwrap_or(root_dir))?;
+    // Every file in the directories of records is read as a record.
+    let draft = linux::file::Draft::with_content(&root_dir.join(DRAFT), bytes, 0o600)?;
+    if durable { draft.commit(path) } else { draft.commit_unsynced(path) }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

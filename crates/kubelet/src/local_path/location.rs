@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -77,14 +77,9 @@ pub(super) fn read_record<T: DeserializeOwned>(file: &Path) -> io::Result<Option
 
 /// Writes a JSON file atomically and durably.
 pub(super) fn write_record(file: &Path, record: &impl Serialize) -> io::Result<()> {
-    let (temporary, folder) = (file.with_extension("new"), file.parent().unwrap_or(file));
     let write = || {
-        fs::create_dir_all(folder)?;
-        let mut open = fs::File::create(&temporary)?;
-        open.write_all(&serde_json::to_vec(record)?)?;
-        open.sync_all()?;
-        fs::rename(&temporary, file)?;
-        fs::File::open(folder)?.sync_all()
+        fs::create_dir_all(file.parent().unwrap_or(file))?;
+        linux::file::replace(file, &serde_json::to_vec(record)?, 0o644)
     };
     write().map_err(|error: io::Error| in_file(file, error))
 }

@@ -287,7 +287,7 @@ fn conflist_path(config: &Config) -> PathBuf {
 fn write_conflist(config: &Config, value: &Value) -> Result<bool, Error> {
     let path = conflist_path(config);
     fs::create_dir_all(&config.conf_dir)
-        .and_then(|()| crate::file::ensure(&path, format!("{value:#}\n").as_bytes()))
+        .and_then(|()| linux::file::update_unsynced(&path, format!("{value:#}\n").as_bytes(), 0o644))
         .map_err(|source| Error::Write { path, source })
 }
 

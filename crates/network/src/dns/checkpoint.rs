@@ -36,7 +36,8 @@ impl Checkpoint {
     }
 
     fn write(&self, path: &Path) -> io::Result<bool> {
-        crate::file::ensure(path, &serde_json::to_vec(self)?)
+        // No pod survives a reboot, so it needs no sync.
+        linux::file::update_unsynced(path, &serde_json::to_vec(self)?, 0o644)
     }
 }
 

@@ -111,12 +111,11 @@ impl Attachments {
     }
 
     pub fn save(&self, id: &str, attachment: &Attachment) -> Result<(), Error> {
-        let (path, temporary) = (self.path(id), self.0.join(format!("{id}.new")));
+        let path = self.path(id);
         let write = || {
             // A CNI configuration may hold a token.
             std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
-            std::fs::write(&temporary, serde_json::to_vec(attachment)?)?;
-            std::fs::rename(&temporary, &path)
+            linux::file::replace_unsynced(&path, &serde_json::to_vec(attachment)?, 0o600)
         };
         write().map_err(file_error("writing", &path))
     }
