@@ -10,7 +10,6 @@ use apimachinery::clock::{Clock, Entropy};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::backoff::jitter;
 use crate::{Client, Error, EventType, Recorder, Result};
 
 /// client-go's jitter factor of the retry period.
@@ -108,7 +107,7 @@ impl LeaderElector {
             if self.attempt(self.request_timeout()).await {
                 break begun;
             }
-            let pause = jitter(self.config.retry_period, JITTER, self.entropy.as_ref());
+            let pause = apimachinery::clock::jitter(self.config.retry_period, JITTER, self.entropy.as_ref());
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return,

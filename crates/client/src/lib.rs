@@ -8,7 +8,6 @@
 //!
 //! This crate has no per-kind logic, no discovery cache and no protobuf support.
 
-mod backoff;
 mod client;
 mod discovery;
 mod dynamic;
@@ -30,7 +29,7 @@ mod store;
 mod transport;
 mod watch;
 
-pub use backoff::Backoff;
+pub use apimachinery::clock::Backoff;
 pub use client::{Client, DiscardResponse, List, retry_after};
 pub use discovery::{ApiResource, DiscoveryResult};
 pub use dynamic::Dynamic;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use apimachinery::clock::Backoff;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -49,7 +50,7 @@ impl<T: Ord + Clone> WorkQueue<T> {
     /// A queue whose retry delay starts at `first` and doubles up to `last`.
     pub fn with_delays(first: Duration, last: Duration) -> WorkQueue<T> {
         let queue = WorkQueue::new();
-        queue.core().delays = (first, last);
+        queue.core().backoff = Backoff::new(first, last);
         queue
     }
 
@@ -180,8 +181,7 @@ struct Core<T> {
     due: BTreeMap<T, (Instant, u64)>,
     added: u64,
     failures: BTreeMap<T, u32>,
-    /// The first retry delay and the maximum.
-    delays: (Duration, Duration),
+    backoff: Backoff,
     closed: bool,
     meter: Option<Meter>,
 }
@@ -196,7 +196,7 @@ impl<T> Default for Core<T> {
             due: BTreeMap::new(),
             added: 0,
             failures: BTreeMap::new(),
-            delays: (FIRST_DELAY, LAST_DELAY),
+            backoff: Backoff::new(FIRST_DELAY, LAST_DELAY),
             closed: false,
             meter: None,
         }
@@ -237,8 +237,7 @@ impl<T: Ord + Clone> Core<T> {
 
     fn failed(&mut self, item: &T, limit: Duration) -> Duration {
         let count = self.failures.entry(item.clone()).or_insert(0);
-        let (first, last) = self.delays;
-        let delay = first.saturating_mul(2u32.saturating_pow(*count)).min(last);
+        let delay = self.backoff.delay(*count);
         *count = count.saturating_add(u32::from(delay < limit));
         delay.min(limit)
     }

@@ -243,7 +243,7 @@ impl Reflector {
     /// Five to ten minutes, spread so that the watches of a process do not all end at once.
     fn watch_seconds(&self) -> u32 {
         let base = Duration::from_secs(300);
-        crate::backoff::jitter(base, 1.0, self.entropy.as_ref()).as_secs() as u32
+        apimachinery::clock::jitter(base, 1.0, self.entropy.as_ref()).as_secs() as u32
     }
 }
 

@@ -1,6 +1,9 @@
 //! The `Clock` and `Entropy` traits, which make time and randomness injectable. The real implementations are
-//! in `linux`, the simulated ones in tests.
+//! in `linux`, the simulated ones in tests. [`Backoff`] computes the delays between retries.
 
+mod backoff;
+
+pub use backoff::{Backoff, jitter};
 use jiff::Timestamp;
 
 /// The wall clock, used for `creationTimestamp`, conditions, certificates and tokens. Delays and timeouts use

@@ -99,7 +99,7 @@ impl Manager {
     /// Subscribing to `JobRemoved` would make systemd broadcast every change of every unit.
     async fn wait_for_job(&self, reply: zbus::Message) -> zbus::Result<()> {
         let job: OwnedObjectPath = reply.body().deserialize()?;
-        let mut pause = Duration::from_millis(2);
+        let mut backoff = clock::Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
         loop {
             match bus::property(
                 &self.connection,
@@ -110,13 +110,12 @@ impl Manager {
             )
             .await
             {
-                Ok(_) => tokio::time::sleep(pause).await,
+                Ok(_) => tokio::time::sleep(backoff.next_without_jitter()).await,
                 Err(zbus::Error::FDO(error)) if matches!(*error, fdo::Error::UnknownObject(_)) => {
                     return Ok(());
                 }
                 Err(error) => return Err(error),
             }
-            pause = (pause * 2).min(Duration::from_millis(250));
         }
     }
 }

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use apimachinery::clock::Backoff;
 use apimachinery::status::Status;
 use etcd::{Watch, WatchStream};
 use futures::{FutureExt as _, StreamExt as _, future::select_all, stream::FuturesUnordered};
@@ -31,9 +32,8 @@ const RETRY: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// Refresh interval of its documents.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// Initial retry delay for a server that is unavailable or returns no discovery. It doubles up to
-/// [`PROBE_INTERVAL`].
-const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+/// For a server that is unavailable or returns no discovery.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), PROBE_INTERVAL);
 /// The probe timeout, and the number of attempts before a server counts as unavailable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 5;
@@ -221,7 +221,7 @@ async fn watch_over(
     let until = until.cancelled();
     let watching = async {
         let mut streams = changes(&server, &remote.reference);
-        let mut delay = INITIAL_BACKOFF;
+        let mut backoff = BACKOFF;
         let mut read: Option<Instant> = None;
         // While this lasts, every discovery client sees an error.
         let unread = || !remote.documents().fresh;
@@ -245,9 +245,9 @@ async fn watch_over(
             }
             let mut pause = PROBE_INTERVAL;
             match (&written, verdict.available) {
-                (Ok(()), true) if !unread() => delay = INITIAL_BACKOFF,
-                (Ok(()), false) if verdict.reason != "FailedDiscoveryCheck" => delay = INITIAL_BACKOFF,
-                _ => (pause, delay) = (delay, (delay * 2).min(PROBE_INTERVAL)),
+                (Ok(()), true) if !unread() => backoff.reset(),
+                (Ok(()), false) if verdict.reason != "FailedDiscoveryCheck" => backoff.reset(),
+                _ => pause = backoff.next_without_jitter(),
             }
             if let Err(error) = written.as_ref().map_err(|status| &status.message) {
                 tracing::debug!(apiservice = %name, %error, "failed to update the availability of an APIService");
@@ -265,7 +265,7 @@ async fn watch_over(
                     streams = changes(&server, &remote.reference);
                 }
                 if service_and_slices(&server, &remote.reference, true) != seen {
-                    delay = INITIAL_BACKOFF;
+                    backoff.reset();
                     break;
                 }
             }

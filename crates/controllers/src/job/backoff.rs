@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use apimachinery::clock::Backoff;
 use jiff::{SignedDuration, Timestamp};
 
 use super::facts;
@@ -9,8 +10,7 @@ use crate::cached_pod::{Container, Pod};
 use crate::pods;
 
 /// The delay after the first failure. Each further failure doubles it, up to the maximum.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
-const MAX_BACKOFF: Duration = Duration::from_secs(10 * 60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(10 * 60));
 
 /// The failures of a Job since a pod last succeeded. They are kept only in memory, so a restart resets the
 /// back-off.
@@ -34,8 +34,7 @@ impl Failures {
     /// The remaining back-off.
     pub(crate) fn wait(self, now: Timestamp) -> Duration {
         let (Some(last), 1..) = (self.last, self.count) else { return Duration::ZERO };
-        let doubled = 2u32.saturating_pow(u32::try_from(self.count - 1).unwrap_or_default());
-        let delay = INITIAL_BACKOFF.saturating_mul(doubled).min(MAX_BACKOFF);
+        let delay = BACKOFF.delay(u32::try_from(self.count - 1).unwrap_or_default());
         let due = SignedDuration::try_from(delay).unwrap_or_default() - now.duration_since(last);
         Duration::try_from(due).unwrap_or_default()
     }

@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use apimachinery::clock::Backoff;
 use tokio::time::Instant;
 
 /// Up to this level, pods are replaced at once.
 const FREE_LEVELS: u32 = 3;
 /// The delay at the next level. Each further level doubles it, up to the maximum.
-const INITIAL_DELAY: Duration = Duration::from_secs(1);
-const MAX_DELAY: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// After the delay, this many pods may be created. The number doubles each period while no pod fails.
 const INITIAL_BURST: usize = 8;
 const BURST_PERIOD: Duration = Duration::from_secs(1);
@@ -68,8 +68,7 @@ impl Pace {
             let least = if failure == Failure::Rejected { FREE_LEVELS } else { 0 };
             self.level = self.level.saturating_add(1).max(least);
             let doublings = self.level.checked_sub(FREE_LEVELS + 1);
-            delay = doublings
-                .map(|times| INITIAL_DELAY.saturating_mul(2u32.saturating_pow(times)).min(MAX_DELAY));
+            delay = doublings.map(|times| BACKOFF.delay(times));
         }
         if let Some(delay) = delay {
             (self.allowance, self.next_burst_at) = (0, now + delay);

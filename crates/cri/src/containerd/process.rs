@@ -123,7 +123,7 @@ impl Containerd {
     /// back-off (0.2 s doubling to 10 s) when it exits. At `shutdown` the process is stopped, and containers
     /// keep running. Fails only if the first start fails.
     pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
-        let mut backoff = Duration::from_millis(200);
+        let mut backoff = clock::Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         let mut first = true;
         loop {
             let started = tokio::time::Instant::now();
@@ -148,14 +148,13 @@ impl Containerd {
             }
             first = false;
             if started.elapsed() > Duration::from_secs(60) {
-                backoff = Duration::from_millis(200);
+                backoff.reset();
             }
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => {}
-                () = tokio::time::sleep(backoff) => {}
+                () = tokio::time::sleep(backoff.next_without_jitter()) => {}
             }
-            backoff = (backoff * 2).min(Duration::from_secs(10));
         }
     }
 

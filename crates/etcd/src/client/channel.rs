@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use clock::Backoff;
 use futures::future::BoxFuture;
 use http::uri::{Authority, Scheme};
 use http::{HeaderValue, Request, Response, Uri};
@@ -29,9 +30,8 @@ use crate::sync::Mutex;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The back-off after all endpoints have failed. It doubles each time, up to `MAX_PAUSE`.
-const PAUSE: Duration = Duration::from_millis(25);
-const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// The back-off after all endpoints have failed.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(2));
 /// Servers close connections that ping more often than this.
 const MIN_KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// HTTP/2 flow-control windows, per stream and per connection.
@@ -289,7 +289,7 @@ impl Inner {
         if let Some(live) = self.live() {
             return live;
         }
-        let mut pause = PAUSE;
+        let mut backoff = BACKOFF;
         loop {
             for _ in &self.endpoints {
                 let next = self.state.lock().next;
@@ -310,8 +310,7 @@ impl Inner {
                 state.failure = Some(format!("connecting to {}: {failure}", endpoint.authority()));
                 state.next = (next + 1) % self.endpoints.len();
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(MAX_PAUSE);
+            tokio::time::sleep(backoff.next_without_jitter()).await;
         }
     }
 

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::core::v1::{ObjectReference, Secret};
-use apimachinery::clock::Clock;
+use apimachinery::clock::{Backoff, Clock};
 use client::{Client, EventType, Key, Recorder, WorkQueue};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -183,7 +183,7 @@ impl Worker {
             }
             Err(error) => error.to_string(),
         };
-        let pause = FIRST_RETRY.saturating_mul(1 << attempt.failures.min(16)).min(MAX_PAUSE);
+        let pause = Backoff::new(FIRST_RETRY, MAX_PAUSE).delay(attempt.failures);
         (attempt.failures, attempt.not_before) = (attempt.failures + 1, Some(Instant::now() + pause));
         let message =
             format!("no certificate for {names}: {error}; the next try is in {} s", pause.as_secs());

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use api::core::v1::{Node, NodeSpec, Pod};
 use api::meta::v1::ObjectMeta;
+use apimachinery::clock::Backoff;
 use apimachinery::quantity::Quantity;
 use client::{Patch, TransportError};
 use tokio_util::sync::CancellationToken;
@@ -24,8 +25,7 @@ pub use cache::NodeCache;
 
 /// Tells the attach/detach controller to attach this node's volumes. The kubelet never does that itself.
 const CONTROLLER_ATTACHES: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
-const RETRY: Duration = Duration::from_millis(200);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(7);
+const REGISTRATION_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(7));
 /// The timeout of runtime calls, so that an unresponsive runtime does not block the status that reports it.
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for reading the Node, so that an unresponsive API server does not block static pods.
@@ -116,7 +116,7 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
         let all = |r: &crate::context::Readiness| r.runtime.is_ok() && r.network.is_ok();
         let _ = tokio::time::timeout(Duration::from_secs(1), readiness.wait_for(all)).await;
         let _ = tokio::time::timeout(RUNTIME_TIMEOUT, identity.refresh(&context)).await;
-        let mut pause = RETRY;
+        let mut backoff = REGISTRATION_BACKOFF;
         loop {
             let first = status::status(&context, &identity, &Default::default());
             match register(&context, first).await {
@@ -126,9 +126,8 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(backoff.next_without_jitter()) => {}
             }
-            pause = (pause * 2).min(MAX_RETRY_DELAY);
         }
     }
     let _lease = tokio::spawn(lease::run(context.clone(), shutdown.clone()));

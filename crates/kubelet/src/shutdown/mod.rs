@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::core::v1::PodCondition;
+use apimachinery::clock::Backoff;
 use futures::future::join_all;
 use systemd::Logind;
 use tokio_util::sync::CancellationToken;
@@ -28,8 +29,7 @@ pub const MESSAGE: &str = "Pod was terminated in response to imminent node shutd
 /// The reason in node events, and in the status of rejected pods.
 pub const NODE_SHUTDOWN: &str = "NodeShutdown";
 
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// Tells a worker to stop its pod, because the node shuts down.
 #[derive(Debug)]
@@ -51,17 +51,16 @@ pub async fn run(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
 }
 
 async fn keep_watching(context: &Context, pods: &Pods) {
-    let mut pause = FIRST_RETRY;
+    let mut backoff = BACKOFF;
     loop {
         match watch(context, pods).await {
-            Ok(()) => pause = FIRST_RETRY,
-            Err(error) if pause == FIRST_RETRY => {
+            Ok(()) => backoff.reset(),
+            Err(error) if backoff.is_reset() => {
                 tracing::warn!("graceful node shutdown is unavailable, retrying: {error}");
             }
             Err(error) => tracing::debug!("watching for a shutdown: {error}"),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(MAX_RETRY_DELAY);
+        tokio::time::sleep(backoff.next_without_jitter()).await;
     }
 }
 

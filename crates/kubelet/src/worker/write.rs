@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use api::core::v1::{Pod, PodStatus};
+use apimachinery::clock::Backoff;
 use client::{Client, Patch};
 use tokio::sync::watch;
 
@@ -11,7 +12,7 @@ use super::DesiredState;
 use crate::pod::{spec, status};
 
 /// The first and the longest retry delay after a failed write.
-const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 #[derive(Clone)]
 pub struct Writer {
@@ -57,7 +58,7 @@ async fn run(
 ) {
     // The response to the last write, which is briefly newer than the informer's copy.
     let mut answered: Option<Pod> = None;
-    let mut pause = RETRY_DELAYS[0];
+    let mut backoff = BACKOFF;
     while wanted.changed().await.is_ok() {
         loop {
             let (version, status) = wanted.borrow_and_update().clone();
@@ -77,14 +78,14 @@ async fn run(
             match client.patch_status::<Pod>(namespace, name, &Patch::Strategic(patch)).await {
                 Ok(pod) => {
                     answered = Some(pod);
-                    pause = RETRY_DELAYS[0];
+                    backoff.reset();
                     settled.send_replace(version);
                     break;
                 }
                 Err(error) => {
                     // These errors usually mean that the pod is gone. But only the informer is trusted on
                     // that, because a load balancer or a webhook can return them too.
-                    if pause == RETRY_DELAYS[0] && (error.is_not_found() || error.is_conflict()) {
+                    if backoff.is_reset() && (error.is_not_found() || error.is_conflict()) {
                         tracing::debug!(
                             pod = spec::full_name(&known),
                             "writing the status: {}",
@@ -100,9 +101,8 @@ async fn run(
                     tokio::select! {
                         biased;
                         true = async { desired.wait_for(|desired| desired.removed).await.is_ok() } => {}
-                        () = tokio::time::sleep(pause) => {}
+                        () = tokio::time::sleep(backoff.next_without_jitter()) => {}
                     }
-                    pause = (pause * 2).min(RETRY_DELAYS[1]);
                 }
             }
         }

@@ -8,6 +8,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use apimachinery::clock::Backoff;
 use linux::netlink::Netlink;
 use linux::nftables::Watch;
 use tokio::time::{sleep, timeout};
@@ -41,7 +42,7 @@ impl HostPortGuard {
     pub async fn run(self) {
         let mut changes =
             Watch::open(|change| change.affects_built_in_chain("nat") || change.affects("nat", DISPATCH));
-        let mut pause = SETTLE;
+        let mut repairs = 0;
         loop {
             let mut is_intact = true;
             for family in IpFamily::ALL {
@@ -54,15 +55,15 @@ impl HostPortGuard {
                 }
             }
             if is_intact {
-                pause = SETTLE;
+                repairs = 0;
                 if timeout(CHECK_INTERVAL, changes.changed()).await.is_err() {
                     continue;
                 }
             } else {
                 // Check the repair. If each pass finds work, another program is undoing it.
-                pause = (pause * 2).min(CHECK_INTERVAL);
+                repairs += 1;
             }
-            sleep(pause).await;
+            sleep(Backoff::new(SETTLE, CHECK_INTERVAL).delay(repairs)).await;
             changes.skip_queued();
         }
     }

@@ -21,6 +21,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use api::core::v1::Node;
+use apimachinery::clock::Backoff;
 use client::{Informer, Object as _};
 use linux::netlink::IpNet;
 use linux::nftables::{self, Change, Watch};
@@ -107,7 +108,7 @@ pub async fn open_all(config: &Config, status: &Status) {
 
 /// Keeps every firewall open after reloads, and for the current nodes. Runs until it is dropped.
 pub async fn maintain(mut config: Config, node_name: &str, nodes: &Informer<Node>, status: &Status) {
-    let (mut reloads, mut tables, mut pause) = (Watch::open(is_of_firewall), TablesState::default(), SETTLE);
+    let (mut reloads, mut tables, mut repairs) = (Watch::open(is_of_firewall), TablesState::default(), 0);
     let mut node_changes = watch_node_ips(nodes);
     let never = CancellationToken::new();
     loop {
@@ -120,7 +121,8 @@ pub async fn maintain(mut config: Config, node_name: &str, nodes: &Informer<Node
         }
         let (has_changed, ()) = tokio::join!(open_iptables(&config, status), tables.open(&config, status));
         // Our own change causes a notification too. If each pass finds work, another program is undoing it.
-        pause = if has_changed { (pause * 2).min(CHECK_INTERVAL) } else { SETTLE };
+        repairs = if has_changed { repairs + 1 } else { 0 };
+        let pause = Backoff::new(SETTLE, CHECK_INTERVAL).delay(repairs);
         tokio::select! {
             () = reloads.changed() => sleep(pause).await,
             Ok(()) = node_changes.changed() => {}

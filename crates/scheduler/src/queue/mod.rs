@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use crate::framework::{Change, ClusterEvent, Profiles};
 use crate::pod::{PodInfo, Uid};
+use apimachinery::clock::Backoff;
 use events::Events;
 
 /// The time after which an unschedulable pod is retried without an event (upstream's
@@ -20,13 +21,6 @@ const MAX_UNSCHEDULABLE_TIME: Duration = Duration::from_secs(300);
 const FLUSH_PERIOD: Duration = Duration::from_secs(30);
 /// Back-off expiry is rounded to whole seconds. Pods that expire in the same second are ordered by priority.
 const WINDOW: Duration = Duration::from_secs(1);
-
-/// Back-off between attempts: upstream's `podInitialBackoffSeconds` and `podMaxBackoffSeconds`.
-#[derive(Clone, Copy, Debug)]
-pub struct Backoff {
-    pub initial: Duration,
-    pub most: Duration,
-}
 
 /// Priority, time, and a number that makes it unique.
 type Order = (i64, Duration, u64);
@@ -445,10 +439,12 @@ impl Queue {
     fn backoff_until(&self, entry: &QueuedPod) -> Duration {
         let count = if entry.errors > 0 { entry.errors } else { entry.unschedulable };
         let Some(shift) = count.checked_sub(1) else { return Duration::ZERO };
-        let Backoff { initial, most } = self.backoff_times;
-        let factor = 1u32.checked_shl(shift).unwrap_or(u32::MAX);
-        let end = entry.since + initial.saturating_mul(factor).min(most);
-        if most.is_zero() { Duration::ZERO } else { Duration::from_secs(end.as_secs()) + WINDOW }
+        let delay = self.backoff_times.delay(shift);
+        if delay.is_zero() {
+            Duration::ZERO
+        } else {
+            Duration::from_secs((entry.since + delay).as_secs()) + WINDOW
+        }
     }
 
     /// Moves a pod from the indexes of its old place to those of the new one.

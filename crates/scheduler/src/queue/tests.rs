@@ -66,7 +66,7 @@ fn queue() -> Queue {
     let plugins: [Arc<dyn Plugin>; 2] = [Arc::new(Gate), Arc::new(Fit)];
     let plugins = plugins.map(|plugin| EnabledPlugin { plugin, weight: 0 });
     let profiles = Profiles::new(vec![Profile::new("default-scheduler", plugins.into())]);
-    Queue::new(Backoff { initial: SECOND, most: 10 * SECOND }, Arc::new(profiles))
+    Queue::new(Backoff::new(SECOND, 10 * SECOND), Arc::new(profiles))
 }
 
 fn uid(name: &str) -> Uid {

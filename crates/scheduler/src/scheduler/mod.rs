@@ -12,7 +12,7 @@ mod query;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use apimachinery::clock::{Clock, Entropy};
+use apimachinery::clock::{Backoff, Clock, Entropy};
 use apimachinery::field;
 use client::{Client, Gvr, Informer, Kind, ListParams, Recorder, SharedInformers, TransportError};
 use prometheus_client::registry::Registry;
@@ -30,7 +30,7 @@ use crate::framework::{Handle, Profile, Profiles, WaitingPods};
 use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::pod::{Interner, PodInfo};
-use crate::queue::{Backoff, Queue};
+use crate::queue::Queue;
 
 /// How long a stopping scheduler waits for its bindings. It still holds its lease then, so no pods are
 /// scheduled.
@@ -164,7 +164,7 @@ impl Scheduler {
         let nodes =
             Informer::compact(client, nodes, ListParams::default(), |_: &mut Node| {}, entropy.clone());
 
-        let backoff = Backoff { initial: config.pod_initial_backoff, most: config.pod_max_backoff };
+        let backoff = Backoff::new(config.pod_initial_backoff, config.pod_max_backoff);
         let core = Core {
             cluster: Cluster::default(),
             queue: Queue::new(backoff, profiles.clone()),
