@@ -12,11 +12,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
+use oci::compression;
 use tokio::sync::oneshot;
 
 use crate::json::{self, decode_fields};
+use crate::layer::LayerDigests;
 use crate::layer::tar::{Kind, TarReader, components, shown};
-use crate::layer::{LayerDigests, compression};
 use crate::manifest::{ConfigFile, Descriptor, Document, MAX_DOCUMENT_BYTES, MAX_NESTING, Platform};
 use crate::pull::PARALLEL_LAYERS;
 use crate::{Digest, Error, Limits, Reference, Result, Store, files, reference};

@@ -9,49 +9,72 @@ use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 /// The position of the magic `ustar` in a tar header.
 const TAR_MAGIC: std::ops::Range<usize> = 257..262;
 
-pub fn decompress<'a>(
-    mut input: impl BufRead + Send + 'a,
-    zstd_window: u64,
-) -> io::Result<Box<dyn Read + Send + 'a>> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Format {
+    Tar,
+    Gzip,
+    Zstd,
+    Empty,
+    /// It is read as it is: the oldest tar files have no magic number.
+    Unknown,
+}
+
+/// The plain content of a file.
+pub struct Decompressed<'a> {
+    pub format: Format,
+    content: Box<dyn Read + Send + 'a>,
+}
+
+/// `zstd_window` limits the memory that zstd data may ask for, in bytes.
+pub fn decompress<'a>(mut input: impl BufRead + Send + 'a, zstd_window: u64) -> io::Result<Decompressed<'a>> {
     let mut head = Vec::new();
     input.by_ref().take(TAR_MAGIC.end as u64).read_to_end(&mut head)?;
-    let input: Box<dyn BufRead + Send + 'a> = Box::new(io::Cursor::new(head.clone()).chain(input));
-    let unsupported = match head.as_slice() {
-        // A tar file begins with a file name, which can look like any magic number.
-        _ if head.get(TAR_MAGIC) == Some(b"ustar") => return Ok(input),
-        [0x1f, 0x8b, ..] => {
-            return Ok(Box::new(Decoder { format: "gzip", inner: MultiGzDecoder::new(input) }));
-        }
-        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+    let format = format_of(&head)?;
+    let input: Box<dyn BufRead + Send + 'a> = Box::new(io::Cursor::new(head).chain(input));
+    let content: Box<dyn Read + Send + 'a> = match format {
+        Format::Gzip => Box::new(MultiGzDecoder::new(input)),
+        Format::Zstd => {
             let mut frame = FrameDecoder::new();
             frame.set_max_window_size(zstd_window);
-            return Ok(Box::new(Decoder {
-                format: "zstd",
-                inner: ZstdFrames { input, frame, is_open: false },
-            }));
+            Box::new(ZstdFrames { input, frame, is_open: false })
         }
+        Format::Tar | Format::Empty | Format::Unknown => input,
+    };
+    Ok(Decompressed { format, content })
+}
+
+fn format_of(head: &[u8]) -> io::Result<Format> {
+    let unsupported = match head {
+        // A tar file begins with a file name, which can look like any magic number.
+        _ if head.get(TAR_MAGIC) == Some(b"ustar") => return Ok(Format::Tar),
+        [0x1f, 0x8b, ..] => return Ok(Format::Gzip),
+        // pzstd begins with a skippable frame.
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => return Ok(Format::Zstd),
         [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => "xz",
         [b'B', b'Z', b'h', ..] => "bzip2",
-        [0x04, 0x22, 0x4d, 0x18, ..] => "lz4",
+        [0x04, 0x22, 0x4d, 0x18, ..] | [0x02, 0x21, 0x4c, 0x18, ..] => "lz4",
+        [b'L', b'Z', b'I', b'P', ..] => "lzip",
+        [0x5d, 0, 0, ..] => "lzma",
         [b'P', b'K', 3, 4, ..] => "zip",
-        _ => return Ok(input),
+        [b'7', b'z', 0xbc, 0xaf, ..] => "7z",
+        [] => return Ok(Format::Empty),
+        _ => return Ok(Format::Unknown),
     };
     Err(io::Error::other(format!(
-        "it is compressed with {unsupported}, which is not supported; use gzip or zstd"
+        "it is compressed with {unsupported}, which is not supported; decompress it, or use gzip or zstd"
     )))
 }
 
-/// Names the format in errors.
-struct Decoder<R> {
-    format: &'static str,
-    inner: R,
-}
-
-impl<R: Read> Read for Decoder<R> {
+impl Read for Decompressed<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let explain =
-            |error| io::Error::other(format!("its {} data is damaged or incomplete: {error}", self.format));
-        self.inner.read(buffer).map_err(explain)
+        self.content.read(buffer).map_err(|error| {
+            let name = match self.format {
+                Format::Gzip => "gzip",
+                Format::Zstd => "zstd",
+                _ => return error,
+            };
+            io::Error::other(format!("its {name} data is damaged or incomplete: {error}"))
+        })
     }
 }
 

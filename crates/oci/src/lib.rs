@@ -3,12 +3,14 @@
 //! Start at [`Image`]: it collects files and writes a docker-archive, which containerd imports. [`pause`]
 //! builds the pause image, which holds a pod's namespaces open. [`program`] adds a host program with its
 //! shared libraries, which is how the sample application and the tests get images of real programs.
-//! [`components`] builds the image of Corten's own components for kubeadm.
+//! [`components`] builds the image of Corten's own components for kubeadm. [`compression`] decompresses
+//! layers and archives.
 //!
-//! This crate does not pull, push or unpack images: containerd does.
+//! This crate does not pull, push or unpack images.
 
 pub mod archive;
 pub mod components;
+pub mod compression;
 pub mod pause;
 pub mod program;
 

@@ -1,95 +1,29 @@
 //! Decompression of image archives. An archive is a tar file, optionally compressed with gzip or zstd. The
 //! format is detected from its first bytes.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
-use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
+use oci::compression::{self, Format};
 
 const BUFFER: usize = 256 << 10;
 /// The largest window that `zstd --long` uses.
 const MAX_ZSTD_WINDOW: u64 = 1 << 31;
-/// The position of the magic `ustar` in a tar header.
-const TAR_MAGIC: std::ops::Range<usize> = 257..262;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Compression {
-    None,
-    Gzip,
-    Zstd,
-    Unsupported(&'static str),
-    Unknown,
-}
-
-fn compression(head: &[u8]) -> Compression {
-    match head {
-        // Checked first, because a tar file begins with a file name, which can look like any magic number.
-        _ if head.get(TAR_MAGIC) == Some(b"ustar") => Compression::None,
-        [0x1f, 0x8b, ..] => Compression::Gzip,
-        // pzstd begins with a skippable frame.
-        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Compression::Zstd,
-        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Compression::Unsupported("xz"),
-        [b'B', b'Z', b'h', ..] => Compression::Unsupported("bzip2"),
-        [0x04, 0x22, 0x4d, 0x18, ..] | [0x02, 0x21, 0x4c, 0x18, ..] => Compression::Unsupported("lz4"),
-        [b'L', b'Z', b'I', b'P', ..] => Compression::Unsupported("lzip"),
-        [0x5d, 0, 0, ..] => Compression::Unsupported("lzma"),
-        [b'P', b'K', 3, 4, ..] => Compression::Unsupported("zip"),
-        [b'7', b'z', 0xbc, 0xaf, ..] => Compression::Unsupported("7z"),
-        _ => Compression::Unknown,
-    }
-}
 
 /// Writes the plain tar file to `output`, and counts in `read` how much of `input` has been consumed.
-pub(super) fn decompress(input: impl Read, mut output: impl Write, read: Arc<AtomicU64>) -> io::Result<()> {
-    let mut input = CountingReader { input, read };
-    let mut head = Vec::new();
-    input.by_ref().take(TAR_MAGIC.end as u64).read_to_end(&mut head)?;
-    if head.is_empty() {
-        return Err(io::Error::other("the file is empty"));
+pub(super) fn decompress(
+    input: impl Read + Send,
+    mut output: impl Write,
+    read: Arc<AtomicU64>,
+) -> io::Result<()> {
+    let input = BufReader::with_capacity(BUFFER, CountingReader { input, read });
+    let plain = compression::decompress(input, MAX_ZSTD_WINDOW)?;
+    match plain.format {
+        Format::Empty => Err(io::Error::other("the file is empty")),
+        Format::Unknown => Err(io::Error::other("it is not a tar archive, as `docker save` writes one")),
+        _ => io::copy(&mut BufReader::with_capacity(BUFFER, plain), &mut output).map(drop),
     }
-    let mut whole = BufReader::with_capacity(BUFFER, head.as_slice().chain(input));
-    let explain = |format: &str, error: io::Error| match error.kind() {
-        io::ErrorKind::BrokenPipe => error,
-        _ => io::Error::other(format!("its {format} data is damaged or incomplete: {error}")),
-    };
-    match compression(&head) {
-        Compression::None => io::copy(&mut whole, &mut output).map(drop),
-        Compression::Gzip => {
-            let mut decoder = BufReader::with_capacity(BUFFER, flate2::bufread::MultiGzDecoder::new(whole));
-            io::copy(&mut decoder, &mut output).map(drop).map_err(|error| explain("gzip", error))
-        }
-        Compression::Zstd => copy_zstd(whole, output).map_err(|error| explain("zstd", error)),
-        Compression::Unknown => Err(io::Error::other("it is not a tar archive, as `docker save` writes one")),
-        Compression::Unsupported(name) => Err(io::Error::other(format!(
-            "it is compressed with {name}, which is not supported; decompress it, or use gzip or zstd"
-        ))),
-    }
-}
-
-/// The library decodes one frame at a time, and leaves the checksum to its caller.
-fn copy_zstd(mut input: impl BufRead, mut output: impl Write) -> io::Result<()> {
-    let mut decoder = FrameDecoder::new();
-    decoder.set_max_window_size(MAX_ZSTD_WINDOW);
-    while !input.fill_buf()?.is_empty() {
-        let skipped = match StreamingDecoder::new_with_decoder(&mut input, &mut decoder) {
-            Ok(frame) => io::copy(&mut BufReader::with_capacity(BUFFER, frame), &mut output).map(|_| None)?,
-            Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
-                length, ..
-            })) => Some(u64::from(length)),
-            Err(error) => return Err(io::Error::other(error)),
-        };
-        if let Some(length) = skipped {
-            io::copy(&mut input.by_ref().take(length), &mut io::sink())?;
-        } else if decoder
-            .get_checksum_from_data()
-            .is_some_and(|sum| Some(sum) != decoder.get_calculated_checksum())
-        {
-            return Err(io::Error::other("wrong checksum"));
-        }
-    }
-    Ok(())
 }
 
 struct CountingReader<R> {

@@ -3,7 +3,6 @@
 //! Three threads form a pipeline: one reads and hashes the blob, one decompresses it, and one hashes the tar
 //! stream and writes the files.
 
-pub mod compression;
 mod pipe;
 mod sparse;
 pub mod stack;
@@ -16,6 +15,8 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+
+use oci::compression;
 
 use self::tar::TarReader;
 use self::writer::TreeWriter;
