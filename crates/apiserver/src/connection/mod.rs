@@ -14,24 +14,22 @@ pub mod trust;
 pub mod wire;
 
 use std::{
-    pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::{Context, Poll},
     time::Duration,
 };
 
 use bytes::Bytes;
 use http::{Request, Response, Uri, header};
-use http_body::{Body as _, Frame, SizeHint};
+use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use http_plumbing::client::{Dials, Http1, Pool, RETRIES, StreamSlot, is_refused};
+use http_plumbing::client::{Dials, Http1, Pool, PooledBody, RETRIES, StreamSlot, is_refused};
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::{ClientConfig, sign::CertifiedKey};
 use tokio::time::{Instant, timeout};
 
 use self::trust::Trust;
-use crate::body::{Body, BoxError, body};
+use crate::body::{Body, body};
 
 pub(crate) use self::socket::{abstract_socket, grpc, unary};
 pub use self::wire::{Address, EgressRoute};
@@ -71,8 +69,8 @@ pub struct Server {
 #[derive(Default)]
 struct ConnectionPools {
     /// HTTP/2 pools, each with the time of its last use.
-    newer: Vec<(Address, Pool<Body>, Instant)>,
-    older: Vec<(Address, Http1<Body>, Instant)>,
+    http2: Vec<(Address, Pool<Body>, Instant)>,
+    idle: Vec<(Address, Http1<Body>, Instant)>,
     /// The client certificate with which the connections were opened.
     shown: Option<Arc<CertifiedKey>>,
 }
@@ -80,31 +78,28 @@ struct ConnectionPools {
 impl ConnectionPools {
     /// The pool for an address. A Service's endpoints rotate and change, so pools that have been unused for a
     /// while are dropped.
-    fn newer_to(&mut self, to: &Address) -> &mut Pool<Body> {
+    fn http2_to(&mut self, to: &Address) -> &mut Pool<Body> {
         let now = Instant::now();
-        self.newer.retain(|(address, _, asked)| address == to || now - *asked < IDLE_TIMEOUT);
-        let at = self.newer.iter().position(|(address, ..)| address == to).unwrap_or(self.newer.len());
-        if at == self.newer.len() {
-            self.newer.push((to.clone(), Pool::default(), now));
+        self.http2.retain(|(address, _, asked)| address == to || now - *asked < IDLE_TIMEOUT);
+        let at = self.http2.iter().position(|(address, ..)| address == to).unwrap_or(self.http2.len());
+        if at == self.http2.len() {
+            self.http2.push((to.clone(), Pool::default(), now));
         }
-        let (_, pool, asked) = &mut self.newer[at];
+        let (_, pool, asked) = &mut self.http2[at];
         *asked = now;
         pool
     }
 }
 
-enum Sender {
-    Newer(StreamSlot<Body>),
-    Older(Http1<Body>),
-}
+type Connection = http_plumbing::client::Connection<Body>;
 
 /// The request, if none of it was sent, and the error.
 type Failure = (Option<Request<Body>>, String);
 
 impl Server {
-    /// `name` must be in the server's certificate. With `newer`, HTTP/2 is offered.
-    pub fn new(way: EgressRoute, name: String, trust: &Trust<'_>, newer: bool) -> Self {
-        let protocols = if newer { &[H2, H1][..] } else { &[H1] };
+    /// `name` must be in the server's certificate. With `http2`, HTTP/2 is offered.
+    pub fn new(way: EgressRoute, name: String, trust: &Trust<'_>, http2: bool) -> Self {
+        let protocols = if http2 { &[H2, H1][..] } else { &[H1] };
         let tls = trust.config(protocols).map(Arc::new);
         Self {
             way,
@@ -145,16 +140,16 @@ impl Server {
                 Some(sender) => (sender, true),
                 None => (self.connect_in_turn(to, locate).await?, false),
             };
-            let is_newer = matches!(sender, Sender::Newer(_));
+            let is_http2 = matches!(sender, Connection::Http2(_));
             // HTTP/1.1 cannot signal that the connection was already closing. Each such failure consumes one
             // pooled connection.
-            let repeats = was_open && !is_newer && request.method().is_safe();
-            let copy = ((is_newer || repeats) && request.body().is_end_stream()).then(|| bodiless(&request));
+            let repeats = was_open && !is_http2 && request.method().is_safe();
+            let copy = ((is_http2 || repeats) && request.body().is_end_stream()).then(|| bodiless(&request));
             request = match (self.send_on(sender, to, request).await, copy) {
                 (Ok(answer), _) => return Ok(answer),
                 // The peer may have just closed a pooled connection, and a new one may start with a GOAWAY.
                 // Then the request is returned unsent.
-                (Err((Some(back), _)), _) if was_open || (is_newer && retries.next().is_some()) => back,
+                (Err((Some(back), _)), _) if was_open || (is_http2 && retries.next().is_some()) => back,
                 (Err(_), Some(copy)) if repeats => copy,
                 (Err((_, why)), Some(copy)) if is_refused(&why) && retries.next().is_some() => copy,
                 (Err((_, why)), _) => return Err(why),
@@ -172,7 +167,7 @@ impl Server {
         send_once(&self.way, to, Some((Arc::new(tls), &self.name)), request).await
     }
 
-    fn take(&self, to: &Address) -> Option<Sender> {
+    fn take(&self, to: &Address) -> Option<Connection> {
         // Connections made with a client certificate that has since been rotated are not reused.
         let shown = self.tls.as_ref().ok().and_then(|tls| tls.client_auth_cert_resolver.resolve(&[], &[]));
         let mut open = self.open();
@@ -183,17 +178,17 @@ impl Server {
         if !same {
             *open = ConnectionPools { shown, ..ConnectionPools::default() };
         }
-        if let Some(seat) = open.newer_to(to).reserve() {
-            return Some(Sender::Newer(seat));
+        if let Some(seat) = open.http2_to(to).reserve() {
+            return Some(Connection::Http2(seat));
         }
-        open.older.retain(|(_, sender, since)| !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT);
-        let at = open.older.iter().rposition(|(address, ..)| address == to)?;
-        Some(Sender::Older(open.older.remove(at).1))
+        open.idle.retain(|(_, sender, since)| !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT);
+        let at = open.idle.iter().rposition(|(address, ..)| address == to)?;
+        Some(Connection::Http1(open.idle.remove(at).1))
     }
 
     async fn send_on(
         self: &Arc<Self>,
-        sender: Sender,
+        sender: Connection,
         to: &Address,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, Failure> {
@@ -205,8 +200,8 @@ impl Server {
                 Err(error) => return Err((None, format!("{error}"))),
             },
         };
-        let newer = matches!(sender, Sender::Newer(..));
-        let uri = match newer {
+        let http2 = matches!(sender, Connection::Http2(..));
+        let uri = match http2 {
             true => format!("https://{}{path}", host.to_str().unwrap_or_default()),
             false => path,
         };
@@ -222,28 +217,21 @@ impl Server {
             })
         };
         match sender {
-            Sender::Newer(seat) => {
+            Connection::Http2(seat) => {
                 let answer = seat.send(request).await.map_err(|failure| {
-                    self.open().newer_to(to).forget(&seat);
+                    self.open().http2_to(to).forget(&seat);
                     let (request, why) = failed(failure);
                     (again(request), why)
                 })?;
-                let seated = move |error: hyper::Error| {
-                    let _held = &seat;
-                    BoxError::from(error)
-                };
-                Ok(answer.map(|content| content.map_err(seated).boxed_unsync()))
+                Ok(answer.map(|content| seat.hold_for(content).boxed_unsync()))
             }
-            Sender::Older(sender) => {
+            Connection::Http1(sender) => {
                 request.headers_mut().insert(header::HOST, host.clone());
                 sender.ready().await;
                 let answer = sender.send(request).await.map_err(failed)?;
+                let (server, to) = (self.clone(), to.clone());
                 Ok(answer.map(|content| {
-                    let mut kept = PooledBody { content, then: Some((self.clone(), to.clone(), sender)) };
-                    if kept.content.is_end_stream() {
-                        kept.rest();
-                    }
-                    kept.boxed_unsync()
+                    PooledBody::new(content, move || server.return_to_pool(to, sender)).boxed_unsync()
                 }))
             }
         }
@@ -251,8 +239,12 @@ impl Server {
 
     /// Dials are serialized only once an HTTP/2 connection exists. Until then the server may lack HTTP/2, or
     /// be down.
-    async fn connect_in_turn(self: &Arc<Self>, to: &Address, locate: Resolver<'_>) -> Result<Sender, String> {
-        let is_first = self.open().newer_to(to).is_empty();
+    async fn connect_in_turn(
+        self: &Arc<Self>,
+        to: &Address,
+        locate: Resolver<'_>,
+    ) -> Result<Connection, String> {
+        let is_first = self.open().http2_to(to).is_empty();
         let _turn = match is_first {
             true => None,
             false => {
@@ -268,29 +260,29 @@ impl Server {
         let dial = async move { dialer.connect(&known_as, &at).await };
         let (keeper, to) = (Arc::clone(self), to.clone());
         // An HTTP/2 connection is already in the pool.
-        let keep = move |late: Sender| {
-            if let Sender::Older(sender) = late {
-                keeper.rest(to, sender);
+        let keep = move |late: Connection| {
+            if let Connection::Http1(sender) = late {
+                keeper.return_to_pool(to, sender);
             }
         };
         self.dials.make(dial, keep).await
     }
 
     /// Returns a connection to the idle pool.
-    fn rest(&self, to: Address, sender: Http1<Body>) {
+    fn return_to_pool(&self, to: Address, sender: Http1<Body>) {
         let mut open = self.open();
-        if open.older.len() < MAX_IDLE_CONNECTIONS {
-            open.older.push((to, sender, Instant::now()));
+        if open.idle.len() < MAX_IDLE_CONNECTIONS {
+            open.idle.push((to, sender, Instant::now()));
         }
     }
 
-    async fn connect(&self, to: &Address, at: &Address) -> Result<Sender, String> {
+    async fn connect(&self, to: &Address, at: &Address) -> Result<Connection, String> {
         let tls = self.tls.as_ref().map_err(Clone::clone)?;
         let stream = self.way.connect(at).await?;
         let stream = wire::secure(stream, tls.clone(), &self.name).await?;
-        let newer = stream.get_ref().1.alpn_protocol() == Some(H2);
+        let http2 = stream.get_ref().1.alpn_protocol() == Some(H2);
         let stream = TokioIo::new(stream);
-        if newer {
+        if http2 {
             let opening = StreamSlot::<Body>::open(stream, |builder| {
                 builder
                     .timer(TokioTimer::new())
@@ -304,10 +296,10 @@ impl Server {
             });
             let opened = timeout(OPEN_TIMEOUT, opening).await.map_err(|_| "http2: client connection lost")?;
             let new = opened.map_err(|e| go_error_text(&e))?;
-            return Ok(Sender::Newer(self.open().newer_to(to).insert(new)));
+            return Ok(Connection::Http2(self.open().http2_to(to).insert(new)));
         }
         let (sender, connection) = http1::handshake(stream).await.map_err(|e| go_error_text(&e))?;
-        Ok(Sender::Older(Http1::spawn(sender, async move { ended(connection.await) })))
+        Ok(Connection::Http1(Http1::spawn(sender, async move { ended(connection.await) })))
     }
 }
 
@@ -360,48 +352,6 @@ fn ended(how: hyper::Result<()>) {
     }
 }
 
-/// An HTTP/1.1 response body that returns its connection to the idle pool once it has been read to the end.
-struct PooledBody {
-    content: Incoming,
-    then: Option<(Arc<Server>, Address, Http1<Body>)>,
-}
-
-impl PooledBody {
-    fn rest(&mut self) {
-        if let Some((server, to, sender)) = self.then.take() {
-            server.rest(to, sender);
-        }
-    }
-}
-
-impl http_body::Body for PooledBody {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let polled = Pin::new(&mut self.content).poll_frame(context);
-        match &polled {
-            Poll::Ready(Some(Err(_))) => self.then = None,
-            // The end of a chunked body is not known earlier.
-            Poll::Ready(None) => self.rest(),
-            Poll::Ready(_) if self.content.is_end_stream() => self.rest(),
-            _ => {}
-        }
-        polled.map_err(Into::into)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.content.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.content.size_hint()
-    }
-}
-
 /// The text that [`go_error_text`] returns for a connection that was closed abruptly.
 pub(crate) const CUT_OFF: &str = "unexpected EOF";
 
@@ -436,8 +386,8 @@ mod tests {
     async fn an_address_that_is_asked_no_more_is_let_go() {
         let mut open = ConnectionPools::default();
         for (port, expect) in [(1, vec![1]), (2, vec![1, 2]), (2, vec![2]), (1, vec![2, 1])] {
-            open.newer_to(&Address { host: "h".into(), port });
-            let kept: Vec<u16> = open.newer.iter().map(|(address, ..)| address.port).collect();
+            open.http2_to(&Address { host: "h".into(), port });
+            let kept: Vec<u16> = open.http2.iter().map(|(address, ..)| address.port).collect();
             assert_eq!(kept, expect);
             tokio::time::advance(IDLE_TIMEOUT * 2 / 3).await;
         }

@@ -1,17 +1,14 @@
 //! The HTTP and HTTPS transport. Requests share HTTP/2 connections, with a fallback to HTTP/1.1.
 
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::uri::{PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Response, Uri, header};
-use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, Full};
-use http_plumbing::client::{Dials, Failure, Http1, Pool, RETRIES, Sender, StreamSlot};
+use http_plumbing::client::{Dials, Failure, Http1, Pool, PooledBody, RETRIES, Sender, StreamSlot};
 use hyper::client::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::client::ResolvesClientCert;
@@ -77,10 +74,7 @@ impl State {
     }
 }
 
-enum Connection {
-    Shared(StreamSlot<Full<Bytes>>),
-    Own(Http1<Full<Bytes>>),
-}
+type Connection = http_plumbing::client::Connection<Full<Bytes>>;
 
 impl HttpTransport {
     /// Reads certificates and token; connects at the first request. Must be called within a tokio runtime.
@@ -254,11 +248,11 @@ impl Inner {
     fn ready(&self) -> Option<Connection> {
         let mut state = self.state();
         if let Some(seat) = state.shared.reserve() {
-            return Some(Connection::Shared(seat));
+            return Some(Connection::Http2(seat));
         }
         while let Some(own) = state.idle.pop() {
             if own.is_ready() {
-                return Some(Connection::Own(own));
+                return Some(Connection::Http1(own));
             }
         }
         None
@@ -298,7 +292,7 @@ impl Inner {
         };
         // An HTTP/2 connection is already in the pool.
         let keep = move |late: Connection| {
-            if let Connection::Own(sender) = late {
+            if let Connection::Http1(sender) = late {
                 keeper.return_to_pool(sender);
             }
         };
@@ -337,12 +331,12 @@ impl Inner {
         let tls = self.state().tls.clone();
         let Some(tls) = tls else {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-            return Ok(Connection::Own(Sender::spawn(sender, connection)));
+            return Ok(Connection::Http1(Sender::spawn(sender, connection)));
         };
         let stream = tls.connect(tls::server_name(&self.access, &self.host)?, stream).await?;
         if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
             let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-            return Ok(Connection::Own(Sender::spawn(sender, connection)));
+            return Ok(Connection::Http1(Sender::spawn(sender, connection)));
         }
         let opening = StreamSlot::<Full<Bytes>>::open(TokioIo::new(stream), |builder| {
             builder
@@ -356,7 +350,7 @@ impl Inner {
                 .initial_connection_window_size(4 << 20);
         });
         let new = opening.await?;
-        Ok(Connection::Shared(self.state().shared.insert(new)))
+        Ok(Connection::Http2(self.state().shared.insert(new)))
     }
 
     async fn exchange(
@@ -364,22 +358,23 @@ impl Inner {
         connection: Connection,
         request: &Request<Bytes>,
     ) -> Result<Response<Body>, Failure<Full<Bytes>>> {
-        let request = self.address(request, matches!(connection, Connection::Shared(_)), self.reader());
+        let request = self.address(request, matches!(connection, Connection::Http2(_)), self.reader());
         match connection {
-            Connection::Shared(seat) => {
+            Connection::Http2(seat) => {
                 let response = seat.send(request).await.inspect_err(|failure| {
                     // The retry must not use the same connection.
                     if failure.is_refused() {
                         self.state().shared.forget(&seat);
                     }
                 })?;
-                Ok(response.map(|body| PooledBody { body, end: End::Stream(seat) }.boxed_unsync()))
+                Ok(response.map(|body| seat.hold_for(body).boxed_unsync()))
             }
-            Connection::Own(sender) => {
+            Connection::Http1(sender) => {
                 sender.ready().await;
                 let response = sender.send(request).await?;
-                let end = End::Own(Some((sender, self.clone())));
-                Ok(response.map(|body| PooledBody { body, end }.boxed_unsync()))
+                let inner = self.clone();
+                let release = move || inner.return_to_pool(sender);
+                Ok(response.map(|body| PooledBody::new(body, release).boxed_unsync()))
             }
         }
     }
@@ -419,58 +414,5 @@ impl Inner {
         }
         self.access.impersonate(&mut parts.0.headers);
         Request::from_parts(parts.0, Full::new(parts.1))
-    }
-}
-
-enum End {
-    Stream(#[expect(dead_code, reason = "held for its drop")] StreamSlot<Full<Bytes>>),
-    Own(Option<(Http1<Full<Bytes>>, Arc<Inner>)>),
-}
-
-/// A response body that returns its connection to the pool once it is fully read.
-struct PooledBody {
-    body: hyper::body::Incoming,
-    end: End,
-}
-
-impl http_body::Body for PooledBody {
-    type Data = Bytes;
-    type Error = super::BoxError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(context);
-        if let Poll::Ready(None) = polled {
-            self.give_back();
-        }
-        polled.map_err(Into::into)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-impl PooledBody {
-    fn give_back(&mut self) {
-        if let End::Own(own) = &mut self.end
-            && let Some((sender, inner)) = own.take()
-        {
-            inner.return_to_pool(sender);
-        }
-    }
-}
-
-impl Drop for PooledBody {
-    fn drop(&mut self) {
-        if self.body.is_end_stream() {
-            self.give_back();
-        }
     }
 }

@@ -14,6 +14,7 @@
 
 mod dials;
 mod pool;
+mod pooled_body;
 #[cfg(test)]
 mod tests;
 
@@ -27,12 +28,19 @@ use hyper::{Request, Response};
 
 pub use dials::Dials;
 pub use pool::{PendingConnection, Pool, Spawner, StreamSlot};
+pub use pooled_body::PooledBody;
 
 /// How many times a request that the server refused is retried.
 pub const RETRIES: usize = 10;
 
 pub type Http1<B> = Sender<http1::SendRequest<B>>;
 pub type Http2<B> = Sender<http2::SendRequest<B>>;
+
+/// A connection that is reserved for one request.
+pub enum Connection<B> {
+    Http2(StreamSlot<B>),
+    Http1(Http1<B>),
+}
 
 /// A handle on a connection. After the last handle is dropped, the connection closes once its requests have
 /// finished.

@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use hyper::body::{Body, Incoming};
+use http_body_util::BodyExt as _;
+use hyper::body::{Body, Bytes, Incoming};
 use hyper::client::conn::http2::Builder;
 use hyper::rt::{Executor, Read, Write};
 use hyper::{Request, Response};
@@ -128,6 +129,14 @@ impl<B: Body + 'static> StreamSlot<B> {
     /// Returns the response once its headers arrive.
     pub async fn send(&self, request: Request<B>) -> Result<Response<Incoming>, Failure<B>> {
         self.0.sender.send(request).await
+    }
+
+    /// Holds the slot for as long as the body of its response lives.
+    pub fn hold_for(self, body: Incoming) -> impl Body<Data = Bytes, Error = Box<dyn Error + Send + Sync>> {
+        body.map_err(move |error| {
+            let _slot = &self;
+            error.into()
+        })
     }
 }
 
