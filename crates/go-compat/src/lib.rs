@@ -1,7 +1,8 @@
-//! Go's text forms, where they show in upstream's messages, flags and objects: strings, booleans, durations and PEM.
+//! Go's text forms, where they show in upstream's messages, flags and objects: strings, booleans, durations, flags and PEM.
 
 mod boolean;
 mod duration;
+pub mod flags;
 pub mod pem;
 mod quote;
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use go_compat::flags::{Error, read_pflag, split};
 
 use crate::go;
 
@@ -55,6 +56,20 @@ impl Flag {
             let value = go::quote(value.as_bytes());
             format!("invalid argument {value} for \"{short}--{}\" flag: {what}", self.name)
         })
+    }
+}
+
+impl go_compat::flags::Flag for Flag {
+    fn has_name(&self, name: &str) -> bool {
+        self.name == name
+    }
+
+    fn short(&self) -> Option<char> {
+        self.short
+    }
+
+    fn implicit(&self) -> Option<&'static str> {
+        (self.kind == Kind::Bool).then_some("true")
     }
 }
 
@@ -147,49 +162,19 @@ pub(super) fn take(
     if !argument.starts_with(b"-") || argument == "-" {
         return Ok(Argument::Plain);
     }
-    let text = String::from_utf8_lossy(argument).into_owned();
-    let next = next.map(|next| String::from_utf8_lossy(next).into_owned());
-    let long = |name: &str| flags.iter().find(|flag| flag.name == name);
-    let dashes = if text.starts_with("--") { 2 } else { 1 };
-    let (name, value) = match text[dashes..].split_once('=') {
-        Some((name, value)) => (name, Some(value)),
-        None => (&text[dashes..], None),
-    };
-    if let Some(flag) = long(name).filter(|_| dashes == 2 || name.len() > 1) {
-        let (value, taken) = match (value, flag.kind, &next) {
-            (Some(value), ..) => (value, false),
-            (None, Kind::Bool, _) => ("true", false),
-            (None, _, Some(next)) => (next.as_str(), true),
-            (None, _, None) => return Err(format!("flag needs an argument: {text}")),
-        };
-        values.set(flag, value)?;
-        return Ok(Argument::Flag(taken));
+    let mut word = String::from_utf8_lossy(argument).into_owned();
+    if !word.starts_with("--") && flags.iter().any(|flag| flag.name == split(&word).0) {
+        word.insert(0, '-');
     }
-    if name == "help" {
-        return Ok(Argument::Help);
+    let next = next.map(|next| String::from_utf8_lossy(next));
+    let mut rest = next.as_deref().into_iter();
+    match read_pflag(&word, &mut rest, flags) {
+        Ok(read) => read.into_iter().try_for_each(|(position, value)| values.set(flags[position], value))?,
+        Err(Error::Unknown(name)) if name == "help" => return Ok(Argument::Help),
+        Err(Error::UnknownShorthand('h', _)) => return Ok(Argument::Help),
+        Err(error) => return Err(error.to_string()),
     }
-    if dashes == 2 {
-        return Err(format!("unknown flag: --{name}"));
-    }
-    for (at, letter) in text[1..].char_indices() {
-        let Some(flag) = flags.iter().find(|flag| flag.short == Some(letter)) else {
-            return match letter {
-                'h' => Ok(Argument::Help),
-                _ => Err(format!("unknown shorthand flag: {letter:?} in {text}")),
-            };
-        };
-        let rest = &text[1 + at + letter.len_utf8()..];
-        match (rest.strip_prefix('='), flag.kind) {
-            (Some(value), _) => return values.set(flag, value).map(|()| Argument::Flag(false)),
-            (None, Kind::Bool) => values.set(flag, "true")?,
-            (None, _) if !rest.is_empty() => return values.set(flag, rest).map(|()| Argument::Flag(false)),
-            (None, _) => {
-                let next = next.ok_or_else(|| format!("flag needs an argument: {letter:?} in {text}"))?;
-                return values.set(flag, &next).map(|()| Argument::Flag(true));
-            }
-        }
-    }
-    Ok(Argument::Flag(false))
+    Ok(Argument::Flag(next.is_some() && rest.next().is_none()))
 }
 
 #[cfg(test)]

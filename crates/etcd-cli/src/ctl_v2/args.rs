@@ -35,31 +35,20 @@ impl Args {
         first_only: bool,
     ) -> Result<(Args, Vec<String>), String> {
         let mut read = Args::default();
-        let mut args = args.iter();
+        let mut args = args.iter().map(String::as_str);
+        let find = |name: &str| known.iter().find(|flag| flag.names.contains(&name));
         while let Some(arg) = args.next() {
-            let name = arg.trim_start_matches('-');
-            let is_flag = arg.len() > 1 && arg.starts_with('-') && arg.len() - name.len() <= 2;
+            let is_flag = arg.len() > 1 && arg.starts_with('-') && !arg.starts_with("---");
             if arg == "--" {
-                read.plain.extend(args.by_ref().cloned());
-            } else if !is_flag && first_only {
-                return Ok((read, std::iter::once(arg).chain(args).cloned().collect()));
-            } else if !is_flag {
-                read.plain.push(arg.clone());
+                read.plain.extend(args.by_ref().map(str::to_owned));
+            } else if is_flag {
+                let flag = go_compat::flags::read_flag(arg, &mut args, |name| Some(!find(name)?.takes_value));
+                let (name, value) = flag.map_err(|error| error.to_string())?;
+                read.flags.extend(find(name).map(|flag| (flag.names[0], value.to_owned())));
+            } else if first_only {
+                return Ok((read, std::iter::once(arg).chain(args).map(str::to_owned).collect()));
             } else {
-                let (name, given) =
-                    name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value)));
-                let flag = known.iter().find(|flag| flag.names.contains(&name));
-                let flag = flag.ok_or_else(|| format!("flag provided but not defined: -{name}"))?;
-                let value = match (flag.takes_value, given) {
-                    (_, Some(given)) => given.to_owned(),
-                    (false, None) => "true".to_owned(),
-                    (true, None) => {
-                        args.next().ok_or_else(|| format!("flag needs an argument: -{name}"))?.clone()
-                    }
-                };
-                if let Some(first) = flag.names.first() {
-                    read.flags.insert(first, value);
-                }
+                read.plain.push(arg.to_owned());
             }
         }
         Ok((read, Vec::new()))

@@ -1,6 +1,6 @@
 //! Finds the command in a command line, and parses its flags.
 
-use go_compat::{parse_bool, quote};
+use go_compat::{flags, parse_bool, quote};
 
 use super::{Args, Command, CommandPath, Flag, FlagKind};
 use crate::{Result, errln, error};
@@ -59,19 +59,12 @@ fn read_words(args: &mut Args, words: &[String]) -> Result<(), String> {
         if word == "--" {
             args.dash_at = Some(args.positional.len());
             args.positional.extend(words.by_ref().map(str::to_owned));
-        } else if let Some(long) = word.strip_prefix("--") {
-            if long.starts_with(['-', '=']) {
-                return Err(format!("bad flag syntax: {word}"));
+        } else if word.starts_with('-') && word != "-" {
+            for (position, value) in
+                flags::read_pflag(word, &mut words, &args.flags).map_err(|error| error.to_string())?
+            {
+                set(args, position, value)?;
             }
-            let (name, attached) =
-                long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
-            let normalized = name.replace('_', "-");
-            let position = args.flags.iter().position(|flag| flag.name == normalized);
-            let position = position.ok_or_else(|| format!("unknown flag: --{name}"))?;
-            let value = attached.or(args.flags[position].implicit).or_else(|| words.next());
-            set(args, position, value.ok_or_else(|| format!("flag needs an argument: {word}"))?)?;
-        } else if let Some(shorts) = word.strip_prefix('-').filter(|shorts| !shorts.is_empty()) {
-            read_shorts(args, shorts, &mut words)?;
         } else {
             args.positional.push(word.to_owned());
         }
@@ -79,30 +72,18 @@ fn read_words(args: &mut Args, words: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads a group such as `-it`, `-oyaml` or `-n=dev`.
-fn read_shorts<'a>(
-    args: &mut Args,
-    mut shorts: &'a str,
-    words: &mut impl Iterator<Item = &'a str>,
-) -> Result<(), String> {
-    while let Some(short) = shorts.chars().next() {
-        let position = args.flags.iter().position(|flag| flag.short == Some(short));
-        let position = position.ok_or_else(|| format!("unknown shorthand flag: '{short}' in -{shorts}"))?;
-        let rest = &shorts[short.len_utf8()..];
-        let attached = rest.strip_prefix('=').filter(|value| !value.is_empty());
-        match (attached, args.flags[position].implicit) {
-            (None, Some(implicit)) => set(args, position, implicit)?,
-            (Some(value), _) => return set(args, position, value),
-            (None, None) if !rest.is_empty() => return set(args, position, rest),
-            (None, None) => {
-                let value =
-                    words.next().ok_or_else(|| format!("flag needs an argument: '{short}' in -{shorts}"))?;
-                return set(args, position, value);
-            }
-        }
-        shorts = rest;
+impl flags::Flag for Flag {
+    fn has_name(&self, name: &str) -> bool {
+        name.chars().map(|c| if c == '_' { '-' } else { c }).eq(self.name.chars())
     }
-    Ok(())
+
+    fn short(&self) -> Option<char> {
+        self.short
+    }
+
+    fn implicit(&self) -> Option<&'static str> {
+        self.implicit
+    }
 }
 
 /// Sets a flag as if it were on the command line; `None` if the command has no such flag.
