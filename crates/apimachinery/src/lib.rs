@@ -7,6 +7,7 @@
 pub mod codec;
 pub mod field;
 pub mod fields;
+pub mod go_print;
 pub mod gvk;
 pub mod intstr;
 pub mod ip;

@@ -1,10 +1,10 @@
 //! Output formats other than JSON, YAML and names.
 
-pub mod go_print;
 pub mod go_template;
 pub mod jsonpath;
 pub mod kyaml;
 
+pub use apimachinery::go_print;
 use tree::Value;
 
 use self::go_template::GoTemplate;

@@ -1,14 +1,16 @@
 //! The syntax of JSONPath templates: text with `{actions}`, each a sequence of steps.
 
+use std::sync::Arc;
+
 use tree::Value;
 
-use crate::formats::go_print;
-use crate::{Result, error, fail};
+use super::{Error, Result};
+use crate::go_print;
 
-/// Filters and ranges recurse, so their nesting is bounded.
-pub(super) const MAX_DEPTH: usize = 100;
+/// Filters recurse, so their nesting is bounded.
+const MAX_DEPTH: usize = 100;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
     /// Yields itself once, whatever the input.
     Text(Value),
@@ -29,15 +31,22 @@ pub(super) enum Step {
     /// Without a comparison, it keeps the elements for which `left` finds something.
     Filter {
         left: Vec<Step>,
-        comparison: Option<(String, Vec<Step>)>,
+        comparison: Option<(Arc<str>, Vec<Step>)>,
     },
 }
 
-pub(super) fn template(mut text: &str) -> Result<Vec<Vec<Step>>> {
+#[derive(Clone, Copy)]
+struct Context {
+    depth: usize,
+    /// See [`super::JsonPath::parse`].
+    is_crd: bool,
+}
+
+pub(super) fn template(mut text: &str, is_crd: bool) -> Result<Vec<Vec<Step>>> {
     let mut actions = Vec::new();
     while !text.is_empty() {
         if let Some(inside) = text.strip_prefix('{') {
-            let (steps, rest) = action(inside, 0)?;
+            let (steps, rest) = action(inside, Context { depth: 0, is_crd })?;
             actions.push(steps);
             text = rest;
         } else {
@@ -49,15 +58,15 @@ pub(super) fn template(mut text: &str) -> Result<Vec<Vec<Step>>> {
     Ok(actions)
 }
 
-fn nested_action(text: &str, depth: usize) -> Result<Vec<Step>> {
-    if depth >= MAX_DEPTH {
+fn nested_action(text: &str, context: Context) -> Result<Vec<Step>> {
+    if context.depth >= MAX_DEPTH {
         fail!("filters are nested too deeply");
     }
-    Ok(action(&format!("{text}}}"), depth + 1)?.0)
+    Ok(action(&format!("{text}}}"), Context { depth: context.depth + 1, ..context })?.0)
 }
 
 /// The steps up to the closing brace, and the text after it.
-fn action(mut text: &str, depth: usize) -> Result<(Vec<Step>, &str)> {
+fn action(mut text: &str, context: Context) -> Result<(Vec<Step>, &str)> {
     let mut steps = Vec::new();
     loop {
         let first = text.chars().next().unwrap_or('\n');
@@ -67,8 +76,8 @@ fn action(mut text: &str, depth: usize) -> Result<(Vec<Step>, &str)> {
             '\r' | '\n' => fail!("unclosed action"),
             ' ' | '@' | '$' => after,
             '[' => match after.strip_prefix("?(") {
-                Some(inside) => filter(inside, depth, &mut steps)?,
-                None => subscript(after, depth, &mut steps)?,
+                Some(inside) => filter(inside, context, &mut steps)?,
+                None => subscript(after, context, &mut steps)?,
             },
             '.' => match after.strip_prefix('.') {
                 Some(_) if matches!(steps.last(), Some(Step::Descendants)) => {
@@ -88,13 +97,16 @@ fn action(mut text: &str, depth: usize) -> Result<(Vec<Step>, &str)> {
                     .parse::<i64>()
                     .map(Value::from)
                     .or_else(|_| digits.parse::<f64>().map(Value::from));
-                steps.push(Step::Constant(number.map_err(|_| error!("cannot parse number {digits}"))?));
+                steps.push(Step::Constant(
+                    number.map_err(|_| Error::Invalid(format!("cannot parse number {digits}")))?,
+                ));
                 rest
             }
             _ if is_word(first) => {
                 let (word, rest) = text.split_at(text.find(ends_name).unwrap_or(text.len()));
                 steps.push(match word.parse::<bool>() {
                     Ok(flag) => Step::Constant(flag.into()),
+                    Err(_) if context.is_crd => fail!("unrecognized identifier {word}"),
                     Err(_) => Step::Keyword(word.into()),
                 });
                 rest
@@ -125,8 +137,8 @@ fn field<'t>(text: &'t str, steps: &mut Vec<Step>) -> &'t str {
 }
 
 fn quoted<'t>(text: &'t str, quote: char, steps: &mut Vec<Step>) -> Result<&'t str> {
-    let line = text.split('\n').next().unwrap_or_default();
-    let Some((end, _)) = line.match_indices(quote).find(|(at, _)| !line[..*at].ends_with('\\')) else {
+    let end = text.match_indices(quote).find(|(at, _)| !text[..*at].ends_with('\\'));
+    let Some((end, _)) = end.filter(|(end, _)| !text[..*end].contains('\n')) else {
         fail!("unterminated quoted string")
     };
     let inside = &text[..end];
@@ -137,19 +149,22 @@ fn quoted<'t>(text: &'t str, quote: char, steps: &mut Vec<Step>) -> Result<&'t s
     Ok(&text[end + 1..])
 }
 
-fn subscript<'t>(text: &'t str, depth: usize, steps: &mut Vec<Step>) -> Result<&'t str> {
+fn subscript<'t>(text: &'t str, context: Context, steps: &mut Vec<Step>) -> Result<&'t str> {
     let Some((inside, rest)) = text.split_once(']').filter(|(inside, _)| !inside.contains('\n')) else {
         fail!("unterminated array")
     };
     let key =
         inside.strip_prefix('\'').and_then(|key| key.strip_suffix('\'')).filter(|key| !key.contains('\''));
     if inside.contains(',') {
-        let members =
-            inside.split(',').map(|member| nested_action(&format!("[{}]", member.trim_matches(' ')), depth));
+        let members = inside
+            .split(',')
+            .map(|member| nested_action(&format!("[{}]", member.trim_matches(' ')), context));
         steps.push(Step::Union(members.collect::<Result<_>>()?));
+    } else if let Some(key) = key.filter(|key| context.is_crd && *key != "*") {
+        steps.push(Step::Field(key.replace('\\', "")));
     } else if let Some(key) = key {
         // Upstream reads the key as a path, so its dots must be escaped.
-        steps.extend(nested_action(&format!(".{key}"), depth)?);
+        steps.extend(nested_action(&format!(".{key}"), context)?);
     } else {
         steps.push(slice(if inside == "*" { ":" } else { inside })?);
     }
@@ -165,7 +180,10 @@ fn slice(text: &str) -> Result<Step> {
     }
     let bound = |index: usize| {
         let part = parts.get(index).filter(|part| !part.is_empty());
-        part.map(|part| part.parse().map_err(|_| error!("array index {part} is not a number"))).transpose()
+        part.map(|part| {
+            part.parse().map_err(|_| Error::Invalid(format!("array index {part} is not a number")))
+        })
+        .transpose()
     };
     Ok(match parts.len() {
         1 => Step::Index(bound(0)?.unwrap_or_default()),
@@ -173,9 +191,9 @@ fn slice(text: &str) -> Result<Step> {
     })
 }
 
-fn filter<'t>(text: &'t str, depth: usize, steps: &mut Vec<Step>) -> Result<&'t str> {
+fn filter<'t>(text: &'t str, context: Context, steps: &mut Vec<Step>) -> Result<&'t str> {
     let (mut open_quote, mut previous) = (None, '(');
-    let end = text.split('\n').next().unwrap_or_default().find(|character| {
+    let end = text.find(|character| {
         match open_quote {
             None if matches!(character, '"' | '\'') => open_quote = Some(character),
             Some(quote) if quote == character && previous != '\\' => open_quote = None,
@@ -184,19 +202,19 @@ fn filter<'t>(text: &'t str, depth: usize, steps: &mut Vec<Step>) -> Result<&'t 
         previous = character;
         character == ')' && open_quote.is_none()
     });
-    let Some(end) = end else { fail!("unterminated filter") };
+    let Some(end) = end.filter(|end| !text[..*end].contains('\n')) else { fail!("unterminated filter") };
     let Some(rest) = text[end + 1..].strip_prefix(']') else { fail!("unclosed array expect ]") };
     let condition = &text[..end];
     let is_operator = |character| "!<>=".contains(character);
     let (left, tail) = condition.split_at(condition.find(is_operator).unwrap_or(condition.len()));
     let right = tail.trim_start_matches(is_operator);
     steps.push(if left.is_empty() || right.is_empty() {
-        Step::Filter { left: nested_action(condition, depth)?, comparison: None }
+        Step::Filter { left: nested_action(condition, context)?, comparison: None }
     } else {
-        let operator = tail[..tail.len() - right.len()].to_owned();
+        let operator = tail[..tail.len() - right.len()].into();
         Step::Filter {
-            left: nested_action(left, depth)?,
-            comparison: Some((operator, nested_action(right, depth)?)),
+            left: nested_action(left, context)?,
+            comparison: Some((operator, nested_action(right, context)?)),
         }
     });
     Ok(rest)
