@@ -39,6 +39,11 @@ fn shellcheck() -> Result<()> {
     execute(command("shellcheck", &["--"]).args(scripts))
 }
 
+/// Whether an argument for nextest is more than the number of threads.
+fn is_selection(arg: &str) -> bool {
+    !arg.starts_with("--test-threads") && arg.parse::<u32>().is_err()
+}
+
 /// Runs all tests, end-to-end ones included. `--full` runs the long form of simulations and corpus replays, and repeats the API
 /// server's and the end-to-end tests over each kind of external store. Other arguments go to nextest.
 pub fn run(args: &[String]) -> Result<()> {
@@ -94,6 +99,11 @@ pub fn run(args: &[String]) -> Result<()> {
                 .envs(kubeadm),
         )
     })?;
+    if !filters.iter().any(|arg| is_selection(arg)) {
+        // nextest does not run them. With the same profile and packages, no library is built again.
+        let args = ["test", "--doc", "--workspace", "--profile", "ci", "--quiet"];
+        step("examples in the documentation", || execute(&mut command("cargo", &args)))?;
+    }
     if full.is_empty() {
         return Ok(());
     }

@@ -7,6 +7,60 @@
 //! (`ApiServer::client`), which passes a typed identity through the whole request chain, never a header.
 //!
 //! This crate has no per-kind logic, no discovery cache and no protobuf support.
+//!
+//! The core of a controller. The transport here stands in for an API server with one ConfigMap. For a real
+//! one, pass [`Access::from_kubeconfig`] to [`HttpTransport::new`].
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use api::core::v1::ConfigMap;
+//! use bytes::Bytes;
+//! use client::{Body, Client, Key, SharedInformers, Transport, TransportError, WorkQueue, key_of};
+//! use futures::future::{self, BoxFuture, FutureExt as _};
+//! use http::{Request, Response};
+//! use tokio_util::sync::CancellationToken;
+//!
+//! struct OneConfigMap;
+//!
+//! impl Transport for OneConfigMap {
+//!     fn send(&self, request: Request<Bytes>) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
+//!         let object = tree::json!({
+//!             "metadata": {"namespace": "shop", "name": "theme", "resourceVersion": "7"},
+//!             "data": {"color": "green"},
+//!         });
+//!         let (status, body) = match request.uri().to_string() {
+//!             uri if uri.contains("/shop/configmaps/theme") => (200, object),
+//!             // It has no streaming lists, and nothing ever changes.
+//!             uri if uri.contains("sendInitialEvents") => (400, tree::json!({"kind": "Status", "code": 400})),
+//!             uri if uri.contains("watch=true") => return future::pending().boxed(),
+//!             _ => (200, tree::json!({"metadata": {"resourceVersion": "7"}, "items": [object]})),
+//!         };
+//!         let response = Response::builder().status(status).body(client::full_body(body.to_string()));
+//!         future::ok(response.unwrap()).boxed()
+//!     }
+//! }
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> client::Result<()> {
+//! let client = Client::new(Arc::new(OneConfigMap), "example");
+//! let theme: ConfigMap = client.get("shop", "theme").await?;
+//! assert_eq!(theme.data.as_ref().unwrap()["color"], "green");
+//!
+//! let informers = SharedInformers::new(client, Arc::new(linux::time::SystemEntropy::new()));
+//! let (config_maps, queue) = (informers.get::<ConfigMap>(), WorkQueue::<Key>::new());
+//! let keys = queue.clone();
+//! config_maps.add_handler(move |event| keys.add(key_of(&**event.object())));
+//! let shutdown = CancellationToken::new();
+//! informers.start(&shutdown);
+//!
+//! let key = queue.get().await.unwrap();
+//! assert_eq!(config_maps.store().get_key(&key).unwrap().data, theme.data);
+//! queue.done(&key);
+//! shutdown.cancel();
+//! # Ok(())
+//! # }
+//! ```
 
 mod client;
 mod discovery;

@@ -15,6 +15,31 @@
 //! serves it, and [`mirror`] provides one over an external etcd. A handle can have a [`Transformer`], which
 //! is how encryption at rest works. The store reads no clock, starts no threads and draws no random numbers:
 //! the caller supplies all three. `etcdctl` and `etcdutl` are in the crate `etcd-cli`.
+//!
+//! ```
+//! use std::sync::Arc;
+//! use std::time::Instant;
+//!
+//! use etcd::disk::RealDisk;
+//! use etcd::{Config, Put, Range, Store};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let directory = tempfile::tempdir()?;
+//! let (store, writer) = Store::open(Config::default(), Arc::new(RealDisk::new(directory.path())))?;
+//! let start = Instant::now();
+//! std::thread::spawn(move || writer.run(|| start.elapsed()));
+//!
+//! let first = store.put(Put::new("/color", "red")).await?.revision;
+//! assert!(store.put_if(Put::new("/color", "green"), first).await?.is_ok());
+//! // The key has changed since that revision.
+//! assert!(store.put_if(Put::new("/color", "blue"), first).await?.is_err());
+//!
+//! assert_eq!(store.get(b"/color").unwrap().value, "green");
+//! assert_eq!(store.range(&Range::key("/color").revision(first))?.kvs[0].value, "red");
+//! # Ok(())
+//! # }
+//! ```
 
 mod backup;
 pub mod bbolt;

@@ -13,6 +13,22 @@
 //!
 //! [`Map::update`] and [`List::update`] copy a shared value only if something changes, and [`Value::is`]
 //! tests identity. The API server's write path relies on this to skip the unchanged parts of an object.
+//!
+//! ```
+//! use tree::{Value, json};
+//!
+//! let stored: Value = serde_json::from_str(r#"{"metadata": {"name": "web"}, "spec": {"replicas": 2}}"#)?;
+//! assert_eq!(stored.pointer("/metadata/name").and_then(Value::as_str), Some("web"));
+//! assert!(stored["status"]["replicas"].is_null());
+//!
+//! let mut scaled = stored.clone();
+//! scaled["spec"]["replicas"] = json!(3);
+//! assert_eq!(stored["spec"]["replicas"], json!(2));
+//! // Only the objects on the path to the change were copied.
+//! assert!(scaled["metadata"].is(&stored["metadata"]));
+//! assert!(!scaled["spec"].is(&stored["spec"]));
+//! # Ok::<(), tree::Error>(())
+//! ```
 
 use std::fmt;
 
