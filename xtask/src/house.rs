@@ -10,8 +10,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::run::root;
 
-/// The workspace crates that each crate may depend on, as drawn in ARCHITECTURE.md. `corten`, `testkit` and `xtask` may
-/// use any.
+/// The workspace crates that each crate may depend on, as drawn in ARCHITECTURE.md. `testkit` and `xtask` may use any.
 const MAY_DEPEND: &[(&str, &str)] = &[
     ("tree", ""),
     ("clock", ""),
@@ -58,6 +57,9 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ),
 ];
 
+/// The crates that assemble the others, from top to bottom. Each may depend on any crate except those before it.
+const ASSEMBLY: [&str; 6] = ["corten", "supervisor", "membership", "addons", "machine", "components"];
+
 const LONGEST_FILE: usize = 1000;
 
 /// One message for each violation.
@@ -75,7 +77,13 @@ fn violations() -> Result<Vec<String>> {
                     found.push(format!("crates/{name} must not depend on {dependency}"));
                 }
             }
-        } else if !["corten", "testkit"].contains(&name.as_str()) {
+        } else if let Some(position) = ASSEMBLY.iter().position(|listed| listed == name) {
+            for dependency in dependencies(&text) {
+                if ASSEMBLY[..position].contains(&dependency.as_str()) {
+                    found.push(format!("crates/{name} must not depend on {dependency}"));
+                }
+            }
+        } else if name != "testkit" {
             found.push(format!("crates/{name} is not in the code map (xtask/src/house.rs, ARCHITECTURE.md)"));
         }
         if name != "linux" && !text.contains("[lints]\nworkspace = true") {

@@ -1,34 +1,19 @@
-//! `corten`: Kubernetes in one binary. This crate holds flags and wiring. Each command for users has a file under
-//! `commands`, and each standalone component a folder under `components`.
-//!
-//! ARCHITECTURE.md lists the modules from top to bottom, and a test enforces that imports point down.
+//! `corten`: Kubernetes in one binary. This crate holds the command line. Each command for users has a file under
+//! `commands`; the standalone programs are in the crate `components`.
 
-mod api_server;
-mod certificates;
-mod check;
-mod cluster;
-mod commands;
-mod components;
-mod datastore;
-mod environment;
-mod executor;
-mod flags;
-mod logging;
-mod manifests;
-mod replication;
-mod service;
-mod snapshots;
-mod text;
-mod unsupported_features;
-mod wiring;
-mod world;
+pub mod commands;
+#[cfg(test)]
+mod component_flag_tests;
 
 use std::process::ExitCode;
 
 use apimachinery::version::GIT_VERSION;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use flags::go_compat::{with_go_booleans, without_empty_flags};
-use flags::parsed::WithParsedFlags;
+use components::flags::go_compat::{with_go_booleans, without_empty_flags};
+use components::flags::parsed::WithParsedFlags;
+use components::{cluster_dns, controller_manager};
+use machine::container_runtime::builtin;
+use machine::resolve::{self, join_flags, up_flags};
 use tikv_jemallocator::Jemalloc;
 
 /// See docs/decisions/0008-allocator.md for why this is not glibc's allocator.
@@ -47,8 +32,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    #[command(about = commands::up_flags::ABOUT, after_help = commands::up_flags::SETTINGS_HELP)]
-    Up(Box<commands::up::Flags>),
+    #[command(about = resolve::up_flags::ABOUT, after_help = resolve::up_flags::SETTINGS_HELP)]
+    Up(Box<up_flags::Flags>),
     /// Stop the cluster and its pods; --purge also deletes the cluster
     Down(commands::down::Flags),
     /// Stop Corten and leave the containers running
@@ -80,8 +65,8 @@ enum Command {
     Token(commands::token::Command),
     /// Print an invitation file, with which another machine joins the cluster
     Invite(commands::invite::Flags),
-    #[command(about = commands::join::ABOUT, after_help = commands::up_flags::SETTINGS_HELP)]
-    Join(Box<commands::join::Flags>),
+    #[command(about = join_flags::ABOUT, after_help = resolve::up_flags::SETTINGS_HELP)]
+    Join(Box<join_flags::Flags>),
     /// Remove machines from the cluster
     #[command(subcommand)]
     Node(commands::node::Command),
@@ -113,7 +98,7 @@ enum Command {
     Kubeadm(commands::kubeadm::Command),
     /// Run the cluster DNS in a pod
     #[command(hide = true)]
-    ClusterDns(components::cluster_dns::Flags),
+    ClusterDns(cluster_dns::Flags),
     /// The etcd client, as upstream's; `corten etcdctl --help` lists its commands
     #[command(disable_help_flag = true)]
     Etcdctl(commands::etcdctl::Flags),
@@ -124,7 +109,7 @@ enum Command {
     KubeApiserver(Box<WithParsedFlags<components::apiserver::Flags>>),
     /// Run the controller manager
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = with_go_booleans)]
-    KubeControllerManager(Box<components::controller_manager::Flags>),
+    KubeControllerManager(Box<controller_manager::Flags>),
     /// Run the scheduler
     #[command(display_name = KUBERNETES, version = GIT_VERSION, args_override_self = true, mut_args = with_go_booleans)]
     KubeScheduler(Box<WithParsedFlags<components::scheduler::Flags>>),
@@ -147,8 +132,7 @@ fn main() -> ExitCode {
         return commands::kubectl::run(arguments);
     }
     // It stays for the life of the containers, so it touches none of the memory that the rest needs.
-    if std::env::args_os().nth(1).is_some_and(|command| command == wiring::runtime::builtin::MONITOR_COMMAND)
-    {
+    if std::env::args_os().nth(1).is_some_and(|command| command == builtin::MONITOR_COMMAND) {
         return runtime::monitor::main(std::env::args_os().skip(2));
     }
     end_quietly_without_a_reader();
@@ -173,8 +157,8 @@ fn main() -> ExitCode {
 fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
     // These two merge their flags with the configuration file.
     let command = match words.get(1).and_then(|name| name.to_str()) {
-        Some("up") => Command::Up(Box::new(commands::up::Flags::parse(&words[2..])?)),
-        Some("join") => Command::Join(Box::new(commands::join::Flags::parse(&words[2..])?)),
+        Some("up") => Command::Up(Box::new(up_flags::Flags::parse(&words[2..])?)),
+        Some("join") => Command::Join(Box::new(join_flags::Flags::parse(&words[2..])?)),
         _ => {
             Cli::from_arg_matches(&commands::reference::grouped(Cli::command()).try_get_matches_from(words)?)?
                 .command
@@ -208,11 +192,11 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Image(command) => commands::image::run(command),
         Command::Kubectl(flags) => Ok(commands::kubectl::run(flags.arguments)),
         Command::Kubeadm(command) => commands::kubeadm::run(command),
-        Command::ClusterDns(flags) => components::cluster_dns::run(flags),
+        Command::ClusterDns(flags) => cluster_dns::run(flags),
         Command::Etcdctl(_) => commands::etcdctl::run(),
         Command::Etcdutl(flags) => commands::etcdutl::run(flags),
         Command::KubeApiserver(flags) => components::apiserver::run(*flags),
-        Command::KubeControllerManager(flags) => components::controller_manager::run(*flags),
+        Command::KubeControllerManager(flags) => controller_manager::run(*flags),
         Command::KubeScheduler(flags) => components::scheduler::run(*flags),
         Command::Kubelet(flags) => components::kubelet::run(*flags),
         Command::KubeProxy(flags) => components::proxy::run(flags),

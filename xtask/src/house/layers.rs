@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use super::{files, short};
 use crate::run::root;
 
-const CRATES: [&str; 2] = ["apiserver", "corten"];
+const CRATES: [&str; 6] = ["apiserver", "supervisor", "membership", "addons", "machine", "components"];
 /// Imports that point up, as (crate, module, used module). ARCHITECTURE.md gives the reason.
 const EXCEPTIONS: [(&str, &str, &str); 1] = [("apiserver", "state", "admission")];
 

@@ -4,13 +4,14 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args;
+use machine::check::{self, Finding};
+use machine::data_dir::pid_file;
+use machine::problems::{Problem, Severity};
+use machine::resolve::data_dir_flag::DataDirFlag;
 use serde::Serialize;
 
+use super::Output;
 use super::config::NextStart;
-use super::{DataDirFlag, Output};
-use crate::check::{self, Finding};
-use crate::cluster::pid_file;
-use crate::cluster::problems::{Problem, Severity};
 
 #[derive(Args)]
 pub struct Flags {

@@ -7,9 +7,8 @@ use anyhow::{Context, Error, Result, bail};
 use clap::Args;
 use client::{Access, ApiResource, Client, HttpTransport};
 use kubectl::Connection;
-
-use super::DataDirFlag;
-use crate::cluster::admin_kubeconfig;
+use machine::admin_kubeconfig;
+use machine::resolve::data_dir_flag::DataDirFlag;
 
 #[derive(Args, Clone, Debug)]
 pub struct ClusterFlags {

@@ -5,13 +5,15 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Arg, Args, Subcommand};
+use machine::Settings;
+use machine::resolve::arguments::{self, NOT_KEYS, Source, Sources};
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::resolve::{self, up_flags};
+use machine::service::Service;
+use machine::settings::{s3_secrets, saved_settings};
 use serde::Serialize;
 
-use super::arguments::{self, NOT_KEYS, Source, Sources};
-use super::{DataDirFlag, Output, settings, up};
-use crate::cluster::directory::Settings;
-use crate::cluster::{s3_secrets, saved_settings};
-use crate::service::Service;
+use super::Output;
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -42,7 +44,7 @@ struct Row {
 
 /// The flags and settings that the next start would use.
 pub struct NextStart {
-    pub flags: up::Flags,
+    pub flags: up_flags::Flags,
     pub settings: Settings,
     /// The service whose flags these are.
     pub service: Option<Service>,
@@ -59,9 +61,9 @@ impl NextStart {
             Some(service) => words.clone_from(&service.arguments),
             None => words.extend(which.data_dir.iter().map(|root| format!("--data-dir={}", root.display()))),
         }
-        let flags = up::Flags::parse(&words.into_iter().map(OsString::from).collect::<Vec<_>>())?;
+        let flags = up_flags::Flags::parse(&words.into_iter().map(OsString::from).collect::<Vec<_>>())?;
         let directory = flags.which.directory()?;
-        let settings = settings::resolve(&directory, directory.settings()?.as_ref(), &flags)?;
+        let settings = resolve::resolve(&directory, directory.settings()?.as_ref(), &flags)?;
         Ok(NextStart { flags, settings, service })
     }
 }
@@ -91,7 +93,7 @@ pub fn run(Command::Show(own): Command) -> Result<ExitCode> {
 
 /// `flag` is how a value from the command line is labelled.
 fn rows(sources: &Sources, exists: bool, wanted: &Settings, flag: &str) -> Vec<Row> {
-    let command = arguments::command::<up::Flags>("up");
+    let command = arguments::command::<up_flags::Flags>("up");
     let row = |arg: &Arg| {
         let key = arg.get_long().filter(|key| *key == "config" || !NOT_KEYS.contains(key))?;
         let (effective, default) = (saved_settings::values(wanted, key), default_of(arg));

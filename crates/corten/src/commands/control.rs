@@ -6,15 +6,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use machine::Directory;
+use machine::data_dir::pid_file;
+use machine::data_dir::run_record::{Outcome, RunRecord};
+use machine::preflight::{self, require_root};
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::service::{Service, units};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use supervisor::progress;
 
 use super::config::NextStart;
-use super::{DataDirFlag, detach, require_root, up};
-use crate::cluster::run_record::{Outcome, RunRecord};
-use crate::cluster::{Directory, pid_file};
-use crate::service::{Service, units};
-use crate::wiring::progress;
+use super::detach;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -56,12 +59,12 @@ pub fn restart(flags: Flags) -> Result<ExitCode> {
     if service.is_none() && !directory.settings_path().exists() {
         bail!("no cluster in {}: corten up creates one", directory.root.display());
     }
-    crate::service::refuse_missing_disk(&directory)?;
+    machine::service::refuse_missing_disk(&directory)?;
     // A mistake in the configuration must not take a running cluster down.
     let check = || {
         let settings = NextStart::of(&which, Vec::new())?.settings;
-        crate::cluster::missing_data::check(&directory, &settings)?;
-        up::check_machine(&settings)
+        machine::data_dir::missing_data::check(&directory, &settings)?;
+        preflight::check_machine(&settings)
     };
     check().map_err(|error| anyhow::anyhow!("{error:#}\n(nothing was restarted)"))?;
     stop_process(&directory)?;

@@ -10,6 +10,8 @@ use anyhow::{Context, Result, bail};
 use apimachinery::percent;
 use clap::Args;
 use client::Client;
+use components::executor;
+use components::world::World;
 use dashboard::{Audience, Dashboard};
 use pki::identity::Identity;
 use pki::issue::{CertKeyPair, CertificateAuthority, Subject};
@@ -17,8 +19,6 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::cluster_flags::ClusterFlags;
-use crate::executor;
-use crate::world::World;
 
 const DEFAULT_PORT: u16 = 8765;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);

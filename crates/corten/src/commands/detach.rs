@@ -7,12 +7,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use components::environment::DETACHED;
+use components::executor::cancel_on_signal;
+use machine::Directory;
+use supervisor::progress;
 use tokio_util::sync::CancellationToken;
-
-use crate::cluster::Directory;
-use crate::environment::DETACHED;
-use crate::executor::cancel_on_signal;
-use crate::wiring::progress;
 
 /// A start in the background fails when its node is not Ready after this long.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(300);

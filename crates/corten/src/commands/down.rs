@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
+use machine::data_dir::pid_file;
+use machine::preflight::require_root;
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::service::Service;
 
-use super::purge::{Purge, PurgeFlags};
-use super::{DataDirFlag, control, require_root};
-use crate::cluster::pid_file;
-use crate::service::Service;
-use crate::wiring;
+use super::control;
+use super::purge::PurgeFlags;
 
 #[derive(Args)]
 pub struct Flags {
@@ -52,7 +53,7 @@ pub fn take_down(which: &DataDirFlag, purge: &PurgeFlags, max_grace: Option<Dura
         require_root("stopping containers")?;
     }
     // While the API server still runs.
-    let purge = Purge::confirm(which, settings.as_ref(), purge)?;
+    let purge = purge.confirm(which, settings.as_ref())?;
     if is_present {
         control::stop_process(&directory)?;
     }
@@ -65,13 +66,13 @@ pub fn take_down(which: &DataDirFlag, purge: &PurgeFlags, max_grace: Option<Dura
         println!("no cluster in {}", directory.root.display());
         return finish();
     };
-    crate::cluster::reserve::release_if_disk_is_full(&directory);
+    machine::data_dir::reserve::release_if_disk_is_full(&directory);
     let _claim = match pid_file::claim(&directory.pid_file())? {
         Ok(claim) => claim,
         Err(pid) => bail!("process {pid} has taken the data directory meanwhile"),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(wiring::teardown::run(&directory, &settings, max_grace))?;
+    runtime.block_on(supervisor::teardown::run(&directory, &settings, max_grace))?;
     // Taking and releasing the lock removes a lock file left by a crash or an older version.
     drop(pid_file::turn(pid_file::START_LOCK, Duration::ZERO));
     println!("stopped; nothing of the cluster runs any more");

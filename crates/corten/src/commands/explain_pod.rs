@@ -9,10 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::{Access, Client, HttpTransport, Key, SharedInformers};
+use components::world::World;
+use machine::resolve::data_dir_flag::DataDirFlag;
 use scheduler::{Config, Scheduler};
-
-use super::DataDirFlag;
-use crate::world::World;
 
 /// The timeout for reading the cluster's state.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,7 +34,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     }
     let access = match flags.kubeconfig {
         Some(file) => Access::from_kubeconfig(&file, None)?,
-        None => crate::cluster::admin_kubeconfig::access(&flags.which.directory()?)?,
+        None => machine::admin_kubeconfig::access(&flags.which.directory()?)?,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

@@ -5,12 +5,16 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use machine::Directory;
+use machine::preflight::{self, require_root};
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::resolve::{self, join_flags, up_flags};
+use machine::service::{Manager, Service, files};
+use membership::join;
 
+use super::control;
 use super::down::{self, GracePeriod};
 use super::purge::PurgeFlags;
-use super::{DataDirFlag, control, join, require_root, settings, up};
-use crate::cluster::Directory;
-use crate::service::{Manager, Service, files};
 
 #[derive(Args)]
 pub struct Flags {
@@ -33,25 +37,25 @@ pub struct UninstallFlags {
 pub fn install(own: Flags) -> Result<ExitCode> {
     let (flags, invitation) = match own.words.split_first() {
         Some((first, rest)) if first == "join" => {
-            let (flags, invitation) = join::prepare(join::Flags::parse(rest)?)?;
+            let (flags, invitation) = join::prepare(join_flags::Flags::parse(rest)?)?;
             (flags, Some(invitation))
         }
-        Some((first, rest)) if first == "up" => (up::Flags::parse(rest)?, None),
-        _ => (up::Flags::parse(&own.words)?, None),
+        Some((first, rest)) if first == "up" => (up_flags::Flags::parse(rest)?, None),
+        _ => (up_flags::Flags::parse(&own.words)?, None),
     };
     let manager = Manager::detect().context(
         "this machine runs neither systemd nor OpenRC, so no service can be installed; use corten up --detach",
     )?;
     let directory = flags.which.directory()?;
     if invitation.is_none() {
-        crate::service::refuse_missing_disk(&directory)?;
+        machine::service::refuse_missing_disk(&directory)?;
     }
     let kept = directory.settings()?;
-    let wanted = settings::resolve(&directory, kept.as_ref(), &flags)?;
-    up::check_machine(invitation.as_ref().and_then(join::Membership::settings).unwrap_or(&wanted))?;
+    let wanted = resolve::resolve(&directory, kept.as_ref(), &flags)?;
+    preflight::check_machine(invitation.as_ref().and_then(join::Membership::settings).unwrap_or(&wanted))?;
     if invitation.is_none() {
-        crate::wiring::cgroups::check_new_node(&directory)?;
-        crate::cluster::missing_data::check(&directory, &wanted)?;
+        machine::cgroups::check_new_node(&directory)?;
+        machine::data_dir::missing_data::check(&directory, &wanted)?;
     }
     refuse_another_service(manager, &directory)?;
 
@@ -71,7 +75,7 @@ pub fn install(own: Flags) -> Result<ExitCode> {
     match invitation {
         Some(invitation) => invitation.save(&directory)?,
         // The service's own command line has no `--reset`.
-        None => drop(settings::resolve_and_save(&directory, &flags)?),
+        None => drop(resolve::resolve_and_save(&directory, &flags)?),
     }
     service.install(&text, &proxies)?;
     println!("installed {}", manager.file().display());

@@ -5,13 +5,12 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use components::world::World;
+use machine::data_dir::invitation::{self, InvitedNode};
+use machine::ip::dual_stack::NodeIps;
+use machine::ip::node_ips;
+use machine::resolve::data_dir_flag::DataDirFlag;
 use pki::issue::Subject;
-
-use super::DataDirFlag;
-use crate::cluster::dual_stack::NodeIps;
-use crate::cluster::invitation::{self, InvitedNode};
-use crate::cluster::node_ips;
-use crate::world::World;
 
 #[derive(Args)]
 pub struct Flags {

@@ -3,9 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
+use components::world::World;
 pub use kubeadm::Command;
-
-use crate::world::World;
 
 pub fn run(command: Command) -> Result<ExitCode> {
     let World { clock, entropy } = World::real();

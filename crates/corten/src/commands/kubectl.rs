@@ -5,10 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-
-use super::DataDirFlag;
-use crate::cluster::admin_kubeconfig;
-use crate::wiring::kubeconfigs;
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::{admin_kubeconfig, kubeconfigs};
 
 /// Only for `corten --help` and the reference: [`own_arguments`] takes the command line before clap sees it.
 #[derive(Args)]

@@ -5,11 +5,12 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-
-use super::{DataDirFlag, require_root};
-use crate::cluster::run_record::{Log, RunRecord};
-use crate::cluster::{Directory, pid_file};
-use crate::service::{self, Manager, Service, units};
+use machine::Directory;
+use machine::data_dir::pid_file;
+use machine::data_dir::run_record::{Log, RunRecord};
+use machine::preflight::require_root;
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::service::{self, Manager, Service, units};
 
 #[derive(Args)]
 pub struct Flags {

@@ -9,14 +9,13 @@ use api::core::v1::Node;
 use clap::Subcommand;
 use client::{Client, HttpTransport};
 use etcd::proto::etcdserverpb::MemberRemoveRequest;
+use machine::data_dir::pid_file;
+use machine::preflight::require_root;
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::{Directory, Settings, cluster_store};
+use membership::replication::members::check_removal;
+use membership::replication::survey::{self, Server, spare_voters};
 use tokio::time::Instant;
-
-use super::{DataDirFlag, require_root};
-use crate::cluster::directory::Settings;
-use crate::cluster::{Directory, pid_file};
-use crate::datastore;
-use crate::replication::membership::check_removal;
-use crate::replication::survey::{self, Server, spare_voters};
 
 /// The leader refuses changes for a few seconds after a member has connected.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -62,7 +61,7 @@ async fn remove(directory: &Directory, settings: &Settings, name: &str) -> Resul
             .await
             .with_context(|| format!("removing {name} from the store's members"))?;
     }
-    let access = crate::cluster::admin_kubeconfig::access(directory)?;
+    let access = machine::admin_kubeconfig::access(directory)?;
     let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-node-remove");
     // The removed server may have been the leader, so the first attempts can fail.
     let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -97,14 +96,14 @@ async fn remove(directory: &Directory, settings: &Settings, name: &str) -> Resul
 }
 
 async fn remove_member(directory: &Directory, server: &Server) -> Result<()> {
-    let (store, deadline) = (datastore::local_client(directory)?, Instant::now() + CHANGE_TIMEOUT);
+    let (store, deadline) = (cluster_store::local_client(directory)?, Instant::now() + CHANGE_TIMEOUT);
     loop {
         match store.cluster().member_remove(MemberRemoveRequest { id: server.id }).await {
             Ok(_) => return Ok(()),
             // An earlier attempt has succeeded after all.
             Err(status) if status.message().ends_with("member not found") => return Ok(()),
             Err(status) if status.message().ends_with("for learner") || Instant::now() >= deadline => {
-                return Err(datastore::call_error(status.message()));
+                return Err(cluster_store::call_error(status.message()));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(250)).await,
         }

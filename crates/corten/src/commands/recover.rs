@@ -4,13 +4,14 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-
-use super::{DataDirFlag, require_root, restore};
-use crate::cluster::pid_file;
-use crate::replication::peer_tls::PeerTls;
-use crate::replication::{member, survey};
-use crate::snapshots;
-use crate::world::World;
+use components::world::World;
+use machine::data_dir::pid_file;
+use machine::preflight::require_root;
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::snapshots;
+use membership::replication::peer_tls::PeerTls;
+use membership::replication::{member, survey};
+use membership::restore;
 
 pub const HELP: &str = "Use it only when most servers are lost for good. Stop Corten on this machine first. Writes that \
     had not reached this server are lost, so choose the survivor with the least lag. Afterwards, start Corten, remove \

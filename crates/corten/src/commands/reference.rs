@@ -80,8 +80,8 @@ pub fn man(flags: ManFlags, corten: Command) -> Result<ExitCode> {
 #[cfg(test)]
 mod tests {
     use clap::{Arg, ArgAction, CommandFactory as _};
+    use machine::resolve::arguments::NOT_KEYS;
 
-    use super::super::arguments::NOT_KEYS;
     use super::*;
 
     const GENERATED: &str =

@@ -5,14 +5,14 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use components::executor::{self, cancel_on_signal};
+use components::logging;
+use machine::container_runtime::{builtin, handlers};
+use machine::data_dir::pid_file;
+use machine::preflight;
+use machine::service::notify;
+use machine::settings::options::{CgroupDriver, NodeOptions};
 use tokio_util::sync::CancellationToken;
-
-use crate::cluster::options::{CgroupDriver, NodeOptions};
-use crate::cluster::{pid_file, preflight};
-use crate::executor::{self, cancel_on_signal};
-use crate::logging;
-use crate::service::notify;
-use crate::wiring::runtime::{builtin, handlers};
 
 #[derive(Args)]
 pub struct Flags {
@@ -94,7 +94,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let _claim = pid_file::claim(&flags.root.join("corten.pid"))?.map_err(|pid| {
         anyhow::anyhow!("process {pid} is already running the runtime in {}", flags.root.display())
     })?;
-    crate::wiring::runtime::lower_oom_score();
+    supervisor::runtime::lower_oom_score();
     executor::runtime()?.block_on(async {
         if flags.cleanup {
             return Ok(runtime::teardown(config).await?);

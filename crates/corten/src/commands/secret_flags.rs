@@ -5,10 +5,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-
-use super::arguments::{Source, Sources};
-use crate::cluster::problems::{Problem, Problems};
-use crate::cluster::{Directory, s3_secrets};
+use machine::Directory;
+use machine::problems::{Problem, Problems};
+use machine::resolve::arguments::{Source, Sources};
+use machine::settings::s3_secrets;
 
 /// If the command line has a secret, re-executes this program with it in the environment instead. Any user
 /// can read a process's command line.
@@ -33,7 +33,7 @@ pub fn report_readable_files(directory: &Directory, sources: &Sources) {
             |path: &Path, bit| path.metadata().is_ok_and(|it| it.permissions().mode() & bit != 0);
         let path = Path::new(file);
         if others_may(path, 0o004) && path.ancestors().skip(1).all(|parent| others_may(parent, 0o001)) {
-            let remedy = format!("chmod 600 {}", crate::text::shell_quote(file));
+            let remedy = format!("chmod 600 {}", components::text::shell_quote(file));
             Problems::of(directory).report(&Problem::warning(
                 file,
                 format!("it has {key}, and all users can read it"),

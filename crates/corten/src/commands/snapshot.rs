@@ -1,19 +1,16 @@
 //! `corten snapshot`: saves, lists and restores snapshots of the cluster's state.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use clap::Subcommand;
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::{Directory, snapshots};
+use membership::restore::{KeyFlags, restore, restore_kept};
+use membership::snapshot::save;
 
-use super::DataDirFlag;
-use super::restore::{KeyFlags, restore};
 use super::snapshot_s3::S3Flags;
-use crate::cluster::directory::Settings;
-use crate::cluster::{Directory, pid_file};
-use crate::replication::member;
-use crate::world::World;
-use crate::{datastore, snapshots};
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -71,66 +68,6 @@ pub fn run(command: Command) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Restores the state in a folder of `D/corten.kept`, by a temporary snapshot of it.
-pub fn restore_kept(directory: &Directory, folder: &Path, keys: KeyFlags) -> Result<()> {
-    let kept = Directory { root: folder.to_owned() };
-    if !kept.has_store() || !kept.settings_path().exists() {
-        bail!("{} is neither a snapshot nor a state that a restore has kept", folder.display());
-    }
-    let file = save(&kept, Some(folder.join("corten.snapshot.db")))?;
-    let restored = restore(directory, &file, &keys.or_from(kept.pki()));
-    let _ = std::fs::remove_file(file);
-    restored
-}
-
-fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
-    let settings = directory
-        .settings()?
-        .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
-    if let Some(server) = &settings.server {
-        bail!("this machine is a node of the cluster at {server}, which holds the state");
-    }
-    let world = World::real();
-    let file = file.unwrap_or_else(|| {
-        let name = snapshots::plan::name(world.clock.now(), &snapshots::mark(&settings));
-        directory.snapshots(Some(&settings)).join(name)
-    });
-    if let Some(parent) = file.parent() {
-        std::fs::create_dir_all(parent).with_context(|| format!("creating {}", parent.display()))?;
-    }
-    match pid_file::claim(&directory.pid_file())? {
-        Ok(_claim) if settings.etcd.is_none() => {
-            // Opening it would create an empty store.
-            if !directory.has_store() {
-                bail!("there is no store in {}", directory.store().display());
-            }
-            if settings.replication.is_some() {
-                member::read_stopped(directory, |store| snapshots::save(store, &file))?;
-            } else {
-                let opened = datastore::open(&directory.store(), &world)?;
-                let saved = snapshots::save(&opened.store, &file);
-                opened.close();
-                saved?;
-            }
-        }
-        _ => ask(directory, &settings, &file)?,
-    }
-    Ok(file)
-}
-
-/// Requests the snapshot from the running cluster or its external etcd, as `etcdctl snapshot save` would.
-fn ask(directory: &Directory, settings: &Settings, file: &Path) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let saved = runtime.block_on(async {
-        let client = match snapshots::external_etcd(settings)? {
-            Some(etcd) => etcd,
-            None => datastore::local_client(directory)?,
-        };
-        etcd_cli::ctl::save_snapshot(&client, file).await.map_err(anyhow::Error::msg)
-    });
-    saved.context("requesting a snapshot from the cluster")
-}
-
 fn ls(directory: &Directory) -> Result<()> {
     let settings = directory.settings()?;
     let place = directory.snapshots(settings.as_ref());
@@ -149,21 +86,4 @@ fn ls(directory: &Directory) -> Result<()> {
         println!("no snapshots in {}", place.display());
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::directory::tests::settings;
-
-    #[tokio::test]
-    async fn a_restore_that_was_cut_off_makes_no_empty_cluster() {
-        let temporary = tempfile::tempdir().unwrap();
-        let directory = Directory::new(temporary.path()).unwrap();
-        directory.save(&settings()).unwrap();
-        std::fs::create_dir(directory.restored_store()).unwrap();
-        assert!(datastore::of_cluster(&directory, &settings(), &World::real()).await.is_err());
-        save(&directory, None).unwrap_err();
-        assert!(!directory.store().exists());
-    }
 }

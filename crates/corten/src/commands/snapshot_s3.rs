@@ -4,15 +4,13 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-
-use super::up;
-use crate::cluster::Directory;
-use crate::cluster::directory::Settings;
-use crate::cluster::s3_options::{S3Options, S3Target};
-use crate::snapshots::s3_client::S3Client;
-use crate::snapshots::upload::Uploader;
-use crate::snapshots::{self, plan};
-use crate::world::World;
+use components::world::World;
+use machine::resolve::up_flags;
+use machine::settings::s3_options::{S3Options, S3Target};
+use machine::snapshots::s3_client::S3Client;
+use machine::snapshots::upload::Uploader;
+use machine::snapshots::{self, plan};
+use machine::{Directory, Settings};
 
 /// Overrides the cluster's S3 settings for one command.
 #[derive(Args)]
@@ -26,7 +24,7 @@ impl S3Flags {
     fn resolve(&self, directory: &Directory) -> Result<S3Options> {
         let kept = match directory.settings()? {
             Some(settings) => settings.s3,
-            None => up::Flags::parse(&["--data-dir".into(), directory.root.clone().into()])?.s3,
+            None => up_flags::Flags::parse(&["--data-dir".into(), directory.root.clone().into()])?.s3,
         };
         let all = kept.overlay(&self.given, |name| std::env::var(name).ok())?;
         ensure!(

@@ -8,17 +8,19 @@ use anyhow::{Context, Result};
 use api::core::v1::{Node, Pod};
 use clap::Args;
 use client::{Client, HttpTransport, ListParams};
+use components::world::World;
+use machine::certificates::worker;
+use machine::data_dir::pid_file;
+use machine::data_dir::run_record::{Log, RunRecord};
+use machine::preflight::require_root;
+use machine::problems::{Problem, Problems};
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::service::Service;
+use machine::{Directory, Settings, check, snapshots};
+use membership::replication::survey::{self, Server};
 use serde::Serialize;
 
-use super::{DataDirFlag, Output, logs, require_root};
-use crate::cluster::directory::Settings;
-use crate::cluster::problems::{Problem, Problems};
-use crate::cluster::run_record::{Log, RunRecord};
-use crate::cluster::{Directory, pid_file};
-use crate::replication::survey::{self, Server};
-use crate::service::Service;
-use crate::world::World;
-use crate::{snapshots, wiring};
+use super::{Output, logs};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -129,7 +131,7 @@ fn observe(directory: &Directory) -> Result<Status> {
         Log::Journal(unit) => format!("journalctl -u {unit}"),
         Log::StandardError => "the process's standard error".to_owned(),
     });
-    status.problems = Problems::of(directory).list_with(crate::check::host(directory, Some(&settings)));
+    status.problems = Problems::of(directory).list_with(machine::check::host(directory, Some(&settings)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match runtime.block_on(survey::of_local_member(directory, &settings)) {
         Ok(servers) => status.servers = servers,
@@ -165,8 +167,8 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
         false => ListParams::default(),
     };
     let access = match joined {
-        true => wiring::node::access(directory, settings, &World::real())?,
-        false => crate::cluster::admin_kubeconfig::access(directory)?,
+        true => worker::access(directory, settings, &World::real())?,
+        false => machine::admin_kubeconfig::access(directory)?,
     };
     let client = Client::new(std::sync::Arc::new(HttpTransport::new(access)?), "corten-status");
     let version: tree::Value = client.get_path("/version").await.context("requesting the version")?;
@@ -200,7 +202,7 @@ fn node_status(node: &Node) -> NodeStatus {
             Some(ready) => ready.message.clone().unwrap_or_default(),
             None => "its kubelet has not reported yet".to_owned(),
         },
-        pressures: wiring::node_ready::pressures(node),
+        pressures: check::pressures(node),
     }
 }
 

@@ -9,14 +9,16 @@ use anyhow::{Context, Result, bail};
 use api::core::v1::Secret;
 use clap::{Args, Subcommand};
 use client::{Client, HttpTransport, ListParams};
+use components::world::World;
+use kubeadm::token::{self, JoinToken, KUBEADM_GROUP, NAMESPACE, NODE_GROUP, SECRET_TYPE};
+use machine::data_dir::pid_file;
+use machine::preflight::require_root;
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::{Directory, Settings};
+use membership::{cluster_info, server_tokens};
 use serde::Serialize;
 
-use super::{DataDirFlag, Output, require_root, server_tokens};
-use crate::cluster::directory::Settings;
-use crate::cluster::token::{self, JoinToken, KUBEADM_GROUP, NAMESPACE, NODE_GROUP, SECRET_TYPE};
-use crate::cluster::{Directory, pid_file};
-use crate::wiring::cluster_info;
-use crate::world::World;
+use super::Output;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -37,7 +39,7 @@ pub struct CreateFlags {
     #[command(flatten)]
     which: DataDirFlag,
     /// How long the token is valid; 0 for no limit [default: 24h; 15m for a server]
-    #[arg(long, value_name = "DURATION", value_parser = crate::flags::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = components::flags::duration)]
     ttl: Option<Duration>,
     /// What the token is for, as `corten token list` shows it
     #[arg(long, value_name = "TEXT")]
@@ -108,7 +110,7 @@ impl Server {
         if pid_file::running(&directory.pid_file())?.is_none() {
             bail!("the cluster is not running: corten up{} starts it", directory.as_flag());
         }
-        let access = crate::cluster::admin_kubeconfig::access(&directory)?;
+        let access = machine::admin_kubeconfig::access(&directory)?;
         let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-token");
         Ok(Server { directory, settings, client })
     }
@@ -122,7 +124,7 @@ async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
         );
     }
     let World { clock, entropy } = World::real();
-    let token = JoinToken::generate(&crate::text::read(&directory.authority())?, &*entropy)?;
+    let token = JoinToken::generate(&components::text::read(&directory.authority())?, &*entropy)?;
     if flags.control_plane || flags.witness {
         let description = flags.description.as_deref().unwrap_or_default();
         let until = server_tokens::create(directory, settings, &token, flags.ttl, description)

@@ -6,22 +6,22 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use components::environment::{is_detached, own_program};
+use components::executor::{self, cancel_on_signal};
+use components::logging;
+use components::text::shell_quote;
+use machine::data_dir::run_record::Log;
+use machine::data_dir::{pid_file, reserve};
+use machine::preflight::{self, check_machine};
+use machine::problems::Problems;
+use machine::resolve::up_flags::{Flags, MOVED};
+use machine::service::{Manager, notify, units};
+use machine::{Directory, Settings, cgroups, check, container_runtime, node_address, resolve};
+use membership::replication::Restart;
+use supervisor::progress::Progress;
 use tokio_util::sync::CancellationToken;
 
-pub use super::up_flags::Flags;
-use super::up_flags::MOVED;
-use super::{detach, settings};
-use crate::cluster::directory::Settings;
-use crate::cluster::problems::Problems;
-use crate::cluster::run_record::Log;
-use crate::cluster::{Directory, address, pid_file, preflight, reserve};
-use crate::environment::{is_detached, own_program};
-use crate::executor::{self, cancel_on_signal};
-use crate::replication::Restart;
-use crate::service::{Manager, notify, units};
-use crate::text::shell_quote;
-use crate::wiring::progress::Progress;
-use crate::{check, logging, wiring};
+use super::detach;
 
 /// The longest that a cluster which cannot become Ready delays the start of others.
 const START_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,13 +33,13 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
 pub fn run(flags: Flags) -> Result<ExitCode> {
     super::secret_flags::move_to_environment()?;
     let directory = flags.which.directory()?;
-    crate::service::refuse_missing_disk(&directory)?;
+    machine::service::refuse_missing_disk(&directory)?;
     let kept = directory.settings().ok().flatten();
     let endpoint = flags.runtime.container_runtime_endpoint.as_ref();
     let runtime =
-        wiring::runtime::expected(&directory, kept.as_ref(), &flags.node, endpoint.map(String::as_str));
+        container_runtime::expected(&directory, kept.as_ref(), &flags.node, endpoint.map(String::as_str));
     preflight::check(nix::unistd::geteuid().is_root(), runtime)?;
-    wiring::cgroups::check_new_node(&directory)?;
+    cgroups::check_new_node(&directory)?;
     endpoint.map_or(Ok(()), |endpoint| preflight::check_runtime_endpoint(endpoint))?;
     if let Some(pid) = pid_file::running(&directory.pid_file())? {
         bail!(
@@ -56,12 +56,6 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         claim_and_serve(&flags, &directory)?;
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Fails if this machine lacks a prerequisite of these settings.
-pub fn check_machine(settings: &Settings) -> Result<()> {
-    preflight::check(nix::unistd::geteuid().is_root(), settings.own_runtime())?;
-    settings.container_runtime_endpoint.as_deref().map_or(Ok(()), preflight::check_runtime_endpoint)
 }
 
 fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
@@ -85,22 +79,22 @@ fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
 
 fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()> {
     let turn = pid_file::turn(pid_file::START_LOCK, START_LOCK_TIMEOUT);
-    let dropped = directory.settings()?.map(|kept| settings::dropped_from_file(&kept, flags));
-    let settings = settings::resolve_and_save(directory, flags)?;
+    let dropped = directory.settings()?.map(|kept| resolve::dropped_from_file(&kept, flags));
+    let settings = resolve::resolve_and_save(directory, flags)?;
     for key in dropped.into_iter().flatten() {
         progress.say(&format!("{key} is no longer in the configuration file, and returns to its default"));
     }
     super::secret_flags::report_readable_files(directory, &flags.sources);
     check_machine(&settings)?;
     let address = settings.advertise_address;
-    if address::is_missing(&settings) {
+    if node_address::is_missing(&settings) {
         progress.say(&format!(
             "the node IP {address} is not on any interface: other machines reach the node only if it \
              is routed here (--node-ip sets another)"
         ));
     }
 
-    if let Some(warning) = crate::cluster::node_ips::missing_family(settings.node_ips(), settings.ranges) {
+    if let Some(warning) = machine::ip::node_ips::missing_family(settings.node_ips(), settings.ranges) {
         progress.say(&warning);
     }
 
@@ -117,7 +111,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
             let (directory, settings) = (directory.clone(), settings.clone());
             tokio::task::spawn_blocking(move || check::host(&directory, Some(&settings)))
         };
-        let cluster = wiring::cluster::start(directory, &settings, progress, &shutdown).await;
+        let cluster = supervisor::cluster::start(directory, &settings, progress, &shutdown).await;
         let host = host.await.unwrap_or_default();
         // A host problem may be the cause of the failure.
         let cluster = cluster.inspect_err(|_| progress.list(&host))?;
@@ -128,7 +122,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
         }
         let moving = shutdown.run_until_cancelled(async {
             let _stop = shutdown.drop_guard_ref();
-            let new = address::moved(directory, &settings).await;
+            let new = node_address::moved(directory, &settings).await;
             tracing::warn!(
                 "the node IP changes from {address} to {new}: restarting; containers keep running, \
                  with the old address in their environment"
@@ -150,7 +144,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
     if units::machine_is_stopping() {
         // Without logind, or without an inhibitor lock, nothing has stopped the pods yet.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(wiring::teardown::stop_pods(directory, &settings, None))?;
+        runtime.block_on(supervisor::runtime::removal::stop_pods(directory, &settings, None))?;
     } else {
         let which = directory.as_flag();
         let _ =

@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::{Client, Gvr, ListParams};
+use components::world::World;
 use diagnosis::{Report, Scope, Severity};
 
 use super::Output;
 use super::cluster_flags::{Cluster, ClusterFlags};
-use crate::world::World;
 
 pub const HELP: &str = "Examples:
   corten why                                   everything that is unhealthy

@@ -78,7 +78,10 @@ fn stop_kubelet(machine: &IsolatedMachine, pid: &str) {
 
 /// Flags replace the sample's names, addresses and files, and what it demands of the machine.
 fn start_with_sample(worker: &IsolatedMachine, installer: &str) {
-    let sample = format!("{}/tests/golden/installers/kubelet-{installer}.yaml", env!("CARGO_MANIFEST_DIR"));
+    let sample = format!(
+        "{}/../components/tests/golden/installers/kubelet-{installer}.yaml",
+        env!("CARGO_MANIFEST_DIR")
+    );
     std::fs::copy(sample, worker.path("sample.yaml")).unwrap();
     let start = format!(
         "flags='{MACHINE_FLAGS}'

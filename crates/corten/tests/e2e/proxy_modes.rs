@@ -96,7 +96,7 @@ fn walk_through() {
     c.corten(&["up"], &["--detach", "--disable", "kube-proxy"]).ok();
     let address = c.field("default", "service/kubernetes", "{.spec.clusterIP}").ok().out;
     let node = c.field("default", "nodes", "{.items[0].metadata.name}").ok().out;
-    let samples = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/installers/proxy");
+    let samples = concat!(env!("CARGO_MANIFEST_DIR"), "/../components/tests/golden/installers/proxy");
     let file = |name: &str| format!("--config={samples}/{name}.yaml");
     let talos = "--cluster-cidr=10.244.0.0/16 --conntrack-max-per-core=0 --proxy-mode=nftables";
     for (flags, mode) in [

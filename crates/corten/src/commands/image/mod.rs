@@ -12,13 +12,12 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use cri::containerd::Images;
 use cri::v1;
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::{Directory, Settings, container_runtime};
 use serde::Serialize;
 
-use self::progress::Bytes;
-use super::{DataDirFlag, Output};
-use crate::cluster::Directory;
-use crate::cluster::directory::Settings;
-use crate::wiring;
+use super::Output;
+use progress::Bytes;
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -183,7 +182,7 @@ impl Node {
     /// without it. `tag` is the name to be removed.
     async fn check_unused(&self, image: &v1::Image, tag: Option<&str>) -> Result<()> {
         let stays = tag.is_some() && image.repo_tags.len() > 1;
-        let pause = full_name(image, wiring::runtime::pause_image(&self.settings.node));
+        let pause = full_name(image, container_runtime::pause_image(&self.settings.node));
         if (image.pinned && !stays) || (pause.is_some() && (!stays || pause == tag)) {
             bail!("pod sandboxes use it, or the runtime has pinned it; --force removes it anyway");
         }

@@ -1,0 +1,8 @@
+//! The objects that a cluster has without anyone applying them: the user's [`manifests`] folder, the built-in
+//! objects for DNS, storage and runtimes, and the events about [`unsupported_features`].
+
+pub mod dns_objects;
+pub mod manifests;
+pub mod runtime_classes;
+pub mod storage_class;
+pub mod unsupported_features;

@@ -1,0 +1,254 @@
+//! Opens and closes the store: the built-in one with its writer thread, or the mirror of an external etcd.
+
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow};
+use apiserver::store_format::{codec, scan, type_of};
+use etcd::Store;
+use etcd::disk::RealDisk;
+use etcd::mirror::{self, Mirror, MirrorError};
+use etcd::raft::Replica;
+use etcd::server::{Server, Tokens};
+use serde::de::DeserializeOwned;
+use tokio::net::UnixListener;
+use tokio::sync::watch;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::executor::WORKERS;
+use crate::world::World;
+
+/// How long to wait for a failed store to report its error.
+const FAILURE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// While every worker is busy, none could handle a write's result, and more writes are coming. The writer
+/// batches them for at most this long (docs/decisions/0011-gathering.md).
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(2);
+
+/// An open store. [`Datastore::close`] flushes queued writes and stops its thread.
+pub struct Datastore {
+    pub store: Store,
+    writer: Writer,
+    /// Stops a member's connections to its peers, which it needs until it has stopped.
+    _peers: Option<DropGuard>,
+}
+
+enum Writer {
+    /// The writer thread, and the error that stopped it, if any.
+    Here(JoinHandle<()>, watch::Receiver<Option<etcd::Error>>),
+    /// The mirror's task, which returns an error if the store fails.
+    Elsewhere(tokio::sync::Mutex<tokio::task::JoinHandle<Result<(), MirrorError>>>),
+}
+
+/// Opens a mirror of an external etcd, and starts following it.
+pub async fn connect(config: mirror::Config) -> Result<Datastore> {
+    let endpoints = config.client.endpoints.join(",");
+    let (store, mirror) = Mirror::open(config).await.context("opening the store")?;
+    tracing::info!(%endpoints, revision = store.revision(), "using an external etcd");
+    Ok(Datastore { store, writer: Writer::Elsewhere(tokio::spawn(mirror.run()).into()), _peers: None })
+}
+
+/// Whether the store belongs to a member of an etcd cluster.
+pub fn is_members(path: &Path) -> Result<bool> {
+    let identity = Replica::identity(&RealDisk::new(path));
+    Ok(identity.map_err(|error| refused(error, path))?.is_some())
+}
+
+/// Adds a remedy to the error from opening the store.
+pub fn refused(error: etcd::OpenError, directory: &Path) -> anyhow::Error {
+    let error = match error {
+        etcd::OpenError::Damaged { .. } => {
+            let mut text = format!(
+                "{error}. No file was changed. `corten snapshot ls` lists the backups of a cluster, and \
+                 `corten snapshot restore FILE` restores one"
+            );
+            if error.is_lost_end() {
+                let mark = directory.join(etcd::END_MARK);
+                text += &format!(". To give up only the lost writes instead, delete {}", mark.display());
+            }
+            anyhow!(text)
+        }
+        error => error.into(),
+    };
+    error.context(format!("opening the store in {}", directory.display()))
+}
+
+/// Creates a store's directory with mode 0700, since it holds Secrets. An existing one is not changed.
+pub fn make_directory(directory: &Path) -> Result<()> {
+    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    made.with_context(|| format!("creating {}", directory.display()))
+}
+
+/// Opens the directory and starts the writer's thread.
+pub fn open(directory: &Path, world: &World) -> Result<Datastore> {
+    make_directory(directory)?;
+    let config = etcd::Config { cluster_id: new_id(world), ..etcd::Config::default() };
+    let disk = Arc::new(RealDisk::new(directory));
+    let (store, writer) = Store::open(config, disk).map_err(|error| refused(error, directory))?;
+    start(store, writer)
+}
+
+fn start(store: Store, writer: etcd::Writer) -> Result<Datastore> {
+    let begin = Instant::now();
+    let (tell, failure) = watch::channel(None);
+    let writer = std::thread::Builder::new()
+        .name("store".to_owned())
+        .spawn(move || {
+            let failed =
+                writer.run_gathering(move || begin.elapsed(), || WORKERS.wait_for_idle(MAX_BATCH_DELAY));
+            tell.send_replace(failed);
+        })
+        .context("starting the store's thread")?;
+    Ok(Datastore { store, writer: Writer::Here(writer, failure), _peers: None })
+}
+
+/// Reads a store that no process has open. `None` if there is none, or if it is a member's.
+pub fn read_stopped<T>(directory: &Path, read: impl FnOnce(&Store) -> Result<T>) -> Result<Option<T>> {
+    if !directory.join("meta").exists() || is_members(directory)? {
+        return Ok(None);
+    }
+    let opened = open(directory, &World::real())?;
+    let result = read(&opened.store);
+    opened.close();
+    result.map(Some)
+}
+
+/// Decodes a stored API object; `None` if it is encrypted or damaged.
+pub fn decode_object(value: &[u8]) -> Option<tree::Value> {
+    let Some((api_version, kind)) = scan::type_meta(value) else { return serde_json::from_slice(value).ok() };
+    codec::decode(type_of(api_version, kind)?, scan::raw(value)?).ok()
+}
+
+/// The API objects below a prefix that can be decoded.
+pub fn objects<T: DeserializeOwned>(store: &Store, prefix: &'static str) -> Result<Vec<T>> {
+    let all = store.range(&etcd::Range::prefix(prefix))?.kvs;
+    Ok(all.iter().filter_map(|kv| tree::from_value(decode_object(&kv.value)?).ok()).collect())
+}
+
+/// Starts a member's thread. `peers` is cancelled when the store is closed.
+pub fn start_member(store: Store, replica: Replica, peers: CancellationToken) -> Result<Datastore> {
+    let (begin, (tell, failure)) = (Instant::now(), watch::channel(None));
+    // A member that has not failed ends only when it is removed or closed, and after a close nothing asks.
+    let run = move || drop(tell.send_replace(replica.run(|| begin.elapsed()).or(Some(etcd::Error::Removed))));
+    let thread = std::thread::Builder::new()
+        .name("store".to_owned())
+        .spawn(run)
+        .context("starting the store's thread")?;
+    Ok(Datastore { store, writer: Writer::Here(thread, failure), _peers: Some(peers.drop_guard()) })
+}
+
+/// A random ID for a new cluster.
+pub fn new_id(world: &World) -> u64 {
+    let mut id = [0; 8];
+    world.entropy.fill(&mut id);
+    u64::from_le_bytes(id)
+}
+
+/// Serves the etcd API on a Unix socket, for the administrator: `corten etcdctl --endpoints unix://PATH`.
+pub fn serve(
+    store: &Store,
+    path: &Path,
+    shutdown: CancellationToken,
+) -> Result<impl Future<Output = ()> + Send + 'static> {
+    let doing = || format!("serving the store at {}", path.display());
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error).with_context(doing),
+        _ => {}
+    }
+    let listener = UnixListener::bind(path).with_context(doing)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).with_context(doing)?;
+    // The disk is the only limit.
+    let config = etcd::server::Config { quota_bytes: None, ..etcd::server::Config::default() };
+    let tokens = Tokens::parse("simple", Duration::from_secs(300)).context("etcd's tokens")?;
+    let server = Server::new(store.clone(), config, tokens, crate::world::for_etcd());
+    Ok(async move { server.serve(listener, None, shutdown).await })
+}
+
+impl Datastore {
+    /// Returns when the store has failed permanently.
+    pub async fn failed(&self) -> anyhow::Error {
+        match &self.writer {
+            Writer::Here(_, failure) => {
+                let mut failure = failure.clone();
+                let told = failure.wait_for(Option::is_some).await.ok().and_then(|told| Option::clone(&told));
+                match told {
+                    Some(etcd::Error::Removed) => anyhow!(
+                        "this server has been removed from the cluster: corten uninstall --purge stops its pods and \
+                         deletes its store, and corten join --control-plane with a new token adds it again"
+                    ),
+                    Some(error) => error.into(),
+                    None => anyhow!("the store's thread has exited"),
+                }
+            }
+            Writer::Elsewhere(mirror) => match (&mut *mirror.lock().await).await {
+                Ok(Ok(())) => std::future::pending().await,
+                Ok(Err(error)) => anyhow::Error::new(error).context("following etcd"),
+                Err(error) => anyhow::Error::new(error).context("following etcd"),
+            },
+        }
+    }
+
+    /// Runs `work`, which needs the store. If the store fails, its error is returned rather than the
+    /// resulting one from `work`.
+    pub async fn during<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let error = tokio::select! {
+            biased;
+            done = work => match done {
+                Ok(done) => return Ok(done),
+                Err(error) => error,
+            },
+            error = self.failed() => return Err(error),
+        };
+        match &self.writer {
+            Writer::Here(..) => Err(error),
+            // The store's users see a failure before its task ends.
+            Writer::Elsewhere(_) => {
+                Err(tokio::time::timeout(FAILURE_TIMEOUT, self.failed()).await.unwrap_or(error))
+            }
+        }
+    }
+
+    pub fn close(self) {
+        self.store.stop();
+        if let Writer::Here(writer, _) = self.writer
+            && writer.join().is_err()
+        {
+            tracing::error!("the store's thread has panicked");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use etcd::disk::{Faults, SimDisk};
+
+    use super::*;
+
+    #[test]
+    fn a_new_store_is_its_owners_alone() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path().join("store");
+        open(&directory, &World::real()).unwrap().close();
+        assert_eq!(std::fs::metadata(&directory).unwrap().permissions().mode() & 0o777, 0o700);
+    }
+
+    #[tokio::test]
+    async fn a_disk_that_fails_ends_what_needs_the_store() {
+        let disk = SimDisk::new();
+        let config = etcd::Config { segment_bytes: 4 << 10, ..etcd::Config::default() };
+        let (store, writer) = Store::open(config, Arc::new(disk.clone())).unwrap();
+        let opened = start(store, writer).unwrap();
+        disk.set_faults(Faults { crash_at: Some(0), ..Faults::default() });
+        opened.store.put(etcd::Put::new("/a", "b")).await.unwrap_err();
+
+        let serving = opened.during(std::future::pending::<Result<()>>());
+        let ended = tokio::time::timeout(Duration::from_secs(60), serving).await.unwrap().unwrap_err();
+        assert!(matches!(ended.downcast_ref::<etcd::Error>(), Some(etcd::Error::Broken { .. })), "{ended:#}");
+        // The check behind `/livez`.
+        opened.store.linearizable().await.unwrap_err();
+        opened.close();
+    }
+}

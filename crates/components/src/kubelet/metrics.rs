@@ -1,0 +1,45 @@
+//! Adds to the kubelet's `/metrics` what only the process around it knows: its API requests and the renewal of
+//! its certificates.
+
+use client::Client;
+use kubelet::{Config, Kubelet};
+use prometheus_client::registry::Registry;
+
+use crate::certificates::metrics::RenewalMetrics;
+use crate::world::World;
+
+/// Builds a kubelet that has these metrics. `server` is the API server's URL.
+pub async fn build_kubelet(
+    config: Config,
+    client: Client,
+    server: &str,
+    renewals: RenewalMetrics,
+    world: &World,
+) -> Result<Kubelet, kubelet::Error> {
+    let (requests, mut registry) = (client::Metrics::default(), Registry::default());
+    requests.register(&mut registry);
+    let client = client.with_metrics(&requests, crate::program::host_of(server));
+    let kubelet = Kubelet::build(config, client, world.clock.clone(), world.entropy.clone()).await?;
+    let clock = world.clock.clone();
+    kubelet.metrics_sources().add(move || {
+        let mut text = String::new();
+        // Writing to a string cannot fail.
+        let _ = prometheus_client::encoding::text::encode(&mut text, &registry);
+        // The registry also has the families of work queues, of which the kubelet has none.
+        let text = exposition::from_open_metrics(&text);
+        let mut text: String =
+            text.split_inclusive('\n').filter(|line| line.contains("rest_client_")).collect();
+        renewals.write(&mut text, clock.now());
+        Box::pin(std::future::ready(text))
+    });
+    Ok(kubelet)
+}
+
+/// Adds `process_*`. Under `up`, the node adds them.
+pub(crate) fn add_process(kubelet: &Kubelet) {
+    kubelet.metrics_sources().add(|| {
+        let mut text = String::new();
+        exposition::process::write(&mut text);
+        Box::pin(std::future::ready(text))
+    });
+}

@@ -1,0 +1,32 @@
+//! Upstream's programs, each under its name and with its flags and configuration files. No flag is ignored
+//! silently, and an unknown one is rejected.
+//!
+//! Each program has a folder, whose `run` is its entry point. Its `in_process` module configures the same
+//! component inside `corten up`, from an `Options` value. This crate knows neither the data directory nor the
+//! settings of `up`. It also has what every process needs: logging, the tokio runtime and the real clock.
+
+pub mod api_server;
+pub mod apiserver;
+pub mod certificates;
+pub mod cluster_dns;
+pub mod component_args;
+pub mod controller_manager;
+pub mod datastore;
+mod delegation;
+pub mod environment;
+pub mod etcd;
+pub mod executor;
+pub mod flags;
+pub mod kubelet;
+pub mod logging;
+mod master;
+pub mod mounts;
+mod oom_score;
+pub mod parts;
+mod program;
+pub mod proxy;
+mod reload;
+pub mod scheduler;
+mod serving;
+pub mod text;
+pub mod world;

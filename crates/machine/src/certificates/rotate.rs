@@ -1,0 +1,248 @@
+//! The certificates of a cluster's control plane, and the task that renews them.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use apimachinery::clock::Clock;
+use jiff::Timestamp;
+use pki::identity::Identity;
+use pki::issue::{CertKeyPair, Subject};
+use pki::store::Store;
+use tokio_util::sync::CancellationToken;
+
+/// The longest interval between renewal checks. Renewal is due months before expiry, so a missed check is
+/// harmless.
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+
+/// How often the wall clock is read. Timers do not notice a clock change or a suspend.
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The number of checks per certificate lifetime, so that several fall into the last third, when it is
+/// renewed.
+const CHECKS_PER_LIFETIME: u32 = 15;
+
+/// The check interval for certificates that are valid for `validity` seconds.
+pub fn look_every(validity: i64) -> Duration {
+    let life = Duration::from_secs(u64::try_from(validity).unwrap_or_default());
+    (life / CHECKS_PER_LIFETIME).min(CHECK_INTERVAL)
+}
+
+/// The common name with which the API server proxies to aggregated API servers, as with kubeadm.
+pub const FRONT_PROXY: &str = "front-proxy-client";
+
+/// The names and addresses that a cluster's certificates must cover.
+#[derive(Clone, Debug)]
+pub struct CertificateSpec {
+    /// The DNS names and IP addresses at which clients reach the API server.
+    pub api_server_names: Vec<String>,
+    pub api_server_addresses: Vec<IpAddr>,
+    pub node_name: String,
+    pub node_addresses: Vec<IpAddr>,
+}
+
+/// All certificates of a cluster with one node, as `corten up` uses them.
+#[derive(Clone)]
+pub struct Bundle {
+    pub authority: CertKeyPair,
+    pub api_server: CertKeyPair,
+    pub api_server_kubelet_client: CertKeyPair,
+    pub admin: CertKeyPair,
+    /// The front proxy CA, and below it the API server's client certificate for aggregated API servers.
+    pub front_proxy_authority: CertKeyPair,
+    pub front_proxy_client: CertKeyPair,
+    pub service_account_key: String,
+    pub service_account_public_key: String,
+}
+
+impl Bundle {
+    /// The API server also sends the CA certificate, for machines that join; see [`membership::discovery`].
+    fn api_server_chain(&self) -> CertKeyPair {
+        let certificate =
+            format!("{}\n{}", self.api_server.certificate.trim_end(), self.authority.certificate);
+        CertKeyPair { certificate, key: self.api_server.key.clone() }
+    }
+}
+
+/// Loads all certificates, and issues those that are missing or due.
+pub fn ensure(store: &Store, wanted: &CertificateSpec, now: Timestamp) -> Result<Bundle> {
+    let authority = store.authority("ca", "kubernetes", now)?;
+    let leaf =
+        |name: &str, subject: &Subject| store.leaf(name, &authority, subject, now).map(|(pair, _)| pair);
+    let front_proxy = store.authority("front-proxy-ca", "front-proxy-ca", now)?;
+    let (service_account_key, service_account_public_key) = store.service_account_key()?;
+    // Not in the bundle: the kubelet reads it from its file, and again when that changes.
+    leaf(
+        "kubelet",
+        &Subject::server(
+            &format!("system:node:{}", wanted.node_name),
+            vec![wanted.node_name.clone()],
+            wanted.node_addresses.clone(),
+        ),
+    )?;
+    Ok(Bundle {
+        api_server: leaf(
+            "apiserver",
+            &Subject::server(
+                "kube-apiserver",
+                wanted.api_server_names.clone(),
+                wanted.api_server_addresses.clone(),
+            ),
+        )?,
+        api_server_kubelet_client: leaf(
+            "apiserver-kubelet-client",
+            &Subject::client("kube-apiserver-kubelet-client", &["system:masters"]),
+        )?,
+        admin: leaf("admin", &Subject::client("kubernetes-admin", &["system:masters"]))?,
+        front_proxy_client: store.leaf(FRONT_PROXY, &front_proxy, &Subject::client(FRONT_PROXY, &[]), now)?.0,
+        front_proxy_authority: front_proxy.pair,
+        authority: authority.pair.clone(),
+        service_account_key,
+        service_account_public_key,
+    })
+}
+
+/// The TLS identities that servers and clients hold across renewals. The kubelet reloads its own from the
+/// files.
+#[derive(Clone)]
+pub struct Identities {
+    pub api_server: Arc<Identity>,
+    pub api_server_kubelet_client: Arc<Identity>,
+    pub front_proxy_client: Arc<Identity>,
+}
+
+impl Identities {
+    pub fn new(bundle: &Bundle) -> Result<Identities> {
+        Ok(Identities {
+            api_server: Identity::new(&bundle.api_server_chain())?,
+            api_server_kubelet_client: Identity::new(&bundle.api_server_kubelet_client)?,
+            front_proxy_client: Identity::new(&bundle.front_proxy_client)?,
+        })
+    }
+
+    fn set(&self, bundle: &Bundle) -> Result<()> {
+        self.api_server.set(&bundle.api_server_chain())?;
+        self.front_proxy_client.set(&bundle.front_proxy_client)?;
+        self.api_server_kubelet_client.set(&bundle.api_server_kubelet_client)
+    }
+}
+
+/// Renews due certificates until shutdown, updates the identities and calls `renewed` (which rewrites the
+/// kubeconfig). A failure is logged and retried at the next check.
+pub async fn rotate(
+    store: Store,
+    wanted: CertificateSpec,
+    identities: Identities,
+    clock: Arc<dyn Clock>,
+    mut renewed: impl FnMut(&Bundle) -> Result<()>,
+    shutdown: CancellationToken,
+) {
+    let pause = look_every(store.validity());
+    // `None` forces a first check: the clock may have been set since startup.
+    let mut looked: Option<Timestamp> = None;
+    loop {
+        tokio::select! {
+            biased;
+            () = shutdown.cancelled() => return,
+            () = tokio::time::sleep(pause.min(CLOCK_POLL_INTERVAL)) => {}
+        }
+        let now = clock.now();
+        if looked.is_some_and(|at| at <= now && now.duration_since(at).unsigned_abs() < pause) {
+            continue;
+        }
+        looked = Some(now);
+        let done = ensure(&store, &wanted, now)
+            .and_then(|bundle| identities.set(&bundle).and_then(|()| renewed(&bundle)));
+        if let Err(error) = done {
+            tracing::error!("renewing certificates: {error:#}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicI64, Ordering};
+
+    use super::*;
+
+    fn wanted() -> CertificateSpec {
+        CertificateSpec {
+            api_server_names: vec!["kubernetes".into()],
+            api_server_addresses: vec!["127.0.0.1".parse().unwrap()],
+            node_name: "node".into(),
+            node_addresses: vec![],
+        }
+    }
+
+    struct Seconds(AtomicI64);
+
+    impl Clock for Seconds {
+        fn now(&self) -> Timestamp {
+            Timestamp::from_second(self.0.load(Ordering::Relaxed)).unwrap()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn certificates_follow_a_clock_that_is_set() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let clock = Arc::new(Seconds(AtomicI64::new(1000)));
+        let identities = Identities::new(&ensure(&store, &wanted(), clock.now()).unwrap()).unwrap();
+        let renewed = |_: &Bundle| anyhow::Ok(());
+        tokio::spawn(rotate(
+            store.clone(),
+            wanted(),
+            identities,
+            clock.clone(),
+            renewed,
+            CancellationToken::new(),
+        ));
+        // From 1970 to the right time, far beyond it, and back.
+        for second in [1_800_000_000, 4_000_000_000, 1_800_000_000] {
+            clock.0.store(second, Ordering::Relaxed);
+            tokio::time::sleep(CLOCK_POLL_INTERVAL * 2).await;
+            for name in ["ca", "apiserver", "admin"] {
+                let pem = std::fs::read_to_string(store.certificate_path(name)).unwrap();
+                let facts = pki::plan::parse_certificate(&pem).unwrap();
+                assert!((facts.not_before..facts.not_after).contains(&second), "{name} at {second}");
+            }
+        }
+    }
+
+    #[test]
+    fn no_certificate_runs_out_while_the_process_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let wanted = wanted();
+        let start = 1_800_000_000;
+        // Thirty years, with a check every twenty days: every certificate is valid at every check.
+        let mut before: Option<Bundle> = None;
+        for day in (0..30 * 365).step_by(20) {
+            let now = Timestamp::from_second(start + day * 86_400).unwrap();
+            let bundle = ensure(&store, &wanted, now).unwrap();
+            for name in [
+                "ca",
+                "apiserver",
+                "apiserver-kubelet-client",
+                "kubelet",
+                "admin",
+                "front-proxy-ca",
+                "front-proxy-client",
+            ] {
+                let pem = std::fs::read_to_string(store.certificate_path(name)).unwrap();
+                let facts = pki::plan::parse_certificate(&pem).unwrap();
+                assert!(
+                    facts.not_before <= now.as_second() && now.as_second() < facts.not_after,
+                    "day {day}"
+                );
+            }
+            if let Some(before) = before {
+                // The trusted keys stay the same.
+                assert!(before.authority.key == bundle.authority.key);
+                assert!(before.service_account_key == bundle.service_account_key);
+            }
+            before = Some(bundle);
+        }
+    }
+}

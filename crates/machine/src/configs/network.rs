@@ -1,0 +1,79 @@
+//! The configuration of the Service proxy, the firewall rules, the routes and the pod bridge.
+
+use network::status::{Failure, Part};
+use network::{cni, firewall, routes};
+
+use crate::data_dir::Directory;
+use crate::ip::ranges::Ranges;
+use crate::problems::Problem;
+use crate::settings::Settings;
+use crate::settings::options::{Feature, PodNetworkMode};
+
+pub const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
+
+pub fn problem(part: Part, Failure { is_error, message, remedy }: &Failure) -> Problem {
+    match is_error {
+        true => Problem::error(part.name(), message, remedy),
+        false => Problem::warning(part.name(), message, remedy),
+    }
+}
+
+pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config {
+    let names = cni::names(&directory.root);
+    // With the proxy disabled, the rules still masquerade pods, protect loopback and route to the built-in
+    // DNS.
+    let all_services = settings.is_enabled(Feature::KubeProxy);
+    proxy::Config {
+        table: names.table,
+        all_services,
+        loopback_node_ports: all_services && settings.has_own_pod_network(),
+        cluster_cidrs: settings.ranges.pods.networks(),
+        service_cidrs: settings.ranges.services.networks().into_iter().filter(|_| all_services).collect(),
+        bridge: settings.has_own_pod_network().then_some(names.bridge),
+        masquerade_pods: settings.has_own_pod_network(),
+        foreign_interfaces: Some(names.all_bridges.to_owned()),
+        ..proxy::Config::new(&settings.node_name)
+    }
+}
+
+pub fn firewall_config(directory: &Directory, ranges: Ranges) -> firewall::Config {
+    firewall::Config {
+        bridge: cni::names(&directory.root).bridge,
+        cluster_cidrs: ranges.pods.networks(),
+        service_cidrs: ranges.services.networks(),
+        own_services: vec![ranges.api_server_address(), ranges.dns_address()],
+        nodes: None,
+    }
+}
+
+/// `None` under `--pod-network none`, where another plugin's routes look like ours.
+pub fn routes_config(directory: &Directory, settings: &Settings) -> Option<routes::Config> {
+    let mode = match settings.pod_network() {
+        PodNetworkMode::Auto => routes::Mode::Auto,
+        PodNetworkMode::Routes => routes::Mode::Routes,
+        PodNetworkMode::Vxlan => routes::Mode::Vxlan,
+        PodNetworkMode::Wireguard => routes::Mode::WireGuard,
+        PodNetworkMode::None => return None,
+    };
+    Some(routes::Config {
+        node_name: settings.node_name.clone(),
+        node_ip: settings.advertise_address,
+        cluster_cidrs: settings.ranges.pods.networks(),
+        mode,
+        bridge: cni::names(&directory.root).bridge,
+    })
+}
+
+pub fn cni_config(directory: &Directory, settings: &Settings) -> cni::Config {
+    let names = cni::names(&directory.root);
+    cni::Config {
+        network: names.table,
+        bridge: names.bridge,
+        // They come from the Node.
+        pod_cidrs: Vec::new(),
+        service_cidrs: settings.ranges.services.networks(),
+        conf_dir: directory.cni(),
+        state_dir: directory.root.join("ipam"),
+        mtu: None,
+    }
+}

@@ -1,0 +1,93 @@
+//! The configuration of the load balancer, the virtual IP and the Ingress.
+
+use std::net::IpAddr;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use ingress::acme;
+use network::load_balancer::Pool;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use crate::ip::dual_stack::family_name;
+use crate::settings::Settings;
+
+/// Finds the errors in the settings that [`start`] reads.
+pub(crate) fn validate(settings: &Settings) -> Result<()> {
+    if let Some(vip) = settings.control_plane.vip {
+        let in_cluster = settings.ranges.networks().iter().any(|range| range.contains(&IpAddr::V4(vip)));
+        ensure!(
+            settings.ranges.is_primarily_ipv4(),
+            "--vip is not supported if the cluster's first CIDR is IPv6"
+        );
+        let is_special =
+            vip.is_loopback() || vip.is_unspecified() || vip.is_multicast() || vip.is_broadcast();
+        ensure!(
+            !in_cluster && !is_special && settings.advertise_address != vip,
+            "--vip {vip}: give a free address on the servers' network, which no node, pod or Service has"
+        );
+    }
+    let pool = pool(settings)?;
+    for is_ipv4 in [true, false] {
+        let family = family_name(is_ipv4);
+        ensure!(
+            !pool.has_family(is_ipv4) || settings.ranges.services.of_family(is_ipv4).is_some(),
+            "--load-balancer-pool has {family} addresses, and the cluster has no {family} CIDR"
+        );
+    }
+    ports(settings)?;
+    acme_config(settings)?;
+    for host in
+        settings.control_plane.ingress_shared_hosts.iter().filter(|host| !["", "*"].contains(&host.as_str()))
+    {
+        let errors = apimachinery::names::is_dns1123_subdomain(host.strip_prefix("*.").unwrap_or(host));
+        ensure!(
+            errors.is_empty(),
+            "--ingress-shared-hosts {host:?}: give a host as Ingresses spell it, or * for all"
+        );
+    }
+    Ok(())
+}
+
+pub fn pool(settings: &Settings) -> Result<Pool> {
+    let ranges = settings.ranges.networks().into_iter();
+    let reserved = Vec::from_iter(ranges.chain(settings.control_plane.vip.map(|vip| IpAddr::V4(vip).into())));
+    Pool::parse(&settings.control_plane.load_balancer_pool, &reserved)
+        .map_err(|error| anyhow!("--load-balancer-pool {error}"))
+}
+
+/// For HTTP and for HTTPS.
+pub fn ports(settings: &Settings) -> Result<[u16; 2]> {
+    let options = &settings.control_plane;
+    let [http, https] = [options.ingress_http_port.unwrap_or(80), options.ingress_https_port.unwrap_or(443)];
+    ensure!(
+        http != https && http != 0 && https != 0,
+        "--ingress-http-port and --ingress-https-port must be two ports from 1 to 65535"
+    );
+    Ok([http, https])
+}
+
+pub fn acme_config(settings: &Settings) -> Result<Option<acme::Config>> {
+    let options = &settings.control_plane;
+    let Some(email) = options.acme_email.clone() else {
+        ensure!(
+            options.acme_server.is_none() && options.acme_ca_file.is_none(),
+            "--acme-server and --acme-ca-file need --acme-email"
+        );
+        return Ok(None);
+    };
+    let is_plain = |part: &str| {
+        !part.is_empty() && part.bytes().all(|it| it.is_ascii_graphic() && !b"@,?<>".contains(&it))
+    };
+    if !email.split_once('@').is_some_and(|(user, domain)| is_plain(user) && is_plain(domain)) {
+        bail!("--acme-email {email:?}: give one address, such as admin@example.org");
+    }
+    let server = options.acme_server.clone().unwrap_or_else(|| acme::LETS_ENCRYPT.to_owned());
+    if !server.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https")) {
+        bail!("--acme-server {server:?}: give the https:// URL of an ACME directory");
+    }
+    if let Some(file) = &options.acme_ca_file {
+        CertificateDer::from_pem_file(file)
+            .with_context(|| format!("--acme-ca-file: reading a certificate from {}", file.display()))?;
+    }
+    Ok(Some(acme::Config { email, server, ca_file: options.acme_ca_file.clone() }))
+}

@@ -1,0 +1,138 @@
+//! The invitation file with which another machine joins: a kubeconfig with the node's credentials, and the
+//! cluster's CIDRs in an extension.
+
+use anyhow::{Context, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use pki::issue::CertKeyPair;
+use serde::{Deserialize, Serialize};
+use tree::{Value, json};
+
+use crate::ip::dual_stack::NodeIps;
+use crate::ip::ranges::Ranges;
+use crate::settings::options::PodNetworkMode;
+
+/// The kubeconfig's context. Every part of the node authenticates as the kubelet.
+const KUBELET: &str = "kubelet";
+
+const EXTENSION: &str = "corten.dev/node";
+
+/// The node's settings, which the invitation carries in addition to its credentials.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct InvitedNode {
+    pub name: String,
+    pub address: NodeIps,
+    pub ranges: Ranges,
+    pub cluster_domain: String,
+    /// Earlier releases do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_network: Option<PodNetworkMode>,
+}
+
+impl InvitedNode {
+    /// Advice for the user if the node IP has changed: the control plane signs certificates only for the
+    /// address at which the node has joined.
+    pub fn outdated(&self, now: NodeIps) -> Option<String> {
+        let InvitedNode { name, address, .. } = self;
+        (*address != now).then(|| {
+            format!(
+                "node {name} joined at {address} and is at {now}, for which it gets no certificate, so logs and exec \
+                 fail: stop this node, and join it again with a token and --node-ip {now}, or, if it was invited, with \
+                 the file from corten invite {name} {now} > node.conf"
+            )
+        })
+    }
+}
+
+/// A parsed invitation.
+pub struct Invitation {
+    pub server: String,
+    pub told: InvitedNode,
+    /// The cluster CA and, below, the kubelet's certificate, in PEM.
+    pub authority: String,
+    pub kubelet: CertKeyPair,
+}
+
+/// Renders the file. `server` is a URL.
+pub fn render(server: &str, told: &InvitedNode, authority: &str, kubelet: &CertKeyPair) -> String {
+    let (certificate, key) = (STANDARD.encode(&kubelet.certificate), STANDARD.encode(&kubelet.key));
+    let config = json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "corten", "cluster": {
+            "server": server,
+            "certificate-authority-data": STANDARD.encode(authority),
+            "extensions": [{"name": EXTENSION, "extension": told}],
+        }}],
+        "users": [
+            {"name": KUBELET, "user": {"client-certificate-data": certificate, "client-key-data": key}},
+        ],
+        "contexts": [{"name": KUBELET, "context": {"cluster": "corten", "user": KUBELET}}],
+        "current-context": KUBELET,
+    });
+    format!("{config:#}\n")
+}
+
+/// Reads what [`render`] wrote.
+pub fn read(text: &str) -> Result<Invitation> {
+    let config: Value = serde_json::from_str(text).context("not an invitation from corten invite")?;
+    let cluster = &config["clusters"][0]["cluster"];
+    let told = InvitedNode::deserialize(&cluster["extensions"][0]["extension"])
+        .context("the invitation has no node settings")?;
+    let pem = |data: &Value| -> Result<String> {
+        let bytes = STANDARD.decode(data.as_str().unwrap_or_default()).context("decoding a certificate")?;
+        String::from_utf8(bytes).context("decoding a certificate")
+    };
+    let kubelet = &config["users"][0]["user"];
+    Ok(Invitation {
+        server: cluster["server"].as_str().context("the invitation names no server")?.to_owned(),
+        told,
+        authority: pem(&cluster["certificate-authority-data"])?,
+        kubelet: CertKeyPair {
+            certificate: pem(&kubelet["client-certificate-data"])?,
+            key: pem(&kubelet["client-key-data"])?,
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn written_and_read() {
+        let ranges = crate::ip::ranges::plan(None, None, &[]).unwrap();
+        let told = InvitedNode {
+            pod_network: Some(PodNetworkMode::None),
+            name: "b".into(),
+            address: "192.0.2.2".parse().unwrap(),
+            ranges,
+            cluster_domain: "c.local".into(),
+        };
+        let pair = CertKeyPair { certificate: "kubelet-crt".into(), key: "kubelet-key".into() };
+        let text = render("https://192.0.2.1:6443", &told, "ca", &pair);
+        let read = read(&text).unwrap();
+        assert_eq!((read.server.as_str(), read.authority.as_str()), ("https://192.0.2.1:6443", "ca"));
+        assert_eq!((read.told, read.kubelet.key.as_str()), (told, "kubelet-key"));
+        let access = client::Access::from_kubeconfig_text(&text, "".as_ref(), None).unwrap();
+        assert!(access.client_certificate == Some(client::Secret::Inline(b"kubelet-crt".to_vec())));
+        assert!(super::read("{}").is_err() && super::read("apiVersion: v1").is_err());
+    }
+
+    #[test]
+    fn a_node_at_another_address_is_told_what_to_do() {
+        let ranges = crate::ip::ranges::plan(None, None, &[]).unwrap();
+        let address = "192.0.2.2".parse().unwrap();
+        let told = InvitedNode {
+            name: "b".into(),
+            address,
+            ranges,
+            cluster_domain: "c.local".into(),
+            pod_network: None,
+        };
+        assert_eq!(told.outdated(address), None);
+        let advice = told.outdated("192.0.2.3".parse().unwrap()).unwrap();
+        assert!(advice.contains("corten invite b 192.0.2.3 > node.conf"), "{advice}");
+    }
+}

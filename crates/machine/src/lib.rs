@@ -1,0 +1,31 @@
+//! One machine of a cluster: its [`Settings`], its data [`Directory`], and the checks of its host.
+//!
+//! [`resolve`] turns flags, the configuration file and the saved settings into the settings of a start.
+//! [`configs`] derives each part's own configuration from them. Starting those parts is left to `supervisor`.
+
+pub mod admin_kubeconfig;
+pub mod certificates;
+pub mod cgroups;
+pub mod check;
+pub mod cluster_record;
+pub mod cluster_store;
+pub mod configs;
+pub mod container_runtime;
+pub mod data_dir;
+pub mod encryption_file;
+pub mod ip;
+pub mod kubeconfigs;
+pub mod kubelet_root;
+pub mod node_address;
+pub mod node_settings;
+pub mod pod_logs;
+pub mod preflight;
+pub mod problems;
+pub mod purge;
+pub mod resolve;
+pub mod service;
+pub mod settings;
+pub mod snapshots;
+
+pub use data_dir::Directory;
+pub use settings::Settings;

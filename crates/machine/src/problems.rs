@@ -1,0 +1,164 @@
+//! The problems of a running cluster. Its parts report them here, and `up`, `status` and `check` print them.
+//!
+//! Each problem is a file in `D/corten.state/problems`, so that another process can read it. A start clears
+//! them all.
+
+use std::path::PathBuf;
+
+use components::component_args::Warning;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::data_dir::Directory;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Severity {
+    /// Something that the cluster needs, or was asked to do, does not work.
+    Error,
+    /// The cluster works, with a limitation.
+    Warning,
+}
+
+/// One thing that is wrong, and how to fix it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Problem {
+    pub severity: Severity,
+    /// What it is about, such as `nftables` or `image archive app.tar`. A subject has one problem at most.
+    pub subject: String,
+    pub message: String,
+    pub remedy: String,
+    /// A fault of the host that lets no pod start. `up --detach`, `restart` and `install` then fail.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_pods: bool,
+}
+
+impl Problem {
+    pub fn error(
+        subject: impl Into<String>,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Problem {
+        Problem {
+            severity: Severity::Error,
+            subject: subject.into(),
+            message: message.into(),
+            remedy: remedy.into(),
+            blocks_pods: false,
+        }
+    }
+
+    /// An error that lets no pod start.
+    pub fn blocking(
+        subject: impl Into<String>,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Problem {
+        Problem { blocks_pods: true, ..Problem::error(subject, message, remedy) }
+    }
+
+    pub fn warning(
+        subject: impl Into<String>,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Problem {
+        Problem { severity: Severity::Warning, ..Problem::error(subject, message, remedy) }
+    }
+}
+
+impl std::fmt::Display for Problem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let severity = match self.severity {
+            Severity::Error => "error",
+            Severity::Warning => "warning",
+        };
+        let indent = |text: &str| text.trim_end().replace('\n', "\n       ");
+        write!(f, "{severity}: {}: {}\n  fix: {}", self.subject, indent(&self.message), indent(&self.remedy))
+    }
+}
+
+/// The problems of one cluster.
+#[derive(Clone, Debug)]
+pub struct Problems {
+    folder: PathBuf,
+}
+
+impl Problems {
+    pub fn of(directory: &Directory) -> Problems {
+        Problems { folder: directory.state().join("problems") }
+    }
+
+    fn file(&self, subject: &str) -> PathBuf {
+        let digest = Sha256::digest(subject);
+        self.folder.join(digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>())
+    }
+
+    /// Records a problem, replacing any earlier one with the same subject, and logs it if it is new.
+    pub fn report(&self, problem: &Problem) {
+        let (file, text) = (self.file(&problem.subject), serde_json::to_vec(problem).unwrap_or_default());
+        if std::fs::read(&file).is_ok_and(|old| old == text) {
+            return;
+        }
+        tracing::warn!("{}: {}; {}", problem.subject, problem.message, problem.remedy);
+        // No fsync: the next start clears it anyway.
+        let written = std::fs::create_dir_all(&self.folder).and_then(|()| std::fs::write(&file, text));
+        if let Err(error) = written {
+            tracing::warn!("writing {}: {error}", file.display());
+        }
+    }
+
+    /// Removes the subject's problem.
+    pub fn clear(&self, subject: &str) {
+        // Usually there is none.
+        let _ = std::fs::remove_file(self.file(subject));
+    }
+
+    pub fn clear_all(&self) {
+        let _ = std::fs::remove_dir_all(&self.folder);
+    }
+
+    /// All problems, errors first.
+    pub fn list(&self) -> Vec<Problem> {
+        let files = std::fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        let read = |file: std::fs::DirEntry| serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok();
+        let mut all: Vec<Problem> = files.filter_map(read).collect();
+        all.sort();
+        all
+    }
+
+    /// The recorded problems and the `examined` ones, which win if both have the same subject.
+    pub fn list_with(&self, mut examined: Vec<Problem>) -> Vec<Problem> {
+        let mut all = self.list();
+        all.retain(|old| !examined.iter().any(|new| new.subject == old.subject));
+        all.append(&mut examined);
+        all.sort();
+        all
+    }
+}
+
+impl From<Warning> for Problem {
+    fn from(Warning { setting, message, remedy }: Warning) -> Problem {
+        Problem::warning(setting, message, remedy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subject_has_one_problem_until_it_is_cleared() {
+        let temporary = tempfile::tempdir().unwrap();
+        let problems = Problems::of(&Directory::new(temporary.path()).unwrap());
+        let (clock, rules) =
+            (Problem::warning("clock", "late", "set it"), Problem::error("a/../b", "new", "x"));
+        for problem in [&clock, &Problem::error("a/../b", "old", "x"), &rules] {
+            problems.report(problem);
+        }
+        assert_eq!(problems.list(), [rules, clock.clone()]);
+        problems.clear("a/../b");
+        assert_eq!(problems.list(), [clock]);
+        problems.clear_all();
+        assert_eq!(problems.list(), []);
+    }
+}

@@ -1,0 +1,637 @@
+//! Resolves the settings for a start: from the flags and the machine the first time, and later from the flags
+//! and the saved settings.
+
+pub mod arguments;
+pub mod data_dir_flag;
+pub mod join_flags;
+pub mod network_mode;
+pub mod up_flags;
+pub mod validation;
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use components::flags::etcd::EtcdFlags;
+use components::flags::eviction::EvictionFlags;
+
+use crate::cluster_record::ClusterRecord;
+use crate::data_dir::{Directory, missing_data};
+use crate::ip::dual_stack::NodeIps;
+use crate::ip::{node_ips, ranges, routing};
+use crate::settings::options::{Feature, PodNetworkMode};
+use crate::settings::{FORMAT, SECURE_PORT, Settings, default_domain, peers, saved_settings};
+use crate::{encryption_file, node_address};
+use up_flags::Flags;
+
+const KUBELET_PORT: u16 = 10250;
+
+/// Resolves the settings for this start, and saves them if they are new or changed.
+///
+/// # Errors
+/// If a flag contradicts a setting that cannot change, a port is in use, or the cluster's data is missing.
+pub fn resolve_and_save(directory: &Directory, flags: &Flags) -> Result<Settings> {
+    let kept = directory.settings()?;
+    let settings = resolve(directory, kept.as_ref(), flags)?;
+    if let Some(file) = &flags.write_kubeconfig {
+        // Checked now, so that an unusable path is not saved.
+        try_writing(file).with_context(|| format!("--write-kubeconfig {}", file.display()))?;
+    }
+    if !settings.is_witness() {
+        free(settings.secure_port, "the API server", "--secure-port")?;
+    }
+    save_if_changed(directory, kept.as_ref(), &settings)?;
+    // After the save: its remedy is a restore, which must see that `--etcd-servers` was reset.
+    missing_data::check(directory, &settings)?;
+    Ok(settings)
+}
+
+/// Saves `settings` if they differ from `kept`.
+pub fn save_if_changed(directory: &Directory, kept: Option<&Settings>, settings: &Settings) -> Result<()> {
+    // The start rewrites the mirrors that are still configured.
+    if let Some(kept) = kept.filter(|kept| kept.registry_mirrors != settings.registry_mirrors) {
+        crate::container_runtime::forget_mirrors(directory, &kept.registry_mirrors)?;
+    }
+    if kept != Some(settings) {
+        directory.save(settings)?;
+    }
+    Ok(())
+}
+
+/// Applies the flags to the saved settings, and validates the result. Saves nothing.
+pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
+    let settings = match kept {
+        Some(kept) => again(directory, &without_forgotten(kept, flags)?, flags)?,
+        None => first(directory, flags)?,
+    };
+    let settings = with_node_ips(with_options(settings, flags)?, flags)?;
+    let settings = network_mode::resolve(directory, kept, settings)?;
+    node_ips::check_kernel(settings.ranges)?;
+    if let Some(kept) = kept.filter(|kept| kept.replication.is_some()) {
+        check_member(kept, &settings)?;
+    }
+    // A moved cluster takes a new ID, and leaves the old one to the next cluster at its old path, but not
+    // while pods may run under it.
+    let id = if crate::cgroups::has_cgroups(&settings) { settings.id.clone() } else { directory.id() };
+    let settings = Settings { id, data_dir: directory.root.to_str().map(str::to_owned), ..settings };
+    // Validated here, so that a setting that cannot work is never saved.
+    validation::validate(directory, &settings)?;
+    crate::cgroups::validate(&settings)?;
+    crate::container_runtime::validate(directory, &settings)?;
+    Ok(settings)
+}
+
+/// Applies `--node-ip`, and finds the address of a family that it does not name.
+fn with_node_ips(settings: Settings, flags: &Flags) -> Result<Settings> {
+    let kept = settings.node_ips();
+    let given = flags.node_ip.unwrap_or(if settings.address_given { kept } else { kept.primary.into() });
+    // A worker gets certificates only for the addresses with which it has joined.
+    let detect = |is_ipv4| match settings.server {
+        Some(_) => kept.of_family(is_ipv4).filter(|_| flags.server.is_none()),
+        None => node_address::detect(is_ipv4, kept.of_family(is_ipv4), Some(given.primary)),
+    };
+    let NodeIps { primary, secondary } = node_ips::arrange(given, settings.ranges, detect)?;
+    Ok(Settings { advertise_address: primary, secondary_address: secondary, ..settings })
+}
+
+/// Refuses the changes that would cut a server off from the others.
+fn check_member(kept: &Settings, settings: &Settings) -> Result<()> {
+    let known = peers::peer_address(kept);
+    if peers::peer_address(settings) != known {
+        bail!(
+            "the other servers know this one at {known}: to change --node-ip or --peer-port, remove it with \
+             corten node remove {}, and join it again",
+            kept.node_name
+        );
+    }
+    if settings.etcd.is_some() {
+        bail!("--etcd-servers: this machine is one of several servers that replicate the built-in store");
+    }
+    Ok(())
+}
+
+/// The keys that the configuration file had at the last start, and that nothing sets now.
+pub fn dropped_from_file(kept: &Settings, flags: &Flags) -> Vec<String> {
+    kept.keys_from_file.iter().filter(|key| !flags.sources.settings.contains_key(*key)).cloned().collect()
+}
+
+fn without_forgotten(kept: &Settings, flags: &Flags) -> Result<Settings> {
+    let dropped = dropped_from_file(kept, flags);
+    dropped
+        .iter()
+        .chain(&flags.start.reset)
+        .try_fold(kept.clone(), |kept, key| saved_settings::forget(kept, key))
+}
+
+/// Overlays the options that may change at any start on the saved ones.
+fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
+    let known = arguments::command::<Flags>("up");
+    for key in &flags.start.reset {
+        if !known.get_arguments().any(|flag| flag.get_long() == Some(key)) {
+            bail!("--reset {key}: unknown key; the nearest known key is {}", arguments::nearest(&known, key));
+        }
+    }
+    settings.server = flags.server.clone().or(settings.server);
+    // Enabling one feature must not disable another that was enabled before.
+    let enabled = std::mem::take(&mut settings.node.enable);
+    settings.node = saved_settings::overlay(&settings.node, &flags.node)?;
+    let earlier: Vec<Feature> =
+        enabled.into_iter().filter(|feature| !flags.node.enable.contains(feature)).collect();
+    if !flags.sources.is_from_file("enable") {
+        settings
+            .node
+            .enable
+            .extend(earlier.into_iter().filter(|feature| !flags.node.disable.contains(feature)));
+    }
+    settings.control_plane = saved_settings::overlay(&settings.control_plane, &flags.control_plane)?;
+    let (node, acme_ca) = (&mut settings.node, &mut settings.control_plane.acme_ca_file);
+    for path in [
+        &mut node.resolv_conf,
+        &mut node.default_local_storage_path,
+        &mut node.private_registry,
+        &mut node.image_credential_provider_config,
+        &mut node.image_credential_provider_bin_dir,
+        acme_ca,
+    ] {
+        *path = path.as_ref().map(std::path::absolute).transpose()?;
+    }
+    // A flag overrides the file, which overrides the saved settings.
+    let rank = |key, given: &[Feature]| match (given.is_empty(), flags.sources.is_from_file(key)) {
+        (true, _) => 0,
+        (false, true) => 1,
+        (false, false) => 2,
+    };
+    node.resolve_switches(rank("enable", &flags.node.enable).cmp(&rank("disable", &flags.node.disable)))?;
+    if let Some(server) = settings.server.as_ref().filter(|_| settings.control_plane != Default::default()) {
+        bail!(
+            "this machine is a node of {server}: give --tls-san, --pod-network and the other control plane settings there"
+        );
+    }
+    settings.s3 = settings.s3.overlay(&flags.s3, |name| std::env::var(name).ok())?;
+    if let Some(server) = settings.server.as_ref().filter(|_| settings.s3.is_on()) {
+        bail!("this machine is a node of {server}, which takes the snapshots: give --etcd-s3 there");
+    }
+    settings.s3.validate()?;
+    settings.config.clone_from(&flags.sources.config);
+    let keys = flags.sources.settings.keys().filter(|key| flags.sources.is_from_file(key));
+    let is_stored = |key: &&String| !["data-dir", "detach", "v"].contains(&key.as_str());
+    settings.keys_from_file =
+        keys.filter(is_stored).filter(|key| saved_settings::follows_the_file(key)).cloned().collect();
+    Ok(settings)
+}
+
+/// The given name or else the host name, if it is valid for a node.
+pub fn node_name(given: Option<&str>) -> Result<String> {
+    let node_name = match given {
+        Some(name) => name.to_owned(),
+        None => nix::unistd::gethostname()
+            .context("reading the host name")?
+            .to_string_lossy()
+            .trim()
+            .to_lowercase(),
+    };
+    let problems = apimachinery::names::is_dns1123_subdomain(&node_name);
+    if !problems.is_empty() {
+        bail!("{node_name:?} cannot be a node's name: {}; choose one with --node-name", problems.join("; "));
+    }
+    Ok(node_name)
+}
+
+fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
+    let taken: Vec<_> = routing::table().routes.iter().map(|route| route.range).collect();
+    let stored = stored_cluster(directory, flags)?;
+    let pods = unchanged("--cluster-cidr", flags.cluster_cidr, stored.pod_cidrs)?;
+    let services =
+        unchanged("--service-cluster-ip-range", flags.service_cluster_ip_range, stored.service_cidrs)?;
+    let domain = unchanged("--cluster-domain", flags.cluster_domain.clone(), stored.domain)?;
+    let ranges = ranges::plan(pods, services, &taken)?;
+    let node_name = node_name(flags.node_name.as_deref().or(stored.node_name.as_deref()))?;
+    Ok(Settings {
+        format: FORMAT,
+        node_name,
+        secure_port: flags.secure_port.unwrap_or(SECURE_PORT),
+        kubelet_port: free_port_from(KUBELET_PORT)?,
+        advertise_address: flags.node_ip.map_or_else(|| node_address::first(ranges), |ips| ips.primary),
+        secondary_address: None,
+        address_given: flags.node_ip.is_some(),
+        ranges,
+        server: None,
+        id: directory.id(),
+        cluster_id: None,
+        data_dir: None,
+        kubeconfig: kubeconfig(flags)?,
+        container_runtime_endpoint: flags.runtime.container_runtime_endpoint.clone(),
+        registry_mirrors: mirrors(flags)?.unwrap_or_default(),
+        allowed_unsafe_sysctls: list(&flags.runtime.allowed_unsafe_sysctls).unwrap_or_default(),
+        eviction: eviction(flags, EvictionFlags::default())?,
+        cluster_domain: domain.unwrap_or_else(default_domain),
+        anonymous_auth: flags.anonymous_auth.unwrap_or(true),
+        certificate_validity: validity(flags),
+        snapshot_schedule: flags.snapshot_schedule.clone(),
+        snapshot_retention: flags.snapshot_retention,
+        snapshot_dir: snapshot_dir(flags)?,
+        s3: Default::default(),
+        etcd: etcd(flags, None)?,
+        encryption_provider_config: encryption(flags, None)?,
+        replication: None,
+        node: Default::default(),
+        control_plane: Default::default(),
+        created_with: Feature::OPT_IN_AFTER_UPGRADE.into(),
+        default_pod_network: Some(
+            flags.cluster_pod_network.or(stored.pod_network).unwrap_or(PodNetworkMode::Auto),
+        ),
+        next_pod_network: None,
+        initial_runtime: Some(crate::container_runtime::default_for_new_node(directory, &flags.node)),
+        config: None,
+        keys_from_file: Vec::new(),
+    })
+}
+
+/// The cluster whose store is in a directory without settings, as after a restore on a new machine.
+fn stored_cluster(directory: &Directory, flags: &Flags) -> Result<ClusterRecord> {
+    if flags.server.is_some() || etcd(flags, None)?.is_some() {
+        return Ok(ClusterRecord::default());
+    }
+    let stored = ClusterRecord::of_directory(directory)?;
+    let has_keys =
+        flags.encryption_provider_config.is_some() || encryption_file::copy_path(directory).exists();
+    if stored.is_encrypted && !has_keys {
+        bail!(
+            "the Secrets in {} are encrypted: give the cluster's --encryption-provider-config",
+            directory.store().display()
+        );
+    }
+    Ok(stored)
+}
+
+/// The value of a setting that is fixed for the life of a cluster.
+fn unchanged<T: PartialEq + std::fmt::Display>(
+    flag: &str,
+    wanted: Option<T>,
+    kept: Option<T>,
+) -> Result<Option<T>> {
+    match (wanted, kept) {
+        (Some(wanted), Some(kept)) if wanted != kept => bail!(
+            "{flag} is {kept} in this cluster and cannot become {wanted}; use a new --data-dir to create a new \
+             cluster"
+        ),
+        (wanted, kept) => Ok(wanted.or(kept)),
+    }
+}
+
+fn validity(flags: &Flags) -> Option<i64> {
+    flags.certificate_validity_period.and_then(|period| i64::try_from(period.as_secs()).ok())
+}
+
+/// Absolute, since the next start may have a different working directory.
+fn snapshot_dir(flags: &Flags) -> Result<Option<PathBuf>> {
+    let absolute = |path| std::path::absolute(path).context("resolving --snapshot-dir");
+    flags.snapshot_dir.as_ref().map(absolute).transpose()
+}
+
+/// Absolute, or a start in another directory would overwrite a file of that name there.
+fn kubeconfig(flags: &Flags) -> Result<Option<PathBuf>> {
+    let absolute = |path| std::path::absolute(path).context("resolving --write-kubeconfig");
+    flags.write_kubeconfig.as_ref().map(absolute).transpose()
+}
+
+fn try_writing(file: &Path) -> std::io::Result<()> {
+    if file.is_dir() {
+        return Err(std::io::ErrorKind::IsADirectory.into());
+    }
+    let mut trial = file.as_os_str().to_owned();
+    trial.push(".corten-trial");
+    etcd::disk::create_anew(Path::new(&trial))?;
+    std::fs::remove_file(&trial)
+}
+
+/// The external etcd, if any. An empty `--etcd-servers` returns to the built-in store.
+fn etcd(flags: &Flags, kept: Option<EtcdFlags>) -> Result<Option<EtcdFlags>> {
+    let given = flags.etcd.for_saving()?;
+    Ok(given.or(kept).filter(|etcd| etcd.mirror().is_some()))
+}
+
+/// The path of the EncryptionConfiguration. It is parsed here, so that an invalid one is not saved.
+fn encryption(flags: &Flags, kept: Option<PathBuf>) -> Result<Option<PathBuf>> {
+    let Some(given) = &flags.encryption_provider_config else { return Ok(kept) };
+    let check = || {
+        let file = std::path::absolute(given)?;
+        let text = components::text::read(&file)?;
+        apiserver::encryption::configuration::read(&text).map(|_| file).map_err(anyhow::Error::msg)
+    };
+    (!given.is_empty())
+        .then(check)
+        .transpose()
+        .with_context(|| format!("--encryption-provider-config {given}"))
+}
+
+/// The eviction flags. They are validated here, so that invalid ones are not saved.
+fn eviction(flags: &Flags, kept: EvictionFlags) -> Result<EvictionFlags> {
+    let all = flags.eviction.clone().or(kept);
+    all.merge_into(&mut Default::default()).map_err(anyhow::Error::msg)?;
+    Ok(all)
+}
+
+/// The non-empty values of a list flag; `None` if the flag is not set.
+fn list(given: &[String]) -> Option<Vec<String>> {
+    (!given.is_empty()).then(|| given.iter().filter(|item| !item.is_empty()).cloned().collect())
+}
+
+fn mirrors(flags: &Flags) -> Result<Option<Vec<String>>> {
+    let given = list(&flags.runtime.registry_mirror);
+    for mirror in given.iter().flatten() {
+        let url = mirror.split_once('=').filter(|(registry, _)| !registry.is_empty()).map(|(_, url)| url);
+        if !url.is_some_and(|url| url.starts_with("http://") || url.starts_with("https://")) {
+            bail!(
+                "--registry-mirror {mirror}: expected REGISTRY=URL, such as docker.io=http://127.0.0.1:5000"
+            );
+        }
+    }
+    Ok(given)
+}
+
+fn again(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settings> {
+    unchanged("--cluster-cidr", flags.cluster_cidr, Some(kept.ranges.pods))?;
+    unchanged("--service-cluster-ip-range", flags.service_cluster_ip_range, Some(kept.ranges.services))?;
+    unchanged("--node-name", flags.node_name.as_ref(), Some(&kept.node_name))?;
+    unchanged("--cluster-domain", flags.cluster_domain.as_ref(), Some(&kept.cluster_domain))?;
+    let mut settings = kept.clone();
+    // Another cluster may have taken the port while this one was stopped. Changing it is safe: only the API
+    // server uses it, and reads it from the Node.
+    settings.kubelet_port = free_port_from(kept.kubelet_port)?;
+    settings.secure_port = flags.secure_port.unwrap_or(kept.secure_port);
+    if flags.node_ip.is_some() {
+        settings.address_given = true;
+    } else if let Some(address) = node_address::next(directory, kept, flags.moved) {
+        settings.advertise_address = address;
+    }
+    settings.kubeconfig = kubeconfig(flags)?.or_else(|| kept.kubeconfig.clone());
+    settings.anonymous_auth = flags.anonymous_auth.unwrap_or(kept.anonymous_auth);
+    settings.certificate_validity = validity(flags).or(kept.certificate_validity);
+    settings.snapshot_schedule = flags.snapshot_schedule.clone().or_else(|| kept.snapshot_schedule.clone());
+    settings.snapshot_retention = flags.snapshot_retention.or(kept.snapshot_retention);
+    settings.snapshot_dir = snapshot_dir(flags)?.or_else(|| kept.snapshot_dir.clone());
+    settings.eviction = eviction(flags, kept.eviction.clone())?;
+    settings.etcd = etcd(flags, kept.etcd.clone())?;
+    settings.encryption_provider_config = encryption(flags, kept.encryption_provider_config.clone())?;
+    if let Some(mirrors) = mirrors(flags)? {
+        settings.registry_mirrors = mirrors;
+    }
+    if let Some(sysctls) = list(&flags.runtime.allowed_unsafe_sysctls) {
+        settings.allowed_unsafe_sysctls = sysctls;
+    }
+    settings.container_runtime_endpoint =
+        flags.runtime.container_runtime_endpoint.clone().or_else(|| kept.container_runtime_endpoint.clone());
+    Ok(settings)
+}
+
+fn free(port: u16, what: &str, flag: &str) -> Result<()> {
+    match TcpListener::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))) {
+        Ok(_) => Ok(()),
+        Err(error) => {
+            bail!("port {port} for {what} cannot be used ({error}); choose another one with {flag}")
+        }
+    }
+}
+
+/// The first free port at or above `start`.
+fn free_port_from(start: u16) -> Result<u16> {
+    (start..start.saturating_add(1000))
+        .find(|port| TcpListener::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, *port))).is_ok())
+        .with_context(|| format!("no port from {start} on is free for the kubelet"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct UpCommand {
+        #[command(flatten)]
+        flags: Flags,
+    }
+
+    /// The settings that `corten up` resolves and saves in this directory.
+    fn up(root: &Path, more: &[&str]) -> Settings {
+        try_up(root, more).unwrap()
+    }
+
+    fn try_up(root: &Path, more: &[&str]) -> Result<Settings> {
+        let fixed = ["up", "--node-name=a", "--secure-port=0", "--data-dir", root.to_str().unwrap()];
+        let words: Vec<_> = fixed[1..].iter().chain(more).map(Into::into).collect();
+        let flags = Flags::parse(&words)?;
+        std::fs::create_dir_all(root).unwrap();
+        resolve_and_save(&flags.which.directory().unwrap(), &flags)
+    }
+
+    #[test]
+    fn a_flag_is_remembered_and_a_key_follows_its_file() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, file) = (temporary.path().join("d"), temporary.path().join("c.yaml"));
+        let write = |text: &str| std::fs::write(&file, text).unwrap();
+        let values = |more: &[&str]| {
+            let settings = up(&root, more);
+            (settings.node.max_pods, settings.control_plane.tls_san.join(","), settings.snapshot_retention)
+        };
+        assert_eq!(values(&["--max-pods=1", "--tls-san=a"]), (Some(1), "a".into(), None));
+        assert_eq!(values(&[]), (Some(1), "a".into(), None));
+        write("max-pods: 2\nsnapshot-retention: 7\netcd-servers: http://e");
+        assert_eq!(values(&["--config", file.to_str().unwrap()]), (Some(2), "a".into(), Some(7)));
+        assert_eq!(values(&["--max-pods=3"]), (Some(3), "a".into(), Some(7)));
+        assert_eq!(values(&[]), (Some(2), "a".into(), Some(7)));
+        write("");
+        assert_eq!(values(&[]), (None, "a".into(), None));
+        assert!(up(&root, &[]).etcd.is_some(), "the data stay where they are");
+        assert_eq!(values(&["--reset=tls-san"]), (None, String::new(), None));
+
+        std::fs::remove_file(&file).unwrap();
+        for (flag, expect) in [
+            ("--v=0", "is missing: restore it, or give --reset config"),
+            ("--reset=config,max-pod", "the nearest known key is max-pods"),
+            ("--reset=config,cluster-cidr", "cannot change in an existing cluster"),
+        ] {
+            let error = try_up(&root, &[flag]).unwrap_err().to_string();
+            assert!(error.contains(expect), "{error}");
+        }
+        assert_eq!(up(&root, &["--reset=config"]).config, None);
+    }
+
+    #[test]
+    fn every_flag_is_found_again_by_its_key_and_can_be_forgotten() {
+        let flags = arguments::command::<Flags>("up");
+        let settings: Settings =
+            serde_json::from_str(include_str!("../../tests/golden/cluster-all.json")).unwrap();
+        for key in flags.get_arguments().filter_map(|flag| flag.get_long()) {
+            if ["detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key) {
+                continue;
+            }
+            assert!(saved_settings::values(&settings, key).is_some(), "{key} is not in the golden sample");
+            if saved_settings::follows_the_file(key) && key != "data-dir" {
+                assert_ne!(saved_settings::forget(settings.clone(), key).unwrap(), settings, "{key}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_s3_secret_is_remembered_apart_and_follows_its_file() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, file) = (temporary.path().join("d"), temporary.path().join("c.yaml"));
+        let flags =
+            ["--etcd-s3", "--etcd-s3-bucket=b", "--etcd-s3-access-key=a", "--etcd-s3-secret-key=top-secret"];
+        let secrets = up(&root, &flags).s3.secrets;
+        assert!(!std::fs::read_to_string(root.join("cluster.json")).unwrap().contains("top-secret"));
+        assert_eq!(up(&root, &["--reset=max-pods,etcd-s3-folder"]).s3.secrets, secrets);
+        let service = Flags::parse(&flags.map(Into::into)).unwrap().sources.command_line().join(" ");
+        assert!(service.contains("access-key") && !service.contains("top-secret"), "{service}");
+
+        std::fs::write(&file, "etcd-s3: true\netcd-s3-bucket: c\netcd-s3-secret-key: other").unwrap();
+        assert_ne!(up(&root, &["--config", file.to_str().unwrap()]).s3.secrets, secrets);
+        std::fs::write(&file, "").unwrap();
+        assert!(!up(&root, &[]).s3.is_on() && !root.join("s3-secrets.json").exists());
+    }
+
+    #[test]
+    fn the_later_switch_wins_and_an_upgraded_cluster_opts_in() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        let on = |more: &[&str]| {
+            let settings = up(root, more);
+            [Feature::Dns, Feature::Manifests].map(|feature| settings.is_enabled(feature))
+        };
+        assert_eq!(on(&["--disable=coredns,traefik"]), [false, true]);
+        let directory = Directory::new(root).unwrap();
+        directory.save(&Settings { created_with: Vec::new(), ..up(root, &[]) }).unwrap();
+        assert_eq!(on(&[]), [false, false]);
+        assert_eq!(on(&["--enable=manifests"]), [false, true]);
+        assert_eq!(on(&["--enable=dns"]), [true, true]);
+        assert_eq!(on(&["--disable=manifests"]), [true, false]);
+        let error = try_up(root, &["--enable=dns", "--disable=dns"]).unwrap_err();
+        assert!(error.to_string().contains("both name dns"));
+        let traffic = [Feature::Ingress, Feature::LoadBalancer, Feature::NetworkPolicy];
+        let settings = up(root, &["--enable=traefik"]);
+        assert_eq!(traffic.map(|feature| settings.is_enabled(feature)), [true, false, true]);
+    }
+
+    #[test]
+    fn a_directory_has_one_path_however_it_is_spelled() {
+        let temporary = tempfile::tempdir().unwrap();
+        let [root, link, moved] = ["d", "link", "moved"].map(|name| temporary.path().join(name));
+        up(&root, &[]);
+        std::os::unix::fs::symlink(&root, &link).unwrap();
+        for given in [root.join(""), root.join("../d"), link] {
+            assert_eq!(up(&given, &[]).data_dir.as_deref(), root.to_str(), "{given:?}");
+        }
+        std::fs::rename(&root, &moved).unwrap();
+        assert_eq!(up(&moved, &[]).data_dir.as_deref(), moved.to_str());
+    }
+
+    #[test]
+    fn a_cluster_that_was_moved_aside_does_not_share_the_id_of_the_next() {
+        let temporary = tempfile::tempdir().unwrap();
+        let [root, aside] = ["d", "d.old"].map(|name| temporary.path().join(name));
+        let id = up(&root, &[]).id;
+        std::fs::rename(&root, &aside).unwrap();
+        let old = || Directory::new(&aside).unwrap().settings().unwrap().unwrap().id;
+        assert_eq!(old(), id);
+        assert_eq!(up(&root, &[]).id, id);
+        assert_ne!(old(), id);
+    }
+
+    #[test]
+    fn a_cluster_that_was_moved_and_started_does_not_share_the_id_of_the_next() {
+        let temporary = tempfile::tempdir().unwrap();
+        let [root, moved] = ["d", "moved"].map(|name| temporary.path().join(name));
+        up(&root, &[]);
+        std::fs::rename(&root, &moved).unwrap();
+        let id = up(&moved, &[]).id;
+        assert_ne!(up(&root, &[]).id, id);
+        assert_eq!(up(&moved, &[]).id, id);
+    }
+
+    #[test]
+    fn the_kubeconfig_stays_where_it_was_asked_for() {
+        let temporary = tempfile::tempdir().unwrap();
+        for name in ["first", "again"] {
+            up(temporary.path(), &["--write-kubeconfig", name]);
+            assert_eq!(up(temporary.path(), &[]).kubeconfig, std::path::absolute(name).ok());
+        }
+    }
+
+    #[test]
+    fn an_address_that_was_given_stays_though_no_interface_has_it() {
+        let temporary = tempfile::tempdir().unwrap();
+        for address in ["203.0.113.77", "2001:db8::77"] {
+            up(temporary.path(), &["--node-ip", address]);
+            assert_eq!(up(temporary.path(), &[]).advertise_address.to_string(), address);
+        }
+    }
+
+    #[test]
+    fn a_dual_stack_cluster_keeps_its_families() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        let first =
+            up(root, &["--cluster-cidr=10.42.0.0/16,fd00:42::/56", "--node-ip=2001:db8::77,203.0.113.77"]);
+        let again = up(root, &[]);
+        assert_eq!((again.ranges, again.node_ips()), (first.ranges, first.node_ips()));
+        assert_eq!(saved_settings::values(&again, "node-ip").unwrap(), ["203.0.113.77,2001:db8::77"]);
+        let error = try_up(root, &["--cluster-cidr=10.42.0.0/16"]).unwrap_err().to_string();
+        assert!(error.contains("is 10.42.0.0/16,fd00:42::/56 in this cluster"), "{error}");
+    }
+
+    #[test]
+    fn a_kubeconfig_that_cannot_be_written_is_not_kept() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        for place in [root.join("none/config"), root.to_owned()] {
+            try_up(root, &["--write-kubeconfig", place.to_str().unwrap()]).unwrap_err();
+            assert_eq!(up(root, &[]).kubeconfig, None);
+        }
+    }
+
+    #[test]
+    fn finding_out_what_is_wanted_touches_no_file() {
+        let temporary = tempfile::tempdir().unwrap();
+        let [file, trial] = ["config", "config.new"].map(|name| temporary.path().join(name));
+        std::fs::write(&trial, "mine").unwrap();
+        let flags =
+            UpCommand::parse_from(["up", "--node-name=a", "--write-kubeconfig", file.to_str().unwrap()])
+                .flags;
+        resolve(&Directory::new(temporary.path()).unwrap(), None, &flags).unwrap();
+        assert_eq!(std::fs::read_to_string(&trial).unwrap(), "mine");
+    }
+
+    #[test]
+    fn a_mirror_is_forgotten_and_a_users_file_stays() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        up(root, &["--registry-mirror=a.test=http://m", "--registry-mirror=b.test=http://m"]);
+        let endpoints = vec!["http://m".to_owned()];
+        let mirror = cri::containerd::Mirror { registry: "a.test".into(), endpoints, skip_verify: false };
+        let [own, edited] = ["a.test", "b.test"].map(|name| root.join("containerd/certs.d").join(name));
+        for (place, text) in [(&own, mirror.hosts_toml()), (&edited, "# mine".to_owned())] {
+            std::fs::create_dir_all(place).unwrap();
+            std::fs::write(place.join("hosts.toml"), text).unwrap();
+        }
+        up(root, &["--registry-mirror", ""]);
+        assert!(!own.exists() && edited.join("hosts.toml").exists());
+    }
+
+    #[test]
+    fn an_address_that_has_gone_stays_only_for_other_nodes() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, gone) = (temporary.path(), [203, 0, 113, 77].into());
+        let stays = || {
+            Directory::new(root)
+                .unwrap()
+                .save(&Settings { advertise_address: gone, ..up(root, &[]) })
+                .unwrap();
+            up(root, &[]).advertise_address == gone
+        };
+        assert!(!stays());
+        std::fs::create_dir_all(root.join("nodes/second")).unwrap();
+        assert!(stays());
+    }
+}

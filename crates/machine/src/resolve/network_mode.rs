@@ -1,0 +1,45 @@
+//! Which changes of `--pod-network` a start may make.
+
+use std::net::IpAddr;
+
+use anyhow::{Result, bail, ensure};
+
+use crate::cgroups::has_cgroups;
+use crate::data_dir::Directory;
+use crate::settings::Settings;
+use crate::settings::options::PodNetworkMode;
+
+/// Whether the change replaces the CNI plugin. Only the plugin that has connected a pod can disconnect it.
+pub fn replaces_plugin(from: PodNetworkMode, to: PodNetworkMode) -> bool {
+    (from == PodNetworkMode::None) != (to == PodNetworkMode::None)
+}
+
+/// Puts a worker into the mode that it has learned, and refuses the settings that cannot work.
+pub fn resolve(directory: &Directory, kept: Option<&Settings>, mut settings: Settings) -> Result<Settings> {
+    if let Some(kept) = kept {
+        let is_possible = |to| !replaces_plugin(kept.pod_network(), to) || !has_cgroups(kept);
+        if let Some(next) = settings.next_pod_network.take_if(|next| is_possible(*next)) {
+            settings.default_pod_network = Some(next);
+        }
+        if !is_possible(settings.pod_network()) {
+            bail!(
+                "--pod-network cannot change from {} to {} while pods may run: run `corten down{}` first, which \
+                 keeps the cluster's data",
+                kept.pod_network(),
+                settings.pod_network(),
+                directory.as_flag()
+            );
+        }
+    }
+    if let Some(address) = settings.node.node_external_ip {
+        let is_link_local = match address {
+            IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
+            IpAddr::V6(address) => address.is_unicast_link_local(),
+        };
+        ensure!(
+            !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || is_link_local),
+            "--node-external-ip {address}: give the address at which other networks reach this machine"
+        );
+    }
+    Ok(settings)
+}

@@ -1,0 +1,53 @@
+//! Parses `--history-retention` and `--history-max-size`, which are saved as they were given.
+
+use std::time::Duration;
+
+use apimachinery::quantity::Quantity;
+
+pub const DEFAULT_RETENTION: &str = "24h";
+pub const DEFAULT_MAX_SIZE: &str = "256Mi";
+/// Room for several changes of the largest objects.
+const MIN_BYTES: u64 = 16 << 20;
+
+/// Zero turns the history off.
+pub fn retention(text: &str) -> Result<Duration, String> {
+    let given = components::flags::duration(text).ok().filter(|time| time.is_zero() || time.as_secs() >= 60);
+    given.ok_or_else(|| {
+        "expected a duration of at least 1m, such as 90m or 168h, or 0 for no history".to_owned()
+    })
+}
+
+pub fn max_bytes(text: &str) -> Result<u64, String> {
+    let given = Quantity::parse(text).ok().and_then(|size| u64::try_from(size.value()).ok());
+    given.filter(|bytes| *bytes >= MIN_BYTES).ok_or_else(|| {
+        "expected a size of at least 16Mi, such as 500M or 2Gi; --history-retention 0 turns the history off".to_owned()
+    })
+}
+
+/// For clap. An empty text resets a setting.
+pub(crate) fn valid_retention(text: &str) -> Result<String, String> {
+    if text.is_empty() { Ok(String::new()) } else { retention(text).map(|_| text.to_owned()) }
+}
+
+pub(crate) fn valid_max_size(text: &str) -> Result<String, String> {
+    if text.is_empty() { Ok(String::new()) } else { max_bytes(text).map(|_| text.to_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_limits_are_checked() {
+        for (text, expect) in
+            [("0", Some(0)), (DEFAULT_RETENTION, Some(86_400)), ("5s", None), ("7d", None), ("-1h", None)]
+        {
+            assert_eq!(retention(text).ok().map(|time| time.as_secs()), expect, "{text}");
+        }
+        for (text, expect) in
+            [(DEFAULT_MAX_SIZE, Some(256 << 20)), ("0", None), ("500m", None), ("-1Gi", None), ("1GB", None)]
+        {
+            assert_eq!(max_bytes(text).ok(), expect, "{text}");
+        }
+    }
+}

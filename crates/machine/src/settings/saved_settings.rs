@@ -1,0 +1,121 @@
+//! Reads and resets the settings in `D/cluster.json` by flag name.
+
+use anyhow::{Result, bail};
+use clap::ValueEnum as _;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{SECURE_PORT, Settings, s3_secrets};
+
+/// Chosen at the first start, and fixed for the life of the cluster.
+pub(crate) const FIXED: [&str; 4] =
+    ["cluster-cidr", "service-cluster-ip-range", "node-name", "cluster-domain"];
+
+/// These locate the cluster's data and pods, so they stay set when removed from the configuration file.
+const STICKY: [&str; 3] = ["etcd-", "encryption-provider-config", "container-runtime-endpoint"];
+
+/// Whether a key returns to its default when it is removed from the configuration file. `runtime` does not,
+/// because that would restart the pods.
+pub(crate) fn follows_the_file(key: &str) -> bool {
+    is_s3(key)
+        || (key != "runtime" && !FIXED.contains(&key) && !STICKY.iter().any(|start| key.starts_with(start)))
+}
+
+/// These keys have k3s's names, but nothing to do with the external etcd.
+fn is_s3(key: &str) -> bool {
+    key.starts_with("etcd-s3")
+}
+
+/// The JSON pointer to a flag's value in [`Settings`].
+fn pointer(key: &str) -> String {
+    let mut words = key.split('-');
+    let mut name = words.next().unwrap_or_default().to_owned();
+    for word in words {
+        let mut letters = word.chars();
+        name.extend(letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters));
+    }
+    match key {
+        "cluster-cidr" => "/ranges/pods".to_owned(),
+        "service-cluster-ip-range" => "/ranges/services".to_owned(),
+        "write-kubeconfig" => "/kubeconfig".to_owned(),
+        "registry-mirror" => "/registryMirrors".to_owned(),
+        "certificate-validity-period" => "/certificateValidity".to_owned(),
+        _ if key.starts_with("eviction-") => format!("/eviction/{name}"),
+        _ if is_s3(key) => format!("/s3/{name}"),
+        _ if key.starts_with("etcd-") => format!("/etcd/{name}"),
+        _ => format!("/{name}"),
+    }
+}
+
+/// The saved values of a flag, in command-line syntax. Secrets are hidden.
+pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
+    if let Some(secret) = settings.s3.secrets.clone().by_key(key) {
+        return secret.as_ref().map(|_| vec![s3_secrets::HIDDEN.to_owned()]);
+    }
+    if key == "node-ip" {
+        return Some(vec![settings.node_ips().to_string()]);
+    }
+    if let Some(runtime) = settings.own_runtime().filter(|_| key == "runtime") {
+        return Some(Vec::from_iter(runtime.to_possible_value().map(|value| value.get_name().to_owned())));
+    }
+    if key == "pod-network" {
+        return Some(vec![settings.pod_network().to_string()]);
+    }
+    let text = |value: &Value| match value {
+        Value::String(text) => text.clone(),
+        Value::Object(duration) => format!("{}s", duration.get("secs").unwrap_or(&Value::Null)),
+        _ if key == "certificate-validity-period" => format!("{value}s"),
+        _ => value.to_string(),
+    };
+    match serde_json::to_value(settings).ok()?.pointer(&pointer(key))? {
+        Value::Null => None,
+        Value::Array(items) => Some(items.iter().map(text).collect()),
+        value => Some(vec![text(value)]),
+    }
+}
+
+/// The settings with this flag back at its default.
+pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
+    if let Some(secret) = settings.s3.secrets.by_key(key) {
+        *secret = None;
+        return Ok(settings);
+    }
+    match key {
+        _ if FIXED.contains(&key) => bail!("--reset {key}: it cannot change in an existing cluster"),
+        "secure-port" if settings.server.is_none() => settings.secure_port = SECURE_PORT,
+        "node-ip" if settings.server.is_none() => settings.address_given = false,
+        "secure-port" | "node-ip" | "data-dir" => {}
+        "etcd-servers" => settings.etcd = None,
+        _ if key.starts_with("etcd-") && !is_s3(key) => {
+            bail!("--reset {key}: give --etcd-servers again, without it")
+        }
+        _ => {
+            let (mut json, pointer) = (serde_json::to_value(&settings)?, pointer(key));
+            if let Some((parent, name)) = pointer.rsplit_once('/')
+                && let Some(Value::Object(fields)) = json.pointer_mut(parent)
+            {
+                fields.remove(name);
+            }
+            let secrets = settings.s3.secrets;
+            settings = serde_json::from_value(json)?;
+            settings.s3.secrets = secrets;
+        }
+    }
+    Ok(settings)
+}
+
+/// The fields of `given` that are set, and those of `kept` for the rest. An empty string unsets a field.
+pub fn overlay<T: Serialize + DeserializeOwned>(kept: &T, given: &T) -> Result<T> {
+    let mut all = serde_json::Map::new();
+    for layer in [kept, given] {
+        if let Value::Object(fields) = serde_json::to_value(layer)? {
+            all.extend(fields);
+        }
+    }
+    all.retain(|_, value| *value != "");
+    for list in all.values_mut().filter_map(Value::as_array_mut) {
+        list.retain(|item| *item != "");
+    }
+    Ok(serde_json::from_value(Value::Object(all))?)
+}

@@ -1,0 +1,256 @@
+//! Scheduled snapshots of the store, in a format that upstream's `etcdutl` also reads. [`plan`] decides when
+//! to take and delete them, and [`Snapshots::run`] does so while the cluster runs. [`upload`] copies them to
+//! S3.
+
+pub mod plan;
+pub mod s3_client;
+pub mod upload;
+
+use std::fs;
+use std::io::{BufWriter, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use apimachinery::clock::Clock;
+use components::flags::etcd::EtcdFlags;
+use etcd::Store;
+use etcd::bbolt::Snapshot;
+use etcd::client::Client;
+use etcd::disk::{create_anew, rename_durably};
+use jiff::Timestamp;
+use kinds::cron::Schedule;
+use tokio_util::sync::CancellationToken;
+
+use crate::data_dir::Directory;
+use crate::settings::Settings;
+use upload::Uploader;
+
+/// The defaults: twice a day, with more than two days of history.
+const SCHEDULE: &str = "0 */12 * * *";
+const RETENTION: usize = 5;
+
+/// The longest sleep, since the wall clock may be set meanwhile.
+const MAX_SLEEP: Duration = Duration::from_secs(600);
+
+/// Where the cluster's state is stored.
+pub enum State {
+    Here(Store),
+    Elsewhere(Client),
+}
+
+/// A client for the external etcd, if the cluster uses one.
+pub fn external_etcd(settings: &Settings) -> Result<Option<Client>> {
+    let config = settings.etcd.as_ref().and_then(EtcdFlags::mirror);
+    config.map(|config| Client::new(config.client)).transpose().context("connecting to etcd")
+}
+
+/// The suffix that marks the names of this server's snapshots.
+pub fn mark(settings: &Settings) -> String {
+    settings
+        .cluster_id
+        .as_ref()
+        .map_or_else(|| former_mark(settings), |id| plan::mark(&settings.node_name, id))
+}
+
+/// The suffix from before the cluster had an identity. A cluster that this one has replaced had the same, so
+/// snapshots with it are never deleted.
+pub fn former_mark(settings: &Settings) -> String {
+    if settings.snapshot_dir.is_some() {
+        plan::mark(&settings.node_name, &settings.id)
+    } else {
+        String::new()
+    }
+}
+
+/// How many snapshots to keep, where `chosen` overrides `--snapshot-retention`; 0 for all.
+fn retention(settings: &Settings, chosen: Option<usize>) -> usize {
+    settings.cluster_id.as_ref().map_or(0, |_| chosen.or(settings.snapshot_retention).unwrap_or(RETENTION))
+}
+
+/// The schedule, directory and retention of snapshots.
+pub struct Snapshots {
+    pub schedule: Schedule,
+    pub retention: usize,
+    pub directory: PathBuf,
+    pub mark: String,
+    former_mark: String,
+    uploader: Option<Uploader>,
+}
+
+impl Snapshots {
+    /// From the cluster's settings; `None` if snapshots are disabled.
+    pub fn new(directory: &Directory, settings: &Settings) -> Result<Option<Snapshots>> {
+        let schedule = settings.snapshot_schedule.as_deref().unwrap_or(SCHEDULE);
+        let retention = retention(settings, None);
+        if schedule.is_empty() {
+            return Ok(None);
+        }
+        let schedule = kinds::cron::parse(schedule).context("parsing the snapshot schedule")?;
+        let uploader = Uploader::new(directory, settings)?;
+        let directory = directory.snapshots(Some(settings));
+        let (mark, former_mark) = (mark(settings), former_mark(settings));
+        Ok(Some(Snapshots { schedule, retention, directory, mark, former_mark, uploader }))
+    }
+
+    /// Takes snapshots on schedule until `shutdown`. A failure is logged and retried.
+    pub async fn run(mut self, state: State, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
+        let state = Arc::new(state);
+        let zone = linux::time::time_zone();
+        let (mut pause, mut begin) = (Duration::ZERO, clock.now());
+        loop {
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled() => return,
+                () = tokio::time::sleep(pause) => {}
+            }
+            if let Some(uploader) = &mut self.uploader {
+                let upload = Box::pin(uploader.catch_up(&self.directory, &self.mark, clock.now()));
+                let Some(()) = shutdown.run_until_cancelled(upload).await else { return };
+            }
+            let now = clock.now();
+            begin = begin.min(now);
+            let names = list(&self.directory).unwrap_or_default();
+            // The schedule goes on from the last snapshot before an upgrade.
+            let since = plan::newest(&names, &self.former_mark, now).unwrap_or(begin);
+            let Some(due) = plan::due(&self.schedule, &names, &self.mark, since, now, &zone) else { return };
+            pause = MAX_SLEEP;
+            if due > now {
+                let wait = Duration::try_from(due.duration_since(now)).unwrap_or(MAX_SLEEP);
+                pause = pause.min(wait);
+                continue;
+            }
+            let (directory, retention, state) = (self.directory.clone(), self.retention, Arc::clone(&state));
+            let mark = self.mark.clone();
+            let taken = tokio::task::spawn_blocking(move || take(&state, &directory, &mark, now, retention));
+            match taken.await.map_err(anyhow::Error::from).and_then(|taken| taken) {
+                Ok(path) => {
+                    tracing::info!(path = %path.display(), "snapshot taken");
+                    (pause, begin) = (Duration::ZERO, now);
+                }
+                Err(error) => tracing::error!("taking a snapshot: {error:#}"),
+            }
+        }
+    }
+}
+
+/// Writes a snapshot atomically, and deletes those beyond the retention. Blocks, and needs a tokio runtime.
+fn take(state: &State, directory: &Path, mark: &str, now: Timestamp, retention: usize) -> Result<PathBuf> {
+    fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
+    // Delete abandoned partial files first, to free space. A failure to do so must not prevent the snapshot.
+    for name in list(directory)?.iter().filter(|name| plan::abandoned(name, mark, now)) {
+        let _ = fs::remove_file(directory.join(name));
+    }
+    let path = directory.join(plan::name(now, mark));
+    match state {
+        State::Here(store) => save(store, &path)?,
+        State::Elsewhere(etcd) => {
+            let saved = tokio::runtime::Handle::current().block_on(etcd_cli::ctl::save_snapshot(etcd, &path));
+            saved.map_err(anyhow::Error::msg)?;
+        }
+    }
+    for name in plan::surplus(&list(directory)?, mark, retention, now) {
+        let old = directory.join(name);
+        fs::remove_file(&old).with_context(|| format!("removing {}", old.display()))?;
+    }
+    Ok(path)
+}
+
+/// Writes a snapshot of the store atomically and durably. Blocks.
+pub fn save(store: &Store, path: &Path) -> Result<()> {
+    let mut part = path.as_os_str().to_owned();
+    part.push(".part");
+    let part = PathBuf::from(part);
+    let written = write(store, &part).and_then(|()| Ok(rename_durably(&part, path)?));
+    if written.is_err() {
+        // Free its space, since the disk may be full.
+        let _ = fs::remove_file(&part);
+    }
+    written.with_context(|| format!("writing {}", path.display()))
+}
+
+fn write(store: &Store, part: &Path) -> Result<()> {
+    let snapshot = Snapshot::new(store)?;
+    // Readable only by its owner, since it contains Secrets.
+    let file = create_anew(part)?;
+    let mut out = BufWriter::with_capacity(1 << 20, file);
+    snapshot.write(&mut out)?;
+    Ok(out.into_inner().map_err(|error| error.into_error())?.sync_all()?)
+}
+
+/// The names in a directory of snapshots; none when there is no such directory yet.
+pub fn list(directory: &Path) -> Result<Vec<String>> {
+    let entries = match fs::read_dir(directory) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error).with_context(|| format!("reading {}", directory.display())),
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.collect::<Result<_>>().with_context(|| format!("reading {}", directory.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_deletes_only_what_has_the_clusters_identity() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::new(temporary.path()).unwrap();
+        let (store, _writer) =
+            Store::open(etcd::Config::default(), Arc::new(etcd::disk::SimDisk::new())).unwrap();
+        let (state, mut seconds) = (State::Here(store), 0);
+        // The clusters replace each other at one path, and each takes three snapshots.
+        for (id, snapshot_retention, total) in
+            [(None, Some(1), 3), (Some("1"), Some(2), 5), (Some("2"), Some(1), 6), (Some("2"), Some(0), 9)]
+        {
+            let base = crate::settings::example();
+            let settings = Settings { cluster_id: id.map(str::to_owned), snapshot_retention, ..base };
+            let Snapshots { directory, mark, retention, .. } =
+                Snapshots::new(&directory, &settings).unwrap().unwrap();
+            for _ in 0..3 {
+                seconds += 1;
+                take(&state, &directory, &mark, Timestamp::from_second(seconds).unwrap(), retention).unwrap();
+            }
+            assert_eq!(list(&directory).unwrap().len(), total, "{id:?} {snapshot_retention:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_schedule_goes_on_from_a_snapshot_without_the_identity_which_stays() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::new(temporary.path()).unwrap();
+        let (store, _writer) =
+            Store::open(etcd::Config::default(), Arc::new(etcd::disk::SimDisk::new())).unwrap();
+        let (state, folder) = (State::Here(store), directory.snapshots(None));
+        let old = take(&state, &folder, "", Timestamp::UNIX_EPOCH, 0).unwrap();
+        let base = crate::settings::example();
+        let settings = Settings { cluster_id: Some("1".into()), snapshot_retention: Some(1), ..base };
+        let (snapshots, shutdown) =
+            (Snapshots::new(&directory, &settings).unwrap().unwrap(), CancellationToken::new());
+        let running =
+            tokio::spawn(snapshots.run(state, components::world::World::real().clock, shutdown.clone()));
+        let overdue = async {
+            while !list(&folder).unwrap().iter().any(|name| name.ends_with(".a-1.db")) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), overdue).await.unwrap();
+        shutdown.cancel();
+        running.await.unwrap();
+        assert!(old.exists());
+    }
+
+    #[test]
+    fn a_link_that_waits_for_a_snapshot_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let [other, part, path] = ["other", "a.db.part", "a.db"].map(|name| dir.path().join(name));
+        fs::write(&other, "kept").unwrap();
+        std::os::unix::fs::symlink(&other, part).unwrap();
+        let disk = Arc::new(etcd::disk::SimDisk::new());
+        let (store, _writer) = Store::open(etcd::Config::default(), disk).unwrap();
+        save(&store, &path).unwrap();
+        assert!(fs::read(&other).unwrap() == b"kept" && !path.is_symlink());
+    }
+}

@@ -1,0 +1,97 @@
+//! The part of `corten join` that trades a token for a node's certificates.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+use api::core::v1::ConfigMap;
+use client::{Access, Client, HttpTransport, Secret};
+use components::certificates::csr::{NodeCertificate, Purpose};
+use components::world::World;
+use kubeadm::token::{JoinToken, NAMESPACE};
+use machine::Directory;
+use machine::certificates::API_SERVER_NAME;
+use machine::data_dir::invitation::InvitedNode;
+use machine::node_settings::{NODE_SETTINGS, NodeSettings};
+use pki::file::write_file;
+use pki::issue::CertKeyPair;
+use rcgen::KeyPair;
+use tokio_util::sync::CancellationToken;
+
+use crate::discovery::VerifiedServer;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs the requests of a join, with a timeout.
+pub fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await.ok() });
+    done.with_context(|| {
+        format!(
+            "the cluster did not admit this machine within {} s: see kubectl get csr and corten logs on \
+             the server, then run this command again",
+            TIMEOUT.as_secs()
+        )
+    })?
+}
+
+fn connect(server: &VerifiedServer, credentials: Access) -> Result<Client> {
+    let access = Access {
+        server: server.url.clone(),
+        certificate_authority: Some(Secret::Inline(server.ca.clone().into_bytes())),
+        tls_server_name: API_SERVER_NAME.to_owned(),
+        ..credentials
+    };
+    Ok(Client::new(Arc::new(HttpTransport::new(access)?), "corten-join"))
+}
+
+fn connect_with_token(server: &VerifiedServer, token: &JoinToken) -> Result<Client> {
+    connect(server, Access { token: Some(Secret::Inline(token.bearer().into_bytes())), ..Access::default() })
+}
+
+/// Reads the settings that all nodes of the cluster share.
+pub async fn node_settings(server: &VerifiedServer, token: &JoinToken) -> Result<NodeSettings> {
+    const ADVICE: &str = "corten token create on the server prints a new one";
+    let published = connect_with_token(server, token)?.get::<ConfigMap>(NAMESPACE, NODE_SETTINGS).await;
+    NodeSettings::read(&published.map_err(|error| match error.code() {
+        401 => anyhow!("token {} has expired, was deleted or is mistyped; {ADVICE}", token.id),
+        403 => anyhow!("token {} is not one for joining nodes; {ADVICE}", token.id),
+        _ => anyhow::Error::new(error).context("reading the cluster's settings"),
+    })?)
+}
+
+/// Requests the node's client certificate with the token, and then its serving certificate as the node.
+pub async fn certificates(
+    server: &VerifiedServer,
+    token: &JoinToken,
+    directory: &Directory,
+    node: &InvitedNode,
+) -> Result<[CertKeyPair; 2]> {
+    let request = async |purpose, client: Client, key: KeyPair| {
+        let certificate = NodeCertificate::new(directory.pki(), &node.name, purpose, World::real());
+        let pair = certificate.request(&client, &key, &CancellationToken::new()).await;
+        pair.with_context(|| format!("joining as node {} at {}", node.name, node.address))
+    };
+    let own = request(Purpose::Client, connect_with_token(server, token)?, node_key(directory)?).await?;
+    let inline = |pem: &str| Some(Secret::Inline(pem.into()));
+    let (client_certificate, client_key) = (inline(&own.certificate), inline(&own.key));
+    let client = connect(server, Access { client_certificate, client_key, ..Access::default() })?;
+    let purpose = Purpose::Serving(node.name.clone(), node.address.iter().collect());
+    let serving = request(purpose, client, KeyPair::generate()?).await?;
+    Ok([own, serving])
+}
+
+/// The key to which the cluster ties the node's name. It is on disk before the cluster sees it, so that an
+/// interrupted join can be repeated.
+fn node_key(directory: &Directory) -> Result<KeyPair> {
+    let file = directory.node_key();
+    if file.exists() {
+        return KeyPair::from_pem(&components::text::read(&file)?).with_context(|| {
+            format!("{} is damaged: remove it, and delete this node's Node if it has one", file.display())
+        });
+    }
+    let key = KeyPair::generate().context("generating a key")?;
+    directory.create()?;
+    write_file(&file, key.serialize_pem().as_bytes(), 0o600)?;
+    Ok(key)
+}

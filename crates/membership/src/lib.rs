@@ -1,0 +1,15 @@
+//! How machines become and stay part of a cluster: tokens, [`join`], the approval of nodes, [`replication`]
+//! among the servers, a worker's [`failover`] between them, and the [`restore`] that leaves one server.
+
+pub mod ca_refresh;
+pub mod cluster_info;
+mod discovery;
+pub mod failover;
+pub mod join;
+pub mod joined_nodes;
+mod node_approver;
+pub mod node_roles;
+pub mod replication;
+pub mod restore;
+pub mod server_tokens;
+pub mod snapshot;

@@ -1,0 +1,217 @@
+//! The server's side of `corten join --control-plane`: checks the token, and hands over the CAs and the settings.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+
+use anyhow::{Context, Result};
+use api::core::v1::Node;
+use apiserver::server::JoinHandler;
+use client::Client;
+use components::world::World;
+use etcd::{Put, Store};
+use machine::settings::Replication;
+use machine::settings::peers::peer_address;
+use machine::{Directory, Settings, snapshots};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::sync::mpsc::Sender;
+
+use super::token::{self, TokenRecord};
+use super::{Restart, peer_tls};
+
+/// The files in `D/pki` that all servers share. A witness gets only the first two.
+pub(crate) const SHARED_FILES: [&str; 8] = [
+    "peer-ca.key",
+    "peer-ca.crt",
+    "ca.key",
+    "ca.crt",
+    "front-proxy-ca.key",
+    "front-proxy-ca.crt",
+    "sa.pub",
+    "sa.key",
+];
+/// The response code that asks the client to repeat its request.
+pub(crate) const TRY_AGAIN: u16 = 503;
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct JoinRequest {
+    pub token_id: String,
+    pub token_secret: String,
+    /// Random, and the same in every attempt of one machine.
+    pub claim: String,
+    pub name: String,
+    pub address: IpAddr,
+    pub witness: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct JoinResponse {
+    pub cluster_id: u64,
+    /// The members' peer URLs, by ID.
+    pub members: BTreeMap<u64, Vec<String>>,
+    pub files: BTreeMap<String, String>,
+    /// The responding server's, of which the new one takes those that concern the whole cluster.
+    pub settings: Settings,
+}
+
+pub struct Admission {
+    directory: Directory,
+    settings: Settings,
+    store: Store,
+    /// An administrator's client, which exists only after the API server that needs this handler.
+    pub admin: OnceLock<Client>,
+    restart: Sender<anyhow::Error>,
+    /// Whether the restart as a member has been requested.
+    is_converting: Mutex<bool>,
+}
+
+type Refusal = (u16, String);
+
+impl Admission {
+    /// `restart` is the channel for the errors of vital parts.
+    pub fn new(
+        directory: &Directory,
+        settings: &Settings,
+        store: &Store,
+        restart: Sender<anyhow::Error>,
+    ) -> Arc<Admission> {
+        Arc::new(Admission {
+            directory: directory.clone(),
+            settings: settings.clone(),
+            store: store.clone(),
+            admin: OnceLock::new(),
+            restart,
+            is_converting: Mutex::new(false),
+        })
+    }
+
+    pub fn handler(self: &Arc<Self>) -> JoinHandler {
+        let admission = self.clone();
+        JoinHandler(Arc::new(move |body| {
+            let admission = admission.clone();
+            Box::pin(async move {
+                admission.admit(&body).await.map_or_else(|refusal| refusal, |text| (200, text))
+            })
+        }))
+    }
+
+    async fn admit(&self, body: &[u8]) -> Result<String, Refusal> {
+        let request: JoinRequest =
+            serde_json::from_slice(body).map_err(|_| (400, "not a join request".to_owned()))?;
+        let unavailable = |error: etcd::Error| (TRY_AGAIN, error.to_string());
+        self.store.linearizable().await.map_err(unavailable)?;
+        let key = format!("{}{}", token::PREFIX, request.token_id);
+        let unknown = || (401, token::UNKNOWN.to_owned());
+        let stored = self.store.get(key.as_bytes()).ok_or_else(unknown)?;
+        let record: TokenRecord = serde_json::from_slice(&stored.value).map_err(|_| unknown())?;
+        let redeemed = record.redeem(&request.token_secret, &request.claim, World::real().clock.now());
+        let redeemed = redeemed.map_err(|why| (401, why.to_owned()))?;
+        // Before the token is used up, so that a mistake can be corrected.
+        self.check_identity(&request).await?;
+        let failed = |error: anyhow::Error| (500, format!("{error:#}"));
+        if redeemed != record {
+            let value = serde_json::to_vec(&redeemed).map_err(|error| failed(error.into()))?;
+            let put = Put { lease: stored.lease, ..Put::new(key, value) };
+            let written = self.store.put_if(put, stored.mod_revision).await.map_err(unavailable)?;
+            written.map_err(|_| (TRY_AGAIN, "the token has changed meanwhile".to_owned()))?;
+        }
+        if self.settings.replication.is_none() {
+            self.convert().await.map_err(failed)?;
+            return Err((TRY_AGAIN, "the server is restarting to replicate its store".to_owned()));
+        }
+        self.response(request.witness).map_err(failed)
+    }
+
+    /// The token's holder gets the CA's key, so this guards only against mistakes.
+    async fn check_identity(&self, request: &JoinRequest) -> Result<(), Refusal> {
+        let JoinRequest { name, address, .. } = request;
+        let conflict = |message: String| Err((409, message));
+        if self.settings.etcd.is_some() {
+            return conflict(
+                "this cluster uses --etcd-servers; only one with the built-in store can grow".to_owned(),
+            );
+        }
+        if machine::node_address::is_unreachable(&self.settings) {
+            return conflict(format!(
+                "other machines cannot reach this server's node IP {}: restart it with --node-ip",
+                self.settings.advertise_address
+            ));
+        }
+        let is_ipv4 = self.settings.ranges.is_primarily_ipv4();
+        if self.settings.ranges.has_ipv6() && address.is_ipv4() != is_ipv4 {
+            let family = machine::ip::dual_stack::family_name(is_ipv4);
+            return conflict(format!(
+                "the servers reach each other over {family}: give --node-ip, with this machine's {family} address first"
+            ));
+        }
+        let url = format!("https://{}", SocketAddr::new(*address, peer_address(&self.settings).port()));
+        if *name == self.settings.node_name || *address == self.settings.advertise_address {
+            return conflict(format!(
+                "{name} at {address} has the name or address of this server: give --node-name or --node-ip"
+            ));
+        }
+        let members = self.store.members();
+        let mut started = members.iter().filter(|member| member.is_started() && !member.peer_urls.is_empty());
+        if let Some(other) = started.find(|member| (member.name == *name) != member.peer_urls.contains(&url))
+        {
+            return conflict(format!(
+                "the server {0} has this name or address: give another, or run corten node remove {0}",
+                other.name
+            ));
+        }
+        let admin = self.admin.get().ok_or((TRY_AGAIN, "the server is starting".to_owned()))?;
+        let node = match admin.get::<Node>("", name).await {
+            Err(error) if error.is_not_found() => return Ok(()),
+            node => node.map_err(|error| (TRY_AGAIN, error.chain()))?,
+        };
+        let addresses = node.status.and_then(|status| status.addresses).unwrap_or_default();
+        if !addresses.iter().any(|own| own.address == address.to_string()) {
+            return conflict(format!(
+                "another node is named {name}: give --node-name, or run corten node remove {name}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Takes a snapshot, since earlier releases cannot open a member's store, and restarts as the first member.
+    async fn convert(&self) -> Result<()> {
+        let mut is_converting = self.is_converting.lock().await;
+        if *is_converting {
+            return Ok(());
+        }
+        let address = peer_address(&self.settings);
+        linux::tcp::bind(address)
+            .await
+            .with_context(|| format!("the server cannot listen on {address}; restart it with --peer-port"))?;
+        let (directory, store) = (self.directory.clone(), self.store.clone());
+        let prepare = move || {
+            let (mut settings, now) =
+                (directory.settings()?.context("the settings are gone")?, World::real().clock.now());
+            let folder = directory.snapshots(Some(&settings));
+            std::fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
+            snapshots::save(&store, &folder.join(snapshots::plan::name(now, &snapshots::mark(&settings))))?;
+            pki::store::Store::open(&directory.pki())?.authority(peer_tls::CA, peer_tls::CA, now)?;
+            settings.replication = Some(Replication::default());
+            directory.save(&settings)
+        };
+        tokio::task::spawn_blocking(prepare).await??;
+        *is_converting = true;
+        let _ = self.restart.try_send(Restart("as the first of several servers").into());
+        Ok(())
+    }
+
+    fn response(&self, is_witness: bool) -> Result<String> {
+        let names = &SHARED_FILES[..if is_witness { 2 } else { SHARED_FILES.len() }];
+        let read =
+            |name: &&str| Ok(((*name).to_owned(), components::text::read(&self.directory.pki().join(name))?));
+        Ok(serde_json::to_string(&JoinResponse {
+            cluster_id: self.store.status().cluster_id,
+            members: self.store.members().into_iter().map(|member| (member.id, member.peer_urls)).collect(),
+            files: names.iter().map(read).collect::<Result<_>>()?,
+            settings: self.settings.clone(),
+        })?)
+    }
+}

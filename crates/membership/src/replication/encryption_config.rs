@@ -1,0 +1,136 @@
+//! Shares the EncryptionConfiguration among the servers.
+//!
+//! A server with `--encryption-provider-config` publishes that file in the store, and the others keep a copy in
+//! `D/pki`. The published file is encrypted with a key that is derived from the CA's, so neither a snapshot nor a
+//! witness reveals it. It is never deleted: a server that has lost its flag must not take the keys from the others.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use components::world::World;
+use etcd::{Put, Store};
+use machine::encryption_file::copy_path;
+use machine::{Directory, Settings};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use sha2::{Digest as _, Sha256};
+
+use super::Restart;
+
+/// Its value is a nonce, and the file's text under AES-256-GCM.
+const KEY: &str = "/corten/v1/encryption-config";
+const INTERVAL: Duration = Duration::from_secs(2);
+
+pub struct SharedConfig {
+    store: Store,
+    cipher: LessSafeKey,
+    /// The file of the flag, and its text as it was last published.
+    own: Option<(PathBuf, Option<String>)>,
+    copy: PathBuf,
+}
+
+impl SharedConfig {
+    /// Publishes or fetches the file once. Call it before the API server starts.
+    pub async fn start(
+        directory: &Directory,
+        settings: &Settings,
+        store: &Store,
+        ca_key: &str,
+    ) -> Result<SharedConfig> {
+        let own = settings.encryption_provider_config.clone().map(|path| (path, None));
+        let mut shared =
+            SharedConfig { store: store.clone(), cipher: cipher(ca_key)?, own, copy: copy_path(directory) };
+        shared.synchronize().await?;
+        Ok(shared)
+    }
+
+    /// The API server reloads a file that changes. It needs a restart only for the first one.
+    pub async fn run(mut self) -> Result<()> {
+        let is_encrypting = self.own.is_some() || self.copy.exists();
+        let mut last_error = String::new();
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            match self.synchronize().await.map_err(|error| format!("{error:#}")) {
+                Ok(()) if !is_encrypting && self.copy.exists() => {
+                    return Err(Restart("to encrypt at rest").into());
+                }
+                Ok(()) => last_error.clear(),
+                Err(error) if error == last_error => {}
+                Err(error) => {
+                    tracing::error!("sharing the encryption configuration: {error}");
+                    last_error = error;
+                }
+            }
+        }
+    }
+
+    async fn synchronize(&mut self) -> Result<()> {
+        let Some((path, published)) = &mut self.own else {
+            let Some(stored) = self.store.get(KEY.as_bytes()) else { return Ok(()) };
+            return update_copy(&self.copy, &unseal(&self.cipher, &stored.value)?);
+        };
+        let text = components::text::read(path)?;
+        if published.as_ref() != Some(&text) {
+            apiserver::encryption::configuration::read(&text).map_err(anyhow::Error::msg)?;
+            let mut nonce = [0; NONCE_LEN];
+            World::real().entropy.fill(&mut nonce);
+            self.store.put(Put::new(KEY, seal(&self.cipher, nonce, &text)?)).await?;
+            *published = Some(text);
+        }
+        Ok(())
+    }
+}
+
+fn update_copy(path: &Path, text: &[u8]) -> Result<()> {
+    if std::fs::read(path).is_ok_and(|current| current == text) {
+        Ok(())
+    } else {
+        pki::file::write_file(path, text, 0o600)
+    }
+}
+
+fn cipher(ca_key: &str) -> Result<LessSafeKey> {
+    let encoded: String = ca_key.split_whitespace().collect();
+    let key = Sha256::digest(format!("{KEY}\n{encoded}"));
+    UnboundKey::new(&AES_256_GCM, &key).map(LessSafeKey::new).map_err(|_| anyhow!("deriving a key"))
+}
+
+fn seal(cipher: &LessSafeKey, nonce: [u8; NONCE_LEN], text: &str) -> Result<Vec<u8>> {
+    let mut sealed = text.as_bytes().to_vec();
+    let result =
+        cipher.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed);
+    result.map(|()| [&nonce[..], &sealed].concat()).map_err(|_| anyhow!("encrypting the file"))
+}
+
+fn unseal(cipher: &LessSafeKey, stored: &[u8]) -> Result<Vec<u8>> {
+    let open = || {
+        let (nonce, sealed) = stored.split_first_chunk::<NONCE_LEN>()?;
+        Some(
+            cipher
+                .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut sealed.to_vec())
+                .ok()?
+                .to_vec(),
+        )
+    };
+    open().ok_or_else(|| {
+        anyhow!("the encryption configuration in the store was written with another CA key: give --encryption-provider-config")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_cas_key_opens_the_stored_file() {
+        // As the first release with this format stores `text` for the CA key `key`.
+        let golden = base64::Engine::decode(
+            &base64::engine::general_purpose::STANDARD,
+            "BwcHBwcHBwcHBwcHmR8gdR13a5H+pqM2x2TS++KuzNQ=",
+        )
+        .unwrap();
+        assert_eq!(seal(&cipher("key\n").unwrap(), [7; NONCE_LEN], "text").unwrap(), golden);
+        assert_eq!(unseal(&cipher("key\r\n").unwrap(), &golden).unwrap(), b"text");
+        assert!(unseal(&cipher("other").unwrap(), &golden).is_err());
+    }
+}

@@ -1,0 +1,86 @@
+//! Mutual TLS between members, under a CA of its own. Each member issues and renews its own certificate.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use arc_swap::ArcSwap;
+use components::world::World;
+use etcd::raft::ClientTls;
+use machine::certificates::rotate::look_every;
+use machine::{Directory, Settings};
+use pki::identity::{Identity, authorities};
+use pki::issue::Subject;
+use rustls::{ClientConfig, ServerConfig};
+
+/// The name of the CA's files in `D/pki`, and its common name.
+pub const CA: &str = "peer-ca";
+
+type Configs = (Arc<ClientConfig>, Arc<ServerConfig>);
+
+#[derive(Clone)]
+pub struct PeerTls {
+    pki: pki::store::Store,
+    subject: Subject,
+    current: Arc<ArcSwap<Configs>>,
+}
+
+impl PeerTls {
+    /// Issues this member's certificate if it is missing or due.
+    pub fn load(directory: &Directory, settings: &Settings) -> Result<PeerTls> {
+        let mut pki = pki::store::Store::open(&directory.pki())?;
+        if let Some(seconds) = settings.certificate_validity {
+            pki = pki.with_validity(seconds);
+        }
+        let file = pki.certificate_path(CA);
+        // A new CA would only cut this member off from the others.
+        ensure!(file.exists(), "{} is missing: copy it and its key from another server", file.display());
+        let subject = Subject {
+            client: true,
+            ..Subject::server(&settings.node_name, Vec::new(), vec![settings.advertise_address])
+        };
+        let current = Arc::new(ArcSwap::from_pointee(configs(&pki, &subject)?));
+        Ok(PeerTls { pki, subject, current })
+    }
+
+    pub fn client(&self) -> ClientTls {
+        let current = self.current.clone();
+        Arc::new(move || current.load().0.clone())
+    }
+
+    pub fn server(&self) -> etcd::server::Tls {
+        let current = self.current.clone();
+        Arc::new(move || current.load().1.clone())
+    }
+
+    /// Never returns. It looks at least once a minute, since timers do not notice that the clock was set.
+    pub(crate) async fn keep_renewed(self) {
+        loop {
+            tokio::time::sleep(look_every(self.pki.validity()).min(Duration::from_secs(60))).await;
+            match configs(&self.pki, &self.subject) {
+                Ok(configs) => self.current.store(Arc::new(configs)),
+                Err(error) => tracing::error!("renewing the peer certificate: {error:#}"),
+            }
+        }
+    }
+}
+
+fn configs(pki: &pki::store::Store, subject: &Subject) -> Result<Configs> {
+    let now = World::real().clock.now();
+    let authority = pki.authority(CA, CA, now)?;
+    let identity = Identity::new(&pki.leaf("peer", &authority, subject, now)?.0)?;
+    let (roots, provider) = (authorities(&authority.pair.certificate)?, Arc::new(tls::provider()));
+    let mut client = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(tls::server_verifier(roots.clone()))
+        .with_client_cert_resolver(identity.clone());
+    let verifier =
+        tls::client_verifier(roots, Vec::new()).map_err(anyhow::Error::msg).context("reading the peer CA")?;
+    let mut server = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(identity);
+    (client.alpn_protocols, server.alpn_protocols) = (vec![b"h2".to_vec()], vec![b"h2".to_vec()]);
+    Ok((Arc::new(client), Arc::new(server)))
+}

@@ -1,0 +1,66 @@
+//! Starts the control plane's tasks that upstream does not have: applying the manifests in `D/manifests`, and
+//! warning about unsupported features in objects.
+
+use std::time::Duration;
+
+use addons::manifests::{self, Controller};
+use addons::unsupported_features;
+use anyhow::Result;
+use client::Client;
+use components::parts::Parts;
+use components::world::World;
+use machine::problems::{Problem, Problems};
+use machine::settings::options::Feature;
+use machine::{Directory, Settings};
+
+/// How long the start waits for the first pass, so that `up` can print its problems. containerd starts
+/// meanwhile.
+const FIRST_PASS: Duration = Duration::from_millis(300);
+
+/// The client is an administrator's.
+pub async fn start(
+    directory: &Directory,
+    settings: &Settings,
+    client: &Client,
+    leads: tokio::sync::watch::Receiver<bool>,
+    world: &World,
+    parts: &Parts,
+) -> Result<()> {
+    let (clock, entropy) = (world.clock.clone(), world.entropy.clone());
+    let sent = directory.state().join("warnings");
+    let warner = client.clone();
+    crate::leases::while_leading(leads.clone(), parts, move |ended| {
+        unsupported_features::run(warner.clone(), sent.clone(), clock.clone(), entropy.clone(), ended)
+    });
+
+    let (folder, problems) = (directory.manifests(), Problems::of(directory));
+    if settings.is_enabled(Feature::Manifests) {
+        let record = directory.state().join("manifests.json");
+        manifests::create_folder(&folder, &record);
+        let (passed, first_pass) = tokio::sync::oneshot::channel();
+        let (client, has_other_servers, mut passed) =
+            (client.clone(), settings.replication.is_some(), Some(passed));
+        crate::leases::while_leading(leads, parts, move |ended| {
+            Controller::new(
+                folder.clone(),
+                record.clone(),
+                has_other_servers,
+                client.clone(),
+                problems.clone(),
+            )
+            .run(passed.take(), ended)
+        });
+        // After the timeout, the pass continues in the background.
+        let _ = tokio::time::timeout(FIRST_PASS, first_pass).await;
+    } else if !settings.node.disable.contains(&Feature::Manifests) && manifests::has_files(&folder) {
+        problems.report(&Problem::warning(
+            "manifests",
+            format!(
+                "the files in {} are not applied: this cluster was created by a version that did not read them",
+                folder.display()
+            ),
+            "start with --enable manifests to apply them, or with --disable manifests to leave them alone",
+        ));
+    }
+    Ok(())
+}

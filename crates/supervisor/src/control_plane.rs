@@ -1,0 +1,104 @@
+//! Starts the controllers and the scheduler, each under its leader lease.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use apiserver::server::ApiServer;
+use client::{Client, SharedInformers};
+use components::controller_manager::in_process as controller_args;
+use components::parts::Parts;
+use components::scheduler::in_process as scheduler_args;
+use components::world::World;
+use controllers::{AuthorityFiles, Controllers, RootCa, Signers};
+use futures::future::BoxFuture;
+use kinds::jwt::SigningKey;
+use machine::certificates::rotate::Bundle;
+use machine::configs::{self, component_options};
+use machine::{Directory, Settings};
+use scheduler::Scheduler;
+use tokio_util::sync::CancellationToken;
+
+use crate::metrics::ActiveScheduler;
+use crate::{leases, transport};
+
+pub fn start_controllers(
+    directory: &Directory,
+    settings: &Settings,
+    server: &Arc<ApiServer>,
+    (bundle, signing, root_ca): (&Bundle, AuthorityFiles, RootCa),
+    world: &World,
+    parts: &Parts,
+) -> Result<()> {
+    const NAME: &str = "kube-controller-manager";
+    let config = configs::configure(directory, &controller_args::COMPONENT, || {
+        controller_args::config(&component_options::controllers(settings))
+    })?;
+    let key = SigningKey::from_pem(bundle.service_account_key.as_bytes());
+    let config = controllers::Config {
+        signers: Signers::all(&signing),
+        service_account_key: Some(Arc::new(key.context("reading the service account key")?)),
+        root_ca,
+        ..config
+    };
+    let client = transport::client(server, "system:kube-controller-manager", &[], NAME);
+    let (server, own_client, World { clock, entropy }) = (server.clone(), client.clone(), world.clone());
+    let build = move || {
+        let server = server.clone();
+        let controllers =
+            Controllers::build(config.clone(), own_client.clone(), clock.clone(), entropy.clone());
+        Ok(controllers.context("configuring the controllers")?.with_identities(move |account| {
+            let groups = ["system:serviceaccounts", "system:serviceaccounts:kube-system"];
+            let user = format!("system:serviceaccount:kube-system:{account}");
+            transport::client(&server, &user, &groups, &format!("{NAME}/{account}"))
+        }))
+    };
+    let start = per_term(build, |controllers: Controllers, ended| Box::pin(controllers.run(ended)))?;
+    leases::hold(NAME, settings, client, world, parts, start);
+    Ok(())
+}
+
+pub fn start_scheduler(
+    directory: &Directory,
+    settings: &Settings,
+    server: &Arc<ApiServer>,
+    world: &World,
+    parts: &Parts,
+) -> Result<ActiveScheduler> {
+    const NAME: &str = "kube-scheduler";
+    let config = configs::configure(directory, &scheduler_args::COMPONENT, || {
+        scheduler_args::config(&component_options::scheduler(settings))
+    })?;
+    let client = transport::client(server, "system:kube-scheduler", &[], NAME);
+    let (own_client, World { clock, entropy }) = (client.clone(), world.clone());
+    let build = move || {
+        let informers = SharedInformers::new(own_client.clone(), entropy.clone());
+        Ok(Scheduler::build(config.clone(), own_client.clone(), clock.clone(), entropy.clone(), informers)?)
+    };
+    let active = ActiveScheduler::default();
+    let shared = active.clone();
+    let start = per_term(build, move |scheduler, ended| shared.run(scheduler, ended))?;
+    leases::hold(NAME, settings, client, world, parts, start);
+    Ok(active)
+}
+
+/// Each term as leader gets a new instance, without the caches of the last one. The first is built at once, so
+/// that an invalid configuration fails the start.
+fn per_term<T: Send + 'static>(
+    build: impl Fn() -> Result<T> + Send + 'static,
+    run: impl Fn(T, CancellationToken) -> BoxFuture<'static, ()> + Send + 'static,
+) -> Result<impl FnMut(CancellationToken) -> BoxFuture<'static, ()> + Send + 'static> {
+    let mut first = Some(build()?);
+    Ok(move |ended| match first.take().map_or_else(&build, Ok) {
+        Ok(component) => run(component, ended),
+        Err(error) => Box::pin(async move { tracing::error!("{error:#}") }),
+    })
+}
+
+/// For the parts of a server's node that write cluster-wide objects.
+#[derive(Clone)]
+pub struct Admin {
+    pub client: Client,
+    /// Whether this server is the one that does the work of which there must be one instance.
+    pub leads: tokio::sync::watch::Receiver<bool>,
+    pub scheduler: crate::metrics::ActiveScheduler,
+}

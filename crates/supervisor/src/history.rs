@@ -1,0 +1,69 @@
+//! Gives the API server's history its directory and its thread.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Error, Result};
+use apiserver::history::{self, Config};
+use apiserver::server::ApiServer;
+use components::parts::Parts;
+use etcd::disk::RealDisk;
+use machine::problems::{Problem, Problems};
+use machine::settings::history_options;
+use machine::{Directory, Settings};
+
+const SUBJECT: &str = "history";
+
+/// `None` if the history is off. Its files are deleted then, since nothing would expire them.
+pub fn config(directory: &Directory, settings: &Settings) -> Result<Option<Config>> {
+    let (options, folder) = (&settings.control_plane, directory.history());
+    let retention = options.history_retention.as_deref().unwrap_or(history_options::DEFAULT_RETENTION);
+    let retention =
+        history_options::retention(retention).map_err(Error::msg).context("--history-retention")?;
+    let size = options.history_max_size.as_deref().unwrap_or(history_options::DEFAULT_MAX_SIZE);
+    let max_bytes = history_options::max_bytes(size).map_err(Error::msg).context("--history-max-size")?;
+    let prepared = match retention.is_zero() {
+        true if !folder.exists() => Ok(()),
+        true => std::fs::remove_dir_all(&folder).with_context(|| format!("removing {}", folder.display())),
+        false => components::datastore::make_directory(&folder),
+    };
+    // A cluster starts without its history, for example on a full disk.
+    if let Err(error) = prepared {
+        Problems::of(directory).report(&Problem::warning(
+            SUBJECT,
+            format!("{error:#}"),
+            "fix that, and restart",
+        ));
+        return Ok(None);
+    }
+    Ok((!retention.is_zero()).then(|| Config { disk: Arc::new(RealDisk::new(folder)), retention, max_bytes }))
+}
+
+/// Records until shutdown.
+pub fn start(directory: &Directory, server: &Arc<ApiServer>, parts: &Parts) {
+    if server.history.is_none() {
+        return;
+    }
+    let (problems, folder) = (Problems::of(directory), directory.history());
+    let report = move |error: Option<&history::Error>| {
+        let Some(error) = error else { return problems.clear(SUBJECT) };
+        let remedy = match error {
+            history::Error::Disk(_) => format!("check the disk of {} and its free space", folder.display()),
+            history::Error::Store(_) => "recording resumes once the store responds".to_owned(),
+            history::Error::UnknownFormat { .. } => {
+                format!("upgrade again, or delete the files in {}", folder.display())
+            }
+        };
+        problems.report(&Problem::warning(
+            SUBJECT,
+            format!("changes are not being recorded: {error}"),
+            remedy,
+        ));
+    };
+    let (server, shutdown, runtime) =
+        (server.clone(), parts.shutdown.clone(), tokio::runtime::Handle::current());
+    parts.tracker.spawn_blocking(move || {
+        if let Some(history) = &server.history {
+            runtime.block_on(history.run(&shutdown, report));
+        }
+    });
+}

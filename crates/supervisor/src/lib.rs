@@ -1,0 +1,27 @@
+//! Starts, watches and stops what a machine runs in the one process of `corten up` and `corten join`.
+//!
+//! [`cluster`] has the start order. [`teardown`] removes what a start has set up on the machine.
+
+mod add_ons;
+pub mod cluster;
+mod control_plane;
+mod history;
+mod leases;
+mod metrics;
+mod network;
+mod network_mode;
+mod network_policy;
+mod network_status;
+mod node;
+mod node_metadata;
+mod node_ready;
+mod pod_network;
+pub mod progress;
+pub mod runtime;
+mod service_proxy;
+mod store;
+pub mod teardown;
+mod traffic;
+mod transport;
+mod tunnel;
+mod volumes;

@@ -1,0 +1,153 @@
+//! The node's network: Service proxy, routes to other nodes, firewall rules, bridge and DNS.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use client::{Client, SharedInformers};
+use components::parts::Parts;
+use components::proxy::health_check_ports;
+use components::world::World;
+use kubelet::Kubelet;
+use machine::configs::network::{cni_config, firewall_config, proxy_config, routes_config};
+use machine::settings::options::Feature;
+use machine::{Directory, Settings};
+use network::status::{Failure, Part};
+use network::{cni, firewall, policy, routes};
+
+use crate::control_plane::Admin;
+use crate::network_status::status;
+use crate::pod_network::PodNetwork;
+use crate::traffic;
+
+/// Adds the firewall rules for pod traffic. [`start`] maintains them.
+pub async fn open_firewall(directory: &Directory, settings: &Settings) {
+    if settings.has_own_pod_network() {
+        firewall::open_all(&firewall_config(directory, settings.ranges), &status(directory)).await;
+    }
+}
+
+/// Keeps pods from sending with other addresses than their own, and keeps their host ports. The built-in
+/// runtime does both for the pods that it starts; `other_runtime` is `None` then. Call it before the kubelet runs.
+pub async fn guard_pods(
+    directory: &Directory,
+    settings: &Settings,
+    kubelet: &Kubelet,
+    other_runtime: Option<cri::Client>,
+    parts: &Parts,
+) {
+    if !settings.has_own_pod_network() {
+        return;
+    }
+    let config = cni_config(directory, settings);
+    let guard = Arc::new(cni::SourceGuard::new(config.clone()));
+    let failure = guard.filter_running_pods().await.err().map(|error| {
+        let message = format!("running pods can send from the addresses of others: {}", error.chain());
+        Failure::error(
+            message,
+            "install the kernel modules sch_ingress and cls_bpf, and run `corten restart`",
+        )
+    });
+    status(directory).report(Part::SourceFilter, failure);
+    let Some(runtime) = other_runtime else { return };
+    kubelet.add_network_gate(Box::new(move |_, _| {
+        let guard = guard.clone();
+        Box::pin(async move { guard.filter_new_pods().await.map_err(|error| error.chain()) })
+    }));
+    let host_ports = async move {
+        let plugin_dirs = crate::runtime::cni_plugin_directories(&runtime).await;
+        cni::HostPortGuard::new(config, plugin_dirs).run().await;
+    };
+    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(host_ports));
+}
+
+/// Starts the network. `client` is the proxy's; `admin` exists only on the machine of the control plane.
+pub async fn start(
+    directory: &Directory,
+    settings: &Settings,
+    client: Client,
+    admin: Option<Admin>,
+    (sandboxes, metrics, policies): (kubelet::Sandboxes, kubelet::MetricsSources, Option<policy::Handle>),
+    world: &World,
+    parts: &Parts,
+) -> Result<()> {
+    let informers = SharedInformers::new(client.clone(), world.entropy.clone());
+    let status = status(directory);
+    let setup = crate::service_proxy::proxy(directory, settings, proxy_config(directory, settings)).await?;
+    let proxy = proxy::Proxy::build(setup.config.clone(), &informers, world.entropy.clone())
+        .with_status(status.clone());
+    let services = proxy.handle();
+    // Otherwise these ports are left to the proxy that takes its place.
+    if settings.is_enabled(Feature::KubeProxy) {
+        health_check_ports::start(
+            proxy.handle(),
+            client.clone(),
+            &settings.node_name,
+            world,
+            &parts.shutdown,
+        );
+        crate::service_proxy::serve_proxy_endpoints(
+            directory,
+            &setup,
+            proxy.handle(),
+            world,
+            &parts.shutdown,
+        )
+        .await;
+    }
+    parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
+    if let Some(config) = routes_config(directory, settings) {
+        // On a server, the proxy may not write to the Node.
+        let client =
+            admin.as_ref().map_or(&client, |admin| &admin.client).with_user_agent("corten-wireguard");
+        let keys =
+            routes::KeyEnvironment { client, clock: world.clock.clone(), entropy: world.entropy.clone() };
+        parts.tracker.spawn(routes::run(
+            config,
+            informers.clone(),
+            keys,
+            status.clone(),
+            parts.shutdown.clone(),
+        ));
+    } else {
+        status.report(Part::NodeRoutes, None);
+    }
+    if let Some(admin) = &admin {
+        crate::runtime::create_classes(settings, &informers.get(), admin.client.clone(), parts);
+    }
+    let (gateway_sender, gateways) = tokio::sync::watch::channel(Vec::new());
+    let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateways, metrics };
+    traffic::start(directory, settings, node, world, parts)?;
+    let network = PodNetwork {
+        directory: directory.clone(),
+        settings: settings.clone(),
+        services,
+        admin: admin.map(|admin| admin.client),
+        sandboxes,
+        policies,
+        informers,
+        status,
+        world: world.clone(),
+        shutdown: parts.shutdown.clone(),
+    };
+    parts.spawn_vital("setting up the pod network", network.run(gateway_sender));
+    Ok(())
+}
+
+/// Removes the rules, the bridge, the host ports and the routes. The pods are gone by now. A step that fails
+/// does not keep the others from being tried.
+pub async fn remove(directory: &Directory, settings: &Settings) -> Result<()> {
+    let rules = proxy::cleanup(&proxy_config(directory, settings)).await;
+    let pod_network = cni::cleanup(&cni_config(directory, settings)).await;
+    let firewall = firewall::cleanup(&firewall_config(directory, settings.ranges)).await;
+    let routes = match routes_config(directory, settings) {
+        Some(config) => routes::cleanup(&config).await,
+        None => Ok(()),
+    };
+    let policies = crate::network_policy::remove(directory).await;
+    rules.context("removing the cluster's network rules")?;
+    policies?;
+    pod_network.context("removing the pod network")?;
+    firewall.context("removing the firewall rules")?;
+    routes.context("removing the routes to other nodes")?;
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! The cluster's `--pod-network`. A process keeps the mode that it has started with, and a worker restarts when
+//! the servers publish another.
+
+use anyhow::Result;
+use api::core::v1::ConfigMap;
+use client::{Client, Informer, ListParams};
+use components::parts::Parts;
+use components::world::World;
+use kubeadm::token::NAMESPACE;
+use machine::node_settings::{NODE_SETTINGS, NodeSettings};
+use machine::problems::{Problem, Problems};
+use machine::resolve::network_mode::replaces_plugin;
+use machine::settings::options::PodNetworkMode;
+use machine::{Directory, Settings};
+use membership::replication::Restart;
+use tokio::sync::watch;
+
+const SUBJECT: &str = "--pod-network";
+
+/// Follows the published mode until the shutdown. Call it after the start, which cannot be restarted.
+pub fn follow(directory: &Directory, settings: &Settings, client: Client, world: &World, parts: &Parts) {
+    if settings.server.is_none() && settings.replication.is_none() {
+        return;
+    }
+    let one = ListParams::fields(format!("metadata.name={NODE_SETTINGS}"));
+    let informer: Informer<ConfigMap> = Informer::new(client, NAMESPACE, one, world.entropy.clone());
+    let (sender, mut published) = watch::channel(None);
+    informer.add_handler(move |event| {
+        if let Ok(shared) = NodeSettings::read(event.object()) {
+            sender.send_replace(Some(shared.pod_network.unwrap_or(PodNetworkMode::Routes)));
+        }
+    });
+    let (directory, settings, shutdown) = (directory.clone(), settings.clone(), parts.shutdown.clone());
+    parts.spawn_vital("following the cluster's --pod-network", async move {
+        let react = async {
+            while published.changed().await.is_ok() {
+                let Some(mode) = *published.borrow_and_update() else { continue };
+                adopt(&directory, &settings, mode)?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            () = informer.run(shutdown) => Ok(()),
+            result = react => result,
+        }
+    });
+}
+
+fn adopt(directory: &Directory, settings: &Settings, published: PodNetworkMode) -> Result<()> {
+    let (own, problems, flag) = (settings.pod_network(), Problems::of(directory), directory.as_flag());
+    let next_pod_network = (settings.server.is_some() && published != own).then_some(published);
+    if let Some(saved) = directory.settings()?.filter(|saved| saved.next_pod_network != next_pod_network) {
+        directory.save(&Settings { next_pod_network, ..saved })?;
+    }
+    let remedy = if published == own {
+        problems.clear(SUBJECT);
+        return Ok(());
+    } else if settings.server.is_none() {
+        "start all servers with the same --pod-network".to_owned()
+    } else if replaces_plugin(own, published) {
+        format!("run `corten down{flag}` here, which stops this node's pods, and start the node again")
+    } else {
+        return Err(Restart("with the cluster's new --pod-network").into());
+    };
+    let message = format!("the cluster has changed to {published}, and this node still uses {own}");
+    problems.report(&Problem::error(SUBJECT, message, remedy));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use machine::resolve::network_mode::resolve;
+
+    use super::*;
+
+    #[test]
+    fn a_worker_adopts_the_published_mode_and_a_server_reports_it() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::new(temporary.path()).unwrap();
+        let ranges = machine::ip::ranges::plan(None, None, &[]).unwrap();
+        // As the last release has saved it.
+        let server: Settings = tree::from_value(tree::json!({
+            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "none",
+            "advertiseAddress": "192.0.2.1", "ranges": ranges,
+        }))
+        .unwrap();
+        let worker = Settings { server: Some("https://192.0.2.9:6443".into()), ..server.clone() };
+        for (settings, published, restarts, problems, next_start) in [
+            (&worker, PodNetworkMode::Routes, false, 0, PodNetworkMode::Routes),
+            (&worker, PodNetworkMode::Wireguard, true, 0, PodNetworkMode::Wireguard),
+            (&worker, PodNetworkMode::None, false, 1, PodNetworkMode::None),
+            (&server, PodNetworkMode::None, false, 1, PodNetworkMode::Routes),
+        ] {
+            directory.save(settings).unwrap();
+            let result = adopt(&directory, settings, published);
+            assert_eq!(result.is_err_and(|error| error.is::<Restart>()), restarts, "{published}");
+            assert_eq!(Problems::of(&directory).list().len(), problems, "{published}");
+            let saved = directory.settings().unwrap().unwrap();
+            assert_eq!(resolve(&directory, Some(&saved), saved.clone()).unwrap().pod_network(), next_start);
+        }
+    }
+}

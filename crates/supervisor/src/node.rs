@@ -1,0 +1,121 @@
+//! Starts the node's parts: the kubelet, the volume provisioner and the network, with their credentials.
+
+use anyhow::{Context, Result};
+use client::Client;
+use components::certificates::metrics::RenewalMetrics;
+use components::kubelet::metrics::build_kubelet;
+use components::parts::Parts;
+use components::world::World;
+use machine::certificates::worker::{access_as_joined, own_certificates};
+use machine::data_dir::{invitation, reserve};
+use machine::{Directory, Settings};
+use membership::ca_refresh;
+
+use crate::control_plane::Admin;
+use crate::progress::Progress;
+use crate::runtime::{self, Runtime};
+use crate::volumes;
+
+/// The API clients of the node's parts.
+pub struct Clients {
+    pub kubelet: Client,
+    /// Of the kubelet's certificates.
+    pub renewals: RenewalMetrics,
+    pub proxy: Client,
+    /// For the local volume provisioner.
+    pub volumes: Client,
+    /// Only a server has it.
+    pub admin: Option<Admin>,
+    /// Only a worker has it.
+    pub servers: Option<crate::tunnel::Servers>,
+}
+
+impl Clients {
+    /// The clients of a joined node, which all authenticate as the kubelet. Also starts renewing its
+    /// certificates.
+    pub fn invited(
+        directory: &Directory,
+        settings: &Settings,
+        world: &World,
+        parts: &Parts,
+        progress: &Progress,
+    ) -> Result<Clients> {
+        let [own, serving] = own_certificates(directory, settings, world);
+        let text = std::fs::read_to_string(directory.node_conf())
+            .with_context(|| format!("reading {}", directory.node_conf().display()))?;
+        let invited = invitation::read(&text)?;
+        if let Some(advice) = invited.told.outdated(settings.node_ips()) {
+            progress.say(&advice);
+        }
+        serving.offer(Some(&invited.kubelet))?;
+        let access = access_as_joined(directory, settings, world)?;
+        let (sender, listed) = tokio::sync::watch::channel(Vec::new());
+        let way = membership::failover::start(directory, access.clone(), sender, world, parts)?;
+        let client = |agent: &str| Client::new(way.clone(), agent);
+        let renewals = RenewalMetrics::default();
+        for certificate in [own, serving] {
+            parts.tracker.spawn(certificate.rotate(
+                client("kubelet"),
+                renewals.clone(),
+                parts.shutdown.clone(),
+            ));
+        }
+        let (clock, shutdown) = (world.clock.clone(), parts.shutdown.clone());
+        parts.tracker.spawn(ca_refresh::follow(directory.authority(), client("kubelet"), clock, shutdown));
+        Ok(Clients {
+            kubelet: client("kubelet"),
+            renewals,
+            proxy: client("kube-proxy"),
+            volumes: client("local-path-provisioner"),
+            admin: None,
+            servers: Some(crate::tunnel::Servers { access, listed }),
+        })
+    }
+}
+
+/// Starts everything on the node that uses the API server.
+pub async fn start(
+    directory: &Directory,
+    settings: &Settings,
+    clients: Clients,
+    runtime: Runtime,
+    world: &World,
+    parts: &Parts,
+) -> Result<()> {
+    let endpoint = runtime.endpoint();
+    // Before the kubelet: after a reboot it starts pods at once.
+    runtime::import_images(directory, settings, &runtime).await?;
+    let mut config = machine::configs::kubelet::config(directory, settings, &endpoint)?;
+    config.in_process_runtime = runtime.in_process();
+    let other_runtime =
+        config.in_process_runtime.is_none().then(|| cri::Client::lazy(&endpoint)).transpose()?;
+    machine::cgroups::configure(&mut config, settings).await?;
+    if settings.server.is_some() {
+        let [_, serving] = own_certificates(directory, settings, world);
+        (config.tls_cert_file, config.tls_private_key_file) = (serving.current(), serving.current());
+    }
+    let address = (config.address, config.port).into();
+    let server = settings.server.as_deref().unwrap_or("in-process");
+    let kubelet = build_kubelet(config, clients.kubelet, server, clients.renewals, world)
+        .await
+        .context("starting the kubelet")?;
+    let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
+    crate::metrics::add_node(&handles.1, directory);
+    if let Some(admin) = &clients.admin {
+        crate::metrics::add_server(&handles.1, directory, settings, admin.scheduler.clone(), world)?;
+    }
+    let admin = clients.admin.as_ref().map(|admin| &admin.client);
+    crate::network::guard_pods(directory, settings, &kubelet, other_runtime, parts).await;
+    let policies =
+        crate::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, parts);
+    let handles = (handles.0, handles.1, policies);
+    parts.tracker.spawn(kubelet.run(parts.shutdown.clone()));
+    if let Some(servers) = clients.servers {
+        crate::tunnel::start(directory, servers, address, parts);
+    }
+    volumes::provision(directory, settings, clients.volumes, world, parts);
+
+    let reserve = reserve::allocate(directory.clone());
+    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(reserve));
+    crate::network::start(directory, settings, clients.proxy, clients.admin, handles, world, parts).await
+}

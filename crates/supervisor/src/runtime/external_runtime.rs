@@ -1,0 +1,86 @@
+//! A runtime that `--container-runtime-endpoint` names. It has its own configuration, and may have other
+//! users.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use components::parts::Parts;
+use cri::RuntimeKind;
+use cri::containerd::Images;
+use machine::container_runtime::external::unused_settings;
+use machine::problems::Problems;
+use machine::{Directory, Settings};
+
+use super::{archives, cni_directories, cni_file, trial_sandbox};
+
+/// The start continues if the runtime does not respond within this time. The node is then not Ready, and
+/// reports why.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Gives the runtime the cluster's CNI configuration and images, and reports what will not work.
+///
+/// # Errors
+/// When what listens at the endpoint does not serve the CRI.
+pub async fn prepare(
+    directory: &Directory,
+    settings: &Settings,
+    client: &cri::Client,
+    parts: &Parts,
+) -> Result<()> {
+    if let Some(problem) = unused_settings(directory, settings) {
+        Problems::of(directory).report(&problem);
+    }
+    let has_bridge = settings.has_own_pod_network();
+    if let Ok(connected) = tokio::time::timeout(RESPONSE_TIMEOUT, connect(client)).await {
+        return set_up(directory, client, connected?, has_bridge, parts).await;
+    }
+    let (directory, client, later) = (directory.clone(), client.clone(), parts.clone());
+    parts.spawn_vital("preparing the container runtime", async move {
+        let work = async { set_up(&directory, &client, connect(&client).await?, has_bridge, &later).await };
+        later.shutdown.run_until_cancelled(work).await.unwrap_or(Ok(()))
+    });
+    Ok(())
+}
+
+/// The runtime, and the configuration that it reports. That may hold passwords.
+async fn configuration(client: &cri::Client) -> Result<(RuntimeKind, tree::Value), cri::Error> {
+    let info = client.info().await?;
+    let configuration = info.get("config").and_then(|text| serde_json::from_str(text).ok());
+    Ok((client.kind().await?, configuration.unwrap_or_default()))
+}
+
+/// Waits until the runtime responds, and returns its [`configuration`].
+pub(super) async fn connect(client: &cri::Client) -> Result<(RuntimeKind, tree::Value)> {
+    loop {
+        match configuration(client).await {
+            Ok(configuration) => return Ok(configuration),
+            Err(error) if error.is_unimplemented() => bail!(
+                "{} does not serve the CRI v1 ({error}). Docker's containerd has it switched off: remove \"cri\" from \
+                 disabled_plugins in /etc/containerd/config.toml and run `systemctl restart containerd`. Or leave \
+                 --container-runtime-endpoint out, and Corten runs its own runtime",
+                client.path().display()
+            ),
+            Err(_) => tokio::time::sleep(RETRY).await,
+        }
+    }
+}
+
+async fn set_up(
+    directory: &Directory,
+    client: &cri::Client,
+    (kind, configuration): (RuntimeKind, tree::Value),
+    has_bridge: bool,
+    parts: &Parts,
+) -> Result<()> {
+    match has_bridge {
+        true => cni_file::maintain(directory, &configuration, parts)?,
+        false => cni_file::remove(directory)?,
+    }
+    if has_bridge && kind != RuntimeKind::Containerd {
+        cni_directories::check(directory, client, kind, parts);
+    }
+    archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
+    trial_sandbox::check(directory, client, trial_sandbox::Backend::External(kind), parts).await;
+    Ok(())
+}

@@ -1,0 +1,55 @@
+//! Opens the cluster's store, alone or as one of several members.
+
+use anyhow::{Result, bail};
+use components::datastore::Datastore;
+use components::parts::Parts;
+use components::world::World;
+use machine::{Directory, Settings, cluster_store};
+use membership::replication::{member, members};
+
+use crate::progress::Progress;
+
+/// Returns when the store has every write that the cluster has acknowledged.
+pub async fn open(
+    directory: &Directory,
+    settings: &Settings,
+    world: &World,
+    progress: &Progress,
+    parts: &Parts,
+) -> Result<Datastore> {
+    let Some(replication) = &settings.replication else {
+        return cluster_store::of_cluster(directory, settings, world).await;
+    };
+    let peers = || format!("they are {}", replication.peers.join(", "));
+    let opening = progress.wait_with_notices(
+        "the other servers",
+        peers,
+        None,
+        member::open(directory, settings, replication, world),
+    );
+    let Some(opened) = parts.shutdown.run_until_cancelled(opening).await else {
+        bail!("stopped before the store was open")
+    };
+    let (opened, tls) = opened??;
+    let caught_up = async {
+        while opened.store.linearizable().await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    let advice = || format!("{}; if they are lost for good, see corten recover --help", peers());
+    let waiting =
+        opened.during(progress.wait_with_notices("a majority of the servers", advice, None, caught_up));
+    match parts.shutdown.run_until_cancelled(waiting).await {
+        Some(Ok(())) => {}
+        ended => {
+            opened.close();
+            return Err(ended
+                .and_then(Result::err)
+                .unwrap_or_else(|| anyhow::anyhow!("stopped before the store was ready")));
+        }
+    }
+    let upkeep = members::run(directory.clone(), opened.store.clone(), tls, replication.witness);
+    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(upkeep));
+    progress.say(&format!("store, as one of {} members", opened.store.members().len()));
+    Ok(opened)
+}

@@ -1,0 +1,181 @@
+//! Starts what lets traffic in: the load balancer, the virtual IP, and the controller for Ingress and Gateway API.
+
+use std::io::Write as _;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Context, Result};
+use client::SharedInformers;
+use components::logging::RotatingLog;
+use components::parts::Parts;
+use components::world::World;
+use ingress::controller;
+use ingress::data_plane::{self, AccessLog, Limits};
+use kubelet::MetricsSources;
+use machine::configs::traffic::{acme_config, pool, ports};
+use machine::problems::{Problem, Problems};
+use machine::settings::options::Feature;
+use machine::{Directory, Settings};
+use network::load_balancer;
+use nix::sys::resource::{Resource, getrlimit};
+use tokio::sync::watch;
+
+use crate::control_plane::Admin;
+use crate::network_status::status;
+
+/// The most threads that the proxy gets. It never gets all CPUs of a machine that has several.
+const MAX_THREADS: usize = 8;
+
+/// What the node's other parts provide.
+pub struct Node<'a> {
+    /// The caller starts them.
+    pub informers: &'a SharedInformers,
+    /// Only on the machine of the control plane.
+    pub admin: Option<&'a Admin>,
+    /// The addresses of the pod bridge.
+    pub gateways: watch::Receiver<Vec<IpAddr>>,
+    pub metrics: MetricsSources,
+}
+
+pub fn start(
+    directory: &Directory,
+    settings: &Settings,
+    node: Node<'_>,
+    world: &World,
+    parts: &Parts,
+) -> Result<()> {
+    let (name, shutdown) = (settings.node_name.clone(), &parts.shutdown);
+    // Whatever this node's settings are: the server decides which node announces an address.
+    let (client, status) =
+        (node.admin.map_or(node.informers.client(), |admin| &admin.client), status(directory));
+    let speaker = load_balancer::speak(
+        name,
+        settings.advertise_address,
+        node.informers,
+        client,
+        status,
+        &world.entropy,
+        shutdown.clone(),
+    );
+    parts.tracker.spawn(speaker);
+    let Some(Admin { client: admin, leads, .. }) = node.admin else { return Ok(()) };
+
+    let mode = match switch(settings, Feature::LoadBalancer) {
+        Some(true) => load_balancer::Mode::Enabled,
+        Some(false) => load_balancer::Mode::Disabled,
+        None => load_balancer::Mode::AwaitingOptIn,
+    };
+    let (pool, client) = (pool(settings)?, admin.with_user_agent("corten-load-balancer"));
+    let (informers, World { clock, entropy }) = (node.informers.clone(), world.clone());
+    crate::leases::while_leading(leads.clone(), parts, move |ended| {
+        let config = load_balancer::Config { mode, pool: pool.clone() };
+        load_balancer::Controller::build(config, client.clone(), &informers, clock.clone(), entropy.clone())
+            .run(ended)
+    });
+
+    hold_virtual_ip(directory, settings, leads, parts);
+
+    let config = ingress_config(directory, settings, node.gateways, leads.clone(), world)?;
+    let ingress =
+        controller::Controller::build(config, admin, node.informers, world.entropy.clone(), shutdown);
+    let routing = ingress.routing();
+    node.metrics.add(move || Box::pin(std::future::ready(routing.metrics())));
+    parts.tracker.spawn(ingress.run(shutdown.clone()));
+    warn_of_idle_settings(directory, settings);
+    Ok(())
+}
+
+fn hold_virtual_ip(directory: &Directory, settings: &Settings, leads: &watch::Receiver<bool>, parts: &Parts) {
+    const SUBJECT: &str = "--vip";
+    let Some(address) = settings.control_plane.vip else { return };
+    let (node_address, problems) = (settings.advertise_address, Problems::of(directory));
+    crate::leases::while_leading(leads.clone(), parts, move |ended| {
+        let problems = problems.clone();
+        network::virtual_ip::hold(address, node_address, ended, move |error| match error {
+            Some(error) => problems.report(&Problem::error(
+                SUBJECT,
+                error.chain(),
+                "give an address on the network of an Ethernet interface",
+            )),
+            None => problems.clear(SUBJECT),
+        })
+    });
+}
+
+/// Whether a feature is on. `None` if it is off only because the cluster was created without it.
+fn switch(settings: &Settings, feature: Feature) -> Option<bool> {
+    let is_enabled = settings.is_enabled(feature);
+    (is_enabled || settings.node.disable.contains(&feature)).then_some(is_enabled)
+}
+
+fn warn_of_idle_settings(directory: &Directory, settings: &Settings) {
+    let options = &settings.control_plane;
+    for (flag, is_set, feature, name) in [
+        (
+            "--load-balancer-pool",
+            !options.load_balancer_pool.is_empty(),
+            Feature::LoadBalancer,
+            "load-balancer",
+        ),
+        ("--acme-email", options.acme_email.is_some(), Feature::Ingress, "ingress"),
+    ] {
+        if is_set && !settings.is_enabled(feature) {
+            let message = format!("{flag} has no effect, because the feature is off");
+            Problems::of(directory).report(&Problem::warning(
+                name,
+                message,
+                format!("start with --enable {name}"),
+            ));
+        }
+    }
+}
+
+fn ingress_config(
+    directory: &Directory,
+    settings: &Settings,
+    gateways: watch::Receiver<Vec<IpAddr>>,
+    leads: watch::Receiver<bool>,
+    world: &World,
+) -> Result<controller::Config> {
+    let (options, [http_port, https_port]) = (&settings.control_plane, ports(settings)?);
+    let (open_files, _) = getrlimit(Resource::RLIMIT_NOFILE).context("reading the limit on open files")?;
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    Ok(controller::Config {
+        mode: match switch(settings, Feature::Ingress) {
+            Some(true) => controller::Mode::Enabled,
+            Some(false) => controller::Mode::Disabled,
+            None => controller::Mode::AwaitingOptIn,
+        },
+        addresses: options.vip.map_or_else(|| settings.node_ips().iter().collect(), |vip| vec![vip.into()]),
+        node_name: settings.node_name.clone(),
+        leads,
+        bind_address: settings.ranges.wildcard_address(),
+        http_port,
+        shared_hosts: options.ingress_shared_hosts.clone(),
+        acme: acme_config(settings)?,
+        proxy: data_plane::Config {
+            threads: (cpus - 1).clamp(1, MAX_THREADS),
+            limits: Limits::for_open_files(open_files),
+            https_port,
+            mark: Some(network::policy::INGRESS_MARK),
+            source_addresses: gateways,
+            access_log: options
+                .ingress_access_log
+                .filter(|is_on| *is_on)
+                .map(|_| access_log(directory))
+                .transpose()?,
+            clock: world.clock.clone(),
+        },
+    })
+}
+
+fn access_log(directory: &Directory) -> Result<AccessLog> {
+    let path = directory.logs().join("ingress.log");
+    let log = RotatingLog::open(&path, components::logging::MAX_FILE_SIZE)
+        .with_context(|| format!("opening {}", path.display()))?;
+    let log = Mutex::new(log);
+    // A full disk must not fail requests.
+    Ok(Arc::new(move |line| {
+        drop(log.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes()))
+    }))
+}
