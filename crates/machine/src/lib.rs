@@ -28,4 +28,4 @@ pub mod settings;
 pub mod snapshots;
 
 pub use data_dir::Directory;
-pub use settings::Settings;
+pub use settings::{Role, Settings};

@@ -57,7 +57,7 @@ pub struct Bundle {
 }
 
 impl Bundle {
-    /// The API server also sends the CA certificate, for machines that join; see [`membership::discovery`].
+    /// The API server also sends the CA certificate, for machines that join; see `membership::discovery`.
     fn api_server_chain(&self) -> CertKeyPair {
         let certificate =
             format!("{}\n{}", self.api_server.certificate.trim_end(), self.authority.certificate);

@@ -4,6 +4,7 @@ pub(crate) mod config_file;
 pub mod history_options;
 pub mod options;
 pub mod peers;
+mod role;
 pub mod s3_options;
 pub mod s3_secrets;
 pub mod saved_settings;
@@ -19,6 +20,8 @@ use crate::ip::dual_stack::NodeIps;
 use crate::ip::ranges::Ranges;
 use options::{ContainerRuntime, ControlPlaneOptions, Feature, NodeOptions, PodNetworkMode};
 use s3_options::S3Options;
+
+pub use role::Role;
 
 /// The version of the directory's layout. A directory of another version is refused and left alone.
 pub const FORMAT: u32 = 1;
@@ -130,6 +133,14 @@ pub struct Replication {
 }
 
 impl Settings {
+    pub fn role(&self) -> Role {
+        match (&self.server, &self.replication) {
+            (Some(_), _) => Role::Worker,
+            (None, Some(Replication { witness: true, .. })) => Role::Witness,
+            (None, _) => Role::Server,
+        }
+    }
+
     /// Where other machines reach the API, also after this server has failed if there is a virtual IP.
     pub fn public_endpoint(&self) -> SocketAddr {
         let own = self.node.node_external_ip.unwrap_or(self.advertise_address);
