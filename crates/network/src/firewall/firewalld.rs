@@ -37,7 +37,7 @@ fn access(table: &Table, cidr: IpNet) -> Access {
         Vec::from_iter(actions.iter().filter(|it| it.starts_with("goto ") || it.starts_with("jump ")));
     if zones.is_empty() {
         Access::NoZone
-    } else if !zones.iter().any(|target| target.split('_').any(|part| part == "trusted")) {
+    } else if !zones.iter().any(|target| target.split([' ', '_']).any(|part| part == "trusted")) {
         Access::OtherZone
     } else if actions.iter().any(|action| action.starts_with("reject")) {
         Access::Limited
@@ -171,6 +171,7 @@ mod tests {
             // The chains of firewalld 2.5.
             (&["jump filter_IN_trusted_to_HOST"][..], Access::WholeHost),
             (&["jump filter_FWD_trusted_dispatch_stage2", "reject"][..], Access::Limited),
+            (&["goto trusted"][..], Access::WholeHost),
             (&["jump filter_IN_untrusted_to_HOST"][..], Access::OtherZone),
             (&["goto filter_IN_internal"][..], Access::OtherZone),
         ] {
