@@ -1,5 +1,5 @@
-//! Tests of the documentation: links resolve, pages describe the present (no commit hashes, no dates), and the entry
-//! pages stay short.
+//! Tests of the documentation: links resolve, pages describe the present (no commit hashes, dates or earlier
+//! versions), and the entry pages stay short.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,10 +11,29 @@ use crate::run::root;
 const SIZE_LIMITS: [(&str, u64); 2] = [("README.md", 6_000), ("ARCHITECTURE.md", 16_000)];
 
 /// The page and the heading of the one table that may name commits.
-const FORMATS_TABLE: (&str, &str) = ("docs/backup-and-upgrade.md", "## Stored formats");
+const FORMATS_TABLE: (&str, &str) = ("docs/upgrade.md", "## Stored formats");
 
 /// Generated from the dependencies' manifests, whose versions may contain dates and hashes.
 const LICENCES: &str = "THIRD-PARTY.md";
+
+/// Words that compare Corten with its own past. That belongs in the changelog.
+const DIARY_PHRASES: [&str; 12] = [
+    "the first version",
+    "development build",
+    "early build",
+    "earlier build",
+    "earlier release",
+    "earlier version",
+    "older build",
+    "older corten",
+    "older release",
+    "older version",
+    "previous release",
+    "fixed",
+];
+
+/// The directories whose pages, with the README, are the manual.
+const MANUAL_DIRECTORIES: [&str; 2] = ["docs", "docs/compatibility"];
 
 /// The Markdown files of the repository, relative to its root.
 fn markdown_files() -> Vec<PathBuf> {
@@ -122,6 +141,20 @@ fn history<'a>(file: &Path, text: &'a str) -> Vec<&'a str> {
     found
 }
 
+fn is_in_manual(file: &Path) -> bool {
+    file == Path::new("README.md") || MANUAL_DIRECTORIES.iter().any(|it| file.parent() == Some(Path::new(it)))
+}
+
+/// The [`DIARY_PHRASES`] in the prose, as whole words, in the singular or plural, also across lines.
+fn diary_phrases(text: &str) -> Vec<&'static str> {
+    let words = prose(text).flat_map(|line| line.split(|c: char| !c.is_alphanumeric()));
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let text = format!(" {} ", words.join(" ").to_lowercase());
+    let occurs =
+        |phrase: &&str| text.contains(&format!(" {phrase} ")) || text.contains(&format!(" {phrase}s "));
+    DIARY_PHRASES.into_iter().filter(occurs).collect()
+}
+
 #[test]
 fn links_and_anchors_resolve() {
     let mut broken = Vec::new();
@@ -143,6 +176,30 @@ fn pages_have_no_commit_hashes_or_dates() {
         found.extend(history(&file, &text).into_iter().map(|line| format!("{}: {line}", file.display())));
     }
     assert!(found.is_empty(), "docs describe the present; leave the history to git:\n{}", found.join("\n"));
+}
+
+#[test]
+fn the_manual_keeps_no_diary() {
+    let mut found = Vec::new();
+    for file in markdown_files().into_iter().filter(|file| is_in_manual(file)) {
+        let text = fs::read_to_string(root().join(&file)).unwrap();
+        found.extend(diary_phrases(&text).into_iter().map(|phrase| format!("{}: {phrase}", file.display())));
+    }
+    assert!(
+        found.is_empty(),
+        "the manual describes this version; move upgrade steps to CHANGELOG.md, or use another word:\n{}",
+        found.join("\n")
+    );
+}
+
+#[test]
+fn diary_phrases_are_whole_words_of_prose() {
+    let text = "Fixed: in **the first\nversion** and early builds.\nPrefixed.\n```\nolder release\n```\n";
+    assert_eq!(diary_phrases(text), ["the first version", "early build", "fixed"]);
+    assert!(diary_phrases("A prefixed name, and a yearly build.").is_empty());
+    for (file, expected) in [("docs/install.md", true), ("README.md", true), ("CHANGELOG.md", false)] {
+        assert_eq!(is_in_manual(Path::new(file)), expected, "{file}");
+    }
 }
 
 #[test]

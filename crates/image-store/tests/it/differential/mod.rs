@@ -1,7 +1,7 @@
 //! Pulls generated images with containerd and with the store, and compares the root file systems and the
 //! parsed configurations. `CORTEN_SEED=N` runs one seed.
 //!
-//! The generators leave out the differences that `docs/builtin-runtime-images.md` lists. The store may accept
+//! The generators leave out the differences that `docs/compatibility/runtime.md` lists. The store may accept
 //! what containerd refuses, but not the reverse.
 
 mod documents;
