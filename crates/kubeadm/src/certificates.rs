@@ -4,25 +4,27 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, ensure};
 use pki::issue::{CertKeyPair, CertificateAuthority, Subject};
+use pki::layout::{
+    API_SERVER, Authority, CA, ETCD_CA, ETCD_CLIENT, ETCD_HEALTH_CLIENT, FRONT_PROXY_CA, FRONT_PROXY_CLIENT,
+    KUBELET_CLIENT, service_names,
+};
 use pki::store::Store;
 
 use crate::config::{Cluster, Node, split_endpoint};
 use crate::host::{Host, KUBELET_FLAGS, PKI_DIR, kubeconfig_path};
 use crate::kubeconfig;
 
-/// The CAs' file names and common names.
-pub const AUTHORITIES: [(&str, &str); 3] =
-    [("ca", "kubernetes"), ("etcd/ca", "etcd-ca"), ("front-proxy-ca", "front-proxy-ca")];
+pub const AUTHORITIES: [Authority; 3] = [CA, ETCD_CA, FRONT_PROXY_CA];
 
 /// The other certificates' file names, each with its CA.
-pub const LEAVES: [(&str, &str); 7] = [
-    ("apiserver", "ca"),
-    ("apiserver-etcd-client", "etcd/ca"),
-    ("apiserver-kubelet-client", "ca"),
-    ("etcd/healthcheck-client", "etcd/ca"),
-    ("etcd/peer", "etcd/ca"),
-    ("etcd/server", "etcd/ca"),
-    ("front-proxy-client", "front-proxy-ca"),
+pub const LEAVES: [(&str, Authority); 7] = [
+    (API_SERVER.name, API_SERVER.issuer),
+    (ETCD_CLIENT.name, ETCD_CLIENT.issuer),
+    (KUBELET_CLIENT.name, KUBELET_CLIENT.issuer),
+    (ETCD_HEALTH_CLIENT.name, ETCD_HEALTH_CLIENT.issuer),
+    ("etcd/peer", ETCD_CA),
+    ("etcd/server", ETCD_CA),
+    (FRONT_PROXY_CLIENT.name, FRONT_PROXY_CLIENT.issuer),
 ];
 
 /// The kubeconfigs that hold a certificate which nothing renews by itself.
@@ -34,10 +36,8 @@ pub const PROVIDED: &str = ".provided";
 
 /// The path of every file that kubeadm may write in the PKI directory.
 pub fn files() -> Vec<String> {
-    let pairs = AUTHORITIES
-        .iter()
-        .chain(&LEAVES)
-        .flat_map(|(name, _)| ["crt", "key"].map(|it| format!("{name}.{it}")));
+    let names = AUTHORITIES.map(|ca| ca.name).into_iter().chain(LEAVES.map(|(name, _)| name));
+    let pairs = names.flat_map(|name| ["crt", "key"].map(|it| format!("{name}.{it}")));
     pairs.chain(["sa.key".to_owned(), "sa.pub".to_owned()]).map(|name| format!("{PKI_DIR}/{name}")).collect()
 }
 
@@ -54,7 +54,7 @@ pub fn mark_provided(host: &Host) -> Result<()> {
 pub fn create_authorities(host: &Host) -> Result<()> {
     Store::open(&host.path(PKI_DIR).join("etcd"))?;
     let store = Store::open(&host.path(PKI_DIR))?;
-    for (name, common_name) in AUTHORITIES {
+    for Authority { name, common_name } in AUTHORITIES {
         // The store would renew an old CA, and that is for its owner to decide.
         if !store.certificate_path(name).exists() {
             store.authority(name, common_name, host.clock.now())?;
@@ -73,8 +73,7 @@ pub fn authority(host: &Host, name: &str) -> Result<CertificateAuthority> {
 /// The subjects of [`LEAVES`], in that order.
 fn subjects(cluster: &Cluster, node: &Node) -> Result<[Subject; 7]> {
     let mut names = vec![node.name.clone()];
-    names.extend(["kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(str::to_owned));
-    names.push(format!("kubernetes.default.svc.{}", cluster.networking.dns_domain));
+    names.extend(service_names(&cluster.networking.dns_domain));
     let mut addresses = vec![cluster.service_address(1)?, node.address];
     let endpoint = split_endpoint(&cluster.control_plane_endpoint).ok().map(|(host, _)| host);
     for more in cluster.api_server.cert_sans.iter().map(String::as_str).chain(endpoint) {
@@ -88,21 +87,22 @@ fn subjects(cluster: &Cluster, node: &Node) -> Result<[Subject; 7]> {
     let member = Subject::server(&node.name, vec![node.name.clone(), "localhost".to_owned()], local);
     let member = Subject { client: true, ..member };
     Ok([
-        Subject::server("kube-apiserver", names, addresses),
-        Subject::client("kube-apiserver-etcd-client", &[]),
+        API_SERVER.server(names, addresses),
+        ETCD_CLIENT.client(&[]),
         // Upstream's clusters before v1.36 have no binding for this user, only for the group.
-        Subject::client("kube-apiserver-kubelet-client", &["kubeadm:cluster-admins"]),
-        Subject::client("kube-etcd-healthcheck-client", &[]),
+        KUBELET_CLIENT.client(&["kubeadm:cluster-admins"]),
+        ETCD_HEALTH_CLIENT.client(&[]),
         member.clone(),
         member,
-        Subject::client("front-proxy-client", &[]),
+        FRONT_PROXY_CLIENT.client(&[]),
     ])
 }
 
 /// Issues this control plane's certificates, and the kubeconfigs of its administrator and components.
 pub fn issue(host: &Host, cluster: &Cluster, node: &Node) -> Result<()> {
     let store = Store::open(&host.path(PKI_DIR))?;
-    for ((name, issuer), subject) in LEAVES.into_iter().zip(subjects(cluster, node)?) {
+    for ((name, Authority { name: issuer, .. }), subject) in LEAVES.into_iter().zip(subjects(cluster, node)?)
+    {
         let authority = authority(host, issuer)?;
         if let Ok(provided) = host.read(&format!("{PKI_DIR}/{name}.crt")) {
             ensure!(
@@ -132,7 +132,7 @@ pub fn write_kubeconfig(
     server: &str,
     user: &Subject,
 ) -> Result<()> {
-    let authority = authority(host, "ca")?;
+    let authority = authority(host, CA.name)?;
     let pair = authority.sign(user, host.clock.now())?;
     let text = kubeconfig::render(
         &cluster.cluster_name,

@@ -97,7 +97,7 @@ fn in_pki(file: &str, issuer: &'static str) -> Entry {
 fn entries(host: &Host) -> Vec<Entry> {
     let kubeconfigs =
         KUBECONFIGS.map(|name| Entry { name: name.to_owned(), path: kubeconfig_path(name), issuer: "ca" });
-    let all = LEAVES.iter().map(|(file, issuer)| in_pki(file, issuer)).chain(kubeconfigs);
+    let all = LEAVES.iter().map(|(file, issuer)| in_pki(file, issuer.name)).chain(kubeconfigs);
     let mut present: Vec<Entry> = all.filter(|entry| host.path(&entry.file()).exists()).collect();
     present.sort_by(|a, b| a.name.cmp(&b.name));
     present
@@ -133,8 +133,8 @@ pub fn run(command: Certs, host: &Host) -> Result<()> {
                 println!("{}", row(host, entry)?);
             }
             println!("\n{:26} {:24} RESIDUAL TIME", "CERTIFICATE AUTHORITY", "EXPIRES");
-            for (file, _) in AUTHORITIES {
-                println!("{}", row(host, &in_pki(file, ""))?);
+            for ca in AUTHORITIES {
+                println!("{}", row(host, &in_pki(ca.name, ""))?);
             }
         }
         Certs::Renew { name } => {
