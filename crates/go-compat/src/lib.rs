@@ -3,6 +3,7 @@
 mod boolean;
 mod duration;
 pub mod flags;
+pub mod path;
 pub mod pem;
 mod quote;
 

@@ -35,7 +35,6 @@ mod raw;
 mod rest;
 mod run;
 mod settings;
-mod slash_path;
 mod streams;
 mod table_writer;
 mod tabwriter;

@@ -440,18 +440,3 @@ fn expiry(at: i64, path: &str) -> Bytes {
 fn event_name(index: u64) -> Bytes {
     format!("{EVENT}{index:020}").into()
 }
-
-/// Normalizes a path as upstream does: absolute, and without empty components, `.` and `..`.
-pub(super) fn clean(path: &str) -> String {
-    let mut parts: Vec<&str> = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => {
-                parts.pop();
-            }
-            part => parts.push(part),
-        }
-    }
-    ["/", &parts.join("/")].concat()
-}

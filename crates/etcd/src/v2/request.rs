@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use http::Method;
 
 use super::error::{Code, Error};
-use super::keyspace::{Precondition, Write, clean};
+use super::keyspace::{Precondition, Write};
 
 /// Longer paths are refused, so that every one can be a key in a backup.
 const MAX_PATH_BYTES: usize = 32_000;
@@ -124,7 +124,7 @@ pub(super) fn parse(
     let mut fields = Form::default();
     fields.read(form)?;
     fields.read(query)?;
-    let path = clean(&unescape(path, false)?);
+    let path = go_compat::path::clean(&format!("/{}", unescape(path, false)?));
     if path.len() > MAX_PATH_BYTES {
         return Err(fault(Code::InvalidField, format!("the key is longer than {MAX_PATH_BYTES} bytes")));
     }

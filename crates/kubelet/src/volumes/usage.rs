@@ -1,7 +1,7 @@
 //! Finds out how a pod's containers use its volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use api::core::v1::{Container, Pod};
 
@@ -68,15 +68,7 @@ impl VolumeUsage {
 
 /// Normalizes a path lexically to an absolute one.
 fn clean(path: &str) -> PathBuf {
-    let mut clean = PathBuf::from("/");
-    for part in Path::new(path).components() {
-        match part {
-            Component::Normal(name) => clean.push(name),
-            Component::ParentDir => _ = clean.pop(),
-            _ => {}
-        }
-    }
-    clean
+    go_compat::path::clean(&format!("/{path}")).into()
 }
 
 #[cfg(test)]

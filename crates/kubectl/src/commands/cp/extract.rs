@@ -15,7 +15,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, statat, unlin
 use rustix::io::Errno;
 
 use super::path_error;
-use crate::{Result, error, fail, slash_path};
+use crate::{Result, error, fail};
 
 const DIRECTORY_MODE: u32 = 0o755;
 const DIRECTORY_FLAGS: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
@@ -45,13 +45,13 @@ pub fn unpack(
         let name: Vec<u8> =
             entry.path_bytes().iter().map(|byte| if *byte == b'\\' { b'/' } else { *byte }).collect();
         let Some(rest) = name.strip_prefix(prefix.as_bytes()) else { fail!("tar contents corrupted") };
-        let shown = slash_path::clean(&format!("{destination}/{}", String::from_utf8_lossy(rest)));
+        let shown = go_compat::path::clean(&format!("{destination}/{}", String::from_utf8_lossy(rest)));
         let Some(segments) = segments_below(rest) else {
             report(SkippedEntry::Outside(shown));
             continue;
         };
         let failed = |operation| path_error(operation, Path::new(&shown));
-        let destination = PathBuf::from(slash_path::clean(destination));
+        let destination = PathBuf::from(go_compat::path::clean(destination));
         let is_directory = kind.is_dir() || (kind.is_file() && name.ends_with(b"/"));
         let (file_name, directories) = match segments.split_last() {
             Some((last, others)) if !is_directory => (Some(*last), others),

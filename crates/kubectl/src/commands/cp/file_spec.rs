@@ -1,6 +1,7 @@
 //! The arguments of `cp`, and the names that they give to the entries of an archive.
 
-use crate::slash_path::clean;
+use go_compat::path::clean;
+
 use crate::{Result, fail};
 
 /// `[[NAMESPACE/]POD:]PATH`. Parts that are left out are empty.

@@ -102,8 +102,7 @@ fn copy_to_pod(context: &Context, args: &Args, source: &str, destination: &FileS
     let Session { inputs, outputs, outcome } = container.start(&command, true)?;
     let printer = print_outputs(outputs)?;
     let mut upload = BufWriter::with_capacity(BLOCK_BYTES, Upload { context, inputs: &inputs });
-    let archived =
-        archive::write(Path::new(&crate::slash_path::clean(source)), Path::new(&name), &mut upload);
+    let archived = archive::write(Path::new(&go_compat::path::clean(source)), Path::new(&name), &mut upload);
     // If `tar` has exited, its result says more than the failed write.
     let archived = if inputs.is_closed() { Ok(()) } else { archived };
     drop(upload);

@@ -3,7 +3,6 @@
 use apimachinery::percent;
 use regex::Regex;
 
-use crate::slash_path;
 use crate::{Result, error};
 
 /// Upstream's protection against requests from web pages.
@@ -74,7 +73,7 @@ impl Prefixes {
         if !path.starts_with('/') {
             return Route::NotFound;
         }
-        let mut cleaned = slash_path::clean(path);
+        let mut cleaned = go_compat::path::clean(path);
         let with_slash = format!("{cleaned}/");
         let is_prefix = with_slash == self.api || Some(&with_slash) == self.files.as_ref();
         if is_prefix || (path.ends_with('/') && cleaned != "/") {

@@ -16,7 +16,6 @@ use jiff::Timestamp;
 use jiff::fmt::rfc2822;
 
 use super::response::{redirect, respond, text_error};
-use crate::slash_path;
 
 const BLOCK_BYTES: u64 = 64 << 10;
 const HTML: &str = "text/html; charset=utf-8";
@@ -38,7 +37,7 @@ fn try_serve(root: &Path, path: &str, request: &Parts) -> io::Result<Response<Bo
         return moved("./");
     }
     // Cleaning an absolute path after decoding it leaves no `..` that could leave the root.
-    let cleaned = slash_path::clean(&percent::decode(path, false));
+    let cleaned = go_compat::path::clean(&percent::decode(path, false));
     let mut file = root.join(cleaned.trim_start_matches('/'));
     let last_segment = percent::encode_path(cleaned.rsplit('/').next().unwrap_or_default());
     match (file.metadata()?.is_dir(), path.ends_with('/')) {
