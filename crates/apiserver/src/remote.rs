@@ -7,12 +7,12 @@ use apimachinery::{percent, time::format_duration};
 use bytes::Bytes;
 use client::{Access, HttpTransport, Secret, Transport as _};
 use futures::future::BoxFuture;
+use go_compat::with_causes;
 use http::{Request, Response, StatusCode, Uri, header};
 use serde::de::DeserializeOwned;
 use tree::Value;
 
 use crate::connection::EgressRoute;
-use crate::response::with_causes;
 
 /// Response size limit.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;

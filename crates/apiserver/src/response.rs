@@ -6,6 +6,7 @@ use apimachinery::{codec::json, status::Status};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use futures::FutureExt;
+use go_compat::with_causes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use tree::Value;
@@ -311,17 +312,6 @@ pub fn indent(json: &[u8], mut depth: usize) -> Vec<u8> {
         }
     }
     out
-}
-
-/// Formats an error and its causes on one line.
-pub fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(next) = cause {
-        text = format!("{text}: {next}");
-        cause = next.source();
-    }
-    text
 }
 
 #[cfg(test)]

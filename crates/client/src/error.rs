@@ -100,13 +100,6 @@ impl Error {
 
     /// The error and its chain of causes, for a log line.
     pub fn chain(&self) -> String {
-        let mut text = self.to_string();
-        let mut source = std::error::Error::source(self);
-        while let Some(error) = source {
-            text.push_str(": ");
-            text.push_str(&error.to_string());
-            source = error.source();
-        }
-        text
+        go_compat::with_causes(self)
     }
 }

@@ -2,6 +2,7 @@
 
 mod boolean;
 mod duration;
+mod error;
 pub mod flags;
 pub mod path;
 pub mod pem;
@@ -9,4 +10,5 @@ mod quote;
 
 pub use boolean::parse_bool;
 pub use duration::{DurationError, format_duration, format_std_duration, parse_duration};
+pub use error::with_causes;
 pub use quote::{is_print, quote, quote_bytes, quote_in_time_error, unquote};

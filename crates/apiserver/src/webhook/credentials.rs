@@ -36,7 +36,7 @@ impl ReloadingCertificate {
 
     fn read([certificate, key]: &[Secret; 2]) -> Result<[String; 2], String> {
         let pem = |secret: &Secret, what: &str| {
-            let bytes = secret.read(what).map_err(|e| crate::response::with_causes(&e))?;
+            let bytes = secret.read(what).map_err(|e| go_compat::with_causes(&e))?;
             Ok::<_, String>(String::from_utf8_lossy(&bytes).into_owned())
         };
         Ok([pem(certificate, "a certificate")?, pem(key, "its key")?])
@@ -82,8 +82,7 @@ impl Credentials {
     /// # Errors
     /// If it, or a certificate that it names, cannot be read.
     pub fn read(text: &str, directory: &Path) -> Result<Self, String> {
-        let (users, current) =
-            Access::users(text, directory).map_err(|e| crate::response::with_causes(&e))?;
+        let (users, current) = Access::users(text, directory).map_err(|e| go_compat::with_causes(&e))?;
         let users = users.into_iter().map(|(name, access)| {
             let identity = match (&access.client_certificate, &access.client_key) {
                 (Some(certificate), Some(key)) => {

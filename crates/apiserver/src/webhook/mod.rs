@@ -90,7 +90,7 @@ impl Peer {
     /// The credential that its exec plugin has issued, if it has one.
     async fn issued(&self) -> Result<Option<Arc<ExecCredentials>>, String> {
         let Some(plugin) = &self.plugin else { return Ok(None) };
-        let issued = plugin.credentials().await.map_err(|e| crate::response::with_causes(&e))?;
+        let issued = plugin.credentials().await.map_err(|e| go_compat::with_causes(&e))?;
         match issued.identity() {
             Some(_) => {
                 Err("an exec plugin for admission webhooks may return a token, but not a certificate"

@@ -46,13 +46,7 @@ impl Failure {
 /// Includes the error's causes on one line, as upstream does.
 impl<E: std::error::Error> From<E> for Failure {
     fn from(error: E) -> Self {
-        let mut text = error.to_string();
-        let mut source = error.source();
-        while let Some(cause) = source {
-            text = format!("{text}: {cause}");
-            source = cause.source();
-        }
-        Failure { text, code: ERROR }
+        Failure { text: go_compat::with_causes(&error), code: ERROR }
     }
 }
 

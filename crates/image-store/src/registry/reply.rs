@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Body;
+use go_compat::with_causes;
 use http::{HeaderMap, Response, header};
 use http_body_util::BodyExt as _;
 use jiff::fmt::rfc2822::DateTimeParser;
@@ -39,11 +40,6 @@ pub struct Reply {
 
 pub fn shown(url: &Url) -> String {
     format!("{}{}", url.origin().ascii_serialization(), url.path())
-}
-
-pub fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
 }
 
 impl Reply {

@@ -11,13 +11,14 @@ use base64::Engine as _;
 use bytes::Bytes;
 use client::{Access, HttpTransport, Secret, Transport as _, TransportError};
 use cri::v1::AuthConfig;
+use go_compat::with_causes;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use tokio::time::Instant;
 use url::{Position, Url};
 
 use super::auth::{self, Challenge, Login, secret_header};
 use super::hosts::{Endpoint, is_loopback};
-use super::reply::{Reply, shown, with_causes};
+use super::reply::{Reply, shown};
 use crate::{Config, Credentials, Error, Result};
 
 /// The longest wait for a server that sends `Retry-After`. The kubelet's back-off covers longer ones.
