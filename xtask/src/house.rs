@@ -41,7 +41,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("cri", "clock linux oci"),
     ("image-store", "client cri go-compat linux oci tls"),
     ("runtime", "apimachinery cri image-store linux oci streaming systemd tree unix-grpc"),
-    ("network", "api apimachinery client exposition linux tls tree"),
+    ("network", "api apimachinery client exposition go-compat linux tls tree"),
     ("ingress", "api apimachinery client exposition go-compat tls tree"),
     ("proxy", "api apimachinery client exposition linux network tree"),
     (

@@ -28,10 +28,7 @@ pub fn hash(template: &PodTemplateSpec, collision_count: Option<i32>) -> String 
     if let Some(count) = collision_count {
         bytes.extend(u64::from(count.cast_unsigned()).to_le_bytes());
     }
-    // FNV-1a of 32 bits
-    let hash =
-        bytes.iter().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193));
-    safe_encode(&hash.to_string())
+    safe_encode(&go_compat::fnv32a(&bytes).to_string())
 }
 
 /// Whether two templates in JSON are semantically equal, ignoring [`TEMPLATE_HASH`].

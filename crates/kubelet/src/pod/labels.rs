@@ -114,8 +114,7 @@ pub fn hash(container: &Container) -> u64 {
     let json = fields.to_string();
     let bytes: Vec<String> = json.bytes().map(|b| b.to_string()).collect();
     let printed = format!("([]uint8)[{}]", bytes.join(" "));
-    let fnv = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    u64::from(printed.bytes().fold(0x811c_9dc5, fnv))
+    go_compat::fnv32a(printed.as_bytes()).into()
 }
 
 pub fn hash_of(annotations: &Map) -> Option<u64> {

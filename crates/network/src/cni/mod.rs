@@ -71,11 +71,7 @@ pub struct Names {
 /// A pure function of the data directory's path, which should be absolute.
 pub fn names(data_dir: &Path) -> Names {
     // FNV-1a: short and stable. The hash need not be cryptographic.
-    let hash = data_dir
-        .as_os_str()
-        .as_encoded_bytes()
-        .iter()
-        .fold(0x811c_9dc5u32, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193));
+    let hash = go_compat::fnv32a(data_dir.as_os_str().as_encoded_bytes());
     Names { bridge: format!("crt{hash:08x}"), table: format!("corten-{hash:08x}"), all_bridges: "crt*" }
 }
 

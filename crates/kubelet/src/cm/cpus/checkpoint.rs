@@ -38,7 +38,7 @@ impl Checkpoint {
             self.default_cpu_set,
             map(self.entries.iter().map(pod).collect()),
         );
-        dump.bytes().fold(0x811c_9dc5, |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+        go_compat::fnv32a(dump.as_bytes())
     }
 }
 

@@ -63,7 +63,7 @@ fn checksum(data: &Data) -> u64 {
          RegisteredDevices:(map[string][]string)map[{}]}}",
         map(&data.registered_devices)
     );
-    text.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)).into()
+    go_compat::fnv32a(text.as_bytes()).into()
 }
 
 pub fn encode(state: &State) -> serde_json::Result<String> {
