@@ -88,28 +88,15 @@ impl Form {
 
 /// Decodes URL escapes.
 pub(super) fn unescape(text: &str, form: bool) -> Result<String, Error> {
-    let bytes = text.as_bytes();
-    let mut plain = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(byte) = bytes.get(at) {
-        at += 1;
-        match byte {
-            b'+' if form => plain.push(b' '),
-            b'%' => {
-                let digits = bytes.get(at..at + 2).and_then(|digits| std::str::from_utf8(digits).ok());
-                let digits = digits.filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
-                let Some(byte) = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) else {
-                    let wrong = bytes.get(at - 1..(at + 2).min(bytes.len())).unwrap_or_default();
-                    let wrong = String::from_utf8_lossy(wrong);
-                    return Err(fault(Code::InvalidForm, format!("invalid URL escape {wrong:?}")));
-                };
-                plain.push(byte);
-                at += 2;
-            }
-            byte => plain.push(*byte),
+    for (at, _) in text.match_indices('%') {
+        let escape = &text.as_bytes()[at..text.len().min(at + 3)];
+        if escape.len() < 3 || !escape[1..].iter().all(u8::is_ascii_hexdigit) {
+            let escape = String::from_utf8_lossy(escape);
+            return Err(fault(Code::InvalidForm, format!("invalid URL escape {escape:?}")));
         }
     }
-    Ok(String::from_utf8_lossy(&plain).into_owned())
+    let text = if form { text.replace('+', " ") } else { text.to_owned() };
+    Ok(percent_encoding::percent_decode_str(&text).decode_utf8_lossy().into_owned())
 }
 
 /// `path` is what follows `/v2/keys`, still escaped; `form` the body if it is a posted form; `now` in nanoseconds since
