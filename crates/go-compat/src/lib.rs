@@ -1,4 +1,5 @@
-//! Go's text forms, where they show in upstream's messages, flags and objects: strings, booleans, durations, flags and PEM.
+//! What Go's standard library does, where it shows in upstream's messages, flags and objects: strings, booleans,
+//! durations, flags, paths, PEM and hashes.
 
 mod boolean;
 mod duration;
@@ -8,6 +9,7 @@ mod fnv;
 pub mod path;
 pub mod pem;
 mod quote;
+pub mod url;
 
 pub use boolean::parse_bool;
 pub use duration::{DurationError, format_duration, format_std_duration, parse_duration};

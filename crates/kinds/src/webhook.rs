@@ -83,16 +83,7 @@ impl Parts<'_> {
 
 /// The lower-case scheme and the rest. Without a scheme, the rest is the whole URL.
 fn scheme(url: &str) -> Result<(String, &str), String> {
-    for (at, byte) in url.bytes().enumerate() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' => {}
-            b'0'..=b'9' | b'+' | b'-' | b'.' if at > 0 => {}
-            b':' if at == 0 => return Err("missing protocol scheme".to_owned()),
-            b':' => return Ok((url[..at].to_lowercase(), &url[at + 1..])),
-            _ => break,
-        }
-    }
-    Ok((String::new(), url))
+    go_compat::url::split_scheme(url).map(|(scheme, rest)| (scheme.to_lowercase(), rest))
 }
 
 /// Validates a Service reference. `told` holds the name and namespace fields, in the order in which missing

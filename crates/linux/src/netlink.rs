@@ -485,6 +485,13 @@ fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
     }
 }
 
+/// Encodes an attribute, for the netlink families that no library covers.
+pub fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let mut bytes = [&(4 + value.len() as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
+    bytes.resize(bytes.len().next_multiple_of(4), 0);
+    bytes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

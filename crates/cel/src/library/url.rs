@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use apimachinery::field::quote;
 use apimachinery::percent::encode_path;
+use go_compat::url::split_scheme;
 
 use crate::error::Error;
 use crate::library::string;
@@ -80,19 +81,6 @@ fn parse(text: &str, request: bool) -> std::result::Result<Url, UrlError> {
         url.raw_path = rest.to_owned();
     }
     Ok(url)
-}
-
-fn split_scheme(text: &str) -> std::result::Result<(&str, &str), UrlError> {
-    for (at, byte) in text.bytes().enumerate() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' => {}
-            b'0'..=b'9' | b'+' | b'-' | b'.' if at > 0 => {}
-            b':' if at == 0 => return Err("missing protocol scheme".to_owned()),
-            b':' => return Ok((&text[..at], &text[at + 1..])),
-            _ => break,
-        }
-    }
-    Ok(("", text))
 }
 
 fn set_authority(url: &mut Url, authority: &str) -> std::result::Result<(), UrlError> {

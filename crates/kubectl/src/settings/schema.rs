@@ -1,6 +1,7 @@
 //! Describes upstream's Go types for a settings file, so that a file is checked and printed as upstream
 //! does, while it stays a [`Value`] that can keep fields which upstream does not know.
 
+use apimachinery::codec::normal_form::kind_of;
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use tree::{Map, Value};
@@ -87,7 +88,7 @@ impl Type {
             }
             _ => fail!(
                 "json: cannot unmarshal {} into Go struct field {owner}.{path} of type {}",
-                json_kind(value),
+                kind_of(value),
                 self.go_name()
             ),
         })
@@ -171,23 +172,12 @@ fn join(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
 }
 
-fn json_kind(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "bool",
-        Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
-    }
-}
-
 /// Upstream's message for a document that is a scalar or a list.
 pub fn not_an_object(value: &Value) -> String {
     const TYPE: &str = r#"struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
     format!(
         "couldn't get version/kind; json parse error: json: cannot unmarshal {} into Go value of type {TYPE}",
-        json_kind(value)
+        kind_of(value)
     )
 }
 

@@ -45,7 +45,9 @@ fn fields(out: &mut Description, indent: &str, object: &Value) {
 fn go_value(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".to_owned(),
-        Value::Number(number) if !number.is_i64() => go_float(number.as_f64().unwrap_or_default()),
+        Value::Number(number) if !number.is_i64() => {
+            apimachinery::go_print::general_float(number.as_f64().unwrap_or_default(), None)
+        }
         Value::Array(list) => go_list(list.iter().map(go_value)),
         Value::Object(_) => {
             format!(
@@ -54,17 +56,6 @@ fn go_value(value: &Value) -> String {
             )
         }
         _ => scalar(value),
-    }
-}
-
-fn go_float(number: f64) -> String {
-    let scientific = format!("{number:e}");
-    match scientific
-        .split_once('e')
-        .and_then(|(digits, exponent)| Some((digits, exponent.parse::<i32>().ok()?)))
-    {
-        Some((digits, exponent)) if !(-4..6).contains(&exponent) => format!("{digits}e{exponent:+03}"),
-        _ => number.to_string(),
     }
 }
 
