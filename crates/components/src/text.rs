@@ -1,9 +1,9 @@
-//! Reads text files as editors save them (UTF-8 or UTF-16, with or without a byte order mark, with LF or
-//! CRLF), and quotes words for shell commands.
+//! Reads text files as editors save them (UTF-8, or UTF-16 with a byte order mark; LF or CRLF), and quotes
+//! words for shell commands.
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 
 /// The file's text, with `\n` at the ends of lines.
 pub fn read(path: &Path) -> Result<String> {
@@ -14,22 +14,12 @@ pub fn read(path: &Path) -> Result<String> {
 /// # Errors
 /// When the bytes are neither UTF-8 nor UTF-16. Another encoding is not guessed.
 pub fn decode(bytes: &[u8]) -> Result<String> {
-    let text = match bytes {
-        // Without a byte order mark, the zero byte of an ASCII first character shows the order, as in YAML.
-        [0xFF, 0xFE, ..] | [1..=0x7F, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0xFE, 0xFF, ..] | [0, 1..=0x7F, ..] => utf16(bytes, u16::from_be_bytes)?,
-        _ => match std::str::from_utf8(bytes) {
-            Ok(text) => text.to_owned(),
-            Err(error) => {
-                let line = bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;
-                bail!("line {line} is not UTF-8; save the file as UTF-8");
-            }
-        },
-    };
+    let text = apimachinery::codec::text::decode(bytes)
+        .map_err(|error| anyhow!("{error}; save the file as UTF-8"))?;
     if text.contains('\0') {
-        bail!("it is not text in UTF-8 or UTF-16; save the file as UTF-8");
+        bail!("it is not text in UTF-8, or in UTF-16 with a byte order mark; save the file as UTF-8");
     }
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Quotes one word for a shell command.
@@ -38,19 +28,14 @@ pub fn shell_quote(word: &str) -> String {
     if plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-    text.ok().filter(|_| rest.is_empty()).context("it is not valid UTF-16; save the file as UTF-8")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn every_encoding_gives_the_same_text() {
-        for saved in ["a: é😀\nb: 1\n", "\u{feff}a: é😀\r\nb: 1\r\n"] {
+        assert_eq!(decode("a: é😀\nb: 1\n".as_bytes()).unwrap(), "a: é😀\nb: 1\n");
+        for saved in ["\u{feff}a: é😀\nb: 1\n", "\u{feff}a: é😀\r\nb: 1\r\n"] {
             let little = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
             let big = saved.encode_utf16().flat_map(u16::to_be_bytes).collect();
             for bytes in [saved.as_bytes().to_vec(), little, big] {
@@ -61,9 +46,10 @@ mod tests {
 
     #[test]
     fn other_encodings_are_refused() {
-        let cases: [(&[u8], &str); 3] = [
+        let cases: [(&[u8], &str); 4] = [
             (b"a: 1\nb: \xe9\n", "line 2 is not UTF-8"),
             (b"\xff\xfea\0b", "not valid UTF-16"),
+            (b"a\0:\0", "with a byte order mark"),
             (b"\xff\xfe\0\0a\0\0\0", "not text"),
         ];
         for (bytes, expect) in cases {

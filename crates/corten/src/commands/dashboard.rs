@@ -11,6 +11,7 @@ use apimachinery::percent;
 use clap::Args;
 use client::Client;
 use components::executor;
+use components::text;
 use components::world::World;
 use dashboard::{Audience, Dashboard};
 use pki::identity::Identity;
@@ -133,13 +134,10 @@ fn host_name() -> Result<String> {
 }
 
 fn team(flags: &Flags, world: &World) -> Result<Audience> {
-    // Some editors begin a file with a byte order mark.
-    let read = |file: &PathBuf| {
-        let text = std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()));
-        text.map(|text| text.trim_start_matches('\u{feff}').to_owned())
-    };
     let pair = match (&flags.tls_cert_file, &flags.tls_private_key_file) {
-        (Some(certificate), Some(key)) => CertKeyPair { certificate: read(certificate)?, key: read(key)? },
+        (Some(certificate), Some(key)) => {
+            CertKeyPair { certificate: text::read(certificate)?, key: text::read(key)? }
+        }
         _ => self_signed(flags, world)?,
     };
     let identity = Identity::new(&pair).context("loading the dashboard's certificate and key")?;
