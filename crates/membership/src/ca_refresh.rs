@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use api::core::v1::ConfigMap;
 use apimachinery::clock::Clock;
 use client::Client;
-use kinds::certificates::pem;
+use go_compat::pem;
 use machine::certificates::rotate::CHECK_INTERVAL;
 use pki::file::write_file;
 use pki::plan::{expires_soon, parse_certificate};

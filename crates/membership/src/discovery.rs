@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kinds::certificates::pem;
+use go_compat::pem;
 use kubeadm::token::ca_hash;
 use machine::certificates::API_SERVER_NAME;
 use machine::settings::SECURE_PORT;

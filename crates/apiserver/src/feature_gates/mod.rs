@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-pub use go_compat::parse_bool;
+use go_compat::parse_bool;
 
 /// `Name stage on|off [locked]`, sorted by name. From the `kube_features.go` of v1.36.
 const TABLE: &str = include_str!("features.txt");

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use go_compat::flags::read_flag;
+use go_compat::parse_bool;
 use tree::Value;
 
 use super::flags::{Effect, FLAGS, Flag, Kind, find};
@@ -36,7 +38,7 @@ impl EtcdSettings {
     }
 
     pub fn switch(&self, name: &str) -> bool {
-        truth(self.get(name)).unwrap_or(false)
+        parse_bool(self.get(name)).unwrap_or(false)
     }
 
     pub fn duration(&self, name: &str) -> Result<std::time::Duration> {
@@ -60,28 +62,19 @@ impl EtcdSettings {
             Kind::Text => true,
             Kind::Number => text.parse::<i64>().is_ok(),
             Kind::Duration => duration(&text).is_ok(),
-            Kind::Switch => truth(&text).is_some(),
+            Kind::Switch => parse_bool(&text).is_some(),
         };
         if !fits {
             bail!("invalid value {text:?} for {name}: {:?} is expected", flag.kind);
         }
         let off = text.is_empty()
             || text == flag.default
-            || truth(&text) == Some(false) && flag.kind == Kind::Switch;
+            || parse_bool(&text) == Some(false) && flag.kind == Kind::Switch;
         if flag.effect == Effect::Unsupported && !off {
             bail!("{name} is not supported ({}): leave it out", flag.about);
         }
         self.texts.insert(name, text);
         Ok(())
-    }
-}
-
-/// Go's `strconv.ParseBool`.
-fn truth(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
     }
 }
 
@@ -98,27 +91,21 @@ pub enum Invocation {
 /// Reads flags with one dash or two, `name=value` or `name value`, and then the environment.
 pub fn read(args: &[String], environment: impl IntoIterator<Item = (String, String)>) -> Result<Invocation> {
     let (mut given, mut file) = (EtcdSettings::default(), None);
-    let mut args = args.iter();
+    let mut args = args.iter().map(String::as_str);
+    let is_boolean = |name: &str| match name {
+        "version" | "h" | "help" => Some(true),
+        "config-file" => Some(false),
+        _ => Some(find(name)?.kind == Kind::Switch),
+    };
     while let Some(arg) = args.next() {
-        let flag = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')).filter(|flag| !flag.is_empty());
-        let flag = flag.with_context(|| format!("{arg:?} is not a valid flag"))?;
+        ensure!(arg.starts_with('-') && !["-", "--"].contains(&arg), "{arg:?} is not a valid flag");
         let (name, value) =
-            flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value.to_owned())));
-        match name {
-            "version" => return Ok(Invocation::Version),
-            "h" | "help" => return Ok(Invocation::Help),
-            _ => {}
-        }
-        let known = find(name);
-        let value = match value {
-            Some(value) => value,
-            None if known.is_some_and(|flag| flag.kind == Kind::Switch) => "true".to_owned(),
-            None => args.next().cloned().with_context(|| format!("flag needs an argument: -{name}"))?,
-        };
-        match known {
-            Some(flag) => given.set(flag, value)?,
-            None if name == "config-file" => file = Some(value),
-            None => bail!("flag provided but not defined: -{name} (--help lists all)"),
+            read_flag(arg, &mut args, is_boolean).map_err(|error| anyhow!("{error} (--help lists all)"))?;
+        match (name, find(name)) {
+            ("version", _) => return Ok(Invocation::Version),
+            ("h" | "help", _) => return Ok(Invocation::Help),
+            (_, Some(flag)) => given.set(flag, value.to_owned())?,
+            (_, None) => file = Some(value.to_owned()),
         }
     }
     for (variable, value) in environment {

@@ -6,8 +6,8 @@ use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use apiserver::feature_gates::parse_bool;
 use clap::{Arg, ArgAction, Command};
+use go_compat::parse_bool;
 
 /// Flags for which an empty value differs from omitting the flag, although clap knows no default for them.
 const EMPTY_IS_SIGNIFICANT: &[&str] = &[

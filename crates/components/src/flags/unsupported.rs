@@ -7,9 +7,10 @@ use std::marker::PhantomData;
 use UnsupportedFlag::{Entries, Ignored, IgnoredUnless, Only, Rejected, Version};
 use ValueType::{Bool, Duration, Integer, Number, Text};
 use apimachinery::time::parse_duration;
-use apiserver::feature_gates::{Gates, parse_bool};
+use apiserver::feature_gates::Gates;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use go_compat::parse_bool;
 
 use super::warnings::warn;
 

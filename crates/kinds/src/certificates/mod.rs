@@ -2,7 +2,6 @@
 
 mod bundle;
 mod key;
-pub use go_compat::pem;
 pub mod pod_request;
 mod request;
 pub mod signers;
