@@ -90,7 +90,7 @@ impl Problems {
 
     fn file(&self, subject: &str) -> PathBuf {
         let digest = Sha256::digest(subject);
-        self.folder.join(digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>())
+        self.folder.join(hex::encode(&digest[..8]))
     }
 
     /// Records a problem, replacing any earlier one with the same subject, and logs it if it is new.

@@ -39,7 +39,7 @@ impl Summary {
     /// Identifies the warning about this object and cause.
     fn digest(&self, message: &str) -> String {
         let digest = Sha256::new().chain_update(&self.uid).chain_update(message).finalize();
-        digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&digest[..8])
     }
 }
 

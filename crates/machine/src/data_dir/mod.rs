@@ -81,7 +81,7 @@ impl Directory {
     /// The short ID that is derived from this path; see [`Settings::id`].
     pub fn id(&self) -> String {
         let digest = Sha256::digest(self.root.as_os_str().as_encoded_bytes());
-        digest.iter().take(3).map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&digest[..3])
     }
 
     /// Creates the directory, or adopts an existing one.

@@ -147,7 +147,7 @@ impl Credentials {
 
     fn suffixed_name(&self) -> String {
         let digest = Sha256::digest(public_key(&self.authority).unwrap_or_default());
-        format!("{}-{:02x}{:02x}{:02x}", self.name, digest[0], digest[1], digest[2])
+        format!("{}-{}", self.name, hex::encode(&digest[..3]))
     }
 }
 

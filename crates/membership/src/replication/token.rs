@@ -27,7 +27,7 @@ pub struct TokenRecord {
 }
 
 pub fn hash(secret: &str) -> String {
-    Sha256::digest(secret).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(secret))
 }
 
 impl TokenRecord {

@@ -187,7 +187,7 @@ pub(crate) fn remove_sandbox_files<'a>(socket: &Path, sandboxes: impl Iterator<I
 /// containerd names it by a hash of its own socket, the namespace and the sandbox.
 fn shim_socket(socket: &Path, sandbox: &str) -> PathBuf {
     let digest = Sha256::digest(socket.join("k8s.io").join(sandbox).as_os_str().as_encoded_bytes());
-    Path::new(SHIM_SOCKETS).join(digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    Path::new(SHIM_SOCKETS).join(hex::encode(digest))
 }
 
 /// Kills shims that containerd has lost track of, which happens when it is stopped while creating many
