@@ -8,8 +8,7 @@ mod sim_disk;
 use std::io;
 use std::sync::Arc;
 
-pub use linux::file::rename_durably;
-pub use real_disk::{RealDisk, create_anew, read_only};
+pub use real_disk::{RealDisk, read_only};
 pub use sim_disk::{Faults, SimDisk};
 
 /// One flat directory. Creating, renaming and removing files is durable only after `sync_dir`.

@@ -90,15 +90,6 @@ pub fn read_only(path: &Path) -> io::Result<Arc<dyn File>> {
     Ok(Arc::new(RealFile(fs::File::open(path)?)))
 }
 
-/// Creates a file that only its owner can access. An existing file is removed first: it is left from a crash,
-/// or, in `/tmp`, may be another user's file or symlink.
-///
-/// # Errors
-/// I/O errors, including a failure to remove the existing file.
-pub fn create_anew(path: &Path) -> io::Result<fs::File> {
-    linux::file::create_anew(path, 0o600)
-}
-
 struct RealFile(fs::File);
 
 impl File for RealFile {

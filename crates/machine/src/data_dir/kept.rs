@@ -49,7 +49,7 @@ impl KeptFolder {
                     std::os::unix::fs::symlink(entry.with_file_name(link), &target)?;
                     fs::remove_file(entry)
                 }
-                _ => etcd::disk::rename_durably(entry, &target),
+                _ => linux::file::rename_durably(entry, &target),
             }
         };
         take().with_context(|| format!("moving {} to {}", entry.display(), target.display()))

@@ -299,9 +299,8 @@ fn try_writing(file: &Path) -> std::io::Result<()> {
     if file.is_dir() {
         return Err(std::io::ErrorKind::IsADirectory.into());
     }
-    let mut trial = file.as_os_str().to_owned();
-    trial.push(".corten-trial");
-    etcd::disk::create_anew(Path::new(&trial))?;
+    let trial = file.with_added_extension("corten-trial");
+    linux::file::create_anew(&trial, 0o600)?;
     std::fs::remove_file(&trial)
 }
 

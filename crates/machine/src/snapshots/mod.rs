@@ -18,7 +18,6 @@ use components::flags::etcd::EtcdFlags;
 use etcd::Store;
 use etcd::bbolt::Snapshot;
 use etcd::client::Client;
-use etcd::disk::{create_anew, rename_durably};
 use jiff::Timestamp;
 use kinds::cron::Schedule;
 use tokio_util::sync::CancellationToken;
@@ -159,24 +158,16 @@ fn take(state: &State, directory: &Path, mark: &str, now: Timestamp, retention: 
 
 /// Writes a snapshot of the store atomically and durably. Blocks.
 pub fn save(store: &Store, path: &Path) -> Result<()> {
-    let mut part = path.as_os_str().to_owned();
-    part.push(".part");
-    let part = PathBuf::from(part);
-    let written = write(store, &part).and_then(|()| Ok(rename_durably(&part, path)?));
-    if written.is_err() {
-        // Free its space, since the disk may be full.
-        let _ = fs::remove_file(&part);
-    }
-    written.with_context(|| format!("writing {}", path.display()))
-}
-
-fn write(store: &Store, part: &Path) -> Result<()> {
-    let snapshot = Snapshot::new(store)?;
-    // Readable only by its owner, since it contains Secrets.
-    let file = create_anew(part)?;
-    let mut out = BufWriter::with_capacity(1 << 20, file);
-    snapshot.write(&mut out)?;
-    Ok(out.into_inner().map_err(|error| error.into_error())?.sync_all()?)
+    let write = || {
+        let snapshot = Snapshot::new(store)?;
+        // Readable only by its owner, since it contains Secrets.
+        let draft = linux::file::Draft::create(&path.with_added_extension("part"), 0o600)?;
+        let mut out = BufWriter::with_capacity(1 << 20, draft.file());
+        snapshot.write(&mut out)?;
+        out.into_inner().map_err(|error| error.into_error())?;
+        anyhow::Ok(draft.commit(path)?)
+    };
+    write().with_context(|| format!("writing {}", path.display()))
 }
 
 /// The names in a directory of snapshots; none when there is no such directory yet.

@@ -148,8 +148,8 @@ impl S3Client {
         let download = async {
             let action = self.target.bucket.get_object(Some(&self.target.credentials), &key);
             let mut body = self.send(&action, Bytes::new()).await?.into_body();
-            let mut file =
-                etcd::disk::create_anew(path).with_context(|| format!("creating {}", path.display()))?;
+            let mut file = linux::file::create_anew(path, 0o600)
+                .with_context(|| format!("creating {}", path.display()))?;
             while let Some(data) = self.next_chunk(&mut body).await? {
                 file.write_all(&data).with_context(|| format!("writing {}", path.display()))?;
             }
