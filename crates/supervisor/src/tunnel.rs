@@ -84,7 +84,7 @@ pub fn start(directory: &Directory, servers: Servers, mut kubelet: SocketAddr, p
 }
 
 fn pause(failures: u32) -> Duration {
-    MIN_PAUSE.saturating_mul(2_u32.saturating_pow(failures)).min(MAX_PAUSE)
+    client::Backoff::new(MIN_PAUSE, MAX_PAUSE).delay(failures)
 }
 
 impl Dialer {

@@ -23,6 +23,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use apimachinery::clock::Backoff;
 use client::{ApiResource, Client, DiscoveryResult};
 use machine::problems::{Problem, Problems};
 use tokio::sync::oneshot;
@@ -118,7 +119,7 @@ impl Controller {
     }
 
     async fn follow(&mut self, mut first_pass: Option<oneshot::Sender<()>>) {
-        let mut delay = FIRST_RETRY;
+        let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY);
         loop {
             let needs_retry = self.pass().await;
             drop(first_pass.take());
@@ -128,11 +129,11 @@ impl Controller {
                     None => std::future::pending().await,
                 }
             };
-            delay = tokio::select! {
+            tokio::select! {
                 biased;
-                () = changed => FIRST_RETRY,
-                () = sleep(delay), if needs_retry => (delay * 2).min(MAX_RETRY),
-            };
+                () = changed => backoff.reset(),
+                () = sleep(backoff.next_without_jitter()), if needs_retry => {}
+            }
             if let Some(watch) = &mut self.watch {
                 watch.settle().await;
             }

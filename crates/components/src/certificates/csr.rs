@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
 use api::core::v1::ObjectReference;
 use api::meta::v1::ObjectMeta;
+use apimachinery::clock::Backoff;
 use client::{Access, Client, EventType, Informer, ListParams, Recorder, Secret};
 use jiff::{SignedDuration, Timestamp};
 use pki::file::write_file;
@@ -29,7 +30,7 @@ const CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// How long to wait for a CSR to be approved and signed before creating another, as upstream.
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The initial and the maximum back-off after a failed request.
-const BACKOFF_RANGE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
 /// Renewal happens at a random point between these percentages of a certificate's lifetime, as upstream.
 const RENEW_BETWEEN_PERCENT: [i64; 2] = [70, 90];
 /// The longest sleep, since the clock may be set or the machine suspended meanwhile.
@@ -159,7 +160,7 @@ impl NodeCertificate {
         metrics.record(&self.purpose, self.current(), 0);
         let clock = self.world.clock.clone();
         let events = Recorder::start(client.clone(), "kubelet", &self.node, clock, shutdown.clone());
-        let (mut pause, purpose) = (BACKOFF_RANGE[0], self.purpose.word());
+        let (mut backoff, purpose) = (BACKOFF, self.purpose.word());
         // Only until the first renewal: a signer may leave names out.
         let mut checks_names = matches!(self.purpose, Purpose::ServingAll { .. });
         loop {
@@ -178,7 +179,7 @@ impl NodeCertificate {
             match self.renew(&client, &shutdown).await {
                 Ok(()) => {
                     tracing::info!(node = self.node, purpose, "renewed a certificate");
-                    (pause, checks_names) = (BACKOFF_RANGE[0], false);
+                    (backoff, checks_names) = (BACKOFF, false);
                 }
                 Err(error) => {
                     if shutdown.is_cancelled() {
@@ -188,10 +189,9 @@ impl NodeCertificate {
                     let message = format!("renewing the {purpose} certificate: {error:#}");
                     tracing::error!(node = self.node, "{message}");
                     events.record(self.reference(), EventType::Warning, "FailedCertificateRenewal", message);
-                    if !sleep(pause, &shutdown).await {
+                    if !sleep(backoff.next_without_jitter(), &shutdown).await {
                         return;
                     }
-                    pause = (pause * 2).min(BACKOFF_RANGE[1]);
                 }
             }
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use apimachinery::clock::Backoff;
 use bytes::Bytes;
 use client::{Body, Client, HttpTransport, Transport, TransportError};
 use futures::future::BoxFuture;
@@ -24,7 +25,7 @@ use crate::world::World;
 /// informer has to back off.
 const REQUEST_WAIT: Duration = Duration::from_secs(2);
 /// The first and the longest pause between attempts to bootstrap.
-const BACKOFF_RANGE: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
 pub struct Credentials {
     pub kubeconfig: PathBuf,
@@ -89,14 +90,13 @@ impl Credentials {
     }
 
     async fn connect_with_retries(&self) -> Arc<HttpTransport> {
-        let mut pause = BACKOFF_RANGE[0];
+        let mut backoff = BACKOFF;
         loop {
             match self.connect().await {
                 Ok(transport) => return transport,
                 Err(error) => tracing::warn!("no client certificate yet, only static pods run: {error:#}"),
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(BACKOFF_RANGE[1]);
+            tokio::time::sleep(backoff.next_without_jitter()).await;
         }
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use client::Backoff;
 use components::parts::Parts;
 use cri::containerd::{Config, Images};
 use cri::{RuntimeKind, v1};
@@ -29,8 +30,7 @@ const IMAGE_ERRORS: [&str; 3] = ["sandbox image", "pulling image", "initializing
 /// is killed only ten seconds later.
 const PAUSE_START_TIME: Duration = Duration::from_millis(300);
 const OCI_RUNTIME_REMEDY: &str = "check that crun or runc works on this machine, or choose another with --default-runtime; a container needs --privileged, and LXC needs nesting";
-const FIRST_RETRY: Duration = Duration::from_secs(2);
-const LONGEST_RETRY: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 
 /// The runtime under test.
 pub enum Backend {
@@ -46,7 +46,7 @@ pub async fn check(directory: &Directory, client: &cri::Client, backend: Backend
     let problems = Problems::of(&directory);
     let (sender, first_result) = oneshot::channel::<()>();
     parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(async move {
-        let (mut sender, mut pause) = (Some(sender), FIRST_RETRY);
+        let (mut sender, mut backoff) = (Some(sender), BACKOFF);
         loop {
             let mut trial = std::pin::pin!(run(&directory, &client, &backend));
             let outcome = match tokio::time::timeout(FIRST_RESULT_WITHIN, trial.as_mut()).await {
@@ -65,8 +65,7 @@ pub async fn check(directory: &Directory, client: &cri::Client, backend: Backend
                 Err(error) => problems.report(&problem(&error, &backend)),
             }
             drop(sender.take());
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_RETRY);
+            tokio::time::sleep(backoff.next_without_jitter()).await;
         }
     }));
     // The sender is only ever dropped.
