@@ -384,15 +384,9 @@ fn wanted(settings: &Settings) -> Result<CertificateSpec> {
     addresses.extend(settings.control_plane.vip.map(IpAddr::V4));
     addresses.sort();
     addresses.dedup();
-    let names = [
-        "kubernetes",
-        "kubernetes.default",
-        "kubernetes.default.svc",
-        "kubernetes.default.svc.cluster.local",
-        "localhost",
-    ];
-    let mut names: Vec<String> = names.map(str::to_owned).into();
-    names.extend([settings.node_name.clone(), format!("kubernetes.default.svc.{}", settings.cluster_domain)]);
+    let mut names = vec!["localhost".to_owned(), settings.node_name.clone()];
+    names
+        .extend(["cluster.local", &settings.cluster_domain].into_iter().flat_map(pki::layout::service_names));
     names.extend(more_names);
     names.sort();
     names.dedup();

@@ -9,6 +9,7 @@ use apimachinery::clock::Clock;
 use jiff::Timestamp;
 use pki::identity::Identity;
 use pki::issue::{CertKeyPair, Subject};
+use pki::layout::{API_SERVER, CA, FRONT_PROXY_CA, FRONT_PROXY_CLIENT, KUBELET_CLIENT};
 use pki::store::Store;
 use tokio_util::sync::CancellationToken;
 
@@ -30,7 +31,7 @@ pub fn look_every(validity: i64) -> Duration {
 }
 
 /// The common name with which the API server proxies to aggregated API servers, as with kubeadm.
-pub const FRONT_PROXY: &str = "front-proxy-client";
+pub const FRONT_PROXY: &str = FRONT_PROXY_CLIENT.common_name;
 
 /// The names and addresses that a cluster's certificates must cover.
 #[derive(Clone, Debug)]
@@ -67,10 +68,10 @@ impl Bundle {
 
 /// Loads all certificates, and issues those that are missing or due.
 pub fn ensure(store: &Store, wanted: &CertificateSpec, now: Timestamp) -> Result<Bundle> {
-    let authority = store.authority("ca", "kubernetes", now)?;
+    let authority = store.authority(CA.name, CA.common_name, now)?;
     let leaf =
         |name: &str, subject: &Subject| store.leaf(name, &authority, subject, now).map(|(pair, _)| pair);
-    let front_proxy = store.authority("front-proxy-ca", "front-proxy-ca", now)?;
+    let front_proxy = store.authority(FRONT_PROXY_CA.name, FRONT_PROXY_CA.common_name, now)?;
     let (service_account_key, service_account_public_key) = store.service_account_key()?;
     // Not in the bundle: the kubelet reads it from its file, and again when that changes.
     leaf(
@@ -83,19 +84,14 @@ pub fn ensure(store: &Store, wanted: &CertificateSpec, now: Timestamp) -> Result
     )?;
     Ok(Bundle {
         api_server: leaf(
-            "apiserver",
-            &Subject::server(
-                "kube-apiserver",
-                wanted.api_server_names.clone(),
-                wanted.api_server_addresses.clone(),
-            ),
+            API_SERVER.name,
+            &API_SERVER.server(wanted.api_server_names.clone(), wanted.api_server_addresses.clone()),
         )?,
-        api_server_kubelet_client: leaf(
-            "apiserver-kubelet-client",
-            &Subject::client("kube-apiserver-kubelet-client", &["system:masters"]),
-        )?,
+        api_server_kubelet_client: leaf(KUBELET_CLIENT.name, &KUBELET_CLIENT.client(&["system:masters"]))?,
         admin: leaf("admin", &Subject::client("kubernetes-admin", &["system:masters"]))?,
-        front_proxy_client: store.leaf(FRONT_PROXY, &front_proxy, &Subject::client(FRONT_PROXY, &[]), now)?.0,
+        front_proxy_client: store
+            .leaf(FRONT_PROXY_CLIENT.name, &front_proxy, &FRONT_PROXY_CLIENT.client(&[]), now)?
+            .0,
         front_proxy_authority: front_proxy.pair,
         authority: authority.pair.clone(),
         service_account_key,
