@@ -29,6 +29,12 @@ fn has_content(directory: &Path) -> bool {
     fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
 }
 
+/// Other files, such as a snapshot, can be written below the mount point of a missing disk.
+fn has_volumes(directory: &Path) -> bool {
+    let is_volume = |entry: fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(b"pvc-");
+    fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_volume))
+}
+
 impl Disks<'_> {
     pub fn of(data_dir: &Path) -> io::Result<Disks<'_>> {
         let mounts = linux::mount::list_mounts().map_err(io::Error::other)?;
@@ -43,10 +49,10 @@ impl Disks<'_> {
         Ok(read_record(&self.file())?.unwrap_or(DiskRecord { version: 1, mount_points: BTreeMap::new() }))
     }
 
-    /// Fails if the directory's disk is not mounted. If the directory has content, the user has moved it.
+    /// Fails if the directory's disk is not mounted. If the directory has volumes, the user has moved it.
     pub fn check(&self, directory: &Path) -> io::Result<()> {
         match self.load()?.mount_points.get(directory) {
-            Some(disk) if !self.mount_points.contains(disk) && !has_content(directory) => {
+            Some(disk) if !self.mount_points.contains(disk) && !has_volumes(directory) => {
                 Err(io::Error::other(format!(
                     "the disk at {} is not mounted: mount it, or remove {} if it is gone for good",
                     disk.display(),
@@ -59,7 +65,8 @@ impl Disks<'_> {
 
     /// Records the disks of those directories that have volumes.
     pub fn record_used(&self, directories: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
-        directories.into_iter().filter(|it| has_content(it)).try_for_each(|it| self.prepare(&it))
+        let is_used = |directory: &PathBuf| has_content(directory) && self.check(directory).is_ok();
+        directories.into_iter().filter(is_used).try_for_each(|it| self.prepare(&it))
     }
 
     /// Creates a directory of volumes, unless its disk is missing, and records the disk.
@@ -100,6 +107,9 @@ mod tests {
         fs::remove_dir(&volumes).expect("as an unmount does");
         assert!(unmounted.prepare(&volumes).expect_err("missing").to_string().contains("is not mounted"));
         assert!(!volumes.exists());
+        fs::create_dir_all(volumes.join("snapshots")).expect("another writer");
+        unmounted.record_used([volumes.clone()]).expect("a start");
+        unmounted.prepare(&volumes).expect_err("it is still missing");
         mounted.prepare(&volumes).expect("it is back");
 
         fs::create_dir(volumes.join("pvc-1")).expect("the user has moved the volumes off the disk");
