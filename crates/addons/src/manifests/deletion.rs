@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::meta::v1::ObjectMeta;
 use client::ApiResource;
 use tree::Value;
 
@@ -35,6 +36,8 @@ const CONFIGURATION_GROUPS: [&str; 16] = [
 /// The core kinds that hold data, or take it along. A Node takes its pods.
 const DATA_KINDS: [&str; 5] = ["Namespace", "Node", "PersistentVolume", "PersistentVolumeClaim", "Secret"];
 
+const SERVICE_ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+
 /// Whether objects of this kind are never deleted.
 pub fn may_hold_data(id: &ObjectId) -> bool {
     !CONFIGURATION_GROUPS.contains(&id.group.as_str())
@@ -46,6 +49,17 @@ pub struct Dependent {
     pub uid: String,
     pub owners: Vec<String>,
     pub holds_data: bool,
+}
+
+impl Dependent {
+    /// `None` for an object without owners. The token controller deletes a token's Secret along with its
+    /// ServiceAccount, which thus counts as an owner.
+    pub fn of(metadata: ObjectMeta, holds_data: bool) -> Option<Dependent> {
+        let account = metadata.annotations.as_ref().and_then(|all| all.get(SERVICE_ACCOUNT_UID)).cloned();
+        let owners = metadata.owner_references.into_iter().flatten().map(|owner| owner.uid);
+        let owners = Vec::from_iter(owners.chain(account));
+        (!owners.is_empty()).then_some(Dependent { uid: metadata.uid?, owners, holds_data })
+    }
 }
 
 /// Whether the garbage collector must not delete such objects along with their owner. Other custom resources may go:
@@ -168,5 +182,12 @@ mod tests {
             object[field][key] = "text".into();
             assert_eq!(reason_to_keep(&id("", "ConfigMap"), &object).is_some(), stays, "{object}");
         }
+    }
+
+    #[test]
+    fn a_service_account_owns_the_secret_of_its_token() {
+        let secret = json!({"uid": "token", "annotations": {"kubernetes.io/service-account.uid": "account"}});
+        let dependent = Dependent::of(tree::from_value(secret).unwrap(), true).unwrap();
+        assert_eq!(Vec::from_iter(data_owners(&[dependent])), ["account"]);
     }
 }

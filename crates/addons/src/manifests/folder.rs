@@ -24,6 +24,8 @@ pub enum Entry {
     Unreadable(String),
     /// A folder that cannot be listed.
     Unlistable(String),
+    /// A folder whose disk is missing; see [`super::mounts`].
+    Unmounted,
     /// There is a `.skip` file for this path.
     Skipped,
 }

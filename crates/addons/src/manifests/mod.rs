@@ -10,6 +10,7 @@
 
 mod deletion;
 mod folder;
+mod mounts;
 mod parse;
 mod plan;
 mod record;
@@ -32,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use folder::has_files;
 use folder::{Entries, Entry};
+use mounts::Mounts;
 use plan::{Item, Removal, Stage};
 use record::{ObjectId, Origin, Record};
 use report::Report;
@@ -60,6 +62,7 @@ pub struct Controller {
     /// `None` if inotify is not available.
     watch: Option<FolderWatch>,
     record: Record,
+    mounts: Mounts,
     is_record_saved: bool,
     has_other_servers: bool,
     /// With other servers, from the first pass on.
@@ -71,7 +74,7 @@ pub struct Controller {
 
 /// Creates the folder, unless it has gone missing: an empty one in its place would delete everything.
 pub fn create_folder(folder: &Path, record_file: &Path) {
-    if record::load(record_file).is_ok_and(|record| record.is_empty()) {
+    if record::load(record_file).is_ok_and(|(record, _)| record.is_empty()) {
         // If it cannot be created, a pass reports that it cannot be listed.
         let _ = std::fs::DirBuilder::new().mode(0o700).create(folder);
     }
@@ -92,6 +95,7 @@ impl Controller {
             problems,
             watch: None,
             record: Record::new(),
+            mounts: Mounts::new(),
             is_record_saved: true,
             has_other_servers,
             shared: None,
@@ -103,7 +107,7 @@ impl Controller {
     /// Runs for one term as leader, until `shutdown`. `first_pass` is dropped when the first pass has ended.
     pub async fn run(mut self, first_pass: Option<oneshot::Sender<()>>, shutdown: CancellationToken) {
         match record::load(&self.record_file) {
-            Ok(record) => self.record = record,
+            Ok(saved) => (self.record, self.mounts) = saved,
             Err(error) => {
                 let remedy =
                     "remove that file and restart Corten; objects of manifests that have gone then stay";
@@ -182,15 +186,19 @@ impl Controller {
     /// Reads the folder, with the problem if it cannot be watched.
     async fn scan(&mut self) -> (Entries, Option<Problem>) {
         let mut watch = self.watch.take().map_or_else(|| FolderWatch::open(&self.folder), Ok);
-        let folder = self.folder.clone();
-        let (entries, watch) = linux::run_blocking(move || {
-            let entries = match &mut watch {
+        let (folder, known) = (self.folder.clone(), self.mounts.clone());
+        let (entries, mounts, watch) = linux::run_blocking(move || {
+            let mut entries = match &mut watch {
                 Ok(watch) => watch.scan(),
                 Err(_) => folder::scan(&folder, &mut |_| ()),
             };
-            (entries, watch)
+            let is_mount = |path: &Path| linux::mount::is_mount_point(path).unwrap_or(false);
+            let mounts = mounts::mark_missing(&folder, &known, &mut entries, is_mount);
+            (entries, mounts, watch)
         })
         .await;
+        self.is_record_saved &= self.mounts == mounts;
+        self.mounts = mounts;
         let error = match watch {
             Ok(watch) => self.watch.insert(watch).error(),
             Err(error) => Some(error),
@@ -364,7 +372,7 @@ impl Controller {
 
     fn save(&mut self) -> Option<Problem> {
         if !self.is_record_saved
-            && let Err(error) = record::save(&self.record_file, &self.record)
+            && let Err(error) = record::save(&self.record_file, &self.record, &self.mounts)
         {
             let remedy = "free disk space; until then, a restart forgets which objects came from manifests";
             return Some(Problem::error("record of manifests", format!("{error:#}"), remedy));

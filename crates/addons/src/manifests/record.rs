@@ -8,6 +8,8 @@ use anyhow::{Context, Result, bail};
 use pki::file::write_file;
 use serde::{Deserialize, Serialize};
 
+use super::mounts::Mounts;
+
 /// Version 1 does not say which objects the folder has created, so none of them counts as created.
 const VERSION: u32 = 2;
 
@@ -48,11 +50,13 @@ pub type Record = BTreeMap<ObjectId, Origin>;
 struct RecordFile {
     version: u32,
     objects: Vec<(ObjectId, Origin)>,
+    #[serde(default, skip_serializing_if = "Mounts::is_empty")]
+    mounts: Mounts,
 }
 
-pub fn load(path: &Path) -> Result<Record> {
+pub fn load(path: &Path) -> Result<(Record, Mounts)> {
     let text = match std::fs::read(path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Record::new()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Default::default()),
         text => text.with_context(|| format!("reading {}", path.display()))?,
     };
     let file: RecordFile =
@@ -60,11 +64,15 @@ pub fn load(path: &Path) -> Result<Record> {
     if !(1..=VERSION).contains(&file.version) {
         bail!("{} was written by a newer version of Corten", path.display());
     }
-    Ok(file.objects.into_iter().collect())
+    Ok((file.objects.into_iter().collect(), file.mounts))
 }
 
-pub fn save(path: &Path, record: &Record) -> Result<()> {
-    let file = RecordFile { version: VERSION, objects: record.clone().into_iter().collect() };
+pub fn save(path: &Path, record: &Record, mounts: &Mounts) -> Result<()> {
+    let file = RecordFile {
+        version: VERSION,
+        objects: record.clone().into_iter().collect(),
+        mounts: mounts.clone(),
+    };
     write_file(path, &serde_json::to_vec(&file)?, 0o600)
 }
 
@@ -80,14 +88,18 @@ mod tests {
     fn version_1_has_created_nothing_and_version_2_is_written() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("manifests.json");
-        assert_eq!(load(&path).unwrap(), Record::new());
+        assert_eq!(load(&path).unwrap().0, Record::new());
         std::fs::write(&path, VERSION_1).unwrap();
-        let record = load(&path).unwrap();
+        let (record, mounts) = load(&path).unwrap();
         assert_eq!(record.keys().next().unwrap().to_string(), "Deployment shop/web");
-        save(&path, &record).unwrap();
+        save(&path, &record, &mounts).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), VERSION_2.replace("true", "false"));
         std::fs::write(&path, VERSION_2).unwrap();
-        assert!(load(&path).unwrap().values().next().unwrap().created);
+        assert!(load(&path).unwrap().0.values().next().unwrap().created);
+        let with_mounts = r#"{"version":2,"objects":[],"mounts":["","shop"]}"#;
+        std::fs::write(&path, with_mounts).unwrap();
+        save(&path, &Record::new(), &load(&path).unwrap().1).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), with_mounts);
         std::fs::write(&path, VERSION_1.replace(":1,", ":3,")).unwrap();
         assert!(load(&path).unwrap_err().to_string().contains("newer version"));
     }

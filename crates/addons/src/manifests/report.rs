@@ -50,7 +50,8 @@ impl Report {
 
     /// Whether another pass may succeed even if no file changes.
     pub fn needs_retry(&self, entries: &Entries) -> bool {
-        let is_unread = |entry: &Entry| matches!(entry, Entry::Unreadable(_) | Entry::Unlistable(_));
+        let is_unread =
+            |entry: &Entry| matches!(entry, Entry::Unreadable(_) | Entry::Unlistable(_) | Entry::Unmounted);
         !self.failures.is_empty() || entries.values().any(is_unread)
     }
 
@@ -79,6 +80,11 @@ impl Report {
                 );
                 Problem::error(subject, format!("listing it: {error}"), remedy)
             }
+            Some(Entry::Unmounted) => Problem::error(
+                subject,
+                "its disk is not mounted",
+                format!("mount it at {path}; if it is gone for good, put the manifests there"),
+            ),
             Some(Entry::Empty) => {
                 Problem::warning(subject, "it is empty", format!("put objects into {path}, or remove it"))
             }

@@ -137,10 +137,9 @@ async fn list_dependents(
                 Err(error) if error.is_not_found() => continue,
                 list => list?.items,
             };
-        dependents.extend(objects.into_iter().filter_map(|object| {
-            let owners = object.metadata.owner_references?.into_iter().map(|owner| owner.uid).collect();
-            Some(Dependent { uid: object.metadata.uid?, owners, holds_data: deletion::holds_data(resource) })
-        }));
+        let holds_data = deletion::holds_data(resource);
+        dependents
+            .extend(objects.into_iter().filter_map(|object| Dependent::of(object.metadata, holds_data)));
     }
     Ok(dependents)
 }
