@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use components::datastore;
 use components::world::World;
+use etcd::bbolt::Contents;
+use etcd::disk::read_only;
 use machine::data_dir::pid_file;
 use machine::{Directory, Settings, cluster_store, snapshots};
 
@@ -22,6 +24,7 @@ pub fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
         let name = snapshots::plan::name(world.clock.now(), &snapshots::mark(&settings));
         directory.snapshots(Some(&settings)).join(name)
     });
+    check_replaceable(&file)?;
     if let Some(parent) = file.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("creating {}", parent.display()))?;
     }
@@ -43,6 +46,20 @@ pub fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
         _ => ask(directory, &settings, &file)?,
     }
     Ok(file)
+}
+
+/// The snapshot is renamed into place, which would replace any other file, and a link or a device such as
+/// `/dev/stdout` too.
+fn check_replaceable(file: &Path) -> Result<()> {
+    let Ok(about) = file.symlink_metadata() else { return Ok(()) };
+    if !about.is_file() {
+        bail!("{} is not a regular file: give the name of a new file", file.display());
+    }
+    let old = read_only(file).with_context(|| format!("opening {}", file.display()))?;
+    if about.len() > 0 && Contents::open(old).is_err() {
+        bail!("{} exists, and is not a snapshot: give another name, or remove it", file.display());
+    }
+    Ok(())
 }
 
 /// Requests the snapshot from the running cluster or its external etcd, as `etcdctl snapshot save` would.
@@ -73,5 +90,22 @@ mod tests {
         assert!(cluster_store::of_cluster(&directory, &settings(), &World::real()).await.is_err());
         save(&directory, None).unwrap_err();
         assert!(!directory.store().exists());
+    }
+
+    #[test]
+    fn a_snapshot_replaces_only_a_snapshot_or_an_empty_file() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::new(temporary.path()).unwrap();
+        directory.save(&settings()).unwrap();
+        datastore::open(&directory.store(), &World::real()).unwrap().close();
+        let [backup, notes, link] = ["backup.db", "notes", "link"].map(|name| temporary.path().join(name));
+        std::fs::write(&backup, "").unwrap();
+        std::fs::write(&notes, "only copy").unwrap();
+        std::os::unix::fs::symlink(&backup, &link).unwrap();
+        for (file, is_saved) in [(&link, false), (&backup, true), (&backup, true), (&notes, false)] {
+            assert_eq!(save(&directory, Some(file.clone())).is_ok(), is_saved, "{}", file.display());
+        }
+        assert!(link.is_symlink());
+        assert_eq!(std::fs::read_to_string(notes).unwrap(), "only copy");
     }
 }
