@@ -62,14 +62,18 @@ pub fn take_down(which: &DataDirFlag, purge: &PurgeFlags, max_grace: Option<Dura
         service.as_ref().map_or(Ok(()), remove_service)?;
         purge.run()
     };
-    let Some(settings) = settings else {
+    if !machine::purge::has_cluster(&directory, settings.as_ref()) {
         println!("no cluster in {}", directory.root.display());
         return finish();
-    };
+    }
     machine::data_dir::reserve::release_if_disk_is_full(&directory);
     let _claim = match pid_file::claim(&directory.pid_file())? {
         Ok(claim) => claim,
         Err(pid) => bail!("process {pid} has taken the data directory meanwhile"),
+    };
+    let Some(settings) = settings else {
+        println!("the cluster in {} has not been started", directory.root.display());
+        return finish();
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(supervisor::teardown::run(&directory, &settings, max_grace))?;

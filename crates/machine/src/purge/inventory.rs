@@ -14,8 +14,9 @@ use crate::settings::Settings;
 use crate::snapshots;
 
 /// The entries that a purge sets aside if they have content.
-const VALUABLES: [(&str, &str); 6] = [
+const VALUABLES: [(&str, &str); 7] = [
     ("snapshots", "snapshots"),
+    ("admin.conf", "the kubeconfig, with any credentials that you have added"),
     ("s3-secrets.json", "the credentials for S3"),
     ("store.before-restore", "a state that a restore has replaced"),
     ("images", "your image archives"),
@@ -52,7 +53,7 @@ struct Inventory<'a> {
     items: Vec<Item>,
 }
 
-/// Without `settings` there is no cluster, and only what earlier commands have kept counts.
+/// Without a cluster, only what earlier commands have kept counts.
 pub fn list(
     directory: &Directory,
     settings: Option<&Settings>,
@@ -60,9 +61,9 @@ pub fn list(
     policies: &Policies,
 ) -> Result<Vec<Item>> {
     let mut inventory = Inventory { directory, scope, policies, items: Vec::new() };
-    if let Some(settings) = settings {
+    if super::has_cluster(directory, settings) {
         inventory.own_entries(settings)?;
-        inventory.outside(&directory.root, Some(settings))?;
+        inventory.outside(&directory.root, settings)?;
     }
     for folder in entries(&directory.kept())? {
         if scope == Scope::Everything {
@@ -95,7 +96,7 @@ impl Inventory<'_> {
         if self.scope == Scope::Everything { Action::Delete } else { action }
     }
 
-    fn own_entries(&mut self, settings: &Settings) -> Result<()> {
+    fn own_entries(&mut self, settings: Option<&Settings>) -> Result<()> {
         let (directory, keep) = (self.directory, self.unless_all(Action::SetAside));
         if directory.volumes().is_symlink() {
             self.add(keep, directory.volumes(), "the link to the volumes on another disk");
@@ -107,7 +108,7 @@ impl Inventory<'_> {
         }
         let mut valuables = VALUABLES.to_vec();
         // Also without a snapshot here: `corten snapshot save FILE` may have put one anywhere.
-        if settings.server.is_none() && !settings.is_witness() {
+        if settings.is_none_or(|settings| settings.server.is_none() && !settings.is_witness()) {
             valuables.push(("pki", "the keys, without which no snapshot restores this cluster"));
         }
         if self.scope == Scope::Cluster {

@@ -28,10 +28,16 @@ pub enum Scope {
     Everything,
 }
 
+/// A restore on a new machine leaves a store and the pid file, but no settings. The next start would run it.
+pub fn has_cluster(directory: &Directory, settings: Option<&Settings>) -> bool {
+    let has_store = directory.store().exists() || directory.restored_store().exists();
+    settings.is_some() || (has_store && directory.pid_file().exists())
+}
+
 /// A purge that the user has agreed to.
 pub struct Purge {
     directory: Directory,
-    /// `None` if the directory holds no cluster.
+    /// `None` if no cluster has been started in the directory.
     settings: Option<Settings>,
     scope: Scope,
     policies: Policies,
@@ -50,8 +56,9 @@ impl Purge {
             if ask.is_some() || scope == Scope::Cluster { read() } else { Policies::default() };
         if let Some(ask) = ask {
             let items = inventory::list(&directory, settings, scope, &policies)?;
-            if settings.is_some() || items.iter().any(|item| item.action == Action::Delete) {
-                eprint!("{}", question(&directory, settings.is_some(), &items));
+            let has_cluster = has_cluster(&directory, settings);
+            if has_cluster || items.iter().any(|item| item.action == Action::Delete) {
+                eprint!("{}", question(&directory, has_cluster, &items));
                 if !ask("Continue?")? {
                     bail!("nothing was stopped or deleted");
                 }
@@ -67,7 +74,7 @@ impl Purge {
     /// Call it after the pods have stopped.
     pub fn run(&self) -> Result<()> {
         let root = &self.directory.root;
-        if self.settings.is_none() && !self.directory.kept().exists() {
+        if !has_cluster(&self.directory, self.settings.as_ref()) && !self.directory.kept().exists() {
             return Ok(());
         }
         self.delete().with_context(|| format!("purging {}", root.display()))?;
@@ -101,11 +108,18 @@ impl Purge {
         for item in items.iter().filter(|item| item.action == Action::Delete) {
             remove(&item.path)?;
         }
+        let has_cluster = has_cluster(directory, self.settings.as_ref());
+        if has_cluster {
+            // On a full disk, this makes room for the folder in `corten.kept`.
+            [directory.reserve(), directory.history(), directory.logs()]
+                .iter()
+                .try_for_each(|it| remove(it))?;
+        }
         set_aside(directory, &items)?;
         print!("{}", section("left in place:", &items, Action::Leave));
         // Both are removed only if they are empty.
         let _ = [directory.kept(), directory.manifests()].map(std::fs::remove_dir);
-        if self.settings.is_some() {
+        if has_cluster {
             pod_logs::purge(directory)?;
             kubelet_root::remove_link(directory)?;
             for file in remove_all_but_the_last(directory)? {
@@ -152,11 +166,10 @@ fn set_aside(directory: &Directory, items: &[Item]) -> Result<()> {
     // Only this list still tells whose each volume was.
     let list = moved.clone() + &section("left in place:", items, Action::Leave);
     pki::file::write_file(&kept.path.join("contents.txt"), list.as_bytes(), 0o600)?;
-    pki::file::write_file(
-        &kept.path.join("cluster.json"),
-        &std::fs::read(directory.settings_path())?,
-        0o600,
-    )?;
+    if directory.settings_path().exists() {
+        let settings = std::fs::read(directory.settings_path())?;
+        pki::file::write_file(&kept.path.join("cluster.json"), &settings, 0o600)?;
+    }
     items.iter().filter(is_moved).try_for_each(|item| kept.take(&item.path))?;
     print!("{moved}");
     Ok(())

@@ -39,7 +39,7 @@ fn cluster(root: &Path, id: &str) -> (Directory, [PathBuf; 2]) {
     };
     directory.save(&settings).unwrap();
     let files = "volumes/scratch/f volumes/retained/f volumes/unknown/f volumes/shared/f snapshots/a.db pki/ca.key \
-        store/meta store.before-restore/meta images/app.tar containerd/config.d/a.toml containerd/root/f manifests/a.yaml";
+        admin.conf store/meta store.before-restore/meta images/app.tar containerd/config.d/a.toml containerd/root/f manifests/a.yaml";
     files.split_whitespace().for_each(|file| write(&directory.root.join(file)));
     let name = format!("outside-{id}");
     Locations::new(&directory.root).create(&name, &disk).unwrap();
@@ -73,7 +73,7 @@ fn a_purge_keeps_what_may_be_the_only_copy_until_all_is_purged() {
     let kept = entries(&directory.kept()).unwrap().remove(0);
     assert_eq!(
         names(&kept),
-        "cluster.json containerd contents.txt corten.state images pki snapshots store.before-restore volumes"
+        "admin.conf cluster.json containerd contents.txt corten.state images pki snapshots store.before-restore volumes"
     );
     assert_eq!(names(&kept.join("volumes")), "retained shared unknown");
     assert_eq!(names(&kept.join("containerd")), "config.d");
@@ -93,6 +93,20 @@ fn a_purge_keeps_what_may_be_the_only_copy_until_all_is_purged() {
     run(&directory, Scope::Everything, &[]);
     assert_eq!(names(&directory.root), "manifests");
     assert_eq!(names(&temporary.path().join("disk")), others.join(" ").replace("/f", ""));
+}
+
+#[test]
+fn a_restored_cluster_is_purged_before_its_first_start_and_another_store_is_not() {
+    let temporary = tempfile::tempdir().unwrap();
+    let directory = Directory::new(&temporary.path().join("d")).unwrap();
+    ["store/meta", "pki/ca.key", "volumes/a/f"].iter().for_each(|file| write(&directory.root.join(file)));
+    run(&directory, Scope::Everything, &[]);
+    assert_eq!(names(&directory.root), "pki store volumes");
+
+    write(&directory.pid_file());
+    run(&directory, Scope::Cluster, &[]);
+    assert_eq!(names(&directory.root), "corten.kept");
+    assert_eq!(names(&entries(&directory.kept()).unwrap()[0]), "contents.txt pki volumes");
 }
 
 #[test]
