@@ -75,8 +75,10 @@ fn save_copy(file: &Path, content: &[u8]) -> Result<PathBuf> {
     let save = || {
         let mut copy = File::options().write(true).create_new(true).mode(PRIVATE).open(&path)?;
         fchown(&copy, Some(file.metadata()?.uid()), None)?;
-        copy.write_all(content)?;
-        copy.sync_all()
+        // A partial copy would pass for the earlier text.
+        copy.write_all(content)
+            .and_then(|()| copy.sync_all())
+            .inspect_err(|_| drop(std::fs::remove_file(&path)))
     };
     save().with_context(|| format!("copying {} to {}", file.display(), path.display()))?;
     Ok(path)
