@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use api::core::v1::PersistentVolume;
-use client::{Access, Client, HttpTransport, ListParams};
+use client::{Client, HttpTransport, ListParams};
 use components::datastore;
 use components::world::World;
 use kinds::volume_binding::PROVISIONER_FINALIZER;
 
+use crate::admin_kubeconfig;
 use crate::certificates::worker;
 use crate::data_dir::{Directory, pid_file};
 use crate::settings::Settings;
@@ -92,7 +93,7 @@ fn persistent_volumes(directory: &Directory, settings: &Settings) -> Result<Vec<
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let access = match settings.server {
             Some(_) => worker::access(directory, settings, &World::real())?,
-            None => Access::from_kubeconfig(&directory.admin_conf(), None)?,
+            None => admin_kubeconfig::access(directory)?,
         };
         let (client, all) =
             (Client::new(Arc::new(HttpTransport::new(access)?), "corten"), ListParams::default());
