@@ -80,8 +80,9 @@ impl Credentials {
         let common_context =
             common_context.filter(|it| it["cluster"] == COMMON_CLUSTER && common_cluster.is_some());
         let current = document["current-context"].as_str().unwrap_or_default();
-        let selects = body(document, "context", &name).is_none()
+        let is_new = body(document, "context", &name).is_none()
             && (!was_known || (current == COMMON_CONTEXT && common_context.is_some()));
+        let selects = is_new || self.has_replaced(document, current);
 
         let (mut cluster, mut user) = (json!({"server": self.server.as_str()}), json!({}));
         cluster[CA] = self.authority.as_str().into();
@@ -98,6 +99,16 @@ impl Credentials {
         if selects {
             document["current-context"] = name.as_str().into();
         }
+    }
+
+    /// Whether this is the context of another Corten cluster at this one's address, as after a restore. It cannot
+    /// work.
+    fn has_replaced(&self, document: &Value, context: &str) -> bool {
+        context.starts_with("corten-")
+            && body(document, "cluster", context).is_some_and(|cluster| {
+                cluster["server"] == *self.server
+                    && cluster[CA].as_str().is_some_and(|ca| ca != self.authority)
+            })
     }
 
     fn renew(&self, document: &mut Value, target: Target) {
@@ -255,6 +266,19 @@ pub(super) mod tests {
             let mut document = merged(Value::Null, &own, Target::User);
             document["current-context"] = current.into();
             assert_eq!(merged(document.clone(), &own, Target::User), document);
+        }
+    }
+
+    #[test]
+    fn undoing_the_restore_of_another_cluster_selects_the_first_again() {
+        let first = issue(&new_authority());
+        let restored = Credentials { name: "corten-b".into(), ..issue(&new_authority()) };
+        for target in [Target::Own, Target::User] {
+            let mut document = Value::Null;
+            for own in [&first, &restored, &first] {
+                document = merged(document, own, target);
+                assert_eq!(document["current-context"], *own.name);
+            }
         }
     }
 
