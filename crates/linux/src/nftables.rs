@@ -17,6 +17,7 @@ use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, recv, sendto, socket,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io;
 use std::net::Ipv6Addr;
 use std::os::fd::AsRawFd;
@@ -49,6 +50,14 @@ pub struct Listing {
     pub sets: BTreeMap<String, BTreeSet<String>>,
     /// Whether the table has flags, such as `dormant`, which disables it.
     pub has_flags: bool,
+}
+
+/// The name of an empty chain that stands for a table's content. A firewall that was saved with
+/// `nft list ruleset` brings back an older copy of the table, which a [`Listing`] may show in no other way.
+pub fn version_chain(content: &impl Hash) -> String {
+    let mut hasher = DefaultHasher::new();
+    content.hash(&mut hasher);
+    format!("version-{:016x}", hasher.finish())
 }
 
 /// Applies `script` atomically in the calling thread's network namespace.

@@ -1,5 +1,7 @@
 //! Connects the NetworkPolicy enforcer to the kubelet, and lets joined nodes read what it needs.
 
+use std::path::PathBuf;
+
 use anyhow::{Context, Result};
 use apiserver::registry::core::network_peer::SUBRESOURCE;
 use client::{Backoff, Client, Gvr};
@@ -47,7 +49,7 @@ pub fn start(
         Some(handle)
     } else {
         parts.tracker.spawn(async move {
-            if let Err(error) = policy::cleanup(&config.table).await {
+            if let Err(error) = cleanup(&config.table).await {
                 let message = format!("it is disabled, but its rules may be left: {}", error.chain());
                 let remedy = format!("if it exists, run `nft delete table inet {}`", config.table);
                 status.report(Part::NetworkPolicy, Some(Failure::warning(message, remedy)));
@@ -65,14 +67,26 @@ pub fn start(
 /// Removes the rules.
 pub async fn remove(directory: &Directory) -> Result<()> {
     let table = policy::table_name(&cni::names(&directory.root));
-    policy::cleanup(&table).await.context("removing the NetworkPolicy rules")
+    cleanup(&table).await.context("removing the NetworkPolicy rules")
+}
+
+async fn cleanup(table: &str) -> linux::Result<()> {
+    // It exists only while the cluster has a policy.
+    let _ = std::fs::remove_file(checkpoint(table));
+    policy::cleanup(table).await
+}
+
+fn checkpoint(table: &str) -> PathBuf {
+    format!("/run/{table}.nft").into()
 }
 
 fn config(directory: &Directory, settings: &Settings) -> policy::Config {
+    let defaults = policy::Config::new(&settings.node_name, &cni::names(&directory.root));
     policy::Config {
+        checkpoint: Some(checkpoint(&defaults.table)),
         cluster_cidrs: settings.ranges.pods.networks(),
         dns_address: settings.is_enabled(Feature::Dns).then(|| settings.ranges.dns_address()),
-        ..policy::Config::new(&settings.node_name, &cni::names(&directory.root))
+        ..defaults
     }
 }
 

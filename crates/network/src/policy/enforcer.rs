@@ -65,11 +65,13 @@ impl Enforcer {
 
     async fn enforce(&self) {
         let shared = &*self.shared;
-        let never = CancellationToken::new();
-        self.wait_for_lists("NetworkPolicies", shared.policies.wait_for_sync(&never)).await;
-        let mut kernel = KernelTable::new(&shared.config.table);
+        let mut kernel = KernelTable::new(&shared.config.table, shared.config.checkpoint.clone());
         let mut reloads = kernel.watch_reloads();
-        let (mut peers, mut backoff) = (None, Backoff::reflector());
+        let mut peers = tokio::select! {
+            peers = self.first_lists() => peers,
+            () = kernel.maintain_checkpoint(&mut reloads) => None,
+        };
+        let mut backoff = Backoff::reflector();
         let mut next_check = Instant::now() + shared.config.check_interval;
         loop {
             if shared.policies.store().is_empty() {
@@ -110,6 +112,12 @@ impl Enforcer {
                 () = sleep_until(deadline.unwrap_or(begin)), if deadline.is_some() => {}
             }
         }
+    }
+
+    async fn first_lists(&self) -> Option<PeerInformers> {
+        let (policies, never) = (&self.shared.policies, CancellationToken::new());
+        self.wait_for_lists("NetworkPolicies", policies.wait_for_sync(&never)).await;
+        if policies.store().is_empty() { None } else { self.start_peer_informers().await }
     }
 
     /// Waits for `lists`, and reports it if that takes long.

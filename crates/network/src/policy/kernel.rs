@@ -1,16 +1,22 @@
 //! Applies the planned table, checks it, and reads its counters.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::path::PathBuf;
+use std::{fs, io};
 
 use linux::nftables::{self, Family, Watch};
 use tree::Value;
 
-use super::table::Table;
+use super::table::{Chain, Table};
+
+/// A chain that a reload of the firewall removes, and that changes of pods and policies leave alone.
+const HOOK_CHAIN: &str = "forward-ingress";
 
 /// The table in the kernel.
 pub struct KernelTable {
     name: String,
+    /// Holds a comment with the version chain, and the transaction that creates the table.
+    checkpoint: Option<PathBuf>,
     content: Content,
     /// The ruleset's generation at the last check.
     checked: Option<u32>,
@@ -24,18 +30,55 @@ enum Content {
 }
 
 impl KernelTable {
-    pub fn new(name: &str) -> KernelTable {
-        KernelTable { name: name.to_owned(), content: Content::Unknown, checked: None }
+    pub fn new(name: &str, checkpoint: Option<PathBuf>) -> KernelTable {
+        KernelTable { name: name.to_owned(), checkpoint, content: Content::Unknown, checked: None }
     }
 
-    /// Watches a chain that a reload of the firewall removes, and that changes of pods and policies leave alone.
     pub fn watch_reloads(&self) -> Watch {
         let name = self.name.clone();
-        Watch::open(move |change| change.affects(&name, "forward-ingress"))
+        Watch::open(move |change| change.affects(&name, HOOK_CHAIN))
+    }
+
+    /// Keeps the previous run's table in the kernel, until the future is dropped.
+    pub async fn maintain_checkpoint(&self, reloads: &mut Watch) {
+        let script = self.checkpoint.as_ref().and_then(|path| fs::read_to_string(path).ok());
+        let Some(script) = script else { return std::future::pending().await };
+        let version = script.lines().next().unwrap_or_default().trim_start_matches("# ");
+        loop {
+            let found =
+                nftables::list_table(Family::Inet, &self.name).await.ok().flatten().unwrap_or_default();
+            let has_rules = found.chains.get(HOOK_CHAIN).is_some_and(|rules| *rules > 0);
+            let is_intact = has_rules && !found.has_flags && found.chains.contains_key(version);
+            if !is_intact && let Err(error) = nftables::apply(&script).await {
+                tracing::warn!("the last known NetworkPolicy rules could not be restored: {}", error.chain());
+            }
+            reloads.changed().await;
+        }
+    }
+
+    fn write_checkpoint(&self, version: &str, table: &Table) {
+        let Some(path) = &self.checkpoint else { return };
+        let script = format!("# {version}\n{}", table.replacement(&self.name, &BTreeMap::new()));
+        if let Err(error) = linux::file::replace_unsynced(path, script.as_bytes(), 0o600) {
+            tracing::warn!(file = %path.display(), %error, "failed to save the NetworkPolicy rules for the next start");
+            self.remove_checkpoint();
+        }
+    }
+
+    fn remove_checkpoint(&self) {
+        if let Some(path) = &self.checkpoint {
+            let _ = fs::remove_file(path);
+        }
     }
 
     /// Changes the table atomically. After an error, the rules are as they were.
-    pub async fn apply(&mut self, table: Table) -> linux::Result<()> {
+    pub async fn apply(&mut self, mut table: Table) -> linux::Result<()> {
+        let version = nftables::version_chain(&table);
+        table.chains.insert(version.clone(), Chain::default());
+        if !matches!(&self.content, Content::Present(old) if old.chains.contains_key(&version)) {
+            // First, so that the next start never goes back to older rules.
+            self.write_checkpoint(&version, &table);
+        }
         if let Content::Present(old) = std::mem::replace(&mut self.content, Content::Unknown) {
             let changes = table.difference(&old, &self.name);
             let result = if changes.is_empty() { Ok(()) } else { nftables::apply(&changes).await };
@@ -58,16 +101,21 @@ impl KernelTable {
 
     pub async fn remove(&mut self) -> linux::Result<()> {
         if !matches!(self.content, Content::Absent) {
+            self.remove_checkpoint();
             cleanup(&self.name).await?;
             self.content = Content::Absent;
         }
         Ok(())
     }
 
-    /// Makes the next [`KernelTable::apply`] replace the table if another program has changed it.
+    /// Makes the next [`KernelTable::apply`] replace the table if another program has changed it, and the next
+    /// [`KernelTable::remove`] look for one that another program has loaded.
     pub async fn check(&mut self) {
         let generation = nftables::generation().ok();
-        let Content::Present(table) = &self.content else { return };
+        let Content::Present(table) = &self.content else {
+            self.content = Content::Unknown;
+            return;
+        };
         if generation.is_some() && generation == self.checked {
             return;
         }

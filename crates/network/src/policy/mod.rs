@@ -5,7 +5,8 @@
 //!
 //! **Invariants.**
 //! - Without a policy in the cluster there is no table, and nothing but policies is watched.
-//! - The table is not touched before every informer has synced, and stays when the process stops.
+//! - The table keeps the previous run's content until every informer has synced, and stays when the process
+//!   stops.
 //! - While the table exists, an address on the bridge that belongs to no known pod gets no connection.
 
 mod endpoints;
@@ -18,6 +19,7 @@ mod rules;
 mod table;
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use linux::netlink::IpNet;
@@ -46,6 +48,9 @@ pub struct Config {
     pub check_interval: Duration,
     /// How long [`Handle::admit`] waits for the rules.
     pub admit_timeout: Duration,
+    /// Where the rules are saved, so that a start without the API server can restore them. Each change writes
+    /// it, and it is of no use after a reboot, so it belongs in `/run`.
+    pub checkpoint: Option<PathBuf>,
 }
 
 impl Config {
@@ -59,6 +64,7 @@ impl Config {
             dns_port: None,
             check_interval: Duration::from_secs(30),
             admit_timeout: Duration::from_secs(10),
+            checkpoint: None,
         }
     }
 }

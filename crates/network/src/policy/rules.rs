@@ -15,7 +15,7 @@ use crate::ip_family::{IpFamily, to_number};
 /// The first and the last of a run of addresses or ports.
 pub type Range = (u128, u128);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
     Ingress,
     Egress,

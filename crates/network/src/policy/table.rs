@@ -7,7 +7,7 @@ use linux::nftables::Listing;
 
 use super::rules::Direction;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Table {
     pub chains: BTreeMap<String, Chain>,
     pub sets: BTreeMap<String, Set>,
@@ -15,7 +15,7 @@ pub struct Table {
     pub counters: BTreeMap<String, (Key, Direction)>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Chain {
     /// For a base chain, such as `filter hook input priority -5`. It is the same for each name.
     pub hook: Option<&'static str>,
@@ -23,7 +23,7 @@ pub struct Chain {
 }
 
 /// A set, or a verdict map.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Set {
     /// The type of the keys, and ` : verdict` for a map. It is the same for each name.
     pub data_type: String,

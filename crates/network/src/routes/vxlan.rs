@@ -112,11 +112,13 @@ impl Vxlan {
         let Vxlan { table, bridge, vni, .. } = self;
         let ours = format!("udp dport {PORT} @th,96,24 {vni}");
         let family = if peers.iter().any(IpAddr::is_ipv6) { "ip6" } else { "ip" };
+        let version = nftables::version_chain(peers);
         let peers = Vec::from_iter(peers.iter().map(ToString::to_string)).join(", ");
         format!(
             "add table inet {table}
              delete table inet {table}
              table inet {table} {{
+               chain {version} {{}}
                chain input {{
                  type filter hook input priority 0; policy accept;
                  {ours} iifname != \"{bridge}\" {family} saddr {{ {peers} }} accept
@@ -134,7 +136,7 @@ impl Vxlan {
     async fn apply_filter(&mut self, peers: &BTreeSet<IpAddr>) -> linux::Result<()> {
         let (script, generation) = (self.filter(peers), nftables::generation().ok());
         let is_in_place = match self.filter.take().filter(|(applied, _)| *applied == script) {
-            Some((_, seen)) => (seen.is_some() && seen == generation) || self.is_filter_intact().await?,
+            Some((_, seen)) => (seen.is_some() && seen == generation) || self.is_filter_intact(peers).await?,
             None => false,
         };
         if !is_in_place {
@@ -145,9 +147,12 @@ impl Vxlan {
     }
 
     /// A flush of the table leaves its chains, without their rules.
-    async fn is_filter_intact(&self) -> linux::Result<bool> {
+    async fn is_filter_intact(&self, peers: &BTreeSet<IpAddr>) -> linux::Result<bool> {
         let found = nftables::list_table(Family::Inet, &self.table).await?.unwrap_or_default();
-        Ok(!found.has_flags && ["input", "forward"].iter().all(|chain| found.chains.get(*chain) == Some(&2)))
+        let is_current = found.chains.contains_key(&nftables::version_chain(peers));
+        Ok(is_current
+            && !found.has_flags
+            && ["input", "forward"].iter().all(|chain| found.chains.get(*chain) == Some(&2)))
     }
 
     async fn has_filter(&self) -> linux::Result<bool> {

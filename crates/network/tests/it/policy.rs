@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tree::{Value, json};
 
-use crate::world::{Answers, Api, World, ask, ask_udp, ip, root_or_skip, service, slice};
+use crate::world::{Answers, Api, World, ask, ask_udp, ip, root_or_skip, saved_ruleset, service, slice};
 
 const TABLE: &str = "corten-test-policy";
 const GATEWAY: &str = "10.244.3.1";
@@ -331,6 +331,56 @@ fn rules_outlast_a_restart_and_other_programs() {
         drop(node);
         policy::cleanup(TABLE).await.unwrap();
         assert_eq!(nftables::list_table(Family::Inet, TABLE).await.unwrap(), None);
+    });
+}
+
+#[test]
+fn a_saved_ruleset_brings_back_no_old_rules() {
+    with_world(2, async |world, api| {
+        let client = &world.pods[1].namespace;
+        let allow = |port: u16| {
+            let rule = json!({"ports": [{"port": port}]});
+            set_policy(&api, "n", "web", json!({"podSelector": app("pod0"), "ingress": [rule]}));
+        };
+        allow(8080);
+        let _node = start(&api, |config| config.check_interval = NEVER);
+        until_chain("ingress/n/web", true).await;
+        let saved = saved_ruleset();
+        allow(9090);
+        until("the port is closed", async || ask(client, TCP).is_err()).await;
+        nftables::apply(&saved).await.unwrap();
+        until("the port is closed again", async || ask(client, TCP).is_err()).await;
+
+        api.remove("networkpolicies", "n", "web");
+        until_chain("ingress", false).await;
+        nftables::apply(&saved).await.unwrap();
+        until_chain("ingress", false).await;
+    });
+}
+
+#[test]
+fn a_start_without_the_api_restores_the_last_rules() {
+    with_world(2, async |world, api| {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("rules.nft");
+        let start = || start(&api, |config| config.checkpoint = Some(file.clone()));
+        shut(&api, "pod0");
+        let first = start();
+        until_chain("ingress/n/shut", true).await;
+        drop(first);
+
+        let away = api.away().await;
+        nftables::apply("flush ruleset").await.unwrap();
+        let _node = start();
+        until_chain("ingress/n/shut", true).await;
+        nftables::apply("flush ruleset").await.unwrap();
+        until_chain("ingress/n/shut", true).await;
+        is_dropped(&world.pods[1].namespace, TCP);
+
+        drop(away);
+        api.remove("networkpolicies", "n", "shut");
+        until_chain("ingress", false).await;
+        assert!(!file.exists());
     });
 }
 

@@ -225,6 +225,17 @@ fn damage_is_noticed_and_repaired() {
         .unwrap();
         assert_eq!(ask(host, VIP).unwrap(), "pod0", "{damage}");
     }
+    // An older copy whose rules differ, but not in number.
+    host.run_async(async || {
+        let old = proxy::Config { masquerade_bit: 3, ..config(&world) };
+        assert!(tables.sync(plan(&old, &node(&world), &ports)).await.unwrap());
+        let saved = crate::world::saved_ruleset();
+        assert!(tables.sync(wanted()).await.unwrap());
+        nftables::apply(&saved).await.unwrap();
+        assert_eq!(tables.check().await.unwrap(), Check::Damaged);
+        assert!(tables.sync(wanted()).await.unwrap());
+    })
+    .unwrap();
     // Other programs' tables do not count as damage, and are left alone.
     host.run_async(async || {
         nftables::apply("add table ip other").await.unwrap();

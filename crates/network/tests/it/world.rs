@@ -349,3 +349,9 @@ pub fn ip(namespace: &Namespace, words: &str) {
     let status = namespace.run(|| Command::new("ip").args(words.split(' ')).status().unwrap()).unwrap();
     assert!(status.success(), "ip {words}");
 }
+
+/// The calling thread's ruleset, as an administrator saves it for a firewall that starts with a flush.
+pub fn saved_ruleset() -> String {
+    let output = std::process::Command::new("nft").args(["list", "ruleset"]).output().unwrap();
+    format!("flush ruleset\n{}", String::from_utf8(output.stdout).unwrap())
+}

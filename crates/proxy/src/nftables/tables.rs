@@ -16,6 +16,8 @@ pub struct Tables {
     retired: BTreeMap<(TableName, String), Instant>,
     /// The kernel's generation when our tables were last known to be as applied.
     generation: Option<u32>,
+    /// The [`nftables::version_chain`] of the last transaction, with the table that has it.
+    version: Option<(TableName, String)>,
     has_worked: bool,
 }
 
@@ -73,7 +75,8 @@ impl Tables {
         }
         let before = nftables::generation().ok();
         let undisturbed = self.applied.is_none() || self.generation == before;
-        nftables::apply(&change.text).await.inspect_err(|_| self.applied = None)?;
+        let text = self.with_new_version(change.text, wanted);
+        nftables::apply(&text).await.inspect_err(|_| self.applied = None)?;
         self.retired.retain(|(table, chain), _| {
             wanted.tables.get(table).is_some_and(|t| !t.chains.contains_key(chain))
         });
@@ -84,6 +87,18 @@ impl Tables {
             _ => None,
         };
         Ok(true)
+    }
+
+    /// Makes a transaction replace the version chain, so it also fails on an older copy of the tables.
+    fn with_new_version(&mut self, text: String, wanted: &Ruleset) -> String {
+        let old = self.version.take().filter(|_| self.applied.is_some());
+        let chain = nftables::version_chain(&(old.as_ref().map(|(_, chain)| chain), &text));
+        self.version = wanted.tables.keys().next().map(|table| (table.clone(), chain));
+        let line = |verb: &str, version: &Option<(TableName, String)>| match version {
+            Some(((family, table), chain)) => format!("{verb} chain {} {table} {chain}\n", family.name()),
+            None => String::new(),
+        };
+        [line("delete", &old), text, line("add", &self.version)].concat()
     }
 
     /// Checks whether the kernel still has the applied ruleset. It costs one small message as long as no
@@ -97,7 +112,12 @@ impl Tables {
         for (name, table) in &applied.tables {
             let retired = self.retired.keys().filter(|(t, _)| t == name).map(|(_, c)| c.as_str()).collect();
             let found = nftables::list_table(name.0, &name.1).await?;
-            if !found.is_some_and(|f| ruleset::is_intact(&f, table, &retired)) {
+            let version = self.version.as_ref().filter(|(t, _)| t == name);
+            let is_intact = found.is_some_and(|mut found| {
+                version.is_none_or(|(_, chain)| found.chains.remove(chain).is_some())
+                    && ruleset::is_intact(&found, table, &retired)
+            });
+            if !is_intact {
                 self.applied = None;
                 return Ok(Check::Damaged);
             }

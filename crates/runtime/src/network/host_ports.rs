@@ -53,7 +53,7 @@ impl HostPort {
 }
 
 /// The rules of the two chains that depend on the pods.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct Rules {
     forward: String,
     masquerade: String,
@@ -103,22 +103,35 @@ pub fn watch() -> nftables::Watch {
     nftables::Watch::open(|change| change.table.starts_with(TABLE_PREFIX))
 }
 
-/// Whether the kernel has the table that [`write`] creates, with as many rules.
+/// Whether the kernel has the table that [`write`] creates. Without rules, none is needed.
 pub async fn is_intact(bridge: &str, rules: &Rules) -> Result<bool, Error> {
-    let found = nftables::list_table(nftables::Family::Inet, &table(bridge)).await?.unwrap_or_default();
+    let found = match nftables::list_table(nftables::Family::Inet, &table(bridge)).await {
+        // A node without host ports does not need nftables.
+        Ok(None) | Err(_) if rules.forward.is_empty() => return Ok(true),
+        found => found?.unwrap_or_default(),
+    };
+    let version = nftables::version_chain(rules);
     let [forward, masquerade] = [&rules.forward, &rules.masquerade].map(|text| text.lines().count());
-    let chains =
-        [("ports", forward), ("prerouting", 1), ("output", 1), ("postrouting", masquerade), ("guard", 1)];
+    let chains = [
+        ("ports", forward),
+        ("prerouting", 1),
+        ("output", 1),
+        ("postrouting", masquerade),
+        ("guard", 1),
+        (version.as_str(), 0),
+    ];
     Ok(!found.has_flags && chains.iter().all(|(name, count)| found.chains.get(*name) == Some(count)))
 }
 
 /// Replaces the table. It stays when it has no ports, because `route_localnet` does.
-pub async fn write(bridge: &str, Rules { forward, masquerade }: &Rules) -> Result<(), Error> {
-    let table = table(bridge);
+pub async fn write(bridge: &str, rules: &Rules) -> Result<(), Error> {
+    let Rules { forward, masquerade } = rules;
+    let (table, version) = (table(bridge), nftables::version_chain(rules));
     let script = format!(
         "add table inet {table}
 delete table inet {table}
 table inet {table} {{
+chain {version} {{}}
 chain ports {{
 {forward}}}
 chain prerouting {{ type nat hook prerouting priority -100; fib daddr type local jump ports; }}

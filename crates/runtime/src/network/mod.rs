@@ -158,14 +158,14 @@ impl Network {
         host_ports::write(&network.bridge, &plan_host_ports(&pods)).await
     }
 
-    /// By bridge. Those that have `left` are omitted, and removed from it once their record is gone.
+    /// For each bridge that has a pod. Those that have `left` are omitted, and removed from it once their record is gone.
     fn pods_with_host_ports(&self, left: &mut BTreeSet<String>) -> BTreeMap<String, Vec<Attachment>> {
         let all = self.attachments.list();
         left.retain(|id| all.iter().any(|(known, _)| known == id));
         let mut pods: BTreeMap<String, Vec<Attachment>> = BTreeMap::new();
-        for (_, pod) in all.into_iter().filter(|(id, pod)| !left.contains(id) && !pod.ports.is_empty()) {
+        for (_, pod) in all.into_iter().filter(|(id, _)| !left.contains(id)) {
             if let Some(network) = pod.network.as_bridge() {
-                pods.entry(network.bridge).or_default().push(pod);
+                pods.entry(network.bridge).or_default().extend(Some(pod).filter(|pod| !pod.ports.is_empty()));
             }
         }
         pods

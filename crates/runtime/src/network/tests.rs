@@ -108,6 +108,16 @@ fn pods_reach_each_other_and_their_host_ports() {
         }
         assert_eq!(source(connect("127.0.0.1:8080"), &server), "10.9.0.1");
 
+        // An older copy of the table, as a saved ruleset has it, with as many rules.
+        let [first, second] = [9000, 9001].map(|port| {
+            let mapping = cri::v1::PortMapping { host_port: port, container_port: 80, ..Default::default() };
+            [host_ports::HostPort::of(&mapping).unwrap()]
+        });
+        let old = host_ports::plan([(&addresses[..], &first[..]), (&addresses[..], &second[..])].into_iter());
+        host_ports::write("crt0", &old).await.unwrap();
+        network.restore_host_ports().await.unwrap();
+        assert_eq!(source(connect("127.0.0.1:8080"), &server), "10.9.0.1");
+
         for _ in 0..2 {
             network.detach("a", Some(&path(&a))).await.unwrap();
         }
