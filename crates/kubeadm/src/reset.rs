@@ -142,8 +142,11 @@ fn is_of_etcd(name: &str) -> bool {
     let stem = name.trim_start_matches("spare-").trim_end_matches(".tmp");
     match stem.split_once('-') {
         Some(("log" | "snap", index)) => index.len() == 16 && index.bytes().all(|it| it.is_ascii_hexdigit()),
-        _ => ["LOCK", "member", "meta", "meta.tmp", "restore.tmp", "segment.tmp", "snapshot.tmp"]
-            .contains(&name),
+        Some(("cut", rest)) => rest == "off" || rest.starts_with("off-"),
+        _ => {
+            ["LOCK", "member", "meta", "end-of-log"].contains(&name.trim_end_matches(".tmp"))
+                || ["restore.tmp", "segment.tmp", "snapshot.tmp"].contains(&name)
+        }
     }
 }
 
@@ -181,8 +184,9 @@ mod tests {
         certificates::create_authorities(&host).unwrap();
         certificates::issue(&host, &cluster, &node).unwrap();
         crate::init::write_control_plane(&host, &cluster, &node).unwrap();
-        host.write("/var/lib/etcd/member/log", "", 0o600).unwrap();
-        host.write("/var/lib/etcd/log-0000000000000001", "", 0o600).unwrap();
+        for name in ["member/log", "log-0000000000000001", "end-of-log", "cut-off-1-at-64", "cut-off.tmp"] {
+            host.write(&format!("/var/lib/etcd/{name}"), "", 0o600).unwrap();
+        }
         remove_files(&host, Some("/var/lib/etcd")).unwrap();
         assert_eq!(list(), before);
     }
