@@ -63,6 +63,7 @@ pub mod meta;
 pub mod metrics;
 pub mod metrics_api;
 pub mod negotiation;
+pub mod network_peer;
 pub mod openapi;
 pub mod options;
 pub mod proxy;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use apiserver::registry::core::network_peer::SUBRESOURCE;
+use apiserver::network_peer::SUBRESOURCE;
 use client::{Backoff, Client, Gvr};
 use components::parts::Parts;
 use components::world::World;

@@ -25,8 +25,8 @@ use super::{
 };
 use crate::body::{Body, BoxError};
 use crate::negotiation::{Format, Output, Transform};
+use crate::network_peer;
 use crate::options::ListOptions;
-use crate::registry::core::network_peer;
 use crate::response::{self, Gzip};
 use crate::storage::{
     ItemReader, METADATA_ONLY, Rows, Selection,

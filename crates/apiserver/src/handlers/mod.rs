@@ -33,7 +33,7 @@ use http::{HeaderMap, Method, Request, Response, header};
 use tokio::time::Instant;
 
 use crate::body::Body;
-use crate::registry::core::network_peer::PeerView;
+use crate::network_peer::PeerView;
 use crate::registry::deprecation::Deprecation;
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::state::{

@@ -12,8 +12,8 @@ use tree::Value;
 use super::{metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metrics};
 use crate::authentication::{self, AuthenticationResult, Remark};
 use crate::body::Body;
+use crate::network_peer::{self, PeerView};
 use crate::proxy::{backend, node_tunnel};
-use crate::registry::core::network_peer::{self, PeerView};
 use crate::request::{Peer, Query, RequestInfo, UserInfo};
 use crate::state::{ApiServer, JoinHandler};
 use crate::{

@@ -19,7 +19,7 @@ use super::{
     splice::{self, Message},
     unreadable,
 };
-use crate::registry::core::network_peer;
+use crate::network_peer;
 use crate::store_format::{codec, scan};
 use crate::{crd, response, strategy};
 

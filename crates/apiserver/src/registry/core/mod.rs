@@ -2,7 +2,6 @@
 
 pub mod eviction;
 pub mod namespace;
-pub mod network_peer;
 pub mod pod;
 pub mod proxy;
 pub mod service;
