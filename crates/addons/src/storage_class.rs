@@ -30,25 +30,6 @@ fn class() -> StorageClass {
     }
 }
 
-#[derive(Debug, PartialEq, Eq)]
-enum Step {
-    Create,
-    /// Created by an older version, and the fields that differ are immutable.
-    Replace,
-    /// The user may change or delete it.
-    Leave,
-}
-
-/// What to do about the class. `made` is the one that Corten last created, and `present` is the one in the
-/// cluster.
-fn plan(wanted: &StorageClass, made: Option<&StorageClass>, present: Option<&StorageClass>) -> Step {
-    match (made, present) {
-        (None, None) => Step::Create,
-        (Some(made), Some(present)) if same(made, present) && !same(wanted, present) => Step::Replace,
-        _ => Step::Leave,
-    }
-}
-
 /// Deletes the default class unless the user has changed it, and notes that it is to be created again.
 async fn remove_class(directory: &Directory, client: &Client) -> Result<()> {
     let file = directory.storage_class();
@@ -117,24 +98,15 @@ pub(crate) async fn ensure_class(directory: &Directory, client: &Client) -> Resu
     let file = &*directory.storage_class();
     let wanted = class();
     let name = wanted.metadata.name.clone().unwrap_or_default();
-    let made = read_class(file)?;
-    let present = match client.get::<StorageClass>("", &name).await {
-        Err(error) if error.is_not_found() => None,
-        found => Some(found?),
-    };
-    let written = match plan(&wanted, made.as_ref(), present.as_ref()) {
+    // The user may change or delete it.
+    if read_class(file)?.is_some() {
+        return Ok(());
+    }
+    let written = match client.get::<StorageClass>("", &name).await {
+        Err(error) if error.is_not_found() => client.create(&wanted).await.map(drop),
+        Err(error) => return Err(error.into()),
         // It was created before a crash, or the user has one of that name.
-        Step::Leave if made.is_some() => return Ok(()),
-        Step::Leave => Ok(()),
-        Step::Create => client.create(&wanted).await.map(drop),
-        Step::Replace => match client.delete::<StorageClass>("", &name, &DeleteOptions::default()).await {
-            Ok(_) => {
-                // Corten deleted it, not the user.
-                std::fs::remove_file(file).with_context(|| format!("removing {}", file.display()))?;
-                client.create(&wanted).await.map(drop)
-            }
-            Err(error) => Err(error),
-        },
+        Ok(_) => Ok(()),
     };
     // Not fatal: a webhook that is down can only come up if the cluster does.
     if let Err(error) = written {
@@ -183,29 +155,29 @@ mod tests {
         }
     }
 
-    #[test]
-    fn the_default_class_is_the_users() {
-        let new = class();
-        let edit = |edit: fn(&mut StorageClass)| {
-            let mut class = class();
-            class.metadata.uid = Some("1".into());
-            edit(&mut class);
-            class
-        };
-        let old = edit(|class| class.allow_volume_expansion = None);
-        let same = edit(|_| ());
-        let not_default = edit(|class| class.metadata.annotations = None);
-        for (made, present, expect) in [
-            (None, None, Step::Create),
-            (None, Some(&same), Step::Leave),
-            (Some(&new), Some(&same), Step::Leave),
-            (Some(&new), None, Step::Leave),
-            (Some(&new), Some(&not_default), Step::Leave),
-            (Some(&old), Some(&old), Step::Replace),
-            (Some(&old), Some(&not_default), Step::Leave),
-            (Some(&old), None, Step::Leave),
-        ] {
-            assert_eq!(plan(&new, made, present), expect, "{made:?} {present:?}");
+    #[tokio::test]
+    async fn a_class_that_the_user_has_deleted_is_not_created_again() {
+        struct Unreachable;
+        impl Transport for Unreachable {
+            fn send(
+                &self,
+                request: http::Request<Bytes>,
+            ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
+                panic!("unexpected {} {}", request.method(), request.uri())
+            }
         }
+        let root = tempfile::tempdir().unwrap();
+        let directory = Directory::new(root.path()).unwrap();
+        ensure_class(&directory, &Client::new(Arc::new(ServerWithoutClass(201)), "test")).await.unwrap();
+        ensure_class(&directory, &Client::new(Arc::new(Unreachable), "test")).await.unwrap();
+    }
+
+    #[test]
+    fn a_class_that_the_user_has_changed_is_theirs() {
+        let mut stored = class();
+        stored.metadata.uid = Some("1".into());
+        assert!(same(&class(), &stored));
+        stored.metadata.annotations = None;
+        assert!(!same(&class(), &stored));
     }
 }

@@ -77,7 +77,7 @@ pub fn take_down(which: &DataDirFlag, purge: &PurgeFlags, max_grace: Option<Dura
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(supervisor::teardown::run(&directory, &settings, max_grace))?;
-    // Taking and releasing the lock removes a lock file left by a crash or an older version.
+    // Taking and releasing the lock removes a lock file left by a crash.
     drop(pid_file::turn(pid_file::START_LOCK, Duration::ZERO));
     println!("stopped; nothing of the cluster runs any more");
     finish()
