@@ -76,8 +76,6 @@ enum Command {
     /// Find out why an object is unhealthy, and the smallest fix
     #[command(after_help = commands::why::HELP)]
     Why(commands::why::Flags),
-    /// Explain why a pod is not scheduled, and what would let it be
-    ExplainPod(commands::explain_pod::Flags),
     /// Show what changed: an object's revisions with diffs, or the cluster's timeline
     History(commands::history::Flags),
     /// Return an object to an earlier state, or bring back a deleted one
@@ -183,7 +181,6 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Recover(flags) => commands::recover::run(flags),
         Command::Status(flags) => commands::status::run(flags),
         Command::Why(flags) => commands::why::run(flags),
-        Command::ExplainPod(flags) => commands::explain_pod::run(flags),
         Command::History(flags) => commands::history::run(flags),
         Command::Undo(flags) => commands::undo::run(flags),
         Command::Dashboard(flags) => commands::dashboard::run(flags),

@@ -1,5 +1,5 @@
 //! Explains why a pod is unschedulable, and finds the smallest single change that would fix it. This is pure,
-//! and serves `corten explain-pod` and `corten why`.
+//! and serves `corten why` and the scheduler's debug endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

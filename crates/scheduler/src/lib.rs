@@ -3,7 +3,7 @@
 //! Start at [`cycle::Decider::schedule`], which filters and scores the nodes for one pod. [`cluster`] caches
 //! nodes and pods in dense arrays, [`framework::Plugin`] defines the extension points, and [`plugins`] has
 //! one file per plugin. [`queue`] and [`cluster`] are synchronous. [`Scheduler`] is the thin asynchronous
-//! shell that feeds them from informers and binds pods. [`advice`] implements `corten explain-pod`.
+//! shell that feeds them from informers and binds pods. [`advice`] finds the fixes of `corten why`.
 //!
 //! # Caches
 //!

@@ -9,7 +9,6 @@ mod detach;
 pub mod down;
 pub mod etcdctl;
 pub mod etcdutl;
-pub mod explain_pod;
 pub mod history;
 pub mod image;
 pub mod install;

@@ -10,7 +10,7 @@ use clap::{Args, Command};
 
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Everyday", &["up", "down", "stop", "restart", "status", "logs", "check", "config"]),
-    ("Understand", &["dashboard", "why", "history", "undo", "explain-pod"]),
+    ("Understand", &["dashboard", "why", "history", "undo"]),
     ("Service", &["install", "uninstall"]),
     ("Machines", &["token", "join", "invite", "node", "recover"]),
     ("Data", &["snapshot", "image"]),

@@ -65,7 +65,7 @@ fn lifecycle() {
     let picky = r#"--overrides={"spec": {"nodeSelector": {"disk": "ssd"}}}"#;
     c.kubectl(&["run", "picky", "--image=e2e.local/busybox:3", picky]).ok();
     c.until_field("default", "pod/picky", "{.status.conditions[0].reason}", "Unschedulable");
-    c.corten(&["explain-pod"], &["default/picky"]).ok().has(&["(NodeAffinity)", "label the node disk=ssd"]);
+    c.corten(&["why"], &["pod/picky", "-n", "default"]).has(&["node affinity", "label a node disk=ssd"]);
 
     let before = state(&c);
     let containers = ids(&c);

@@ -140,7 +140,8 @@ fn why_names_causes_and_fixes() {
     c.kubectl(&["drain", name, "--pod-selector=app=keep"]).ok();
     c.until_field("", &node, "{.spec.taints[*].key}", "node.kubernetes.io/unschedulable");
     c.until_field("default", "pod/keep-0", "{.status.conditions[0].reason}", "Unschedulable");
-    c.corten(&["explain-pod"], &["keep-0"]).ok().has(&["uncordon the node"]);
-    fix(&c, &until_causes(why, &["sts/keep"], &["Unschedulable"])[0]);
+    let pending = until_causes(why, &["sts/keep"], &["Unschedulable"]).remove(0);
+    assert!(pending["fix"]["command"].as_str().unwrap().contains("uncordon"), "{pending}");
+    fix(&c, &pending);
     until_causes(why, &["sts/keep"], &[]);
 }

@@ -1,28 +1,14 @@
-//! The entry points for explaining to a user why a pod is not scheduled.
+//! The entry point for explaining to a user why a pod is not scheduled.
 
 use client::Key;
-use tokio_util::sync::CancellationToken;
 
-use super::{Scheduler, SchedulerState, View};
+use super::{SchedulerState, View};
 use crate::advice;
 
 impl View {
     /// Explains why a pod is not scheduled. `None` if the pod does not exist.
     pub fn explain(&self, pod: &Key) -> Option<String> {
         self.shared.explain_pod(pod)
-    }
-}
-
-impl Scheduler {
-    /// Reads the cluster once and explains why a pod is not scheduled. It schedules nothing and writes
-    /// nothing. `None` if the pod does not exist.
-    pub async fn explain(self, pod: &Key) -> Option<String> {
-        let _recording = self.recording.drop_guard();
-        let looking = CancellationToken::new();
-        let known = self.shared.follow(&looking).await;
-        let answer = self.shared.explain_pod(pod).filter(|_| known);
-        looking.cancel();
-        answer
     }
 }
 

@@ -26,7 +26,7 @@ pub fn install_package(Scenario { guest, .. }: &Scenario) -> Result<()> {
     guest.expect("corten version", "corten")?;
     for name in COMPONENTS {
         let help = guest.sh(&format!("/usr/lib/corten/bin/{name} --help 2>&1"))?;
-        ensure!(!help.contains("explain-pod"), "the link {name} runs corten itself:\n{help}");
+        ensure!(!help.contains("Kubernetes in one binary"), "the link {name} runs corten itself:\n{help}");
     }
     guest
         .expect("bash -c '. /usr/share/bash-completion/completions/corten; complete -p corten'", "_corten")?;
