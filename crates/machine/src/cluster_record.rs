@@ -9,6 +9,7 @@ use components::world::World;
 use etcd::{Put, Store};
 use serde::{Deserialize, Serialize};
 
+use crate::data_dir::learned::Learned;
 use crate::data_dir::{Directory, missing_data};
 use crate::ip::ranges::Cidrs;
 use crate::node_settings::{NODE_SETTINGS, NodeSettings};
@@ -132,13 +133,10 @@ pub async fn establish(directory: &Directory, settings: &Settings, store: &Store
         Some(_) => store.status().cluster_id,
         None => datastore::new_id(&World::real()),
     };
-    let cluster_id = Some(format!("{id:016x}"));
-    let save = || {
-        let saved = directory.settings()?.context("the settings are gone")?;
-        directory.save(&Settings { cluster_id: cluster_id.clone(), ..saved })
-    };
-    let saved = save().inspect_err(|error| tracing::warn!("saving the cluster's ID: {error:#}"));
-    Settings { cluster_id: cluster_id.filter(|_| saved.is_ok()), ..settings.clone() }
+    let id = format!("{id:016x}");
+    let saved = directory.remember(Learned::ClusterId(id.clone()));
+    let saved = saved.inspect_err(|error| tracing::warn!("saving the cluster's ID: {error:#}"));
+    Settings { cluster_id: saved.is_ok().then_some(id), ..settings.clone() }
 }
 
 async fn write(settings: &Settings, store: &Store, ca: &str) -> Result<()> {
@@ -147,7 +145,7 @@ async fn write(settings: &Settings, store: &Store, ca: &str) -> Result<()> {
         service_cidrs: Some(settings.ranges.services),
         domain: Some(settings.cluster_domain.clone()),
         pod_network: Some(settings.pod_network()),
-        node_name: settings.replication.is_none().then(|| settings.node_name.clone()),
+        node_name: (!settings.is_replicated()).then(|| settings.node_name.clone()),
         ca: Some(ca.to_owned()),
         is_encrypted: false,
     })?;

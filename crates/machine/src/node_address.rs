@@ -11,7 +11,7 @@ use nix::net::if_::InterfaceFlags;
 use crate::data_dir::Directory;
 use crate::ip::ranges::Ranges;
 use crate::ip::routing;
-use crate::settings::Settings;
+use crate::settings::{Role, Settings};
 
 /// How long an address may be absent, as during a DHCP renewal, before the node IP changes.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -124,7 +124,7 @@ pub fn next(directory: &Directory, kept: &Settings, is_automatic: bool) -> Optio
     let standing = AddressState {
         address: kept.advertise_address,
         fallback: fallback(kept.ranges),
-        is_given: kept.address_given || kept.replication.is_some(),
+        is_given: kept.address_given || kept.is_replicated(),
         has_invited: directory.has_invited(),
         is_automatic,
     };
@@ -146,7 +146,7 @@ pub fn is_unreachable(settings: &Settings) -> bool {
 /// Waits until the node IP of a running cluster must change, and returns the new one.
 pub async fn moved(directory: &Directory, settings: &Settings) -> IpAddr {
     // A joined node, or a cluster with an external etcd, could not restart while the network is down.
-    if settings.server.is_some() || settings.etcd.is_some() {
+    if settings.role() == Role::Worker || settings.etcd.is_some() {
         return std::future::pending().await;
     }
     let next = || next(directory, settings, true);

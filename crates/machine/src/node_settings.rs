@@ -19,7 +19,6 @@ pub const SETTINGS_KEY: &str = "settings.v1";
 pub struct NodeSettings {
     pub ranges: Ranges,
     pub cluster_domain: String,
-    /// Earlier releases do not publish it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_network: Option<PodNetworkMode>,
 }

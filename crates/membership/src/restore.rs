@@ -17,7 +17,8 @@ use machine::cluster_record::ClusterRecord;
 use machine::data_dir::kept::KeptFolder;
 use machine::data_dir::pid_file;
 use machine::ip::ranges;
-use machine::{Directory, Settings, encryption_file, snapshots};
+use machine::settings::options::ControlPlaneOptions;
+use machine::{Directory, Role, Settings, encryption_file, snapshots};
 use pki::file::write_file;
 use pki::identity::{Identity, certificates};
 use pki::issue::{CertKeyPair, signing_key};
@@ -101,7 +102,7 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
         let _ = remove(&fresh);
     }
     let (revision, settings, record) = prepared.with_context(|| format!("restoring {}", file.display()))?;
-    let is_member = directory.settings()?.is_some_and(|kept| kept.replication.is_some());
+    let is_member = directory.settings()?.is_some_and(|kept| kept.is_replicated());
     replace(directory, settings.as_ref(), flags).with_context(|| format!("restoring {}", file.display()))?;
     println!("restored {}, at revision {revision}; corten up starts the cluster", file.display());
     let unknown = record.unknown_flags().join(", ");
@@ -121,11 +122,12 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
 
 fn check_target(directory: &Directory) -> Result<()> {
     if let Some(settings) = directory.settings()? {
-        if settings.server.is_some() {
-            bail!("this machine is a node of another machine's cluster, which holds the state");
-        }
-        if settings.is_witness() {
-            bail!("this machine is a witness: restore the snapshot on a server");
+        match settings.role() {
+            Role::Worker => {
+                bail!("this machine is a node of another machine's cluster, which holds the state")
+            }
+            Role::Witness => bail!("this machine is a witness: restore the snapshot on a server"),
+            Role::Server => {}
         }
         if settings.etcd.is_some() {
             bail!(
@@ -205,7 +207,7 @@ fn settings_for(
     let ranges = ranges::plan(pods.or(Some(kept.ranges.pods)), services.or(Some(kept.ranges.services)), &[])?;
     let cluster_domain = record.domain.clone().unwrap_or_else(|| kept.cluster_domain.clone());
     // The snapshot's local volumes are tied to its node's name. One of several servers is known by its own.
-    let node_name = record.node_name.clone().filter(|_| kept.replication.is_none());
+    let node_name = record.node_name.clone().filter(|_| !kept.is_replicated());
     let node_name = node_name.unwrap_or_else(|| kept.node_name.clone());
     let differs =
         ranges != kept.ranges || cluster_domain != kept.cluster_domain || node_name != kept.node_name;
@@ -220,16 +222,9 @@ fn settings_for(
     let present = text::read(&directory.authority()).unwrap_or_default();
     let is_same_cluster = ca.is_some_and(|ca| is_same_ca(ca, &present));
     let cluster_id = kept.cluster_id.clone().filter(|_| is_same_cluster);
-    let default_pod_network = record.pod_network.filter(|_| !is_same_cluster).or(kept.default_pod_network);
-    Ok(Settings {
-        node_name,
-        ranges,
-        cluster_domain,
-        cluster_id,
-        default_pod_network,
-        replication: None,
-        ..kept
-    })
+    let pod_network = record.pod_network.filter(|_| !is_same_cluster).or(kept.control_plane.pod_network);
+    let control_plane = ControlPlaneOptions { pod_network, ..kept.control_plane };
+    Ok(Settings { node_name, ranges, cluster_domain, cluster_id, control_plane, replication: None, ..kept })
 }
 
 /// The old store goes first and the new one comes last: in between, `corten up` refuses to start.

@@ -8,7 +8,7 @@ use components::world::World;
 use etcd::bbolt::Contents;
 use etcd::disk::read_only;
 use machine::data_dir::pid_file;
-use machine::{Directory, Settings, cluster_store, snapshots};
+use machine::{Directory, Role, Settings, cluster_store, snapshots};
 
 use crate::replication::member;
 
@@ -16,7 +16,8 @@ pub fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
     let settings = directory
         .settings()?
         .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
-    if let Some(server) = &settings.server {
+    if settings.role() == Role::Worker {
+        let server = settings.api_server_url();
         bail!("this machine is a node of the cluster at {server}, which holds the state");
     }
     let world = World::real();
@@ -34,7 +35,7 @@ pub fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
             if !directory.has_store() {
                 bail!("there is no store in {}", directory.store().display());
             }
-            if settings.replication.is_some() {
+            if settings.is_replicated() {
                 member::read_stopped(directory, |store| snapshots::save(store, &file))?;
             } else {
                 let opened = datastore::open(&directory.store(), &world)?;

@@ -9,7 +9,7 @@ use anyhow::Result;
 use client::Client;
 use components::parts::Parts;
 use components::world::World;
-use machine::problems::{Problem, Problems};
+use machine::problems::Problems;
 use machine::settings::options::Feature;
 use machine::{Directory, Settings};
 
@@ -52,15 +52,6 @@ pub async fn start(
         });
         // After the timeout, the pass continues in the background.
         let _ = tokio::time::timeout(FIRST_PASS, first_pass).await;
-    } else if !settings.node.disable.contains(&Feature::Manifests) && manifests::has_files(&folder) {
-        problems.report(&Problem::warning(
-            "manifests",
-            format!(
-                "the files in {} are not applied: this cluster was created by a version that did not read them",
-                folder.display()
-            ),
-            "start with --enable manifests to apply them, or with --disable manifests to leave them alone",
-        ));
     }
     Ok(())
 }

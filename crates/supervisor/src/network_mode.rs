@@ -78,13 +78,7 @@ mod tests {
     fn a_worker_adopts_the_published_mode_and_a_server_reports_it() {
         let temporary = tempfile::tempdir().unwrap();
         let directory = Directory::new(temporary.path()).unwrap();
-        let ranges = machine::ip::ranges::plan(None, None, &[]).unwrap();
-        // As the last release has saved it.
-        let server: Settings = tree::from_value(tree::json!({
-            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "none",
-            "advertiseAddress": "192.0.2.1", "ranges": ranges,
-        }))
-        .unwrap();
+        let server = machine::settings::example();
         let worker = Settings { server: Some("https://192.0.2.9:6443".into()), ..server.clone() };
         for (settings, published, restarts, problems, next_start) in [
             (&worker, PodNetworkMode::Routes, false, 0, PodNetworkMode::Routes),

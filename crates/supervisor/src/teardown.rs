@@ -82,12 +82,7 @@ mod tests {
 
         let temporary = tempfile::tempdir().unwrap();
         let directory = Directory::new(temporary.path()).unwrap();
-        let ranges = machine::ip::ranges::plan(None, None, &[]).unwrap();
-        let settings: Settings = tree::from_value(tree::json!({
-            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "none",
-            "advertiseAddress": "192.0.2.1", "ranges": ranges,
-        }))
-        .unwrap();
+        let settings = machine::settings::example();
         std::fs::create_dir_all(directory.containerd().join("root")).unwrap();
         // The directory cannot be created, as on a full disk.
         std::fs::write(directory.cni(), "").unwrap();

@@ -60,10 +60,9 @@ pub fn start(
     parts.tracker.spawn(speaker);
     let Some(Admin { client: admin, leads, .. }) = node.admin else { return Ok(()) };
 
-    let mode = match switch(settings, Feature::LoadBalancer) {
-        Some(true) => load_balancer::Mode::Enabled,
-        Some(false) => load_balancer::Mode::Disabled,
-        None => load_balancer::Mode::AwaitingOptIn,
+    let mode = match settings.is_enabled(Feature::LoadBalancer) {
+        true => load_balancer::Mode::Enabled,
+        false => load_balancer::Mode::Disabled,
     };
     let (pool, client) = (pool(settings)?, admin.with_user_agent("corten-load-balancer"));
     let (informers, World { clock, entropy }) = (node.informers.clone(), world.clone());
@@ -102,12 +101,6 @@ fn hold_virtual_ip(directory: &Directory, settings: &Settings, leads: &watch::Re
     });
 }
 
-/// Whether a feature is on. `None` if it is off only because the cluster was created without it.
-fn switch(settings: &Settings, feature: Feature) -> Option<bool> {
-    let is_enabled = settings.is_enabled(feature);
-    (is_enabled || settings.node.disable.contains(&feature)).then_some(is_enabled)
-}
-
 fn warn_of_idle_settings(directory: &Directory, settings: &Settings) {
     let options = &settings.control_plane;
     for (flag, is_set, feature, name) in [
@@ -141,10 +134,9 @@ fn ingress_config(
     let (open_files, _) = getrlimit(Resource::RLIMIT_NOFILE).context("reading the limit on open files")?;
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     Ok(controller::Config {
-        mode: match switch(settings, Feature::Ingress) {
-            Some(true) => controller::Mode::Enabled,
-            Some(false) => controller::Mode::Disabled,
-            None => controller::Mode::AwaitingOptIn,
+        mode: match settings.is_enabled(Feature::Ingress) {
+            true => controller::Mode::Enabled,
+            false => controller::Mode::Disabled,
         },
         addresses: options.vip.map_or_else(|| settings.node_ips().iter().collect(), |vip| vec![vip.into()]),
         node_name: settings.node_name.clone(),

@@ -31,7 +31,6 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-pub use folder::has_files;
 use folder::{Entries, Entry};
 use mounts::Mounts;
 use plan::{Item, Removal, Stage};

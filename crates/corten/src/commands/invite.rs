@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use components::world::World;
+use machine::Role;
 use machine::data_dir::invitation::{self, InvitedNode};
 use machine::ip::dual_stack::NodeIps;
 use machine::ip::node_ips;
@@ -29,7 +30,8 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let settings = directory
         .settings()?
         .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
-    if let Some(server) = &settings.server {
+    if settings.role() == Role::Worker {
+        let server = settings.api_server_url();
         bail!("this machine is a node of {server}: run corten invite there");
     }
     let problems = apimachinery::names::is_dns1123_subdomain(&flags.name);
@@ -56,7 +58,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         address,
         ranges: settings.ranges,
         cluster_domain: settings.cluster_domain.clone(),
-        pod_network: Some(settings.pod_network()),
+        pod_network: settings.pod_network(),
     };
     directory.invite(&told)?;
     let address = settings.node.node_external_ip.unwrap_or(settings.advertise_address);

@@ -12,7 +12,7 @@ use etcd::proto::etcdserverpb::MemberRemoveRequest;
 use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::{Directory, Settings, cluster_store};
+use machine::{Directory, Role, Settings, cluster_store};
 use membership::replication::members::check_removal;
 use membership::replication::survey::{self, Server, spare_voters};
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ pub fn run(Command::Remove { which, name }: Command) -> Result<ExitCode> {
     let directory = which.or_service()?.directory()?;
     let settings =
         directory.settings()?.with_context(|| format!("no cluster in {}", directory.root.display()))?;
-    if settings.server.is_some() || settings.is_witness() {
+    if settings.role() != Role::Server {
         bail!("this machine is not a server: run corten node remove on one");
     }
     if name == settings.node_name {

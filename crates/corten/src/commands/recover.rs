@@ -8,7 +8,7 @@ use components::world::World;
 use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::snapshots;
+use machine::{Role, snapshots};
 use membership::replication::peer_tls::PeerTls;
 use membership::replication::{member, survey};
 use membership::restore;
@@ -28,7 +28,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.or_service()?.directory()?;
     let settings =
         directory.settings()?.with_context(|| format!("no cluster in {}", directory.root.display()))?;
-    if settings.replication.is_none() {
+    if !settings.is_replicated() {
         bail!("this machine is not one of several servers, so there is nothing to recover from");
     }
     let Ok(claim) = pid_file::claim(&directory.pid_file())? else {
@@ -57,7 +57,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         snapshots::save(store, &file)
     })?;
     println!("saved this member's state in {}", file.display());
-    if settings.is_witness() {
+    if settings.role() == Role::Witness {
         println!(
             "a witness cannot serve it: copy the file to a server, and run corten snapshot restore FILE there"
         );

@@ -16,7 +16,7 @@ use machine::preflight::require_root;
 use machine::problems::{Problem, Problems};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::service::Service;
-use machine::{Directory, Settings, check, snapshots};
+use machine::{Directory, Role, Settings, check, snapshots};
 use membership::replication::survey::{self, Server};
 use serde::Serialize;
 
@@ -121,9 +121,8 @@ fn observe(directory: &Directory) -> Result<Status> {
     status.resident_bytes = resident_bytes(pid);
     let record = RunRecord::read(directory).filter(|record| i32::try_from(record.pid) == Ok(pid));
     status.version = record.map(|record| record.version);
-    status.server = settings.server.clone();
-    if settings.server.is_none() && !settings.is_witness() {
-        status.server = Some(format!("https://127.0.0.1:{}", settings.secure_port));
+    status.server = (settings.role() != Role::Witness).then(|| settings.api_server_url());
+    if settings.role() == Role::Server {
         status.kubeconfig = Some(settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf()));
     }
     status.log = Some(match logs::location(directory, Some(pid)) {
@@ -142,7 +141,7 @@ fn observe(directory: &Directory) -> Result<Status> {
         )),
     }
     status.problems.extend(survey::problem(&status.servers));
-    if settings.is_witness() {
+    if settings.role() == Role::Witness {
         return Ok(Status { ready: survey::spare_voters(&status.servers) >= 0, ..status });
     }
     let asked = runtime.block_on(async {
@@ -161,7 +160,7 @@ fn observe(directory: &Directory) -> Result<Status> {
 
 async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) -> Result<()> {
     // A joined node may see only itself.
-    let joined = settings.server.is_some();
+    let joined = settings.role() == Role::Worker;
     let own = |field: &str| match joined {
         true => ListParams::fields(format!("{field}={}", settings.node_name)),
         false => ListParams::default(),

@@ -14,7 +14,7 @@ use kubeadm::token::{self, JoinToken, KUBEADM_GROUP, NAMESPACE, NODE_GROUP, SECR
 use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::{Directory, Settings};
+use machine::{Directory, Role, Settings};
 use membership::{cluster_info, server_tokens};
 use serde::Serialize;
 
@@ -100,11 +100,12 @@ impl Server {
         let settings = directory
             .settings()?
             .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
-        if let Some(server) = &settings.server {
-            bail!("this machine is a node of {server}: run corten token there");
-        }
-        if settings.is_witness() {
-            bail!("this machine is a witness: run corten token on a server");
+        match settings.role() {
+            Role::Worker => {
+                bail!("this machine is a node of {}: run corten token there", settings.api_server_url())
+            }
+            Role::Witness => bail!("this machine is a witness: run corten token on a server"),
+            Role::Server => {}
         }
         require_root("corten token")?;
         if pid_file::running(&directory.pid_file())?.is_none() {

@@ -16,7 +16,7 @@ use machine::preflight::{self, check_machine};
 use machine::problems::Problems;
 use machine::resolve::up_flags::{Flags, MOVED};
 use machine::service::{Manager, notify, units};
-use machine::{Directory, Settings, cgroups, check, container_runtime, node_address, resolve};
+use machine::{Directory, Role, Settings, cgroups, check, container_runtime, node_address, resolve};
 use membership::replication::Restart;
 use supervisor::progress::Progress;
 use tokio_util::sync::CancellationToken;
@@ -156,13 +156,13 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
 fn usage(directory: &Directory, settings: &Settings) -> String {
     let kubeconfig = settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf());
     let kubeconfig = shell_quote(&kubeconfig.to_string_lossy());
-    match &settings.server {
-        None if settings.is_witness() => "a witness: it stores the cluster's data and votes".to_owned(),
-        Some(server) => format!("a node of {server}"),
-        None if directory.is_default() => {
+    match settings.role() {
+        Role::Witness => "a witness: it stores the cluster's data and votes".to_owned(),
+        Role::Worker => format!("a node of {}", settings.api_server_url()),
+        Role::Server if directory.is_default() => {
             format!("try: corten kubectl get nodes; other clients need KUBECONFIG={kubeconfig}")
         }
-        None => format!("use it with: export KUBECONFIG={kubeconfig}"),
+        Role::Server => format!("use it with: export KUBECONFIG={kubeconfig}"),
     }
 }
 

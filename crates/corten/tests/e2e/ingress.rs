@@ -228,7 +228,7 @@ fn an_upgraded_cluster_publishes_nothing_until_it_is_enabled() {
     c.corten(&["down"], &[]).ok();
     let file = c.dir.join("cluster.json");
     let mut settings: tree::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-    settings["createdWith"] = json!([]);
+    settings["format"] = json!(1);
     std::fs::write(&file, settings.to_string()).unwrap();
     c.up().ok();
     c.until_field("default", "ingressclasses", "{.items}", "[]");
@@ -244,8 +244,6 @@ fn an_upgraded_cluster_publishes_nothing_until_it_is_enabled() {
             c.until_field("default", object, ADDRESS, if is_published { &address } else { "" });
         }
     };
-    c.until_event("web", "FeatureOff");
-    c.until_event("balanced", "FeatureOff");
     expect(false);
     expect_closed(http);
 

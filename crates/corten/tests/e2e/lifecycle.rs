@@ -255,10 +255,10 @@ fn versions(c: &Cluster) {
     step("a data directory of another version");
     let path = c.dir.join("cluster.json");
     let good = std::fs::read_to_string(&path).unwrap();
-    let other = good.replace("\"format\": 1", "\"format\": 7");
+    let other = good.replace("\"format\": 3", "\"format\": 7");
     assert_ne!(good, other);
     std::fs::write(&path, &other).unwrap();
-    c.up().fails().has(&["has format 7, and this corten knows formats 1 and 2; nothing was changed"]);
+    c.up().fails().has(&["has format 7, and this corten knows formats 1 to 3; nothing was changed"]);
     c.corten(&["down"], &["--purge"]).fails().has(&["has format 7"]);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), other);
     std::fs::write(&path, &good).unwrap();

@@ -181,11 +181,11 @@ fn manifests_are_applied_and_what_is_ignored_gets_a_warning() {
     stop(&c.dir);
     let settings = c.dir.join("cluster.json");
     let mut saved: tree::Value = serde_json::from_slice(&fs::read(&settings).unwrap()).unwrap();
-    saved.as_object_mut().unwrap().remove("createdWith").unwrap();
+    saved["format"] = tree::json!(1);
     fs::write(&settings, saved.to_string()).unwrap();
     write("typo.yaml", &config_maps(&["f"]));
     c.up().ok();
-    until_problems(&c, &["--enable manifests"]);
+    c.corten(&["config", "show"], &[]).ok().has(&["manifests,ingress,load-balancer"]);
     until_config_maps(&c, "c d e");
     stop(&c.dir);
     c.up_with(&["--enable", "manifests"]).ok();

@@ -285,7 +285,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_and_grows() {
     run_job(b, "grown");
     web_page(&format!("{}:30080", worker.address)).unwrap();
     assert_eq!(containers(b), before);
-    a.release(&old, &["up"], &["--detach"]).fails().has(&["has format 2", "nothing was changed"]);
+    a.release(&old, &["up"], &["--detach"]).fails().has(&["has format 3", "nothing was changed"]);
 }
 
 #[test]

@@ -123,7 +123,7 @@ mod tests {
             (Mode::Enabled, vec![class(CLASS_NAME, CONTROLLER, &[DEFAULT]), other], None),
             (Mode::Disabled, vec![automatic], Some(Action::Delete)),
             (Mode::Disabled, vec![class(CLASS_NAME, "nginx", &[])], None),
-            (Mode::AwaitingOptIn, vec![], None),
+            (Mode::Disabled, vec![], None),
         ] {
             assert_eq!(plan(mode, &classes), expect, "{mode:?} {classes:?}");
         }

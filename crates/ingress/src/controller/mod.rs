@@ -49,8 +49,6 @@ const RETRY: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Enabled,
-    /// Off because the cluster is older than this feature. An event tells each Ingress and Gateway.
-    AwaitingOptIn,
     Disabled,
 }
 
@@ -164,9 +162,6 @@ impl Controller {
         let (mut changes, mut owners) = (Changes::default(), BTreeMap::new());
         for key in &dirty.ingresses {
             self.decide(key, &mut changes, &mut owners).await;
-        }
-        if self.config.mode == Mode::AwaitingOptIn {
-            self.ask_gateways_to_opt_in(objects.as_ref());
         }
         let objects = objects.filter(|_| self.config.mode == Mode::Enabled);
         let is_needed = changes.ingresses.values().any(Option::is_some)
@@ -288,14 +283,8 @@ impl Controller {
                 self.planner.hosts_of(key).filter(|host| self.gateways.named_hosts.contains_key(*host));
             warnings.extend(shared.map(|host| host_conflict(host)));
         }
-        match ownership {
-            Some(Ownership::Ours { .. }) if self.config.mode == Mode::AwaitingOptIn => {
-                warnings.extend([opt_in()])
-            }
-            Some(Ownership::MissingClass) if self.config.mode == Mode::Enabled => {
-                warnings.extend([ownership::missing_class(&ingress)])
-            }
-            _ => {}
+        if matches!(ownership, Some(Ownership::MissingClass)) && self.config.mode == Mode::Enabled {
+            warnings.extend([ownership::missing_class(&ingress)]);
         }
         if let Some(acme) = &self.acme {
             let is_own =
@@ -346,14 +335,6 @@ impl Controller {
         }
         self.events.set_for_others(warnings);
     }
-
-    fn ask_gateways_to_opt_in(&mut self, objects: Option<&Objects>) {
-        let Some(objects) = objects else { return };
-        let ours = objects.gateways.iter().filter(|gateway| gateway.spec.gateway_class_name == CLASS_NAME);
-        self.events.set_for_others(
-            ours.map(|it| (gateway::objects::GATEWAY.reference(&it.metadata), opt_in())).collect(),
-        );
-    }
 }
 
 fn host_conflict(host: &str) -> Warning {
@@ -361,10 +342,4 @@ fn host_conflict(host: &str) -> Warning {
         "HostConflict",
         format!("both an Ingress and a Gateway have {host}; the older one gets its requests"),
     )
-}
-
-fn opt_in() -> Warning {
-    let message = "the built-in Ingress and Gateway controller is off, because this cluster was created without it; \
-                   start the server with --enable ingress, or with --disable ingress to silence this";
-    Warning::new("FeatureOff", message)
 }

@@ -13,8 +13,8 @@ use super::{ClusterState, Finding, NEEDS_ROOT, Target, pressures};
 use crate::data_dir::Directory;
 use crate::ip::routing;
 use crate::node_address;
-use crate::settings::Settings;
 use crate::settings::options::Feature;
+use crate::settings::{Role, Settings};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const RESTART: &str = "fix the other findings first; then see `corten logs`, and try `corten restart`";
@@ -41,13 +41,14 @@ async fn in_time<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
 }
 
 async fn api(directory: &Directory, settings: &Settings) -> Vec<Finding> {
-    if let Some(server) = &settings.server {
+    if settings.role() == Role::Worker {
+        let server = settings.api_server_url();
         return vec![Finding::skipped(
             API_SERVER,
             format!("{server} is on another machine; `corten status` checks it"),
         )];
     }
-    if settings.is_witness() {
+    if settings.role() == Role::Witness {
         return vec![Finding::skipped(API_SERVER, "a witness runs none; `corten status` shows the servers")];
     }
     let nodes = in_time(async {
@@ -142,7 +143,7 @@ async fn dns(settings: &Settings) -> Finding {
 
 async fn kubernetes_service(settings: &Settings) -> Finding {
     let is_behind_nat = settings.node.node_external_ip.is_some_and(linux::tcp::is_foreign);
-    if settings.server.is_some() || node_address::is_missing(settings) || is_behind_nat {
+    if settings.role() == Role::Worker || node_address::is_missing(settings) || is_behind_nat {
         return Finding::skipped(KUBERNETES, "it points to an address that this machine does not have");
     }
     let service = SocketAddr::new(settings.ranges.api_server_address(), 443);

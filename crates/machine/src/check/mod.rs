@@ -172,7 +172,7 @@ fn disk_of_node(target: Target<'_>) -> Vec<Finding> {
 }
 
 async fn examine_host(target: Target<'_>) -> Vec<Finding> {
-    if target.settings.is_some_and(Settings::is_witness) {
+    if target.settings.is_some_and(|settings| !settings.role().runs_pods()) {
         return [disk::examine(target.directory), vec![clock::examine(target).await]].concat();
     }
     let files = async {

@@ -6,12 +6,12 @@ use super::{ClusterState, Finding, NEEDS_ROOT, Target};
 use crate::ip::dual_stack::family_name;
 use crate::ip::ranges::{self, Ranges};
 use crate::ip::routing::{self, Table};
-use crate::settings::SECURE_PORT;
+use crate::settings::{Role, SECURE_PORT};
 
 pub fn examine(target: Target<'_>, table: &Table) -> Vec<Finding> {
     let mut findings = Vec::new();
     // The kubelet and the DNS take any free port, and a joined node has no API server.
-    if target.settings.is_none_or(|settings| settings.server.is_none()) {
+    if target.settings.is_none_or(|settings| settings.role() != Role::Worker) {
         // Not tested by binding, which could take the port from a cluster that is starting.
         let read = |file| std::fs::read_to_string(file).unwrap_or_default();
         let sockets = || read("/proc/net/tcp") + &read("/proc/net/tcp6");

@@ -53,13 +53,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_of_an_earlier_release_keeps_containerd_until_it_is_told_otherwise() {
-        let ranges = crate::ip::ranges::plan(None, None, &[]).unwrap();
-        let kept: Settings = tree::from_value(tree::json!({
-            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "none",
-            "advertiseAddress": "192.0.2.1", "ranges": ranges,
-        }))
-        .unwrap();
+    fn a_node_keeps_containerd_until_it_is_told_otherwise() {
+        let kept = crate::settings::example();
         let directory = Directory::new("/nowhere".as_ref()).unwrap();
         for (runtime, endpoint, expect) in [
             (None, None, Some(ContainerRuntime::Containerd)),

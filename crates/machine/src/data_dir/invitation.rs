@@ -25,9 +25,12 @@ pub struct InvitedNode {
     pub address: NodeIps,
     pub ranges: Ranges,
     pub cluster_domain: String,
-    /// Earlier releases do not write it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pod_network: Option<PodNetworkMode>,
+    #[serde(default = "only_mode_of_first_format")]
+    pub pod_network: PodNetworkMode,
+}
+
+fn only_mode_of_first_format() -> PodNetworkMode {
+    PodNetworkMode::Routes
 }
 
 impl InvitedNode {
@@ -104,7 +107,7 @@ mod tests {
     fn written_and_read() {
         let ranges = crate::ip::ranges::plan(None, None, &[]).unwrap();
         let told = InvitedNode {
-            pod_network: Some(PodNetworkMode::None),
+            pod_network: PodNetworkMode::None,
             name: "b".into(),
             address: "192.0.2.2".parse().unwrap(),
             ranges,
@@ -129,7 +132,7 @@ mod tests {
             address,
             ranges,
             cluster_domain: "c.local".into(),
-            pod_network: None,
+            pod_network: PodNetworkMode::Auto,
         };
         assert_eq!(told.outdated(address), None);
         let advice = told.outdated("192.0.2.3".parse().unwrap()).unwrap();

@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 
 use super::Directory;
-use crate::settings::Settings;
+use crate::settings::{Role, Settings};
 
 /// Whether a server has run in this directory. Earlier releases gave it no ID, but left these files.
 pub(crate) fn has_run(directory: &Directory, settings: &Settings) -> bool {
@@ -11,7 +11,7 @@ pub(crate) fn has_run(directory: &Directory, settings: &Settings) -> bool {
 }
 
 pub fn check(directory: &Directory, settings: &Settings) -> Result<()> {
-    if settings.server.is_some() || settings.is_witness() {
+    if settings.role() != Role::Server {
         return Ok(());
     }
     let (has_run, flag) = (has_run(directory, settings), directory.as_flag());

@@ -4,6 +4,7 @@ pub(crate) mod contents;
 pub mod invitation;
 pub mod kept;
 pub mod known_servers;
+pub mod learned;
 pub mod missing_data;
 pub mod pid_file;
 pub mod reserve;
@@ -12,13 +13,14 @@ pub mod run_record;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use pki::file::write_file;
 use sha2::{Digest, Sha256};
 
 use crate::settings::options::ContainerRuntime;
 use crate::settings::s3_secrets::S3Secrets;
-use crate::settings::{FORMAT, REPLICATED_FORMAT, Settings, config_file};
+use crate::settings::stored::{self, DecodeError};
+use crate::settings::{Settings, config_file};
 use invitation::InvitedNode;
 
 /// A socket's path must fit into `sockaddr_un`, and containerd derives longer paths from ours.
@@ -103,7 +105,7 @@ impl Directory {
             }
         }
         // Accessible only to root, even if they already exist. containerd leaves images world-readable, and
-        // older versions also the volumes that images declare, where a pod can place a setuid-root program.
+        // its older versions also the volumes that images declare, where a pod can place a setuid-root program.
         for directory in [self.containerd(), self.images(), self.logs(), self.state()] {
             // A running node has opened it for user namespaces, and has closed what is in it.
             let is_passable = directory.metadata().is_ok_and(|it| it.mode() & 0o777 == 0o711);
@@ -121,7 +123,8 @@ impl Directory {
         self.root.join("cluster.json")
     }
 
-    /// The settings of an existing cluster.
+    /// The settings of an existing cluster. An earlier format is migrated in memory, since a process of its release
+    /// may still run.
     ///
     /// # Errors
     /// When they cannot be read, or belong to another version of this program.
@@ -132,18 +135,14 @@ impl Directory {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
         };
-        let raw: tree::Value = serde_json::from_slice(&text)
-            .with_context(|| format!("{} is damaged; nothing was changed", path.display()))?;
-        let format = raw.get("format").and_then(tree::Value::as_u64);
-        if ![FORMAT, REPLICATED_FORMAT].iter().any(|known| format == Some(u64::from(*known))) {
-            bail!(
-                "the data directory {} has format {}, and this corten knows formats {FORMAT} and {REPLICATED_FORMAT}; nothing was changed",
-                self.root.display(),
-                format.map_or_else(|| "unknown".to_owned(), |format| format.to_string())
-            );
-        }
-        let mut settings: Settings = tree::from_value(raw)
-            .with_context(|| format!("{} is damaged; nothing was changed", path.display()))?;
+        let mut settings = stored::parse(&text).map_err(|error| match error {
+            DecodeError::UnknownFormat(_) => {
+                anyhow!("the data directory {} {error}; nothing was changed", self.root.display())
+            }
+            DecodeError::Damaged(error) => {
+                anyhow!(error).context(format!("{} is damaged; nothing was changed", path.display()))
+            }
+        })?;
         settings.s3.secrets = S3Secrets::load(&self.s3_secrets())?;
         // This is a copy, or was moved away for a new cluster. With the other cluster's ID it would kill that
         // cluster's pods, and with its identity delete its snapshots.
@@ -155,12 +154,24 @@ impl Directory {
     }
 
     pub fn save(&self, settings: &Settings) -> Result<()> {
-        let format = if settings.replication.is_some() { REPLICATED_FORMAT } else { FORMAT };
-        let settings = Settings { format, ..settings.clone() };
-        let mut text = serde_json::to_vec_pretty(&settings).context("writing the cluster's settings")?;
+        let mut text =
+            serde_json::to_vec_pretty(&stored::encode(settings)).context("writing the cluster's settings")?;
         text.push(b'\n');
+        if let Some((format, earlier)) = self.settings_in_earlier_format() {
+            // The way back to the release that wrote it. A full disk must not keep the cluster from starting.
+            let copy = self.state().join(format!("cluster.format-{format}.json"));
+            if let Err(error) = write_file(&copy, &earlier, 0o644) {
+                tracing::warn!("keeping a copy of the earlier settings: {error:#}");
+            }
+        }
         write_file(&self.settings_path(), &text, 0o644)?;
         settings.s3.secrets.save(&self.s3_secrets())
+    }
+
+    /// The format and the text of the saved settings, if no save has migrated them yet.
+    pub(crate) fn settings_in_earlier_format(&self) -> Option<(u64, Vec<u8>)> {
+        let text = std::fs::read(self.settings_path()).ok()?;
+        Some((stored::earlier_format(&serde_json::from_slice(&text).ok()?)?, text))
     }
 
     /// Records an invitation, so that the node may renew its serving certificate for this name and address.
@@ -317,7 +328,6 @@ impl Directory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Replication;
 
     #[test]
     fn images_containers_and_logs_are_closed_to_the_machines_users() {
@@ -338,7 +348,7 @@ mod tests {
         assert_eq!(directory.settings().unwrap(), None);
         let path = temporary.path().join("cluster.json");
         for (text, expect) in [
-            ("{\"format\": 3}", "has format 3"),
+            ("{\"format\": 4}", "has format 4"),
             ("{}", "has format unknown"),
             ("{\"format\"", "is damaged"),
             ("{\"format\": 1}", "is damaged"),
@@ -347,20 +357,6 @@ mod tests {
             let error = format!("{:#}", directory.settings().unwrap_err());
             assert!(error.contains(expect), "{error}");
             assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
-        }
-    }
-
-    #[test]
-    fn only_one_of_several_servers_has_the_second_format() {
-        let temporary = tempfile::tempdir().unwrap();
-        let directory = Directory::new(temporary.path()).unwrap();
-        std::fs::write(directory.settings_path(), include_str!("../../tests/golden/cluster-all.json"))
-            .unwrap();
-        let settings = directory.settings().unwrap().unwrap();
-        assert_eq!(settings.replication.as_ref().unwrap().peers, ["https://192.0.2.3:2380"]);
-        for (replication, format) in [(None, 1), (Some(Replication::default()), 2)] {
-            directory.save(&Settings { replication, ..settings.clone() }).unwrap();
-            assert_eq!(directory.settings().unwrap().unwrap().format, format);
         }
     }
 

@@ -10,7 +10,7 @@ use super::Scope;
 use super::policies::Policies;
 use crate::data_dir::Directory;
 use crate::data_dir::kept::entries;
-use crate::settings::Settings;
+use crate::settings::{Role, Settings, stored};
 use crate::snapshots;
 
 /// The entries that a purge sets aside if they have content.
@@ -72,7 +72,7 @@ pub fn list(
             let is_own = |settings: &Settings| {
                 settings.data_dir.as_ref().is_some_and(|root| Directory { root: root.into() }.is(directory))
             };
-            inventory.outside(&folder, serde_json::from_slice(&saved).ok().filter(is_own).as_ref())?;
+            inventory.outside(&folder, stored::parse(&saved).ok().filter(is_own).as_ref())?;
         }
         inventory.add(inventory.unless_all(Action::Leave), folder, "set aside earlier");
     }
@@ -108,7 +108,7 @@ impl Inventory<'_> {
         }
         let mut valuables = VALUABLES.to_vec();
         // Also without a snapshot here: `corten snapshot save FILE` may have put one anywhere.
-        if settings.is_none_or(|settings| settings.server.is_none() && !settings.is_witness()) {
+        if settings.is_none_or(|settings| settings.role() == Role::Server) {
             valuables.push(("pki", "the keys, without which no snapshot restores this cluster"));
         }
         if self.scope == Scope::Cluster {

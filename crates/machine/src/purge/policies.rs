@@ -15,7 +15,7 @@ use kinds::volume_binding::PROVISIONER_FINALIZER;
 use crate::admin_kubeconfig;
 use crate::certificates::worker;
 use crate::data_dir::{Directory, pid_file};
-use crate::settings::Settings;
+use crate::settings::{Role, Settings};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -86,14 +86,14 @@ fn persistent_volumes(directory: &Directory, settings: &Settings) -> Result<Vec<
     if !super::inventory::has_volumes(directory) {
         return Ok(Vec::new());
     }
-    if settings.server.is_none() && pid_file::running(&directory.pid_file())?.is_none() {
+    if settings.role() != Role::Worker && pid_file::running(&directory.pid_file())?.is_none() {
         let read = |store: &etcd::Store| datastore::objects(store, "/registry/persistentvolumes/");
         return datastore::read_stopped(&directory.store(), read)?.context("the server is not running");
     }
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let access = match settings.server {
-            Some(_) => worker::access(directory, settings, &World::real())?,
-            None => admin_kubeconfig::access(directory)?,
+        let access = match settings.role() {
+            Role::Worker => worker::access(directory, settings, &World::real())?,
+            Role::Server | Role::Witness => admin_kubeconfig::access(directory)?,
         };
         let (client, all) =
             (Client::new(Arc::new(HttpTransport::new(access)?), "corten"), ListParams::default());

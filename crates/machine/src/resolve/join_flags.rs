@@ -10,10 +10,12 @@ use kubeadm::token::JoinToken;
 
 use super::arguments::{self, Sources};
 use super::data_dir_flag::DataDirFlag;
+use super::joining::Joining;
 use super::up_flags::{self, RuntimeFlags, SETTINGS_HELP, StartFlags};
 use crate::data_dir::invitation::InvitedNode;
 use crate::ip::dual_stack::NodeIps;
-use crate::settings::options::{NodeOptions, PodNetworkMode};
+use crate::settings::Role;
+use crate::settings::options::NodeOptions;
 
 pub const ABOUT: &str = "Join this machine to a cluster, with a token or an invitation file";
 
@@ -71,6 +73,14 @@ impl Flags {
         from_file.as_ref().or(self.token.as_ref()).map(|text| text.parse()).transpose()
     }
 
+    pub fn role(&self) -> Role {
+        match (self.witness, self.control_plane) {
+            (true, _) => Role::Witness,
+            (false, true) => Role::Server,
+            (false, false) => Role::Worker,
+        }
+    }
+
     /// The flags that start this node.
     pub fn for_node(self, server: &str, node: &InvitedNode) -> up_flags::Flags {
         up_flags::Flags {
@@ -79,10 +89,9 @@ impl Flags {
             cluster_cidr: Some(node.ranges.pods),
             service_cluster_ip_range: Some(node.ranges.services),
             cluster_domain: Some(node.cluster_domain.clone()),
-            cluster_pod_network: Some(node.pod_network.unwrap_or(PodNetworkMode::Routes)),
             // Nothing listens there: the API server is elsewhere.
             secure_port: Some(0),
-            server: Some(server.to_owned()),
+            joining: Some(Joining::Worker { server: server.to_owned(), pod_network: node.pod_network }),
             ..self.for_machine()
         }
     }

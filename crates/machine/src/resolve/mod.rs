@@ -1,9 +1,12 @@
-//! Resolves the settings for a start: from the flags and the machine the first time, and later from the flags
-//! and the saved settings.
+//! Resolves the settings of a start, the first and every later one alike. A flag beats the configuration file,
+//! which beats what the data directory remembers, which beats the default.
 
 pub mod arguments;
 pub mod data_dir_flag;
 pub mod join_flags;
+pub mod joining;
+#[cfg(test)]
+mod migration_tests;
 pub mod network_mode;
 pub mod up_flags;
 pub mod validation;
@@ -19,12 +22,11 @@ use crate::cluster_record::ClusterRecord;
 use crate::data_dir::{Directory, missing_data};
 use crate::ip::dual_stack::NodeIps;
 use crate::ip::{node_ips, ranges, routing};
-use crate::settings::options::{Feature, PodNetworkMode};
-use crate::settings::{FORMAT, SECURE_PORT, Settings, default_domain, peers, saved_settings};
+use crate::settings::options::{ControlPlaneOptions, Feature};
+use crate::settings::{Role, Settings, default_domain, peers, saved_settings};
 use crate::{encryption_file, node_address};
+use joining::Joining;
 use up_flags::Flags;
-
-const KUBELET_PORT: u16 = 10250;
 
 /// Resolves the settings for this start, and saves them if they are new or changed.
 ///
@@ -37,7 +39,7 @@ pub fn resolve_and_save(directory: &Directory, flags: &Flags) -> Result<Settings
         // Checked now, so that an unusable path is not saved.
         try_writing(file).with_context(|| format!("--write-kubeconfig {}", file.display()))?;
     }
-    if !settings.is_witness() {
+    if settings.role() != Role::Witness {
         free(settings.secure_port, "the API server", "--secure-port")?;
     }
     save_if_changed(directory, kept.as_ref(), &settings)?;
@@ -46,7 +48,7 @@ pub fn resolve_and_save(directory: &Directory, flags: &Flags) -> Result<Settings
     Ok(settings)
 }
 
-/// Saves `settings` if they differ from `kept`.
+/// Saves `settings` if they differ from `kept`, or if those are stored in an earlier format.
 pub fn save_if_changed(directory: &Directory, kept: Option<&Settings>, settings: &Settings) -> Result<()> {
     // The start rewrites the mirrors that are still configured.
     if let Some(kept) = kept.filter(|kept| kept.registry_mirrors != settings.registry_mirrors) {
@@ -54,21 +56,34 @@ pub fn save_if_changed(directory: &Directory, kept: Option<&Settings>, settings:
     }
     if kept != Some(settings) {
         directory.save(settings)?;
+    } else if directory.settings_in_earlier_format().is_some()
+        && let Err(error) = directory.save(settings)
+    {
+        // The cluster must start on a full disk too.
+        tracing::warn!("migrating the saved settings; the next start tries again: {error:#}");
     }
     Ok(())
 }
 
 /// Applies the flags to the saved settings, and validates the result. Saves nothing.
 pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
-    let settings = match kept {
-        Some(kept) => again(directory, &without_forgotten(kept, flags)?, flags)?,
-        None => first(directory, flags)?,
+    let mut settings = match kept {
+        Some(kept) => remembered(directory, kept, flags)?,
+        None => defaults(directory, flags)?,
     };
-    let settings = with_node_ips(with_options(settings, flags)?, flags)?;
-    let settings = network_mode::resolve(directory, kept, settings)?;
+    if let Some(joining) = &flags.joining {
+        settings = joining.apply(settings, kept.is_none());
+    }
+    let settings = with_options(with_flags(settings, flags)?, flags)?;
+    let settings = with_node_ips(with_runtime(directory, settings, flags), flags)?;
+    let mut settings = network_mode::resolve(directory, kept, settings)?;
     node_ips::check_kernel(settings.ranges)?;
-    if let Some(kept) = kept.filter(|kept| kept.replication.is_some()) {
+    if let Some(kept) = kept.filter(|kept| kept.is_replicated() && flags.joining.is_none()) {
         check_member(kept, &settings)?;
+    }
+    let own_url = peers::peer_url(&settings);
+    if let Some(replication) = settings.replication.as_mut().filter(|_| flags.joining.is_some()) {
+        replication.peers.retain(|url| *url != own_url);
     }
     // A moved cluster takes a new ID, and leaves the old one to the next cluster at its old path, but not
     // while pods may run under it.
@@ -81,14 +96,28 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) ->
     Ok(settings)
 }
 
+/// Chooses the runtime of a node that has none. The choice is saved, since another one would restart the pods.
+fn with_runtime(directory: &Directory, mut settings: Settings, flags: &Flags) -> Settings {
+    if !settings.needs_own_runtime() {
+        // Only one that this start asks for contradicts an external runtime.
+        settings.node.runtime = flags.node.runtime;
+    } else if settings.node.runtime.is_none() {
+        settings.node.runtime =
+            Some(crate::container_runtime::default_for_new_node(directory, &settings.node));
+    }
+    settings
+}
+
 /// Applies `--node-ip`, and finds the address of a family that it does not name.
 fn with_node_ips(settings: Settings, flags: &Flags) -> Result<Settings> {
     let kept = settings.node_ips();
     let given = flags.node_ip.unwrap_or(if settings.address_given { kept } else { kept.primary.into() });
     // A worker gets certificates only for the addresses with which it has joined.
-    let detect = |is_ipv4| match settings.server {
-        Some(_) => kept.of_family(is_ipv4).filter(|_| flags.server.is_none()),
-        None => node_address::detect(is_ipv4, kept.of_family(is_ipv4), Some(given.primary)),
+    let detect = |is_ipv4| match settings.role() {
+        Role::Worker => kept.of_family(is_ipv4).filter(|_| flags.joining.is_none()),
+        Role::Server | Role::Witness => {
+            node_address::detect(is_ipv4, kept.of_family(is_ipv4), Some(given.primary))
+        }
     };
     let NodeIps { primary, secondary } = node_ips::arrange(given, settings.ranges, detect)?;
     Ok(Settings { advertise_address: primary, secondary_address: secondary, ..settings })
@@ -115,12 +144,64 @@ pub fn dropped_from_file(kept: &Settings, flags: &Flags) -> Vec<String> {
     kept.keys_from_file.iter().filter(|key| !flags.sources.settings.contains_key(*key)).cloned().collect()
 }
 
-fn without_forgotten(kept: &Settings, flags: &Flags) -> Result<Settings> {
+/// The saved settings, without those that are reset, and adapted to how the machine has changed.
+fn remembered(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settings> {
     let dropped = dropped_from_file(kept, flags);
-    dropped
-        .iter()
-        .chain(&flags.start.reset)
-        .try_fold(kept.clone(), |kept, key| saved_settings::forget(kept, key))
+    let mut forgotten = dropped.iter().chain(&flags.start.reset);
+    let mut settings = forgotten.try_fold(kept.clone(), |kept, key| saved_settings::forget(kept, key))?;
+    unchanged("--cluster-cidr", flags.cluster_cidr, Some(kept.ranges.pods))?;
+    unchanged("--service-cluster-ip-range", flags.service_cluster_ip_range, Some(kept.ranges.services))?;
+    unchanged("--node-name", flags.node_name.as_ref(), Some(&kept.node_name))?;
+    unchanged("--cluster-domain", flags.cluster_domain.as_ref(), Some(&kept.cluster_domain))?;
+    if flags.node_ip.is_none()
+        && let Some(address) = node_address::next(directory, &settings, flags.moved)
+    {
+        settings.advertise_address = address;
+    }
+    Ok(settings)
+}
+
+/// Overlays the flags that are no options of a node or a control plane.
+fn with_flags(below: Settings, flags: &Flags) -> Result<Settings> {
+    let runtime = &flags.runtime;
+    Ok(Settings {
+        // Another cluster may have taken the port while this one was stopped. Changing it is safe: only the API
+        // server uses it, and reads it from the Node.
+        kubelet_port: free_port_from(below.kubelet_port)?,
+        secure_port: flags.secure_port.unwrap_or(below.secure_port),
+        address_given: flags.node_ip.is_some() || below.address_given,
+        kubeconfig: kubeconfig(flags)?.or(below.kubeconfig),
+        anonymous_auth: flags.anonymous_auth.unwrap_or(below.anonymous_auth),
+        certificate_validity: validity(flags).or(below.certificate_validity),
+        snapshot_schedule: flags.snapshot_schedule.clone().or(below.snapshot_schedule),
+        snapshot_retention: flags.snapshot_retention.or(below.snapshot_retention),
+        snapshot_dir: snapshot_dir(flags)?.or(below.snapshot_dir),
+        eviction: eviction(flags, below.eviction)?,
+        etcd: etcd(flags, below.etcd)?,
+        encryption_provider_config: encryption(flags, below.encryption_provider_config)?,
+        registry_mirrors: mirrors(flags)?.unwrap_or(below.registry_mirrors),
+        allowed_unsafe_sysctls: list(&runtime.allowed_unsafe_sysctls).unwrap_or(below.allowed_unsafe_sysctls),
+        container_runtime_endpoint: runtime
+            .container_runtime_endpoint
+            .clone()
+            .or(below.container_runtime_endpoint),
+        ..below
+    })
+}
+
+fn refuse_server_settings(worker: &Settings, flags: &Flags) -> Result<()> {
+    let server = worker.api_server_url();
+    let given =
+        ControlPlaneOptions { pod_network: flags.control_plane.pod_network, ..worker.control_plane.clone() };
+    if given != ControlPlaneOptions::default() {
+        bail!(
+            "this machine is a node of {server}: give --tls-san, --pod-network and the other control plane settings there"
+        );
+    }
+    if worker.s3.is_on() {
+        bail!("this machine is a node of {server}, which takes the snapshots: give --etcd-s3 there");
+    }
+    Ok(())
 }
 
 /// Overlays the options that may change at any start on the saved ones.
@@ -131,7 +212,6 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
             bail!("--reset {key}: unknown key; the nearest known key is {}", arguments::nearest(&known, key));
         }
     }
-    settings.server = flags.server.clone().or(settings.server);
     // Enabling one feature must not disable another that was enabled before.
     let enabled = std::mem::take(&mut settings.node.enable);
     settings.node = saved_settings::overlay(&settings.node, &flags.node)?;
@@ -162,14 +242,10 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
         (false, false) => 2,
     };
     node.resolve_switches(rank("enable", &flags.node.enable).cmp(&rank("disable", &flags.node.disable)))?;
-    if let Some(server) = settings.server.as_ref().filter(|_| settings.control_plane != Default::default()) {
-        bail!(
-            "this machine is a node of {server}: give --tls-san, --pod-network and the other control plane settings there"
-        );
-    }
+    settings.disable_unless_enabled();
     settings.s3 = settings.s3.overlay(&flags.s3, |name| std::env::var(name).ok())?;
-    if let Some(server) = settings.server.as_ref().filter(|_| settings.s3.is_on()) {
-        bail!("this machine is a node of {server}, which takes the snapshots: give --etcd-s3 there");
+    if settings.role() == Role::Worker {
+        refuse_server_settings(&settings, flags)?;
     }
     settings.s3.validate()?;
     settings.config.clone_from(&flags.sources.config);
@@ -197,7 +273,8 @@ pub fn node_name(given: Option<&str>) -> Result<String> {
     Ok(node_name)
 }
 
-fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
+/// What a data directory without settings starts from. Only the flags that can never change apply here.
+fn defaults(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let taken: Vec<_> = routing::table().routes.iter().map(|route| route.range).collect();
     let stored = stored_cluster(directory, flags)?;
     let pods = unchanged("--cluster-cidr", flags.cluster_cidr, stored.pod_cidrs)?;
@@ -206,50 +283,18 @@ fn first(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let domain = unchanged("--cluster-domain", flags.cluster_domain.clone(), stored.domain)?;
     let ranges = ranges::plan(pods, services, &taken)?;
     let node_name = node_name(flags.node_name.as_deref().or(stored.node_name.as_deref()))?;
+    let advertise_address = flags.node_ip.map_or_else(|| node_address::first(ranges), |ips| ips.primary);
     Ok(Settings {
-        format: FORMAT,
-        node_name,
-        secure_port: flags.secure_port.unwrap_or(SECURE_PORT),
-        kubelet_port: free_port_from(KUBELET_PORT)?,
-        advertise_address: flags.node_ip.map_or_else(|| node_address::first(ranges), |ips| ips.primary),
-        secondary_address: None,
-        address_given: flags.node_ip.is_some(),
-        ranges,
-        server: None,
         id: directory.id(),
-        cluster_id: None,
-        data_dir: None,
-        kubeconfig: kubeconfig(flags)?,
-        container_runtime_endpoint: flags.runtime.container_runtime_endpoint.clone(),
-        registry_mirrors: mirrors(flags)?.unwrap_or_default(),
-        allowed_unsafe_sysctls: list(&flags.runtime.allowed_unsafe_sysctls).unwrap_or_default(),
-        eviction: eviction(flags, EvictionFlags::default())?,
         cluster_domain: domain.unwrap_or_else(default_domain),
-        anonymous_auth: flags.anonymous_auth.unwrap_or(true),
-        certificate_validity: validity(flags),
-        snapshot_schedule: flags.snapshot_schedule.clone(),
-        snapshot_retention: flags.snapshot_retention,
-        snapshot_dir: snapshot_dir(flags)?,
-        s3: Default::default(),
-        etcd: etcd(flags, None)?,
-        encryption_provider_config: encryption(flags, None)?,
-        replication: None,
-        node: Default::default(),
-        control_plane: Default::default(),
-        created_with: Feature::OPT_IN_AFTER_UPGRADE.into(),
-        default_pod_network: Some(
-            flags.cluster_pod_network.or(stored.pod_network).unwrap_or(PodNetworkMode::Auto),
-        ),
-        next_pod_network: None,
-        initial_runtime: Some(crate::container_runtime::default_for_new_node(directory, &flags.node)),
-        config: None,
-        keys_from_file: Vec::new(),
+        control_plane: ControlPlaneOptions { pod_network: stored.pod_network, ..Default::default() },
+        ..Settings::new(node_name, advertise_address, ranges)
     })
 }
 
 /// The cluster whose store is in a directory without settings, as after a restore on a new machine.
 fn stored_cluster(directory: &Directory, flags: &Flags) -> Result<ClusterRecord> {
-    if flags.server.is_some() || etcd(flags, None)?.is_some() {
+    if matches!(flags.joining, Some(Joining::Worker { .. })) || etcd(flags, None)?.is_some() {
         return Ok(ClusterRecord::default());
     }
     let stored = ClusterRecord::of_directory(directory)?;
@@ -349,41 +394,6 @@ fn mirrors(flags: &Flags) -> Result<Option<Vec<String>>> {
     Ok(given)
 }
 
-fn again(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settings> {
-    unchanged("--cluster-cidr", flags.cluster_cidr, Some(kept.ranges.pods))?;
-    unchanged("--service-cluster-ip-range", flags.service_cluster_ip_range, Some(kept.ranges.services))?;
-    unchanged("--node-name", flags.node_name.as_ref(), Some(&kept.node_name))?;
-    unchanged("--cluster-domain", flags.cluster_domain.as_ref(), Some(&kept.cluster_domain))?;
-    let mut settings = kept.clone();
-    // Another cluster may have taken the port while this one was stopped. Changing it is safe: only the API
-    // server uses it, and reads it from the Node.
-    settings.kubelet_port = free_port_from(kept.kubelet_port)?;
-    settings.secure_port = flags.secure_port.unwrap_or(kept.secure_port);
-    if flags.node_ip.is_some() {
-        settings.address_given = true;
-    } else if let Some(address) = node_address::next(directory, kept, flags.moved) {
-        settings.advertise_address = address;
-    }
-    settings.kubeconfig = kubeconfig(flags)?.or_else(|| kept.kubeconfig.clone());
-    settings.anonymous_auth = flags.anonymous_auth.unwrap_or(kept.anonymous_auth);
-    settings.certificate_validity = validity(flags).or(kept.certificate_validity);
-    settings.snapshot_schedule = flags.snapshot_schedule.clone().or_else(|| kept.snapshot_schedule.clone());
-    settings.snapshot_retention = flags.snapshot_retention.or(kept.snapshot_retention);
-    settings.snapshot_dir = snapshot_dir(flags)?.or_else(|| kept.snapshot_dir.clone());
-    settings.eviction = eviction(flags, kept.eviction.clone())?;
-    settings.etcd = etcd(flags, kept.etcd.clone())?;
-    settings.encryption_provider_config = encryption(flags, kept.encryption_provider_config.clone())?;
-    if let Some(mirrors) = mirrors(flags)? {
-        settings.registry_mirrors = mirrors;
-    }
-    if let Some(sysctls) = list(&flags.runtime.allowed_unsafe_sysctls) {
-        settings.allowed_unsafe_sysctls = sysctls;
-    }
-    settings.container_runtime_endpoint =
-        flags.runtime.container_runtime_endpoint.clone().or_else(|| kept.container_runtime_endpoint.clone());
-    Ok(settings)
-}
-
 fn free(port: u16, what: &str, flag: &str) -> Result<()> {
     match TcpListener::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))) {
         Ok(_) => Ok(()),
@@ -461,7 +471,7 @@ mod tests {
     fn every_flag_is_found_again_by_its_key_and_can_be_forgotten() {
         let flags = arguments::command::<Flags>("up");
         let settings: Settings =
-            serde_json::from_str(include_str!("../../tests/golden/cluster-all.json")).unwrap();
+            crate::settings::stored::parse(include_bytes!("../../tests/golden/cluster-all.json")).unwrap();
         for key in flags.get_arguments().filter_map(|flag| flag.get_long()) {
             if ["detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key) {
                 continue;
@@ -492,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn the_later_switch_wins_and_an_upgraded_cluster_opts_in() {
+    fn the_later_switch_wins_and_only_enable_undoes_a_migration() {
         let temporary = tempfile::tempdir().unwrap();
         let root = temporary.path();
         let on = |more: &[&str]| {
@@ -501,7 +511,8 @@ mod tests {
         };
         assert_eq!(on(&["--disable=coredns,traefik"]), [false, true]);
         let directory = Directory::new(root).unwrap();
-        directory.save(&Settings { created_with: Vec::new(), ..up(root, &[]) }).unwrap();
+        let disabled_until_enabled = vec![Feature::Manifests, Feature::Ingress, Feature::LoadBalancer];
+        directory.save(&Settings { disabled_until_enabled, ..up(root, &[]) }).unwrap();
         assert_eq!(on(&[]), [false, false]);
         assert_eq!(on(&["--enable=manifests"]), [false, true]);
         assert_eq!(on(&["--enable=dns"]), [true, true]);

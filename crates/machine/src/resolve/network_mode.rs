@@ -19,7 +19,7 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, mut settings: Set
     if let Some(kept) = kept {
         let is_possible = |to| !replaces_plugin(kept.pod_network(), to) || !has_cgroups(kept);
         if let Some(next) = settings.next_pod_network.take_if(|next| is_possible(*next)) {
-            settings.default_pod_network = Some(next);
+            settings.control_plane.pod_network = Some(next);
         }
         if !is_possible(settings.pod_network()) {
             bail!(

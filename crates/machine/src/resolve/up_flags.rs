@@ -11,9 +11,10 @@ use components::flags::eviction::EvictionFlags;
 
 use super::arguments::{self, Sources};
 use super::data_dir_flag::DataDirFlag;
+use super::joining::Joining;
 use crate::ip::dual_stack::NodeIps;
 use crate::ip::ranges::Cidrs;
-use crate::settings::options::{ControlPlaneOptions, NodeOptions, PodNetworkMode};
+use crate::settings::options::{ControlPlaneOptions, NodeOptions};
 use crate::settings::s3_options::S3Options;
 
 /// Set in the environment when the process re-executes itself for a new node IP.
@@ -119,12 +120,9 @@ pub struct Flags {
     /// The process has restarted itself, because the node IP has changed.
     #[arg(skip = std::env::var_os(MOVED).is_some())]
     pub moved: bool,
-    /// The API server of the invitation that `corten join` has read.
+    /// Set by `corten join`.
     #[arg(skip)]
-    pub server: Option<String>,
-    /// The `--pod-network` of the cluster that `corten join` joins.
-    #[arg(skip)]
-    pub cluster_pod_network: Option<PodNetworkMode>,
+    pub joining: Option<Joining>,
     #[arg(skip)]
     pub sources: Sources,
 }

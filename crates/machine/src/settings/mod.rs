@@ -2,12 +2,14 @@
 
 pub(crate) mod config_file;
 pub mod history_options;
+mod migration;
 pub mod options;
 pub mod peers;
 mod role;
 pub mod s3_options;
 pub mod s3_secrets;
 pub mod saved_settings;
+pub mod stored;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -23,20 +25,17 @@ use s3_options::S3Options;
 
 pub use role::Role;
 
-/// The version of the directory's layout. A directory of another version is refused and left alone.
-pub const FORMAT: u32 = 1;
-
-/// That of one of several servers. A release that does not know them must not start it as a cluster of its own.
-pub(crate) const REPLICATED_FORMAT: u32 = 2;
-
 /// The default port of the API server.
 pub const SECURE_PORT: u16 = 6443;
 
-/// A cluster's settings, saved in `D/cluster.json` so that later starts need no flags.
+/// The first port that the kubelet tries.
+const KUBELET_PORT: u16 = 10250;
+
+/// A machine's settings, saved in `D/cluster.json` so that later starts need no flags. [`crate::resolve`] creates
+/// them, and they do not change while a process runs. Read saved ones only through [`stored`], which migrates them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Settings {
-    pub format: u32,
     pub node_name: String,
     pub secure_port: u16,
     pub kubelet_port: u16,
@@ -57,7 +56,7 @@ pub struct Settings {
     /// The path of the data directory, as it was spelled when the cluster first started there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<String>,
-    /// The URL of the API server, if this machine is a joined node.
+    /// The URL that a worker has joined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
     /// The path of `--write-kubeconfig`.
@@ -101,19 +100,12 @@ pub struct Settings {
     pub node: NodeOptions,
     #[serde(flatten)]
     pub control_plane: ControlPlaneOptions,
-    /// The opt-in features that existed when this cluster was created. Any that is missing here stays off
-    /// until `--enable`.
+    /// Features that stay in `disable` unless `enable` names them. A new value of `disable` replaces the rest.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub created_with: Vec<Feature>,
-    /// The mode without `--pod-network`: the default when the cluster was created, or what a worker has learned.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub default_pod_network: Option<PodNetworkMode>,
+    pub disabled_until_enabled: Vec<Feature>,
     /// A mode that a worker has learned, and does not use yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_pod_network: Option<PodNetworkMode>,
-    /// The runtime without `--runtime`: the default when the node was created.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub initial_runtime: Option<ContainerRuntime>,
     /// The file of `--config`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<PathBuf>,
@@ -133,6 +125,44 @@ pub struct Replication {
 }
 
 impl Settings {
+    /// The defaults of a lone server.
+    pub(crate) fn new(node_name: String, advertise_address: IpAddr, ranges: Ranges) -> Settings {
+        Settings {
+            node_name,
+            secure_port: SECURE_PORT,
+            kubelet_port: KUBELET_PORT,
+            advertise_address,
+            secondary_address: None,
+            address_given: false,
+            ranges,
+            id: String::new(),
+            cluster_id: None,
+            data_dir: None,
+            server: None,
+            kubeconfig: None,
+            container_runtime_endpoint: None,
+            registry_mirrors: Vec::new(),
+            allowed_unsafe_sysctls: Vec::new(),
+            eviction: EvictionFlags::default(),
+            cluster_domain: default_domain(),
+            anonymous_auth: true,
+            certificate_validity: None,
+            snapshot_schedule: None,
+            snapshot_retention: None,
+            snapshot_dir: None,
+            s3: S3Options::default(),
+            etcd: None,
+            encryption_provider_config: None,
+            replication: None,
+            node: NodeOptions::default(),
+            control_plane: ControlPlaneOptions::default(),
+            disabled_until_enabled: Vec::new(),
+            next_pod_network: None,
+            config: None,
+            keys_from_file: Vec::new(),
+        }
+    }
+
     pub fn role(&self) -> Role {
         match (&self.server, &self.replication) {
             (Some(_), _) => Role::Worker,
@@ -141,14 +171,25 @@ impl Settings {
         }
     }
 
+    /// Whether the built-in store is a member of several.
+    pub fn is_replicated(&self) -> bool {
+        self.replication.is_some()
+    }
+
+    /// The URL that a worker has joined, or a server's own.
+    pub fn api_server_url(&self) -> String {
+        self.server.clone().unwrap_or_else(|| format!("https://127.0.0.1:{}", self.secure_port))
+    }
+
     /// Where other machines reach the API, also after this server has failed if there is a virtual IP.
     pub fn public_endpoint(&self) -> SocketAddr {
         let own = self.node.node_external_ip.unwrap_or(self.advertise_address);
         SocketAddr::new(self.control_plane.vip.map_or(own, IpAddr::V4), self.secure_port)
     }
 
+    /// On a worker, the mode that it has learned from the servers.
     pub fn pod_network(&self) -> PodNetworkMode {
-        self.control_plane.pod_network.or(self.default_pod_network).unwrap_or(PodNetworkMode::Routes)
+        self.control_plane.pod_network.unwrap_or(PodNetworkMode::Auto)
     }
 
     /// Whether Corten connects the pods, and not a CNI plugin of the user's.
@@ -158,8 +199,11 @@ impl Settings {
 
     /// The runtime that Corten runs; `None` with an external one, and on a witness.
     pub fn own_runtime(&self) -> Option<ContainerRuntime> {
-        let runtime = self.node.runtime.or(self.initial_runtime).unwrap_or(ContainerRuntime::Containerd);
-        (self.container_runtime_endpoint.is_none() && !self.is_witness()).then_some(runtime)
+        self.node.runtime.filter(|_| self.needs_own_runtime())
+    }
+
+    pub(crate) fn needs_own_runtime(&self) -> bool {
+        self.container_runtime_endpoint.is_none() && self.role().runs_pods()
     }
 
     pub fn node_ips(&self) -> NodeIps {
@@ -167,7 +211,7 @@ impl Settings {
     }
 
     pub fn is_witness(&self) -> bool {
-        self.replication.as_ref().is_some_and(|replication| replication.witness)
+        self.role() == Role::Witness
     }
 
     /// Whether a feature runs in this cluster.
@@ -176,9 +220,16 @@ impl Settings {
         if feature == Feature::NetworkPolicy && !self.has_own_pod_network() {
             return false;
         }
-        let by_default =
-            !Feature::OPT_IN_AFTER_UPGRADE.contains(&feature) || self.created_with.contains(&feature);
-        !self.node.disable.contains(&feature) && (by_default || self.node.enable.contains(&feature))
+        !self.node.disable.contains(&feature)
+    }
+
+    /// Adds to `disable` what only `--enable` turns on.
+    pub(crate) fn disable_unless_enabled(&mut self) {
+        for feature in &self.disabled_until_enabled {
+            if !self.node.enable.contains(feature) && !self.node.disable.contains(feature) {
+                self.node.disable.push(*feature);
+            }
+        }
     }
 }
 
@@ -193,9 +244,10 @@ fn yes() -> bool {
 
 /// The settings of a server that has not started yet, for tests.
 pub fn example() -> Settings {
-    let saved = tree::json!({
-        "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "0",
+    let saved = serde_json::json!({
+        "format": stored::FORMAT, "runtime": "containerd", "podNetwork": "routes", "clusterDomain": "cluster.local",
+        "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "0",
         "advertiseAddress": "192.0.2.1", "ranges": {"pods": "10.244.0.0/16", "services": "10.96.0.0/16"},
     });
-    tree::from_value(saved).expect("the example is valid")
+    stored::decode(&saved).expect("the example is valid")
 }

@@ -29,12 +29,6 @@ pub enum Feature {
     NetworkPolicy,
 }
 
-impl Feature {
-    /// On in a new cluster, and off in one that was created without them.
-    pub(crate) const OPT_IN_AFTER_UPGRADE: [Feature; 3] =
-        [Feature::Manifests, Feature::Ingress, Feature::LoadBalancer];
-}
-
 /// A container runtime that Corten runs itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
@@ -103,8 +97,8 @@ pub struct NodeOptions {
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_local_storage_path: Option<PathBuf>,
-    /// The container runtime. Changing it restarts the node's pods [default: builtin; containerd on a node of
-    /// an earlier release, or with containerd drop-ins or gVisor]
+    /// The container runtime. Changing it restarts the node's pods [default: builtin; containerd where it has
+    /// run before, or with containerd drop-ins or gVisor]
     #[arg(long, value_name = "NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime: Option<ContainerRuntime>,
@@ -145,7 +139,7 @@ pub struct NodeOptions {
     #[arg(long, value_name = "FEATURE", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Feature>,
-    /// Enable a feature that is off in a cluster created by an earlier version
+    /// Enable a feature that the configuration file or an earlier start has disabled
     #[arg(long, value_name = "FEATURE", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub enable: Vec<Feature>,
@@ -196,7 +190,7 @@ pub struct ControlPlaneOptions {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer_port: Option<u16>,
     /// How pods reach those of other nodes. auto uses direct routes on the same link and VXLAN beyond it; none
-    /// leaves it to a CNI plugin that you install [default: auto; routes in a cluster of an earlier release]
+    /// leaves it to a CNI plugin that you install [default: auto]
     #[arg(long, value_name = "MODE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_network: Option<PodNetworkMode>,

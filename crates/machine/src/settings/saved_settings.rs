@@ -1,12 +1,11 @@
 //! Reads and resets the settings in `D/cluster.json` by flag name.
 
 use anyhow::{Result, bail};
-use clap::ValueEnum as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{SECURE_PORT, Settings, s3_secrets};
+use super::{Role, SECURE_PORT, Settings, s3_secrets};
 
 /// Chosen at the first start, and fixed for the life of the cluster.
 pub(crate) const FIXED: [&str; 4] =
@@ -56,9 +55,6 @@ pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
     if key == "node-ip" {
         return Some(vec![settings.node_ips().to_string()]);
     }
-    if let Some(runtime) = settings.own_runtime().filter(|_| key == "runtime") {
-        return Some(Vec::from_iter(runtime.to_possible_value().map(|value| value.get_name().to_owned())));
-    }
     if key == "pod-network" {
         return Some(vec![settings.pod_network().to_string()]);
     }
@@ -83,9 +79,11 @@ pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
     }
     match key {
         _ if FIXED.contains(&key) => bail!("--reset {key}: it cannot change in an existing cluster"),
-        "secure-port" if settings.server.is_none() => settings.secure_port = SECURE_PORT,
-        "node-ip" if settings.server.is_none() => settings.address_given = false,
-        "secure-port" | "node-ip" | "data-dir" => {}
+        "data-dir" => {}
+        // Its join has decided these.
+        "secure-port" | "node-ip" | "pod-network" if settings.role() == Role::Worker => {}
+        "secure-port" => settings.secure_port = SECURE_PORT,
+        "node-ip" => settings.address_given = false,
         "etcd-servers" => settings.etcd = None,
         _ if key.starts_with("etcd-") && !is_s3(key) => {
             bail!("--reset {key}: give --etcd-servers again, without it")

@@ -15,7 +15,7 @@ use machine::ip::node_ips;
 use machine::preflight::{self, require_root};
 use machine::resolve::join_flags::Flags;
 use machine::resolve::{self, up_flags};
-use machine::{Directory, Settings, node_address};
+use machine::{Directory, Role, Settings, node_address};
 use pki::file::write_file;
 use pki::issue::CertKeyPair;
 use pki::plan::parse_certificate;
@@ -46,20 +46,23 @@ pub struct WorkerMembership {
 pub fn prepare(flags: Flags) -> Result<(up_flags::Flags, Membership)> {
     let directory = flags.which.directory()?;
     let kept = directory.settings()?;
-    if !flags.witness {
+    let role = flags.role();
+    if role.runs_pods() {
         machine::cgroups::check_new_node(&directory)?;
     }
-    let (is_server, root) = (flags.control_plane || flags.witness, directory.root.display());
-    match kept.as_ref().map(|kept| (kept.server.is_some(), kept.replication.is_some())) {
-        Some((false, false)) => bail!("{root} holds a cluster of its own; give another --data-dir"),
-        Some((false, true)) if !is_server => {
+    let root = directory.root.display();
+    match (kept.as_ref().map(|kept| (kept.role(), kept.is_replicated())), role) {
+        (Some((Role::Server, false)), _) => {
+            bail!("{root} holds a cluster of its own; give another --data-dir")
+        }
+        (Some((Role::Server | Role::Witness, _)), Role::Worker) => {
             bail!("{root} is a server's or a witness's: corten up starts it")
         }
-        Some((true, _)) if is_server => bail!(
+        (Some((Role::Worker, _)), Role::Server | Role::Witness) => bail!(
             "{root} is a worker's: run corten node remove on a server and corten down --purge here, then join again"
         ),
-        _ if is_server => return as_server(flags, &directory, kept),
-        _ => {}
+        (_, Role::Server | Role::Witness) => return as_server(flags, &directory, kept),
+        (_, Role::Worker) => {}
     }
     // The process that `--detach` starts has no token, and a pipe can be read only once.
     if is_detached() {
@@ -95,8 +98,8 @@ fn as_server(
             directory.root.display()
         );
     }
-    let (url, witness) = (flags.target.to_string_lossy().into_owned(), flags.witness);
-    let (flags, membership) = server::prepare(flags.for_machine(), directory, kept, (&url, &token), witness)?;
+    let (url, role) = (flags.target.to_string_lossy().into_owned(), flags.role());
+    let (flags, membership) = server::prepare(flags.for_machine(), directory, kept, (&url, &token), role)?;
     Ok((flags, Membership::Server(membership.map(Box::new))))
 }
 
@@ -170,7 +173,9 @@ fn with_token(
         address: node_ips::arrange(given, shared.ranges, detect)?,
         ranges: shared.ranges,
         cluster_domain: shared.cluster_domain,
-        pod_network: shared.pod_network,
+        pod_network: shared
+            .pod_network
+            .context("the servers do not publish their --pod-network: upgrade them")?,
     };
     let flags = flags.for_node(&url, &node);
     let settings = resolve::resolve(directory, kept.as_ref(), &flags)?;
@@ -219,7 +224,7 @@ fn refuse_another_cluster(
     is_its_ca: impl Fn(&str) -> bool,
 ) -> Result<()> {
     let authority = directory.authority();
-    if let Some(server) = kept.and_then(|kept| kept.server.as_ref())
+    if let Some(server) = kept.map(Settings::api_server_url)
         && authority.exists()
         && !is_its_ca(&components::text::read(&authority)?)
     {
@@ -287,12 +292,9 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let which = DataDirFlag { data_dir: Some(temporary.path().to_owned()) };
         let directory = which.directory().unwrap();
-        let ranges = machine::ip::ranges::plan(None, None, &[]).unwrap();
-        let settings: Settings = tree::from_value(tree::json!({
-            "format": 1, "nodeName": "a", "securePort": 6443, "kubeletPort": 10250, "id": "0",
-            "advertiseAddress": "192.0.2.1", "ranges": ranges, "server": "https://192.0.2.9:6443",
-        }))
-        .unwrap();
+        let settings =
+            Settings { server: Some("https://192.0.2.9:6443".into()), ..machine::settings::example() };
+        let (ranges, pod_network) = (settings.ranges, settings.pod_network());
         directory.save(&settings).unwrap();
         std::fs::write(directory.node_conf(), "own").unwrap();
         std::fs::create_dir(directory.pki()).unwrap();
@@ -300,7 +302,7 @@ mod tests {
 
         let (address, cluster_domain) = (settings.node_ips(), settings.cluster_domain.clone());
         let told =
-            invitation::InvitedNode { name: name.into(), address, ranges, cluster_domain, pod_network: None };
+            invitation::InvitedNode { name: name.into(), address, ranges, cluster_domain, pod_network };
         let pair = inviting.sign(&Subject::client(name, &[]), now()).unwrap();
         let file = temporary.path().join("b.conf");
         std::fs::write(

@@ -16,10 +16,11 @@ use kubeadm::token::JoinToken;
 use machine::certificates::API_SERVER_NAME;
 use machine::data_dir::kept::KeptFolder;
 use machine::preflight::require_root;
+use machine::resolve::joining::Joining;
 use machine::resolve::{self, up_flags};
-use machine::settings::options::{ControlPlaneOptions, NodeOptions};
-use machine::settings::{Replication, peers};
-use machine::{Directory, Settings};
+use machine::settings::options::NodeOptions;
+use machine::settings::{Replication, stored};
+use machine::{Directory, Role, Settings};
 use pki::file::write_file;
 use tokio::time::Instant;
 
@@ -45,15 +46,15 @@ pub fn prepare(
     directory: &Directory,
     kept: Option<Settings>,
     (url, token): (&str, &JoinToken),
-    witness: bool,
+    role: Role,
 ) -> Result<(up_flags::Flags, Option<ServerMembership>)> {
     require_root("corten join")?;
-    if kept.as_ref().is_some_and(|kept| kept.is_witness() != witness) {
+    if kept.as_ref().is_some_and(|kept| kept.role() != role) {
         bail!(
             "a server and a witness cannot change roles: remove this machine, purge its data, and join again"
         );
     }
-    let runtime = &flags.runtime;
+    let (runtime, witness) = (&flags.runtime, role == Role::Witness);
     let has_runtime_flags = runtime.container_runtime_endpoint.is_some()
         || !runtime.registry_mirror.is_empty()
         || !runtime.allowed_unsafe_sysctls.is_empty();
@@ -81,6 +82,7 @@ pub fn prepare(
             name: name.clone(),
             address,
             witness,
+            settings_format: stored::FORMAT,
         };
         anyhow::Ok((ask(&server, &request).await?, server.ca, address))
     });
@@ -91,21 +93,18 @@ pub fn prepare(
         }
         asked => asked?,
     };
-    let cluster = &response.settings;
+    let cluster = stored::decode(&response.settings)
+        .context("reading the server's settings: install its version of Corten here")?;
     (flags.node_name, flags.node_ip) = (Some(name), given_address.or(Some(address.into())));
     (flags.cluster_cidr, flags.service_cluster_ip_range) =
         (Some(cluster.ranges.pods), Some(cluster.ranges.services));
     flags.cluster_domain = Some(cluster.cluster_domain.clone());
-    let own = resolve::resolve(
-        directory,
-        kept.map(|kept| Settings { replication: None, ..kept }).as_ref(),
-        &flags,
-    )?;
-    let mut settings = resolve::resolve(directory, Some(&adopt(own, cluster, witness)), &flags)
+    let replication = Replication { peers: response.members.values().flatten().cloned().collect(), witness };
+    flags.joining = Some(Joining::Member { cluster: Box::new(cluster), replication });
+    let settings = resolve::resolve(directory, kept.as_ref(), &flags)
         .context("the cluster's settings do not work on this machine")?;
-    let own_url = peers::peer_url(&settings);
-    let peers = response.members.values().flatten().filter(|url| **url != own_url).cloned().collect();
-    settings.replication = Some(Replication { peers, witness });
+    // The start that follows finds them saved.
+    flags.joining = None;
     Ok((flags, Some(ServerMembership { ca, response, settings })))
 }
 
@@ -116,33 +115,6 @@ fn check_address(address: IpAddr) -> Result<()> {
         );
     }
     Ok(())
-}
-
-/// Takes over the settings that concern the whole cluster. Paths and file owners stay each machine's own.
-fn adopt(own: Settings, cluster: &Settings, witness: bool) -> Settings {
-    let shared = ControlPlaneOptions {
-        write_kubeconfig_mode: own.control_plane.write_kubeconfig_mode.clone(),
-        write_kubeconfig_group: own.control_plane.write_kubeconfig_group.clone(),
-        ..cluster.control_plane.clone()
-    };
-    let for_witness = ControlPlaneOptions { peer_port: shared.peer_port, ..ControlPlaneOptions::default() };
-    Settings {
-        cluster_id: cluster.cluster_id.clone(),
-        secure_port: cluster.secure_port,
-        anonymous_auth: cluster.anonymous_auth,
-        certificate_validity: cluster.certificate_validity,
-        snapshot_schedule: cluster.snapshot_schedule.clone(),
-        snapshot_retention: cluster.snapshot_retention,
-        created_with: cluster.created_with.clone(),
-        default_pod_network: cluster.default_pod_network,
-        control_plane: if witness { for_witness } else { shared },
-        node: NodeOptions {
-            disable: cluster.node.disable.clone(),
-            enable: cluster.node.enable.clone(),
-            ..own.node.clone()
-        },
-        ..own
-    }
 }
 
 /// A random value that lets this machine, and no other, use the token again after an interruption.

@@ -10,8 +10,9 @@ use apiserver::server::JoinHandler;
 use client::Client;
 use components::world::World;
 use etcd::{Put, Store};
-use machine::settings::Replication;
+use machine::data_dir::learned::Learned;
 use machine::settings::peers::peer_address;
+use machine::settings::stored;
 use machine::{Directory, Settings, snapshots};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -44,6 +45,9 @@ pub struct JoinRequest {
     pub name: String,
     pub address: IpAddr,
     pub witness: bool,
+    /// The latest format of settings that the machine can read.
+    #[serde(default)]
+    pub settings_format: u32,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -53,8 +57,8 @@ pub struct JoinResponse {
     /// The members' peer URLs, by ID.
     pub members: BTreeMap<u64, Vec<String>>,
     pub files: BTreeMap<String, String>,
-    /// The responding server's, of which the new one takes those that concern the whole cluster.
-    pub settings: Settings,
+    /// The responding server's, in their [`stored`] form. The new one takes those that concern the whole cluster.
+    pub settings: serde_json::Value,
 }
 
 pub struct Admission {
@@ -118,7 +122,7 @@ impl Admission {
             let written = self.store.put_if(put, stored.mod_revision).await.map_err(unavailable)?;
             written.map_err(|_| (TRY_AGAIN, "the token has changed meanwhile".to_owned()))?;
         }
-        if self.settings.replication.is_none() {
+        if !self.settings.is_replicated() {
             self.convert().await.map_err(failed)?;
             return Err((TRY_AGAIN, "the server is restarting to replicate its store".to_owned()));
         }
@@ -129,6 +133,9 @@ impl Admission {
     async fn check_identity(&self, request: &JoinRequest) -> Result<(), Refusal> {
         let JoinRequest { name, address, .. } = request;
         let conflict = |message: String| Err((409, message));
+        if request.settings_format < stored::FORMAT {
+            return conflict("this machine's Corten is older than the server's: upgrade it first".to_owned());
+        }
         if self.settings.etcd.is_some() {
             return conflict(
                 "this cluster uses --etcd-servers; only one with the built-in store can grow".to_owned(),
@@ -176,7 +183,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Takes a snapshot, since earlier releases cannot open a member's store, and restarts as the first member.
+    /// Takes a snapshot, as the way back to a lone store, and restarts as the first member.
     async fn convert(&self) -> Result<()> {
         let mut is_converting = self.is_converting.lock().await;
         if *is_converting {
@@ -186,16 +193,15 @@ impl Admission {
         linux::tcp::bind(address)
             .await
             .with_context(|| format!("the server cannot listen on {address}; restart it with --peer-port"))?;
-        let (directory, store) = (self.directory.clone(), self.store.clone());
+        let (directory, store, now) = (self.directory.clone(), self.store.clone(), World::real().clock.now());
         let prepare = move || {
-            let (mut settings, now) =
-                (directory.settings()?.context("the settings are gone")?, World::real().clock.now());
+            // The saved settings have the cluster's ID, which a first start learns after this handler is built.
+            let settings = directory.settings()?.context("the settings are gone")?;
             let folder = directory.snapshots(Some(&settings));
             std::fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
             snapshots::save(&store, &folder.join(snapshots::plan::name(now, &snapshots::mark(&settings))))?;
             pki::store::Store::open(&directory.pki())?.authority(peer_tls::CA, peer_tls::CA, now)?;
-            settings.replication = Some(Replication::default());
-            directory.save(&settings)
+            directory.remember(Learned::Peers(Vec::new()))
         };
         tokio::task::spawn_blocking(prepare).await??;
         *is_converting = true;
@@ -211,7 +217,7 @@ impl Admission {
             cluster_id: self.store.status().cluster_id,
             members: self.store.members().into_iter().map(|member| (member.id, member.peer_urls)).collect(),
             files: names.iter().map(read).collect::<Result<_>>()?,
-            settings: self.settings.clone(),
+            settings: serde_json::to_value(stored::encode(&self.settings))?,
         })?)
     }
 }

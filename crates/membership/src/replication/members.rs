@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use etcd::raft::ClientTls;
 use etcd::{MemberChange, Store};
-use machine::{Directory, Settings};
+use machine::Directory;
+use machine::data_dir::learned::Learned;
 
 use super::survey::{Server, spare_voters, survey};
 
@@ -22,7 +23,7 @@ pub async fn run(directory: Directory, store: Store, tls: ClientTls, is_witness:
         let peers: Vec<String> = others.flat_map(|member| member.peer_urls.clone()).collect();
         // An empty list would make a store that is lost start a new cluster.
         if !peers.is_empty() && peers != saved {
-            match remember(&directory, &peers) {
+            match directory.remember(Learned::Peers(peers.clone())) {
                 Ok(()) => saved = peers,
                 Err(error) => tracing::warn!("saving the list of servers: {error:#}"),
             }
@@ -45,16 +46,6 @@ pub async fn run(directory: Directory, store: Store, tls: ClientTls, is_witness:
         }
         tokio::time::sleep(INTERVAL).await;
     }
-}
-
-fn remember(directory: &Directory, peers: &[String]) -> Result<()> {
-    let mut settings: Settings = directory.settings()?.context("the settings are gone")?;
-    let replication = settings.replication.get_or_insert_default();
-    if replication.peers != peers {
-        replication.peers = peers.to_vec();
-        directory.save(&settings)?;
-    }
-    Ok(())
 }
 
 /// The learners to promote at once. The number of voters ends up odd: an even one survives no more failures than

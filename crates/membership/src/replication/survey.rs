@@ -44,7 +44,7 @@ pub async fn survey(members: &[Member], tls: &ClientTls) -> Vec<Server> {
 
 /// The members that this machine's running member knows; empty if the store is not replicated.
 pub async fn of_local_member(directory: &Directory, settings: &Settings) -> Result<Vec<Server>> {
-    if settings.replication.is_none() {
+    if !settings.is_replicated() {
         return Ok(Vec::new());
     }
     let (tls, url) =

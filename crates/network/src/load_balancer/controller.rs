@@ -30,8 +30,6 @@ const MAX_OVERWRITES: usize = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Enabled,
-    /// Off because the cluster is older than this feature. An event tells each Service.
-    AwaitingOptIn,
     Disabled,
 }
 
@@ -57,8 +55,6 @@ pub struct Controller {
     may_have_leases: bool,
     /// By UID, the resource versions at which another controller had changed our addresses.
     overwrites: BTreeMap<String, BTreeSet<String>>,
-    /// The UIDs of the Services that were told to opt in.
-    notified: BTreeSet<String>,
 }
 
 impl Controller {
@@ -83,7 +79,6 @@ impl Controller {
             heartbeats: None,
             may_have_leases: true,
             overwrites: BTreeMap::new(),
-            notified: BTreeSet::new(),
         };
         controller.add_handlers();
         controller
@@ -139,7 +134,6 @@ impl Controller {
         let balanced = || services.iter().filter(|service| plan::is_load_balancer(service));
         let uids = BTreeSet::from_iter(balanced().filter_map(|service| service.metadata.uid.as_ref()));
         self.overwrites.retain(|uid, _| uids.contains(uid));
-        self.notified.retain(|uid| uids.contains(uid));
         for service in balanced().filter(|service| plan::is_overwritten(service)) {
             let versions =
                 self.overwrites.entry(service.metadata.uid.clone().unwrap_or_default()).or_default();
@@ -167,15 +161,6 @@ impl Controller {
     /// Returns whether another pass is needed even if no object changes.
     async fn pass(&mut self, recorder: &Recorder) -> bool {
         let snapshot = self.observe();
-        if self.config.mode == Mode::AwaitingOptIn {
-            for service in snapshot.services.iter().filter(|service| plan::is_ours(service)) {
-                if self.notified.insert(service.metadata.uid.clone().unwrap_or_default()) {
-                    let message = "the built-in load balancer is off, because this cluster was created without it; \
-                                   start the server with --enable load-balancer, or with --disable load-balancer to silence this";
-                    recorder.event(&**service, EventType::Warning, "FeatureOff", message);
-                }
-            }
-        }
         let decisions =
             plan::plan((self.config.mode == Mode::Enabled).then_some(&self.config.pool), &snapshot);
         let (mut candidates, mut last_write, mut needs_recheck) = (Candidates::new(), None, false);
