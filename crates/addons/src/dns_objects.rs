@@ -12,7 +12,7 @@ use client::{Client, Event, EventType, Informer, Kind, ListParams, Recorder};
 use components::world::World;
 use machine::Settings;
 use network::dns;
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 
 /// How many of a ConfigMap's warnings one event names.
 const MAX_WARNINGS: usize = 10;
@@ -115,10 +115,10 @@ pub fn warn_of_unsupported(
     admin: Client,
     settings: &Settings,
     world: &World,
-    shutdown: &CancellationToken,
+    tasks: &Tasks,
 ) {
     let (domain, own) = (settings.cluster_domain.clone(), [settings.ranges.dns_address()]);
-    let (clock, shutdown, mut recorder) = (world.clock.clone(), shutdown.clone(), None);
+    let (clock, tasks, mut recorder) = (world.clock.clone(), tasks.clone(), None);
     custom.add_handler(move |event| {
         let is_new = match event {
             Event::Added(_) => true,
@@ -143,9 +143,7 @@ pub fn warn_of_unsupported(
             warnings.join("; ")
         );
         recorder
-            .get_or_insert_with(|| {
-                Recorder::start(admin.clone(), "corten-dns", "", clock.clone(), shutdown.clone())
-            })
+            .get_or_insert_with(|| Recorder::start(admin.clone(), "corten-dns", "", clock.clone(), &tasks))
             .event(&**event.object(), EventType::Warning, "UnsupportedConfiguration", message);
     });
 }

@@ -7,14 +7,14 @@ use api::core::v1::Node;
 use api::meta::v1::ObjectMeta;
 use api::node::v1::RuntimeClass;
 use client::{Client, Informer};
-use components::parts::Parts;
 use machine::container_runtime::handlers::WELL_KNOWN;
+use tasks::Tasks;
 
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Creates a RuntimeClass for each well-known handler that this server has, or that any node reports. A class
 /// that exists is left as it is.
-pub fn create_classes(own: Vec<String>, nodes: &Informer<Node>, admin: Client, parts: &Parts) {
+pub fn create_classes(own: Vec<String>, nodes: &Informer<Node>, admin: Client, tasks: &Tasks) {
     let (sender, mut wanted) = tokio::sync::mpsc::unbounded_channel();
     let mut seen = BTreeSet::new();
     let mut offer = move |name: &str| {
@@ -28,7 +28,7 @@ pub fn create_classes(own: Vec<String>, nodes: &Informer<Node>, admin: Client, p
             event.object().status.iter().flat_map(|status| status.runtime_handlers.iter().flatten());
         reported.filter_map(|handler| handler.name.as_deref()).for_each(&mut offer);
     });
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(async move {
+    tasks.vital("runtime-classes", async move {
         while let Some(handler) = wanted.recv().await {
             let metadata = ObjectMeta { name: Some(handler.clone()), ..ObjectMeta::default() };
             let class = RuntimeClass { metadata, handler, ..RuntimeClass::default() };
@@ -39,5 +39,5 @@ pub fn create_classes(own: Vec<String>, nodes: &Informer<Node>, admin: Client, p
                 tokio::time::sleep(RETRY).await;
             }
         }
-    }));
+    });
 }

@@ -49,6 +49,8 @@ const READY: [(&str, Check); 3] =
     [("etcd-readiness", good), ("informer-sync", informers), ("shutdown", shutdown)];
 /// Not part of `livez`, since a restart does not help.
 const KMS: (&str, Check) = ("kms-providers", kms);
+/// Only part of `healthz`. The task is already being restarted, and the server can serve meanwhile.
+const TASKS: (&str, Check) = ("tasks", |server| server.tasks.registry().health());
 const REGISTERED: &str = "autoregister-completion";
 const HOOK: &str = "poststarthook/";
 
@@ -61,7 +63,8 @@ fn names(server: &ApiServer, root: &str) -> Vec<String> {
     let first = FIRST.iter().chain(store).chain(kms).chain(informers).map(|(name, _)| name.to_string());
     let hooks =
         bootstrap::hooks(&server.gates).map(|name| format!("{HOOK}{name}")).chain([REGISTERED.to_owned()]);
-    first.chain(hooks).chain(ready(2, 3).map(|(name, _)| name.to_string())).collect()
+    let tasks = (root == "healthz" && server.settings.checks_tasks).then_some(&TASKS);
+    first.chain(hooks).chain(ready(2, 3).chain(tasks).map(|(name, _)| name.to_string())).collect()
 }
 
 /// A restart would not make a slow start any faster.
@@ -79,7 +82,7 @@ fn check(server: &ApiServer, root: &str, name: &str, etcd: &Result<(), String>) 
         Some(_) if root == "livez" && is_in_grace(server) => Ok(()),
         Some(_) => Err("not finished".into()),
         None => {
-            let found = FIRST.iter().chain(&READY).chain([&KMS]).find(|(known, _)| *known == name);
+            let found = FIRST.iter().chain(&READY).chain([&KMS, &TASKS]).find(|(known, _)| *known == name);
             found.map_or_else(|| Err("no such check".into()), |(_, check)| check(server))
         }
     };

@@ -49,7 +49,7 @@ async fn serving(hooks: &Hooks) -> World {
 
 async fn serving_with_scope(hooks: &Hooks, scope: &str) -> World {
     let w = World::new().await;
-    tokio::spawn(apiserver::bootstrap::crd_controller::run(w.server.clone()));
+    tokio::spawn(apiserver::bootstrap::crd_controller::run(w.server.clone(), tasks::Tasks::default()));
     let version = |name: &str, field: &str, storage: bool| {
         let spec = json!({"type": "object", "properties": {field: {"type": "integer"}}});
         let free = json!({"x-kubernetes-preserve-unknown-fields": true});

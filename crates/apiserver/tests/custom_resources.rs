@@ -52,7 +52,7 @@ async fn world() -> World {
 /// A server with an established CRD of widgets.
 pub async fn serving(definition: Value) -> World {
     let world = World::new().await;
-    tokio::spawn(apiserver::bootstrap::crd_controller::run(world.server.clone()));
+    tokio::spawn(apiserver::bootstrap::crd_controller::run(world.server.clone(), tasks::Tasks::default()));
     world.post(DEFINITIONS, definition).await.ok();
     until(&world, "/apis/example.com/v1", |code| code == 200).await;
     world
@@ -77,7 +77,7 @@ async fn a_deep_definition_can_be_deleted() {
         definition["spec"]["versions"][version]["schema"]["openAPIV3Schema"]["example"] = deep.clone();
     }
     let w = World::new().await;
-    tokio::spawn(apiserver::bootstrap::crd_controller::run(w.server.clone()));
+    tokio::spawn(apiserver::bootstrap::crd_controller::run(w.server.clone(), tasks::Tasks::default()));
     assert_eq!(w.post(DEFINITIONS, definition).await.code, 201);
     until(&w, "/apis/example.com/v1", |code| code == 200).await;
     let path = format!("{DEFINITIONS}/widgets.example.com");
@@ -639,7 +639,7 @@ async fn no_definition_adds_to_a_version_that_is_built_in() {
     definition["spec"]["group"] = "networking.k8s.io".into();
     definition["spec"]["versions"][0]["name"] = "v7".into();
     let world = World::new().await;
-    tokio::spawn(apiserver::bootstrap::crd_controller::run(world.server.clone()));
+    tokio::spawn(apiserver::bootstrap::crd_controller::run(world.server.clone(), tasks::Tasks::default()));
     world.post(DEFINITIONS, definition).await.ok();
     until(&world, "/apis/networking.k8s.io/v7/widgets", |code| code == 200).await;
     assert_eq!(world.get("/apis/networking.k8s.io/v1/widgets").await.code, 404);
@@ -670,7 +670,7 @@ async fn what_is_read_has_the_defaults_of_the_stored_version() {
 #[tokio::test]
 async fn a_placeholder_for_the_authorities_is_not_established() {
     let (world, mut definition) = (World::new().await, widgets());
-    tokio::spawn(apiserver::bootstrap::crd_controller::run(world.server.clone()));
+    tokio::spawn(apiserver::bootstrap::crd_controller::run(world.server.clone(), tasks::Tasks::default()));
     definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"],
         "clientConfig": {"url": "https://webhook.example.com", "caBundle": "Cg=="}}});
     world.post(DEFINITIONS, definition).await.ok();
@@ -864,7 +864,8 @@ async fn a_name_that_is_given_up_goes_to_who_waits_for_it() {
 #[tokio::test]
 async fn a_definition_that_is_made_again_keeps_its_names_from_a_controller_that_lags() {
     let world = World::new().await;
-    let mut controller = Box::pin(apiserver::bootstrap::crd_controller::run(world.server.clone()));
+    let mut controller =
+        Box::pin(apiserver::bootstrap::crd_controller::run(world.server.clone(), tasks::Tasks::default()));
     world.post(DEFINITIONS, widgets()).await.ok();
     // After this it is paused.
     tokio::select! {

@@ -569,7 +569,7 @@ async fn order() {
 #[tokio::test]
 async fn custom_kinds() {
     let w = World::new().await;
-    tokio::spawn(apiserver::bootstrap::crd_controller::run(w.server.clone()));
+    tokio::spawn(apiserver::bootstrap::crd_controller::run(w.server.clone(), tasks::Tasks::default()));
     for (plural, kind, scope) in [("widgets", "Widget", "Namespaced"), ("limits", "Limit", "Cluster")] {
         let item = json!({"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}, "n": {"type": "integer", "default": 7}}});
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {

@@ -172,7 +172,8 @@ impl MockSigner {
 
     async fn world(&self, longest: Option<i64>) -> Result<World, String> {
         let (mut w, mut config) = (World::with(config(true)), config(true));
-        let signer = Signer::start(&self.endpoint, self.time_limit, w.clock.clone()).await?;
+        let signer =
+            Signer::start(&self.endpoint, self.time_limit, w.clock.clone(), &tasks::Tasks::default()).await?;
         config.issuer = Some(Arc::new(Issuer::of_signer(ISSUER.into(), signer.clone(), longest)?));
         let verifier = Verifier::of_signer(vec![ISSUER.into()], vec![ISSUER.into()], signer, false);
         config.authentication.service_accounts = Some(Arc::new(verifier));
@@ -367,7 +368,8 @@ async fn what_keeps_a_server_from_starting() {
 async fn a_signer_at_an_abstract_socket_starts_late() {
     let (w, directory) = (World::with(config(true)), tempfile::tempdir().unwrap());
     let endpoint = format!("@{}", directory.path().display());
-    let mut start = std::pin::pin!(Signer::start(&endpoint, TIMEOUT, w.clock.clone()));
+    let tasks = tasks::Tasks::default();
+    let mut start = std::pin::pin!(Signer::start(&endpoint, TIMEOUT, w.clock.clone(), &tasks));
     assert!(futures::poll!(&mut start).is_pending());
     let _program = MockSigner::at(endpoint.clone(), directory);
     assert_eq!(start.await.err(), None);

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apimachinery::clock::Entropy;
+use tasks::Tasks;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -176,6 +177,12 @@ impl<K: Object> Informer<K> {
             () = self.inner.kept.synced.cancelled() => true,
             () = shutdown.cancelled() => false,
         }
+    }
+
+    /// Runs in the background until shutdown. It is vital: after a panic, its handlers may have missed a change.
+    pub fn start(&self, tasks: &Tasks) {
+        let (informer, shutdown) = (self.clone(), tasks.shutdown().clone());
+        tasks.graceful().vital("informer", async move { informer.run(shutdown).await });
     }
 
     /// Runs until `shutdown`, then drops the handlers. A second run of the same informer returns at once.

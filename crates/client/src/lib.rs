@@ -96,7 +96,7 @@ pub use object::{Gvr, Key, Kind, Object, PartialObject, key_of, reference};
 pub use plugin::{ExecCredentials, Plugin};
 pub use progress::Receipt;
 pub use queue::WorkQueue;
-pub use recorder::{EventType, Recorder};
+pub use recorder::{EventType, EventWriter, Recorder};
 pub use request::{ListParams, Patch, background, foreground, orphan, with_grace, with_uid};
 pub use selection::{ByLabels, BySelector, service_selector};
 pub use shared_informers::SharedInformers;

@@ -56,7 +56,7 @@ impl<K> Kind for K where
 }
 
 /// Namespace (empty for cluster-scoped objects) and name: what controllers put into a queue.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     /// Empty for cluster-scoped objects.
     pub namespace: String,
@@ -68,6 +68,13 @@ impl Key {
     /// Creates a key.
     pub fn new(namespace: &str, name: &str) -> Key {
         Key { namespace: namespace.into(), name: name.into() }
+    }
+}
+
+/// As `Display`, since queue items appear in log lines.
+impl std::fmt::Debug for Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Display::fmt(self, f)
     }
 }
 

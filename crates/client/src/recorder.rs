@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use api::core::v1::{self, EventSource, ObjectReference};
 use api::meta::v1::{MicroTime, ObjectMeta, Time};
 use apimachinery::clock::Clock;
-use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
+use tasks::{Finished, Tasks};
+use tokio::sync::{Mutex, mpsc};
 use tree::json;
 
 use crate::{Client, Kind, Patch, reference};
@@ -51,20 +51,32 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Starts the writer task, which stops on `shutdown`. `component` is for example `deployment-controller`;
-    /// `host` is empty unless the component belongs to a node.
+    /// [`Recorder::new`], with its writer started.
     pub fn start(
         client: Client,
         component: &str,
         host: &str,
         clock: Arc<dyn Clock>,
-        shutdown: CancellationToken,
+        tasks: &Tasks,
     ) -> Recorder {
+        let (recorder, writer) = Recorder::new(client, component, host, clock);
+        writer.start(tasks);
+        recorder
+    }
+
+    /// `component` is for example `deployment-controller`; `host` is empty unless the component belongs to a
+    /// node. Events are queued until the writer starts.
+    pub fn new(
+        client: Client,
+        component: &str,
+        host: &str,
+        clock: Arc<dyn Clock>,
+    ) -> (Recorder, EventWriter) {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
         let source =
             EventSource { component: Some(component.into()), host: (!host.is_empty()).then(|| host.into()) };
-        tokio::spawn(write(client, clock.clone(), receiver, shutdown));
-        Recorder { sender, clock, source: Arc::new(source), last: Arc::default() }
+        let writer = EventWriter { client, clock: clock.clone(), receiver: Mutex::new(receiver) };
+        (Recorder { sender, clock, source: Arc::new(source), last: Arc::default() }, writer)
     }
 
     /// A recorder that never writes its events, for use without a server.
@@ -124,26 +136,29 @@ impl Recorder {
     }
 }
 
-async fn write(
+/// Writes the events of a [`Recorder`].
+pub struct EventWriter {
     client: Client,
     clock: Arc<dyn Clock>,
-    mut receiver: mpsc::Receiver<Box<v1::Event>>,
-    shutdown: CancellationToken,
-) {
-    let mut correlator = Correlator::default();
-    loop {
-        let event = tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return,
-            event = receiver.recv() => event,
-        };
-        let Some(event) = event else { return };
-        let Some(outcome) = correlator.see(*event, clock.now()) else { continue };
-        tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return,
-            () = deliver(&client, outcome) => {}
+    /// In a mutex, so that the queue outlives a restart.
+    receiver: Mutex<mpsc::Receiver<Box<v1::Event>>>,
+}
+
+impl EventWriter {
+    /// Writes until shutdown, or until the recorder and its clones are dropped.
+    pub fn start(self, tasks: &Tasks) {
+        let writer = Arc::new(self);
+        tasks.restarting("events", move |_| writer.clone().run());
+    }
+
+    async fn run(self: Arc<Self>) -> Finished {
+        let (mut receiver, mut correlator) = (self.receiver.lock().await, Correlator::default());
+        while let Some(event) = receiver.recv().await {
+            if let Some(outcome) = correlator.see(*event, self.clock.now()) {
+                deliver(&self.client, outcome).await;
+            }
         }
+        Finished
     }
 }
 

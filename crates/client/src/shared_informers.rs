@@ -7,13 +7,14 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use apimachinery::clock::Entropy;
+use tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
 use crate::{Client, Gvr, Informer, Kind, ListParams, Object};
 
 /// The resource, the type that its objects are decoded into, and the selectors.
 type EntryKey = (Gvr, &'static str, ListParams);
-type Run = Box<dyn Fn(CancellationToken) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
+type Start = Box<dyn Fn(&Tasks) + Send>;
 type Wait = Box<dyn Fn(CancellationToken) -> Pin<Box<dyn Future<Output = bool> + Send>> + Send>;
 
 /// A factory of informers over all namespaces. Cheap to clone; clones share.
@@ -32,7 +33,7 @@ struct Inner {
 
 struct Entry {
     informer: Box<dyn Any + Send>,
-    run: Run,
+    start: Start,
     wait: Wait,
     /// Stops the informer. Set once it runs.
     stop: Option<CancellationToken>,
@@ -87,10 +88,7 @@ impl SharedInformers {
         let (runner, waiter) = (informer.clone(), informer.clone());
         let entry = Entry {
             informer: Box::new(informer.clone()),
-            run: Box::new(move |shutdown| {
-                let runner = runner.clone();
-                Box::pin(async move { runner.run(shutdown).await })
-            }),
+            start: Box::new(move |tasks| runner.start(tasks)),
             wait: Box::new(move |shutdown| {
                 let waiter = waiter.clone();
                 Box::pin(async move { waiter.wait_for_sync(&shutdown).await })
@@ -101,13 +99,12 @@ impl SharedInformers {
         informer
     }
 
-    /// Starts the requested informers that are not running yet, as tasks that stop on `shutdown`. May be
-    /// called again after more were requested.
-    pub fn start(&self, shutdown: &CancellationToken) {
+    /// Starts the requested informers that are not running yet. May be called again after more were requested.
+    pub fn start(&self, tasks: &Tasks) {
         for entry in self.entries().values_mut() {
             if entry.stop.is_none() {
-                let stop = shutdown.child_token();
-                tokio::spawn((entry.run)(stop.clone()));
+                let stop = tasks.shutdown().child_token();
+                (entry.start)(&tasks.until(stop.clone()));
                 entry.stop = Some(stop);
             }
         }

@@ -19,8 +19,8 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use tasks::Tasks;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::guard::Guard;
@@ -60,6 +60,13 @@ impl Reply {
         Reply { status, content_type: "application/json", ..Reply::text(body.to_string()) }
     }
 
+    /// The response of `/healthz`, which fails while a task waits for its restart.
+    pub fn health(tasks: &tasks::Registry) -> Reply {
+        let Err(reason) = tasks.health() else { return Reply::text("ok") };
+        let body = format!("[-]tasks failed: {reason}\nhealthz check failed\n");
+        Reply { status: StatusCode::INTERNAL_SERVER_ERROR, ..Reply::text(body) }
+    }
+
     pub fn with_weight(self, weight: usize) -> Reply {
         Reply { weight: Some(weight), ..self }
     }
@@ -69,7 +76,7 @@ impl Reply {
         Reply { status, ..Reply::text(body) }
     }
 
-    fn response(self) -> Response<Full<Bytes>> {
+    pub fn response(self) -> Response<Full<Bytes>> {
         let mut response = Response::new(Full::new(Bytes::from(self.body)));
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
@@ -91,6 +98,7 @@ pub fn leader_handler(
     name: &'static str,
     leads: Arc<AtomicBool>,
     mut registry: Registry,
+    tasks: tasks::Registry,
     refresh: impl Fn() -> String + Send + Sync + 'static,
 ) -> Handler {
     let leader = Family::<Vec<(&str, &str)>, Gauge>::default();
@@ -100,7 +108,8 @@ pub fn leader_handler(
         leader.clone(),
     );
     Arc::new(move |path| match path {
-        "/healthz" | "/livez" | "/readyz" => Some(Reply::text("ok")),
+        "/healthz" => Some(Reply::health(&tasks)),
+        "/livez" | "/readyz" => Some(Reply::text("ok")),
         "/metrics" => {
             leader.get_or_create(&vec![("name", name)]).set(leads.load(Ordering::Relaxed).into());
             let more = refresh();
@@ -108,6 +117,7 @@ pub fn leader_handler(
             // Writing into a String cannot fail.
             let _ = encode(&mut text, &registry);
             let mut text = from_open_metrics(&text) + &more;
+            tasks.write_metrics(&mut text);
             process::write(&mut text);
             Some(Reply::metrics(text))
         }
@@ -132,33 +142,25 @@ pub struct SecureConfig {
     pub guard: Guard,
 }
 
-/// Binds the port, and serves HTTPS in the background until `shutdown`.
-pub async fn start_secure(
-    config: SecureConfig,
-    handler: Handler,
-    shutdown: &CancellationToken,
-) -> Result<(), BindError> {
+/// Binds the port, and serves HTTPS in the background until shutdown.
+pub async fn start_secure(config: SecureConfig, handler: Handler, tasks: &Tasks) -> Result<(), BindError> {
     let listener = bind(config.address, config.permit_port_sharing).await?;
-    spawn(listener, Some(config.tls), Some(config.guard), handler, shutdown);
+    tasks.vital("https", serve(listener, Some(config.tls), Some(Arc::new(config.guard)), handler));
     Ok(())
 }
 
-/// Serves plain HTTP without authentication until `shutdown`. Port 0 disables it.
-pub async fn start_plain(
-    address: SocketAddr,
-    handler: Handler,
-    shutdown: &CancellationToken,
-) -> Result<(), BindError> {
+/// Serves plain HTTP without authentication until shutdown. Port 0 disables it.
+pub async fn start_plain(address: SocketAddr, handler: Handler, tasks: &Tasks) -> Result<(), BindError> {
     if address.port() == 0 {
         return Ok(());
     }
-    spawn(bind(address, false).await?, None, None, handler, shutdown);
+    tasks.vital("http", serve(bind(address, false).await?, None, None, handler));
     Ok(())
 }
 
 /// Serves plain HTTP on a bound listener until the returned handle is dropped.
-pub fn serve_plain(listener: TcpListener, handler: Handler) -> AbortOnDropHandle<()> {
-    AbortOnDropHandle::new(tokio::spawn(serve(listener, None, None, handler)))
+pub fn serve_plain(listener: TcpListener, handler: Handler, tasks: &Tasks) -> AbortOnDropHandle<()> {
+    AbortOnDropHandle::new(tasks.vital("http", serve(listener, None, None, handler)))
 }
 
 async fn bind(address: SocketAddr, shared: bool) -> Result<TcpListener, BindError> {
@@ -172,17 +174,6 @@ fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.set_reuseport(true)?;
     socket.bind(address)?;
     socket.listen(MAX_CONNECTIONS as u32)
-}
-
-fn spawn(
-    listener: TcpListener,
-    tls: Option<Arc<rustls::ServerConfig>>,
-    guard: Option<Guard>,
-    handler: Handler,
-    shutdown: &CancellationToken,
-) {
-    let (shutdown, guard) = (shutdown.clone(), guard.map(Arc::new));
-    tokio::spawn(async move { shutdown.run_until_cancelled(serve(listener, tls, guard, handler)).await });
 }
 
 /// Never returns. Dropping the future closes the listener and its connections.

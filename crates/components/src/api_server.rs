@@ -17,6 +17,7 @@ use etcd::Store;
 use pki::identity::CaBundle;
 use rustls::client::ResolvesClientCert;
 use rustls::server::ResolvesServerCert;
+use tasks::Tasks;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -196,14 +197,16 @@ pub async fn start(
     identity: Arc<dyn ResolvesServerCert>,
     agreement: &tls::HandshakeOptions,
     auditor: Option<Arc<Auditor>>,
+    tasks: &Tasks,
 ) -> Result<ServerHandle> {
     let listener = linux::tcp::bind(address).await.with_context(|| {
         format!("binding the API server to {address}; --secure-port chooses another port")
     })?;
     let address = listener.local_addr()?;
     let tls = tls::Acceptor::new(identity, agreement).context("preparing TLS")?;
-    let shutdown = CancellationToken::new();
-    let listening = tokio::spawn(serve(server.clone(), listener, tls, shutdown.clone()));
+    let tasks = tasks.independent().graceful();
+    let shutdown = tasks.shutdown().clone();
+    let listening = tasks.vital("apiserver/listener", serve(server.clone(), listener, tls, shutdown.clone()));
     apiserver::bootstrap::run(&server)
         .await
         .map_err(anyhow::Error::new)

@@ -34,7 +34,7 @@ pub struct Flags {
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
-    execute(&flags.common.clone(), |world, shutdown| async move {
+    execute(&flags.common.clone(), |world, tasks| async move {
         let variable = |name: &str| std::env::var(name).with_context(|| format!("{name}: run this in a pod"));
         let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
         let transport = HttpTransport::new(Access::in_cluster(Path::new(SERVICE_ACCOUNT_DIR), &host, &port))?;
@@ -46,7 +46,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             ..dns::Config::new(vec![SocketAddr::new(flags.address, flags.port)])
         };
         let informers = SharedInformers::new(client, world.entropy.clone());
-        dns::Server::build(config, &informers, world.entropy.clone()).await?.run(shutdown).await;
+        dns::Server::build(config, &informers, world.entropy.clone()).await?.run(tasks).await;
         Ok(())
     })
 }

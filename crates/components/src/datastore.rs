@@ -1,4 +1,8 @@
 //! Opens and closes the store: the built-in one with its writer thread, or the mirror of an external etcd.
+//!
+//! Commands open a store without a supervisor, so its writer is started here. A process that serves the store calls
+//! [`Datastore::supervise`].
+#![allow(clippy::disallowed_methods)]
 
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -10,12 +14,14 @@ use anyhow::{Context, Result, anyhow};
 use apiserver::store_format::{codec, scan, type_of};
 use etcd::Store;
 use etcd::disk::RealDisk;
-use etcd::mirror::{self, Mirror, MirrorError};
+use etcd::mirror::{self, Mirror};
 use etcd::raft::Replica;
 use etcd::server::{Server, Tokens};
+use futures::future::{BoxFuture, FutureExt as _, Shared};
 use serde::de::DeserializeOwned;
+use tasks::Tasks;
 use tokio::net::UnixListener;
-use tokio::sync::watch;
+use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::executor::WORKERS;
@@ -31,16 +37,12 @@ const MAX_BATCH_DELAY: Duration = Duration::from_millis(2);
 /// An open store. [`Datastore::close`] flushes queued writes and stops its thread.
 pub struct Datastore {
     pub store: Store,
-    writer: Writer,
+    /// `None` for a mirror.
+    writer: Option<JoinHandle<()>>,
+    /// Says why the store has failed.
+    failure: Shared<BoxFuture<'static, String>>,
     /// Stops a member's connections to its peers, which it needs until it has stopped.
     _peers: Option<DropGuard>,
-}
-
-enum Writer {
-    /// The writer thread, and the error that stopped it, if any.
-    Here(JoinHandle<()>, watch::Receiver<Option<etcd::Error>>),
-    /// The mirror's task, which returns an error if the store fails.
-    Elsewhere(tokio::sync::Mutex<tokio::task::JoinHandle<Result<(), MirrorError>>>),
 }
 
 /// Opens a mirror of an external etcd, and starts following it.
@@ -48,7 +50,14 @@ pub async fn connect(config: mirror::Config) -> Result<Datastore> {
     let endpoints = config.client.endpoints.join(",");
     let (store, mirror) = Mirror::open(config).await.context("opening the store")?;
     tracing::info!(%endpoints, revision = store.revision(), "using an external etcd");
-    Ok(Datastore { store, writer: Writer::Elsewhere(tokio::spawn(mirror.run()).into()), _peers: None })
+    let failure = tokio::spawn(mirror.run()).then(|ended| async move {
+        match ended {
+            Ok(Ok(())) => std::future::pending().await,
+            Ok(Err(error)) => format!("following etcd: {:#}", anyhow::Error::new(error)),
+            Err(error) => format!("following etcd: {error}"),
+        }
+    });
+    Ok(Datastore { store, writer: None, failure: failure.boxed().shared(), _peers: None })
 }
 
 /// Whether the store belongs to a member of an etcd cluster.
@@ -93,16 +102,29 @@ pub fn open(directory: &Path, world: &World) -> Result<Datastore> {
 
 fn start(store: Store, writer: etcd::Writer) -> Result<Datastore> {
     let begin = Instant::now();
-    let (tell, failure) = watch::channel(None);
-    let writer = std::thread::Builder::new()
-        .name("store".to_owned())
-        .spawn(move || {
-            let failed =
-                writer.run_gathering(move || begin.elapsed(), || WORKERS.wait_for_idle(MAX_BATCH_DELAY));
-            tell.send_replace(failed);
-        })
-        .context("starting the store's thread")?;
-    Ok(Datastore { store, writer: Writer::Here(writer, failure), _peers: None })
+    start_thread(store, move || {
+        writer.run_gathering(move || begin.elapsed(), || WORKERS.wait_for_idle(MAX_BATCH_DELAY))
+    })
+}
+
+/// `run` returns the error that has stopped the store, if any.
+fn start_thread(
+    store: Store,
+    run: impl FnOnce() -> Option<etcd::Error> + Send + 'static,
+) -> Result<Datastore> {
+    let (sender, ended) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("store".to_owned()).spawn(move || _ = sender.send(run()));
+    let failure = ended.map(|ended| match ended {
+        Ok(Some(etcd::Error::Removed)) => {
+            "this server has been removed from the cluster: corten uninstall --purge stops its pods and \
+             deletes its store, and corten join --control-plane with a new token adds it again"
+                .to_owned()
+        }
+        Ok(Some(error)) => format!("{:#}", anyhow::Error::new(error)),
+        Ok(None) | Err(_) => "the store's thread has exited".to_owned(),
+    });
+    let writer = Some(thread.context("starting the store's thread")?);
+    Ok(Datastore { store, writer, failure: failure.boxed().shared(), _peers: None })
 }
 
 /// Reads a store that no process has open. `None` if there is none, or if it is a member's.
@@ -130,14 +152,11 @@ pub fn objects<T: DeserializeOwned>(store: &Store, prefix: &'static str) -> Resu
 
 /// Starts a member's thread. `peers` is cancelled when the store is closed.
 pub fn start_member(store: Store, replica: Replica, peers: CancellationToken) -> Result<Datastore> {
-    let (begin, (tell, failure)) = (Instant::now(), watch::channel(None));
+    let begin = Instant::now();
     // A member that has not failed ends only when it is removed or closed, and after a close nothing asks.
-    let run = move || drop(tell.send_replace(replica.run(|| begin.elapsed()).or(Some(etcd::Error::Removed))));
-    let thread = std::thread::Builder::new()
-        .name("store".to_owned())
-        .spawn(run)
-        .context("starting the store's thread")?;
-    Ok(Datastore { store, writer: Writer::Here(thread, failure), _peers: Some(peers.drop_guard()) })
+    let started =
+        start_thread(store, move || replica.run(|| begin.elapsed()).or(Some(etcd::Error::Removed)))?;
+    Ok(Datastore { _peers: Some(peers.drop_guard()), ..started })
 }
 
 /// A random ID for a new cluster.
@@ -148,11 +167,7 @@ pub fn new_id(world: &World) -> u64 {
 }
 
 /// Serves the etcd API on a Unix socket, for the administrator: `corten etcdctl --endpoints unix://PATH`.
-pub fn serve(
-    store: &Store,
-    path: &Path,
-    shutdown: CancellationToken,
-) -> Result<impl Future<Output = ()> + Send + 'static> {
+pub fn serve(store: &Store, path: &Path, tasks: &Tasks) -> Result<()> {
     let doing = || format!("serving the store at {}", path.display());
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error).with_context(doing),
@@ -164,31 +179,20 @@ pub fn serve(
     let config = etcd::server::Config { quota_bytes: None, ..etcd::server::Config::default() };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).context("etcd's tokens")?;
     let server = Server::new(store.clone(), config, tokens, crate::world::for_etcd());
-    Ok(async move { server.serve(listener, None, shutdown).await })
+    let shutdown = tasks.shutdown().clone();
+    tasks.graceful().vital("store/socket", async move { server.serve(listener, None, shutdown).await });
+    Ok(())
 }
 
 impl Datastore {
+    /// Makes the store a vital task.
+    pub fn supervise(&self, tasks: &Tasks) {
+        tasks.vital("store", self.failure.clone().map(Err::<(), _>));
+    }
+
     /// Returns when the store has failed permanently.
-    pub async fn failed(&self) -> anyhow::Error {
-        match &self.writer {
-            Writer::Here(_, failure) => {
-                let mut failure = failure.clone();
-                let told = failure.wait_for(Option::is_some).await.ok().and_then(|told| Option::clone(&told));
-                match told {
-                    Some(etcd::Error::Removed) => anyhow!(
-                        "this server has been removed from the cluster: corten uninstall --purge stops its pods and \
-                         deletes its store, and corten join --control-plane with a new token adds it again"
-                    ),
-                    Some(error) => error.into(),
-                    None => anyhow!("the store's thread has exited"),
-                }
-            }
-            Writer::Elsewhere(mirror) => match (&mut *mirror.lock().await).await {
-                Ok(Ok(())) => std::future::pending().await,
-                Ok(Err(error)) => anyhow::Error::new(error).context("following etcd"),
-                Err(error) => anyhow::Error::new(error).context("following etcd"),
-            },
-        }
+    async fn failed(&self) -> anyhow::Error {
+        anyhow!(self.failure.clone().await)
     }
 
     /// Runs `work`, which needs the store. If the store fails, its error is returned rather than the
@@ -203,17 +207,15 @@ impl Datastore {
             error = self.failed() => return Err(error),
         };
         match &self.writer {
-            Writer::Here(..) => Err(error),
+            Some(_) => Err(error),
             // The store's users see a failure before its task ends.
-            Writer::Elsewhere(_) => {
-                Err(tokio::time::timeout(FAILURE_TIMEOUT, self.failed()).await.unwrap_or(error))
-            }
+            None => Err(tokio::time::timeout(FAILURE_TIMEOUT, self.failed()).await.unwrap_or(error)),
         }
     }
 
     pub fn close(self) {
         self.store.stop();
-        if let Writer::Here(writer, _) = self.writer
+        if let Some(writer) = self.writer
             && writer.join().is_err()
         {
             tracing::error!("the store's thread has panicked");

@@ -5,6 +5,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use tasks::{Registry, Tasks};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
@@ -20,6 +21,32 @@ pub fn runtime() -> Result<Runtime> {
         .enable_all()
         .build()
         .context("starting the runtime")
+}
+
+/// Runs a program with its own runtime and tasks. It fails if `main` or a vital task does.
+pub fn run<F: Future<Output = Result<()>>>(main: impl FnOnce(Tasks) -> F) -> Result<()> {
+    let runtime = runtime()?;
+    let ended = runtime.block_on(async {
+        let tasks = process_tasks(CancellationToken::new(), Registry::default())?;
+        let ended = main(tasks.clone()).await;
+        tasks.shutdown().cancel();
+        tasks.wait().await;
+        tasks.result()?;
+        ended
+    });
+    runtime.shutdown_timeout(Duration::from_secs(2));
+    ended
+}
+
+/// The tasks of this process. SIGINT and SIGTERM cancel `signalled`, which shuts them down.
+pub fn process_tasks(signalled: CancellationToken, registry: Registry) -> Result<Tasks> {
+    #[cfg(debug_assertions)]
+    if let Some(socket) = std::env::var_os("CORTEN_TEST_PANIC_SOCKET") {
+        registry.serve_injection(socket.as_ref()).context("CORTEN_TEST_PANIC_SOCKET")?;
+    }
+    let tasks = Tasks::with_registry(signalled.child_token(), registry);
+    tasks.independent().job("signals", cancel_on_signal(signalled));
+    Ok(tasks)
 }
 
 /// Cancels `shutdown` on the first SIGINT or SIGTERM.

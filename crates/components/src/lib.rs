@@ -5,6 +5,8 @@
 //! component inside `corten up`, from an `Options` value. This crate knows neither the data directory nor the
 //! settings of `up`. It also has what every process needs: logging, the tokio runtime and the real clock.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod api_server;
 pub mod apiserver;
 pub mod certificates;
@@ -22,7 +24,6 @@ pub mod logging;
 mod master;
 pub mod mounts;
 mod oom_score;
-pub mod parts;
 mod program;
 pub mod proxy;
 mod reload;

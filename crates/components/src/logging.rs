@@ -10,9 +10,9 @@ use anyhow::{Context, Result};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
-use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::fmt::format::{JsonFields as JsonSpanFields, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormattedFields};
+use tracing_subscriber::registry::{LookupSpan, Scope};
 
 /// The size at which the log file is rotated.
 pub const MAX_FILE_SIZE: u64 = 10 << 20;
@@ -49,7 +49,11 @@ pub(crate) fn start_as(format: Format, default: &str, file: Option<&Path>) -> Re
                 .with_context(|| format!("opening the log {}", path.display()))?;
             subscriber.with_ansi(false).with_writer(Mutex::new(file)).init();
         }
-        None if format == Format::Json => subscriber.event_format(JsonLines).with_writer(io::stderr).init(),
+        None if format == Format::Json => subscriber
+            .fmt_fields(JsonSpanFields::new())
+            .event_format(JsonLines)
+            .with_writer(io::stderr)
+            .init(),
         None => subscriber.with_ansi(std::io::stderr().is_terminal()).with_writer(std::io::stderr).init(),
     }
     Ok(())
@@ -61,7 +65,8 @@ pub enum Format {
     Json,
 }
 
-/// Upstream's JSON format: `ts` in milliseconds, `caller`, `msg`, the event's fields, and `v` except for errors.
+/// Upstream's JSON format: `ts` in milliseconds, `caller`, `msg`, the fields of the event and of its
+/// spans, and `v` except for errors.
 struct JsonLines;
 
 struct JsonFields(serde_json::Map<String, serde_json::Value>);
@@ -85,16 +90,19 @@ impl Visit for JsonFields {
     }
 }
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N>
-    for JsonLines
-{
+impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, JsonSpanFields> for JsonLines {
     fn format_event(
         &self,
-        _: &FmtContext<'_, S, N>,
+        context: &FmtContext<'_, S, JsonSpanFields>,
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> std::fmt::Result {
         let mut fields = JsonFields(serde_json::Map::new());
+        for span in context.event_scope().into_iter().flat_map(Scope::from_root) {
+            let extensions = span.extensions();
+            let text = extensions.get::<FormattedFields<JsonSpanFields>>().map_or("", |text| text.as_str());
+            fields.0.append(&mut serde_json::from_str(text).unwrap_or_default());
+        }
         event.record(&mut fields);
         let (mut line, metadata) = (fields.0, event.metadata());
         line.insert("ts".into(), (jiff::Timestamp::now().as_microsecond() as f64 / 1000.0).into());
@@ -149,6 +157,21 @@ impl Write for RotatingLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_json_line_has_the_fields_of_its_spans() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().fmt_fields(JsonSpanFields::new()).event_format(JsonLines);
+        tracing::subscriber::with_default(subscriber.with_writer(file.reopen().unwrap()).finish(), || {
+            let _reconcile =
+                tracing::error_span!("reconcile", object = %"default/web", verb = "outer").entered();
+            let _request = tracing::error_span!("request", verb = "get").entered();
+            tracing::warn!(code = 7, "failed");
+        });
+        let line: serde_json::Value = serde_json::from_reader(file).unwrap();
+        let fields = ["object", "verb", "code", "msg"].map(|name| line[name].to_string());
+        assert_eq!(fields.join(" "), r#""default/web" "get" 7 "failed""#);
+    }
 
     #[test]
     fn a_full_log_is_rotated_under_standard_error() {

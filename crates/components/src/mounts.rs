@@ -138,6 +138,7 @@ fn in_parallel<T: Send + 'static>(inputs: impl Iterator<Item = T>, work: fn(T) -
     let (sender, results) = mpsc::channel();
     for input in inputs {
         let sender = sender.clone();
+        #[expect(clippy::disallowed_methods, reason = "one call, whose caller gives up after a timeout")]
         if let Err(error) = std::thread::Builder::new().spawn(move || sender.send(work(input)).is_ok()) {
             tracing::warn!("starting a thread for an unmount: {error}");
         }

@@ -10,9 +10,8 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::{Access, Client, HttpTransport, LeaderConfig, LeaderElector, Recorder, Secret};
 use prometheus_client::registry::Registry;
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 
-use crate::executor::cancel_on_signal;
 use crate::flags::duration;
 use crate::flags::logging_config::LoggingConfig;
 use crate::flags::unsupported::{CommonTable, UnsupportedFlags};
@@ -122,15 +121,15 @@ impl LeaderElectionFlags {
         (name, author): (&str, &str),
         client: Client,
         world: &World,
-        shutdown: CancellationToken,
+        tasks: &Tasks,
         leads: &AtomicBool,
-        work: impl FnOnce(CancellationToken) -> F,
+        work: impl FnOnce(Tasks) -> F,
     ) -> Result<()>
     where
         F: Future<Output = ()> + Send + 'static,
     {
         if !self.leader_elect {
-            work(shutdown).await;
+            work(tasks.clone()).await;
             return Ok(());
         }
         let host = nix::unistd::gethostname().unwrap_or_default();
@@ -145,45 +144,34 @@ impl LeaderElectionFlags {
         if let Some(fault) = config.validation_error() {
             bail!("--leader-elect-*: {fault}");
         }
-        // Not tied to `shutdown`: it ends with the elector, so that the last event is still sent.
-        let recorder =
-            Recorder::start(client.clone(), author, "", world.clock.clone(), CancellationToken::new());
+        // Not tied to the shutdown: it ends with the elector, so that the last event is still sent.
+        let recorder = Recorder::start(client.clone(), author, "", world.clock.clone(), &tasks.independent());
         let lead = |token| {
             leads.store(true, Ordering::Relaxed);
-            work(token)
+            work(tasks.until(token))
         };
         LeaderElector::new(config, client, world.clock.clone(), world.entropy.clone())
             .with_recorder(recorder)
-            .run(shutdown.clone(), lead)
+            .run(tasks.shutdown().clone(), lead)
             .await;
         leads.store(false, Ordering::Relaxed);
-        if !shutdown.is_cancelled() {
+        if !tasks.shutdown().is_cancelled() {
             bail!("leaderelection lost");
         }
         Ok(())
     }
 }
 
-/// Starts logging and the tokio runtime, and runs a component until it returns. SIGINT and SIGTERM cancel its
-/// token.
-pub(crate) fn execute<F>(
-    common: &CommonFlags,
-    work: impl FnOnce(World, CancellationToken) -> F,
-) -> Result<ExitCode>
+/// Starts logging and the tokio runtime, and runs a component until it returns. SIGINT and SIGTERM shut its
+/// tasks down.
+pub(crate) fn execute<F>(common: &CommonFlags, work: impl FnOnce(World, Tasks) -> F) -> Result<ExitCode>
 where
     F: Future<Output = Result<()>>,
 {
     let format = common.logging_format.unwrap_or(logging::Format::Text);
     logging::start_as(format, logging::level(common.v.unwrap_or_default()), None)?;
     common.absent.warn_of_ignored();
-    let runtime = crate::executor::runtime()?;
-    let ended = runtime.block_on(async {
-        let shutdown = CancellationToken::new();
-        tokio::spawn(cancel_on_signal(shutdown.clone()));
-        work(World::real(), shutdown).await
-    });
-    runtime.shutdown_timeout(std::time::Duration::from_secs(2));
-    ended.map(|()| ExitCode::SUCCESS)
+    crate::executor::run(|tasks| work(World::real(), tasks)).map(|()| ExitCode::SUCCESS)
 }
 
 /// The node name in lower case: `given`, or else the host name.

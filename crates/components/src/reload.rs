@@ -9,8 +9,8 @@ use anyhow::Result;
 use futures::future::BoxFuture;
 use pki::identity::Identity;
 use pki::issue::CertKeyPair;
+use tasks::Tasks;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 /// How often files are polled; shorter in tests.
 const POLL_INTERVAL: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(5) };
@@ -90,18 +90,16 @@ impl FileReloader {
     }
 }
 
-/// Polls the files until `shutdown`.
-pub async fn follow(mut watched: Vec<FileReloader>, shutdown: CancellationToken) {
-    loop {
-        tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+/// Polls the files in the background until shutdown.
+pub fn follow(mut watched: Vec<FileReloader>, tasks: &Tasks) {
+    tasks.vital("file-reload", async move {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            for one in &mut watched {
+                one.poll();
+            }
         }
-        for one in &mut watched {
-            one.poll();
-        }
-    }
+    });
 }
 
 /// Polls, forever, a file whose content can be applied only after remote calls have succeeded. `seen` is the

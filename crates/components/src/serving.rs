@@ -11,7 +11,7 @@ use clap::Args;
 use component_base::endpoints::{Handler, SecureConfig, start_secure};
 use pki::identity::Identity;
 use pki::issue::{CertKeyPair, CertificateAuthority, Subject};
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 
 use crate::delegation::DelegationFlags;
 use crate::flags::tls_names::HandshakeFlags;
@@ -45,14 +45,14 @@ pub struct ServingFlags {
 }
 
 impl ServingFlags {
-    /// The serving certificate. Its files are reloaded on change until `shutdown`.
-    fn identity(&self, world: &World, shutdown: &CancellationToken) -> Result<Arc<Identity>> {
+    /// The serving certificate. Its files are reloaded on change until shutdown.
+    fn identity(&self, world: &World, tasks: &Tasks) -> Result<Arc<Identity>> {
         match (&self.tls_cert_file, &self.tls_private_key_file) {
             (Some(certificate), Some(key)) => {
                 let identity =
                     Identity::new(&CertKeyPair { certificate: read(certificate)?, key: read(key)? })?;
                 let files = FileReloader::pair([certificate.clone(), key.clone()], identity.clone());
-                tokio::spawn(follow(vec![files], shutdown.clone()));
+                follow(vec![files], tasks);
                 Ok(identity)
             }
             (None, None) => Identity::new(&self_signed(self.bind_address, world)?),
@@ -60,19 +60,19 @@ impl ServingFlags {
         }
     }
 
-    fn tls(&self, world: &World, shutdown: &CancellationToken) -> Result<Arc<rustls::ServerConfig>> {
-        let identity = self.identity(world, shutdown)?;
+    fn tls(&self, world: &World, tasks: &Tasks) -> Result<Arc<rustls::ServerConfig>> {
+        let identity = self.identity(world, tasks)?;
         tls::server_config(identity, &self.handshake.agreement()?).context("preparing TLS")
     }
 
-    /// Binds the port, and serves in the background until `shutdown`.
+    /// Binds the port, and serves in the background until shutdown.
     pub async fn start(
         &self,
         name: &str,
         port: u16,
         handler: Handler,
         world: &World,
-        shutdown: &CancellationToken,
+        tasks: &Tasks,
     ) -> Result<()> {
         let port = self.secure_port.unwrap_or(port);
         if port == 0 {
@@ -81,10 +81,10 @@ impl ServingFlags {
         let config = SecureConfig {
             address: SocketAddr::new(self.bind_address, port),
             permit_port_sharing: self.permit_port_sharing,
-            tls: self.tls(world, shutdown)?,
+            tls: self.tls(world, tasks)?,
             guard: self.delegation.guard(name, world).await?,
         };
-        Ok(start_secure(config, handler, shutdown).await?)
+        Ok(start_secure(config, handler, tasks).await?)
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
     #[tokio::test]
     async fn what_a_client_of_tls_1_2_gets() {
         let suite = async |flag: &str| {
-            let server = serving(&[flag]).tls(&World::real(), &CancellationToken::new()).unwrap();
+            let server = serving(&[flag]).tls(&World::real(), &Tasks::default()).unwrap();
             let client =
                 rustls::ClientConfig::builder_with_provider(apiserver::connection::trust::provider())
                     .with_protocol_versions(&[&rustls::version::TLS12])
@@ -148,7 +148,7 @@ mod tests {
         let port = first.local_addr().unwrap().port();
         for (flag, expect) in [("--permit-port-sharing=false", false), ("--permit-port-sharing", true)] {
             let flags = serving(&["--bind-address=127.0.0.1", flag]);
-            let started = flags.start("test", port, ok(), &World::real(), &CancellationToken::new()).await;
+            let started = flags.start("test", port, ok(), &World::real(), &Tasks::default()).await;
             assert_eq!(started.is_ok(), expect, "{flag}");
         }
     }
@@ -166,7 +166,7 @@ mod tests {
         renew();
         let flags =
             serving(&["--tls-cert-file", certificate.as_str(), "--tls-private-key-file", key.as_str()]);
-        let identity = flags.identity(&world, &CancellationToken::new()).unwrap();
+        let identity = flags.identity(&world, &Tasks::default()).unwrap();
         let new = renew();
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert_eq!(identity.key().cert, new.cert);

@@ -19,7 +19,7 @@ const SLACK: Duration = Duration::from_secs(1);
 /// early and wait again.
 pub(crate) fn requeue<K: Kind>(context: &Context, store: &Store<K>, queue: &WorkQueue<Key>) {
     let (clock, store, queue) = (context.clock.clone(), store.clone(), queue.clone());
-    context.spawn(async move {
+    context.tasks.vital("clock", async move {
         let (mut shown, mut since) = (clock.now(), Instant::now());
         loop {
             tokio::time::sleep(PERIOD).await;

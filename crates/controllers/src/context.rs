@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,12 +11,11 @@ use apimachinery::labels::Selector;
 use client::{
     Client, Event, Informer, Key, Kind, PartialObject, Recorder, SharedInformers, WorkQueue, key_of,
 };
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde::Serialize;
+use tasks::Tasks;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tracing::Instrument as _;
 
 use crate::error::ErrorContext;
 use crate::{Config, Error, Metrics, Result};
@@ -58,8 +56,8 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) config: Arc<Config>,
-    pub(crate) shutdown: CancellationToken,
-    pub(crate) tasks: TaskTracker,
+    /// Names its tasks after the controller.
+    pub(crate) tasks: Tasks,
     /// The registry for work queue metrics.
     pub(crate) queues: Option<client::Metrics>,
     /// The registry for all other metrics.
@@ -69,7 +67,7 @@ pub(crate) struct Context {
 impl Context {
     /// A recorder for events of one component.
     pub(crate) fn recorder(&self, component: &str) -> Recorder {
-        Recorder::start(self.client.clone(), component, "", self.clock.clone(), self.shutdown.clone())
+        Recorder::start(self.client.clone(), component, "", self.clock.clone(), &self.tasks)
     }
 
     /// The current time in whole seconds, as the API stores it.
@@ -77,16 +75,9 @@ impl Context {
         whole_seconds(self.clock.now())
     }
 
-    /// Runs a task until it finishes or the controllers shut down.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let shutdown = self.shutdown.clone();
-        self.tasks.spawn(async move {
-            tokio::select! {
-                biased;
-                () = shutdown.cancelled() => {}
-                () = task => {}
-            }
-        });
+    /// Waits for the informers that this controller has requested. Returns false if shutdown came first.
+    pub(crate) async fn wait_for_sync(&self) -> bool {
+        self.informers.wait_for_sync(self.tasks.shutdown()).await
     }
 
     /// Runs `workers` loops that take items from the queue, sync them, and requeue them on failure. They
@@ -105,7 +96,7 @@ impl Context {
         for _ in 0..workers {
             let sync = sync.clone();
             let sync: SyncFn<T> = Box::new(move |item| Box::pin(sync(item)));
-            self.spawn(self.clone().worker(name, queue.clone(), waits.clone(), sync));
+            self.tasks.vital("worker", self.clone().worker(name, queue.clone(), waits.clone(), sync));
         }
     }
 
@@ -118,46 +109,40 @@ impl Context {
     ) where
         T: Ord + Clone + std::fmt::Debug,
     {
-        if !self.informers.wait_for_sync(&self.shutdown).await {
+        if !self.wait_for_sync().await {
             return;
         }
         while let Some(item) = queue.get().await {
-            let synced = AssertUnwindSafe(sync(item.clone())).catch_unwind().await;
-            // Catch panics. Otherwise a few objects that trigger a bug would kill all the workers.
-            let Ok(synced) = synced else {
-                tracing::error!(controller = name, ?item, "sync panicked");
-                queue.add_rate_limited(item.clone());
-                queue.done(&item);
-                continue;
-            };
-            let wait = waits.after(&item, &synced);
+            let span = tracing::error_span!("reconcile", controller = %name, object = ?item);
+            // Otherwise one object that triggers a bug would stop all controllers, again and again.
+            let synced = self.tasks.catch_panic("sync", sync(item.clone())).instrument(span.clone()).await;
             match synced {
-                Ok(()) => queue.forget(&item),
-                // Nothing can be created in a terminating namespace, and its content is about to be deleted.
-                Err(error) if error.client().is_some_and(|e| e.is_namespace_terminating()) => {
-                    queue.forget(&item);
-                }
-                Err(error) => {
-                    if error.is_race() {
-                        tracing::debug!(controller = name, ?item, error = %error.chain(), "retrying sync");
-                    } else {
-                        tracing::warn!(controller = name, ?item, error = %error.chain(), "sync failed");
-                    }
-                    match wait {
-                        // Lag does not count as a failure. Otherwise the back-off would grow to a quarter of
-                        // an hour.
-                        Some(wait) => queue.add_after(item.clone(), wait),
-                        // Conflicts stop once the informer catches up, but not every handler requeues the key
-                        // then.
-                        None if error.is_conflict() => {
-                            queue.add_rate_limited_within(item.clone(), MAX_LAG_RETRY)
-                        }
-                        None => queue.add_rate_limited(item.clone()),
-                    }
-                }
+                Some(synced) => span.in_scope(|| requeue(&queue, &item, waits.after(&item, &synced), synced)),
+                None => queue.add_rate_limited(item.clone()),
             }
             queue.done(&item);
         }
+    }
+}
+
+/// Queues an item again if its sync has failed. `lag` is the delay if it waits for an informer.
+fn requeue<T: Ord + Clone>(queue: &WorkQueue<T>, item: &T, lag: Option<Duration>, synced: Result<()>) {
+    let error = match synced {
+        // Nothing can be created in a terminating namespace, and its content is about to be deleted.
+        Err(error) if !error.client().is_some_and(|e| e.is_namespace_terminating()) => error,
+        _ => return queue.forget(item),
+    };
+    if error.is_race() {
+        tracing::debug!(error = %error.chain(), "retrying sync");
+    } else {
+        tracing::warn!(error = %error.chain(), "sync failed");
+    }
+    match lag {
+        // Lag does not count as a failure. Otherwise the back-off would grow to a quarter of an hour.
+        Some(delay) => queue.add_after(item.clone(), delay),
+        // Conflicts stop once the informer catches up, but not every handler requeues the key then.
+        None if error.is_conflict() => queue.add_rate_limited_within(item.clone(), MAX_LAG_RETRY),
+        None => queue.add_rate_limited(item.clone()),
     }
 }
 
@@ -319,8 +304,7 @@ mod tests {
             clock: Arc::new(StubEnvironment),
             entropy: Arc::new(StubEnvironment),
             config: Arc::default(),
-            shutdown: CancellationToken::new(),
-            tasks: TaskTracker::new(),
+            tasks: Tasks::default(),
             queues: None,
             metrics: Metrics::default(),
         }

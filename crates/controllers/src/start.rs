@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, SharedInformers};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tasks::Tasks;
 
 use crate::context::Context;
 use crate::registry::{Entry, choose};
@@ -46,8 +45,7 @@ impl Controllers {
             clock,
             entropy,
             config: Arc::new(config),
-            shutdown: CancellationToken::new(),
-            tasks: TaskTracker::new(),
+            tasks: Tasks::default(),
         };
         Ok(Controllers { context, chosen, identities: None })
     }
@@ -67,20 +65,19 @@ impl Controllers {
         self.context.metrics.clone()
     }
 
-    /// Runs until `shutdown`, then waits for all tasks to finish.
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        self.context.shutdown = shutdown.clone();
+    /// Runs until shutdown, then waits for all tasks to finish.
+    pub async fn run(self, tasks: Tasks) {
+        let tasks = tasks.independent().until(tasks.shutdown().clone());
         for entry in &self.chosen {
             let client = match &self.identities {
                 Some(make) if !entry.account.is_empty() => make(entry.account),
                 _ => self.context.client.clone(),
             };
-            let informers = self.context.informers.scoped();
-            (entry.start)(&Context { client, informers, ..self.context.clone() });
+            let (informers, tasks) = (self.context.informers.scoped(), tasks.named(entry.name));
+            (entry.start)(&Context { client, informers, tasks, ..self.context.clone() });
         }
-        self.context.informers.start(&shutdown);
-        shutdown.cancelled().await;
-        self.context.tasks.close();
-        self.context.tasks.wait().await;
+        self.context.informers.start(&tasks);
+        tasks.shutdown().cancelled().await;
+        tasks.wait().await;
     }
 }

@@ -6,6 +6,8 @@
 
 #[path = "e2e/ports.rs"]
 mod ports;
+#[path = "e2e/task_panics.rs"]
+mod task_panics;
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -132,6 +134,9 @@ struct Program {
 
 impl Program {
     fn stop(&mut self) {
+        if matches!(self.child.try_wait(), Ok(Some(_))) {
+            return;
+        }
         let Ok(pid) = i32::try_from(self.child.id()) else { return };
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGTERM);
         let begin = Instant::now();
@@ -144,6 +149,18 @@ impl Program {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
+    }
+
+    /// Where the program takes the order to make tasks panic.
+    fn socket(&self) -> PathBuf {
+        self.log.with_extension("sock")
+    }
+
+    fn exits_when_its_vital_tasks_panic(mut self) {
+        let socket = self.socket();
+        task_panics::process_exits(&socket, &task_panics::vital_tasks(&socket), || {
+            Ok((self.child.try_wait().unwrap().ok_or("it runs")?, self.log()))
+        });
     }
 
     fn log(&self) -> String {
@@ -299,6 +316,7 @@ impl Machine {
         let file = File::create(&log).unwrap();
         let mut command = Command::new(CORTEN);
         without_proxy(&mut command).arg(name).args(flags).stdin(Stdio::null()).current_dir(&self.dir);
+        command.env(task_panics::SOCKET_VARIABLE, log.with_extension("sock"));
         command.stdout(file.try_clone().unwrap()).stderr(file);
         self.programs.push(Program { name, child: command.spawn().unwrap(), log });
     }
@@ -805,13 +823,26 @@ fn five_programs() {
         assert!(refused.is_empty(), "{}: {refused:#?}", program.name);
     }
 
+    step("every task that can be restarted panics");
+    std::thread::scope(|threads| {
+        for socket in m.programs.iter().map(Program::socket) {
+            threads.spawn(move || task_panics::each_is_restarted(&socket));
+        }
+    });
+
     step("a node that stops reporting");
-    m.programs.retain(|program| program.name != "kubelet");
+    m.programs
+        .extract_if(.., |program| program.name == "kubelet")
+        .for_each(Program::exits_when_its_vital_tasks_panic);
     m.until(
         &format!("get node {NODE} -o jsonpath={{.status.conditions[?(@.type==\"Ready\")].status}}"),
         "Unknown",
     );
     m.kubectl(&format!("delete node {NODE}")).unwrap();
+
+    step("every vital task panics");
+    m.programs.sort_by_key(|program| program.name == "kube-apiserver");
+    m.programs.drain(..).for_each(Program::exits_when_its_vital_tasks_panic);
     m.clean().unwrap();
 }
 

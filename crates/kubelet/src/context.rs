@@ -8,6 +8,7 @@ use api::core::v1::{Container, Pod, Service};
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Informer};
 use cri::v1::LinuxContainerResources;
+use tasks::Tasks;
 use tokio::sync::watch;
 
 use crate::cm::allocations::Allocations;
@@ -54,6 +55,7 @@ pub struct Context {
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     pub client: Client,
+    pub tasks: Tasks,
     pub runtime: Runtime,
     pub images: Images,
     pub objects: Objects,

@@ -26,24 +26,13 @@ const GRACE: Duration = Duration::from_secs(2);
 /// its own.
 type Removals = BTreeMap<String, AbortOnDropHandle<()>>;
 
-/// Runs from `manifests_listed` until `shutdown`. It must not be started before the pod informer has synced.
-pub async fn run(
-    context: Arc<Context>,
-    pods: Pods,
-    manifests_listed: CancellationToken,
-    shutdown: CancellationToken,
-) {
-    if shutdown.run_until_cancelled(manifests_listed.cancelled()).await.is_none() {
-        return;
-    }
+/// Runs from `manifests_listed`  on. It must not be started before the pod informer has synced.
+pub async fn run(context: Arc<Context>, pods: Pods, manifests_listed: CancellationToken) {
+    manifests_listed.cancelled().await;
     let mut removals = Removals::new();
     loop {
         once(&context, &pods, &mut removals).await;
-        tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(PERIOD) => {}
-        }
+        tokio::time::sleep(PERIOD).await;
     }
 }
 

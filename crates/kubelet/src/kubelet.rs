@@ -9,6 +9,7 @@ use std::time::Duration;
 use api::core::v1::{Pod, Service};
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Event, Informer, ListParams, Recorder};
+use tasks::{Exit, Tasks};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -58,8 +59,6 @@ pub struct Kubelet {
     readiness: watch::Sender<Readiness>,
     server: Server,
     healthz: Option<TcpListener>,
-    /// Stops all tasks, including those started by `build`.
-    stop: CancellationToken,
 }
 
 /// Lets the pod network report broken sandboxes, which the runtime cannot detect. The kubelet does not check
@@ -85,6 +84,7 @@ impl Kubelet {
         client: Client,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
+        tasks: &Tasks,
     ) -> Result<Kubelet, Error> {
         if !linux::is_root() {
             return Err(Error::NotRoot);
@@ -135,9 +135,9 @@ impl Kubelet {
 
         let metrics = crate::metrics::Metrics::default();
         let cri = config.runtime()?.with_observer(metrics.runtime.clone());
-        let stop = CancellationToken::new();
-        let recorder =
-            Recorder::start(client.clone(), "kubelet", &config.node_name, clock.clone(), stop.clone());
+        // `run` stops them, and does not wait long: a task may hang in a mount.
+        let tasks = tasks.independent().named("kubelet");
+        let recorder = Recorder::start(client.clone(), "kubelet", &config.node_name, clock.clone(), &tasks);
         let events = Events::new(recorder, &config.node_name);
         let unknown = Err("container runtime status check may not have completed yet".to_owned());
         let (readiness, ready) = watch::channel(Readiness { runtime: unknown.clone(), network: unknown });
@@ -147,9 +147,9 @@ impl Kubelet {
         let context = Arc::new(Context {
             runtime: Runtime::new(cri.clone(), &config),
             images: Images::new(cri.clone(), clock.clone(), events.clone(), providers, &config),
-            objects: Objects::new(client.clone(), entropy.clone()),
+            objects: Objects::new(client.clone(), entropy.clone(), &tasks),
             tokens: Tokens::new(client.clone(), clock.clone()),
-            probes: Arc::new(Probes::new(cri, clock.clone(), events.clone())),
+            probes: Arc::new(Probes::new(cri, clock.clone(), events.clone(), tasks.clone())),
             services: Informer::<Service>::new(client.clone(), "", ListParams::default(), entropy.clone()),
             node: node::NodeCache::new(&config, client.clone(), entropy.clone()),
             events,
@@ -175,11 +175,12 @@ impl Kubelet {
             network_gates: Default::default(),
             more_metrics: Default::default(),
             client,
+            tasks,
             clock,
             entropy,
             config,
         });
-        Ok(Kubelet { pods: Pods::new(context.clone()), context, readiness, server, healthz, stop })
+        Ok(Kubelet { pods: Pods::new(context.clone()), context, readiness, server, healthz })
     }
 
     pub fn sandboxes(&self) -> Sandboxes {
@@ -203,45 +204,56 @@ impl Kubelet {
 
     /// Runs until `shutdown`. Pods keep running afterwards.
     pub async fn run(self, shutdown: CancellationToken) {
-        let Kubelet { context, pods, readiness, server, healthz, stop } = self;
+        let Kubelet { context, pods, readiness, server, healthz } = self;
         let port = server.address().port();
         context.events.node(false, "Starting", "Starting kubelet.");
-        let mut tasks = tokio::task::JoinSet::new();
-        tasks.spawn(crate::cm::qos::run(context.clone(), pods.clone(), stop.clone()));
-        tasks.spawn(crate::cm::cpus::reconcile::run(context.clone(), pods.clone(), stop.clone()));
-        tasks.spawn(crate::cm::process_cgroups::run(context.clone(), stop.clone()));
-        tasks.spawn(crate::shutdown::run(context.clone(), pods.clone(), stop.clone()));
-        tasks.spawn(crate::eviction::run(context.clone(), pods.clone(), stop.clone()));
-        tasks.spawn(runtime_health::run(context.clone(), readiness, stop.clone()));
-        tasks.spawn(node::run(context.clone(), port, stop.clone()));
-        let (watching, until) = (context.clone(), stop.clone());
-        tasks.spawn(async move { watching.node.follow(until).await });
-        let services = context.services.clone();
-        let until = stop.clone();
-        tasks.spawn(async move { services.run(until).await });
-        tasks.spawn(crate::plugins::run(context.clone(), stop.clone()));
-        tasks.spawn(crate::csi::run(context.clone(), stop.clone()));
-        tasks.spawn(crate::devices::run(context.clone(), pods.clone(), stop.clone()));
-        tasks.spawn(pleg::run(context.clone(), pods.clone(), stop.clone()));
-        tasks.spawn(crate::log_rotation::run(context.clone(), pods.clone(), stop.clone()));
-        tasks.spawn(server.run(context.clone(), pods.clone(), stop.clone()));
+        let (tasks, stop) = (&context.tasks, context.tasks.shutdown());
+        start_loop("qos-cgroups", &pods, &context, crate::cm::qos::run);
+        start_loop("cpu-manager", &pods, &context, crate::cm::cpus::reconcile::run);
+        start_loop("process-cgroups", &pods, &context, |context, _| crate::cm::process_cgroups::run(context));
+        start_loop("node-shutdown", &pods, &context, crate::shutdown::run);
+        start_loop("eviction", &pods, &context, crate::eviction::run);
+        start_loop("runtime-health", &pods, &context, move |context, _| {
+            runtime_health::run(context, readiness.clone())
+        });
+        start_loop("log-rotation", &pods, &context, crate::log_rotation::run);
+        let own = context.clone();
+        tasks.restarting("node-status", move |tasks| node::run(own.clone(), port, tasks));
+        let (own, workers) = (context.clone(), pods.clone());
+        tasks.restarting("pleg", move |tasks| pleg::run(own.clone(), workers.clone(), tasks));
+        context.node.start(tasks);
+        context.services.start(tasks);
+        crate::csi::start(&context);
+        tasks.vital("plugins", crate::plugins::run(context.clone()));
+        tasks.vital("devices", crate::devices::run(context.clone(), pods.clone()));
+        tasks.vital("server", server.run(context.clone(), pods.clone(), stop.clone()));
         if let Some(listener) = healthz {
-            tasks.spawn(server::health(listener, context.clone(), stop.clone()));
+            tasks.vital("healthz", server::health(listener, context.clone(), stop.clone()));
         }
-        tasks.spawn(follow(context.clone(), pods.clone(), stop.clone()));
+        tasks.vital("pod-sources", follow(context.clone(), pods.clone()));
 
         shutdown.cancelled().await;
         stop.cancel();
-        let _ = tokio::time::timeout(Duration::from_secs(5), async {
-            while tasks.join_next().await.is_some() {}
-        })
-        .await;
-        tasks.abort_all();
+        let _ = tokio::time::timeout(Duration::from_secs(5), tasks.wait()).await;
     }
 }
 
+/// Starts a loop that observes the node anew in each round, and so can be restarted.
+fn start_loop<F>(
+    name: &str,
+    pods: &Pods,
+    context: &Arc<Context>,
+    run: impl Fn(Arc<Context>, Pods) -> F + Send + 'static,
+) where
+    F: Future<Output: Exit> + Send + 'static,
+{
+    let (own, pods) = (context.clone(), pods.clone());
+    context.tasks.restarting(name, move |_| run(own.clone(), pods.clone()));
+}
+
 /// Receives pods from the API server and from manifests, and starts cleanup once both sources have synced.
-async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
+async fn follow(context: Arc<Context>, pods: Pods) {
+    let stop = context.tasks.shutdown();
     let (sender, mut events) = mpsc::unbounded_channel();
     let mine = ListParams::fields(format!("spec.nodeName={}", context.config.node_name));
     let informer = Informer::<Pod>::new(context.client.clone(), "", mine, context.entropy.clone());
@@ -249,24 +261,22 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
         let removed = matches!(event, Event::Deleted(_));
         let _ = sender.send((removed, event.object().clone()));
     });
-    let (running, until) = (informer.clone(), stop.clone());
-    let _informer = tokio::spawn(async move { running.run(until).await });
+    informer.start(&context.tasks);
 
     // Static pods run without the API server.
-    let manifests_listed = static_pods::begin(&context, &pods, &stop);
+    let manifests_listed = static_pods::begin(&context, &pods);
     // Pods wait for the runtime, and cleanup waits for the pods.
     let mut ready = context.readiness.clone();
     if ready.wait_for(|r| r.runtime.is_ok()).await.is_err() {
         return;
     }
-    let mut cleaning = None;
+    let mut is_cleaning = false;
     let mut listed = false;
     loop {
         tokio::select! {
             biased;
-            () = stop.cancelled() => break,
             // Count all existing pods before any pod is admitted.
-            _ = informer.wait_for_sync(&stop), if !listed => {
+            _ = informer.wait_for_sync(stop), if !listed => {
                 informer.store().list().iter().for_each(|pod| context.allocations.register(pod));
                 listed = true;
             }
@@ -275,11 +285,14 @@ async fn follow(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
                 Some((false, pod)) => pods.put(spec::from_api(pod)),
                 None => break,
             },
-            synced = informer.wait_for_sync(&stop), if cleaning.is_none() => if synced && events.is_empty() {
+            synced = informer.wait_for_sync(stop), if !is_cleaning => if synced && events.is_empty() {
                 context.eviction.begin();
-                tokio::spawn(crate::images::gc::run(context.clone(), pods.clone(), stop.clone()));
-                let run = housekeeping::run(context.clone(), pods.clone(), manifests_listed.clone(), stop.clone());
-                cleaning = Some(tokio::spawn(run));
+                start_loop("image-gc", &pods, &context, crate::images::gc::run);
+                let listed = manifests_listed.clone();
+                start_loop("housekeeping", &pods, &context, move |context, pods| {
+                    housekeeping::run(context, pods, listed.clone())
+                });
+                is_cleaning = true;
             },
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use api::core::v1::{ConfigMap, Pod, Secret};
 use apimachinery::clock::Entropy;
 use client::{Client, Informer, Kind, ListParams};
+use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -31,6 +32,7 @@ type Users = Arc<Mutex<BTreeMap<String, Arc<Notify>>>>;
 struct WatchCache<K> {
     client: Client,
     entropy: Arc<dyn Entropy>,
+    tasks: Tasks,
     entries: Mutex<BTreeMap<(String, String), Entry<K>>>,
 }
 
@@ -46,8 +48,8 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl<K: Kind> WatchCache<K> {
-    fn new(client: Client, entropy: Arc<dyn Entropy>) -> WatchCache<K> {
-        WatchCache { client, entropy, entries: Mutex::default() }
+    fn new(client: Client, entropy: Arc<dyn Entropy>, tasks: &Tasks) -> WatchCache<K> {
+        WatchCache { client, entropy, tasks: tasks.clone(), entries: Mutex::default() }
     }
 
     /// Sets the names that a pod uses. `wake` is notified when one of these objects changes.
@@ -86,10 +88,9 @@ impl<K: Kind> WatchCache<K> {
                 wake.notify_one();
             }
         });
-        let stop = CancellationToken::new();
-        let (running, until) = (informer.clone(), stop.clone());
-        tokio::spawn(async move { running.run(until).await });
-        Entry { informer, due: Instant::now() + INITIAL_SYNC_TIMEOUT, users, _stop: stop.drop_guard() }
+        let (tasks, stop) = self.tasks.scoped();
+        informer.start(&tasks);
+        Entry { informer, due: Instant::now() + INITIAL_SYNC_TIMEOUT, users, _stop: stop }
     }
 
     async fn get(&self, namespace: &str, name: &str) -> Lookup<K> {
@@ -112,10 +113,10 @@ impl<K: Kind> WatchCache<K> {
 }
 
 impl Objects {
-    pub fn new(client: Client, entropy: Arc<dyn Entropy>) -> Objects {
+    pub fn new(client: Client, entropy: Arc<dyn Entropy>, tasks: &Tasks) -> Objects {
         Objects {
-            config_maps: WatchCache::new(client.clone(), entropy.clone()),
-            secrets: WatchCache::new(client, entropy),
+            config_maps: WatchCache::new(client.clone(), entropy.clone(), tasks),
+            secrets: WatchCache::new(client, entropy, tasks),
         }
     }
 
@@ -161,7 +162,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_does_not_come_is_waited_for_once() {
         let entropy = Arc::new(linux::time::SystemEntropy::new());
-        let secrets = WatchCache::<Secret>::new(slow_server::client(tree::Value::default), entropy);
+        let secrets =
+            WatchCache::<Secret>::new(slow_server::client(tree::Value::default), entropy, &Tasks::default());
         secrets.set("uid", "n", &["a".into(), "b".into()].into(), Some(&Arc::default()));
         assert!(matches!(secrets.get("n", "a").await, Lookup::Unknown(_)));
         for name in ["a", "b"] {

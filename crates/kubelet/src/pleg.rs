@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tasks::Tasks;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::pod::runtime_state::{self, State};
@@ -35,11 +35,10 @@ pub fn changed(old: &BTreeMap<String, Overview>, new: &BTreeMap<String, Overview
     new.keys().filter(differs).chain(gone).cloned().collect()
 }
 
-/// Runs until `shutdown`.
-pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
+pub async fn run(context: Arc<Context>, pods: Pods, tasks: Tasks) {
     let (sender, mut exits) = mpsc::channel(16);
     let mut last = BTreeMap::new();
-    let listening = tokio::spawn(listen(context.clone(), sender, shutdown.clone()));
+    tasks.job("exits", listen(context.clone(), sender));
     // Whether the runtime reports exits, and how many relists are due after the last exit.
     let (mut told, mut looks) = (false, 0usize);
     loop {
@@ -60,7 +59,6 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
         let period = looks.checked_sub(1).and_then(|i| RELIST_DELAYS.get(i).copied()).unwrap_or(idle);
         tokio::select! {
             biased;
-            () = shutdown.cancelled() => break,
             event = exits.recv() => match event {
                 Some(RuntimeEvent::Listening(listening)) => told = listening,
                 Some(RuntimeEvent::Exit) => {
@@ -76,7 +74,6 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
             () = tokio::time::sleep(period) => looks = looks.saturating_sub(1),
         }
     }
-    listening.abort();
 }
 
 enum RuntimeEvent {
@@ -96,8 +93,8 @@ fn drain(exits: &mut mpsc::Receiver<RuntimeEvent>) -> Option<bool> {
 }
 
 /// Subscribes to exit events, if the runtime is containerd.
-async fn listen(context: Arc<Context>, sender: mpsc::Sender<RuntimeEvent>, shutdown: CancellationToken) {
-    while !shutdown.is_cancelled() {
+async fn listen(context: Arc<Context>, sender: mpsc::Sender<RuntimeEvent>) {
+    loop {
         let mut subscribing = std::pin::pin!(context.runtime.client.exits());
         let subscribed = match tokio::time::timeout(POLL, &mut subscribing).await {
             Ok(answer) => answer,

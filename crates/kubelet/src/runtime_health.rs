@@ -6,7 +6,6 @@ use std::time::Duration;
 use cri::v1;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::context::{Context, Readiness};
 
@@ -17,7 +16,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 const RELIST_THRESHOLD: Duration = Duration::from_secs(180);
 
 /// Checks the runtime every five seconds, and more often while it is not ready.
-pub async fn run(context: Arc<Context>, readiness: watch::Sender<Readiness>, stop: CancellationToken) {
+pub async fn run(context: Arc<Context>, readiness: watch::Sender<Readiness>) {
     let mut unanswered = None;
     loop {
         let since = *unanswered.get_or_insert_with(Instant::now);
@@ -33,9 +32,7 @@ pub async fn run(context: Arc<Context>, readiness: watch::Sender<Readiness>, sto
         let now = judge(&readiness.borrow(), answer, since.elapsed(), context.runtime.unlisted());
         let period = if is_well { Duration::from_secs(5) } else { Duration::from_millis(100) };
         readiness.send_if_modified(|old| std::mem::replace(old, now) != *old);
-        if stop.run_until_cancelled(tokio::time::sleep(period)).await.is_none() {
-            return;
-        }
+        tokio::time::sleep(period).await;
     }
 }
 

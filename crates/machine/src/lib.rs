@@ -3,6 +3,8 @@
 //! [`resolve`] turns flags, the configuration file and the saved settings into the settings of a start.
 //! [`configs`] derives each part's own configuration from them. Starting those parts is left to `supervisor`.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod admin_kubeconfig;
 pub mod certificates;
 pub mod cgroups;

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use components::parts::Parts;
 use nix::unistd::{AccessFlags, access};
+use tasks::Tasks;
 
 use crate::data_dir::Directory;
 use crate::kubelet_root;
@@ -61,7 +61,7 @@ pub fn configure(config: &mut kubelet::Config, directory: &Directory) {
 
 /// Moves the logs of existing pods to the location that the kubelet will use. Call it before the kubelet
 /// starts.
-pub fn prepare(directory: &Directory, parts: &Parts) {
+pub fn prepare(directory: &Directory, tasks: &Tasks) {
     if !directory.is_default() {
         return;
     }
@@ -86,12 +86,12 @@ pub fn prepare(directory: &Directory, parts: &Parts) {
         }
     }
     if !former.is_empty() {
-        parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(async move {
+        tasks.job("old-pod-logs", async move {
             while !former.is_empty() {
                 tokio::time::sleep(SWEEP_PERIOD).await;
                 sweep(&mut former, &pods);
             }
-        }));
+        });
     }
 }
 

@@ -15,13 +15,13 @@ use bytes::Bytes;
 use client::{
     Access, Body, BoxError, Client, Event, HttpTransport, Informer, ListParams, Transport, TransportError,
 };
-use components::parts::Parts;
 use components::world::World;
 use futures::future::{BoxFuture, select_ok};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, StreamBody};
 use machine::Directory;
 use machine::data_dir::known_servers::KnownServers;
+use tasks::Tasks;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -60,7 +60,7 @@ pub fn start(
     access: Access,
     listed: watch::Sender<Vec<String>>,
     world: &World,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<Arc<dyn Transport>> {
     let known = KnownServers::load(directory, &access.server);
     let connect: Connect = Box::new(move |url| {
@@ -80,7 +80,7 @@ pub fn start(
             listed.send_replace(urls(event.object()));
         }
     });
-    let (directory, shutdown) = (directory.clone(), parts.shutdown.clone());
+    let directory = directory.clone();
     let save = async move {
         while changes.changed().await.is_ok() {
             let known = changes.borrow_and_update().clone();
@@ -89,12 +89,11 @@ pub fn start(
             }
         }
     };
-    parts.tracker.spawn(async move {
-        tokio::select! {
-            () = slices.run(shutdown) => {}
-            () = failover.monitor() => {}
-            () = save => {}
-        }
+    slices.start(tasks);
+    tasks.vital("known-servers", save);
+    tasks.restarting("failover", move |_| {
+        let failover = failover.clone();
+        async move { failover.monitor().await }
     });
     Ok(transport)
 }

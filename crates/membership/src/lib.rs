@@ -1,6 +1,8 @@
 //! How machines become and stay part of a cluster: tokens, [`join`], the approval of nodes, [`replication`]
 //! among the servers, a worker's [`failover`] between them, and the [`restore`] that leaves one server.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod ca_refresh;
 pub mod cluster_info;
 mod discovery;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use linux::sysctl;
+use tasks::Tasks;
 
 use crate::ipvs::{self, Ipvs};
 use crate::model::{Cache, Node, Route, Scope, ServicePort, routes};
@@ -60,13 +61,13 @@ fn by_family<'a>(
 }
 
 impl Dataplane {
-    pub fn new(mut config: Config) -> Dataplane {
+    pub fn new(mut config: Config, tasks: &Tasks) -> Dataplane {
         config.ipv6 |= config.cluster_cidrs.iter().chain(&config.service_cidrs).any(|it| it.addr().is_ipv6());
         let backend = match config.mode {
             Mode::Nftables => Backend::Nftables(Tables::new()),
             Mode::Iptables => Backend::Iptables,
             Mode::Ipvs => Backend::Ipvs(Ipvs::default()),
-            Mode::Userspace => Backend::Userspace(Userspace::default()),
+            Mode::Userspace => Backend::Userspace(Userspace::new(tasks.clone())),
         };
         let (node, services) = Default::default();
         Dataplane {

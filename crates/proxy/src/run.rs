@@ -20,9 +20,9 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use tasks::Tasks;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
 
 /// The index of EndpointSlices by [`service_of`].
 const BY_SERVICE: &str = "proxy-service";
@@ -211,27 +211,26 @@ impl Proxy {
         self.handle.clone()
     }
 
-    /// Runs until `shutdown`, and leaves the rules in place then: connections outlive the proxy.
+    /// Runs until shutdown, and leaves the rules in place then: connections outlive the proxy.
     /// [`cleanup`](super::cleanup) removes them.
-    pub async fn run(self, shutdown: CancellationToken) {
-        self.informers.start(&shutdown);
-        let node = self.node.clone();
-        let stop = shutdown.clone();
-        let follow_node = tokio::spawn(async move { node.run(stop).await });
-        // Rules built from half the objects would cut off the other half.
-        let ready = self.services.wait_for_sync(&shutdown).await
-            && self.slices.wait_for_sync(&shutdown).await
-            && self.node.wait_for_sync(&shutdown).await;
-        if ready {
-            self.follow(&shutdown).await;
-        }
-        if let Err(error) = follow_node.await {
-            tracing::error!(%error, "the Node informer failed");
-        }
+    pub fn start(self, tasks: &Tasks) {
+        self.informers.start(tasks);
+        self.node.start(tasks);
+        let proxy = Arc::new(self);
+        tasks.graceful().restarting("proxy", move |tasks| proxy.clone().follow(tasks));
     }
 
-    async fn follow(&self, shutdown: &CancellationToken) {
-        let mut dataplane = Dataplane::new(self.config.clone());
+    /// Begins with a replacement of all rules, so it does not depend on an earlier run.
+    async fn follow(self: Arc<Self>, tasks: Tasks) {
+        // Rules built from half the objects would cut off the other half.
+        let shutdown = tasks.shutdown();
+        let ready = self.services.wait_for_sync(shutdown).await
+            && self.slices.wait_for_sync(shutdown).await
+            && self.node.wait_for_sync(shutdown).await;
+        if !ready {
+            return;
+        }
+        let mut dataplane = Dataplane::new(self.config.clone(), &tasks);
         let mut failures = Failures::default();
         self.handle.note_change(self.services.store().list().iter().map(|service| service_key(service)));
         let mut check_at = Instant::now() + self.config.sync_period;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use cri::v1::{self, ContainerEventType};
 use futures::StreamExt as _;
 use linux::cgroup::Cgroups;
+use tasks::Tasks;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -48,6 +49,8 @@ pub struct Node {
     names: Arc<Mutex<BTreeSet<String>>>,
     features: tokio::sync::Mutex<BTreeMap<PathBuf, v1::RuntimeHandlerFeatures>>,
     events: broadcast::Sender<Arc<v1::ContainerEventResponse>>,
+    /// The long-running tasks, which stop on `shutdown`.
+    pub tasks: Tasks,
     /// The PID of the monitor that is being watched.
     pub monitor: tokio::sync::Mutex<Option<u32>>,
 }
@@ -100,7 +103,7 @@ impl Drop for Reservation {
 
 impl Node {
     /// Loads the records, and finds out what has happened since the last runtime.
-    pub async fn recover(config: Config, layout: Layout, shutdown: CancellationToken) -> Result<Arc<Node>> {
+    pub async fn recover(config: Config, layout: Layout, tasks: Tasks) -> Result<Arc<Node>> {
         let cgroups = Cgroups::discover()?;
         let host = Host::detect(&cgroups)?;
         crate::dev_null::repair(&host);
@@ -117,7 +120,8 @@ impl Node {
             containers: Index { noun: "container", all: Mutex::default() },
             streams: Default::default(),
             operations: TaskTracker::new(),
-            shutdown,
+            shutdown: tasks.shutdown().clone(),
+            tasks,
             background: TaskTracker::new(),
             names: Arc::default(),
             features: Default::default(),
@@ -198,7 +202,7 @@ impl Node {
         self.this.upgrade().expect("a node is only used through its Arc")
     }
 
-    /// Runs `work` until it ends, or the runtime does.
+    /// Runs `work`, on which nothing else depends, until it ends or the runtime does.
     pub fn spawn(&self, work: impl Future<Output: Send> + Send + 'static) {
         self.background.spawn(self.shutdown.clone().run_until_cancelled_owned(work));
     }
@@ -211,6 +215,7 @@ impl Node {
         self.shutdown.cancel();
         self.background.close();
         self.background.wait().await;
+        self.tasks.wait().await;
     }
 
     fn tasks(&self) -> Vec<Arc<Task>> {
@@ -242,7 +247,7 @@ impl Node {
 
     fn watch_monitor(&self, mut connection: Connection) {
         let node = self.shared();
-        self.spawn(async move {
+        self.tasks.job("monitor", async move {
             while let Ok(reply) = connection.reader.reply().await {
                 match reply {
                     Reply::Started { id, start } => node.task_started(&id, start),

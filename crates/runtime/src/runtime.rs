@@ -10,6 +10,7 @@ use cri::image_tools::image_tools_server::ImageToolsServer;
 use cri::v1::image_service_server::ImageServiceServer;
 use cri::v1::runtime_service_server::RuntimeServiceServer;
 use futures::StreamExt as _;
+use tasks::Tasks;
 use tokio::net::UnixListener;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -37,8 +38,8 @@ pub struct Runtime {
 
 impl Runtime {
     /// Recovers the state, also after a reboot, and binds the socket. [`Runtime::client`] works from here on.
-    pub async fn build(config: Config) -> Result<Runtime> {
-        let (node, guard) = open(config).await?;
+    pub async fn build(config: Config, tasks: &Tasks) -> Result<Runtime> {
+        let (node, guard) = open(config, tasks).await?;
         if node.host.has_apparmor {
             node.spawn(linux::run_blocking(|| {
                 crate::spec::apparmor::update_default().unwrap_or_else(|error| tracing::warn!("{error}"));
@@ -77,10 +78,9 @@ impl Runtime {
     /// Serves the socket until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         let Runtime { node, router, listener, _guard } = self;
-        tokio::select! {
-            () = unix_grpc::serve(listener, router, shutdown) => {}
-            () = node.network.maintain_host_ports() => {}
-        }
+        let own = node.clone();
+        node.tasks.vital("host-ports", async move { own.network.maintain_host_ports().await });
+        unix_grpc::serve(listener, router, shutdown).await;
         let _ = std::fs::remove_file(&node.config.socket);
         node.shut_down().await;
     }
@@ -98,7 +98,7 @@ pub async fn teardown(config: Config) -> Result<()> {
     if !config.root.exists() && !config.state.exists() {
         return Ok(());
     }
-    let (node, _guard) = open(config).await?;
+    let (node, _guard) = open(config, &Tasks::default()).await?;
     remove_all(&node).await
 }
 
@@ -120,7 +120,7 @@ async fn remove_all(node: &Arc<Node>) -> Result<()> {
     Ok(())
 }
 
-async fn open(config: Config) -> Result<(Arc<Node>, (DropGuard, File))> {
+async fn open(config: Config, tasks: &Tasks) -> Result<(Arc<Node>, (DropGuard, File))> {
     let layout = Layout { root: prepare(&config.root)?, state: prepare(&config.state)? };
     let lock = lock(&layout.root.join("lock")).await?;
     for dir in ["sandboxes", "containers"] {
@@ -129,9 +129,9 @@ async fn open(config: Config) -> Result<(Arc<Node>, (DropGuard, File))> {
     for dir in ["sandboxes", "bundles", "oci"] {
         files::create_dir(&layout.state.join(dir), 0o711)?;
     }
-    let shutdown = CancellationToken::new();
-    let guard = shutdown.clone().drop_guard();
-    Ok((Node::recover(config, layout, shutdown).await?, (guard, lock)))
+    let tasks = tasks.independent().named("runtime");
+    let guard = tasks.shutdown().clone().drop_guard();
+    Ok((Node::recover(config, layout, tasks).await?, (guard, lock)))
 }
 
 /// OCI runtimes want absolute paths without links.

@@ -7,11 +7,12 @@ use addons::manifests::{self, Controller};
 use addons::unsupported_features;
 use anyhow::Result;
 use client::Client;
-use components::parts::Parts;
 use components::world::World;
+use futures::FutureExt as _;
 use machine::problems::Problems;
 use machine::settings::options::Feature;
 use machine::{Directory, Settings};
+use tasks::{Finished, Tasks};
 
 /// How long the start waits for the first pass, so that `up` can print its problems. containerd starts
 /// meanwhile.
@@ -24,12 +25,13 @@ pub async fn start(
     client: &Client,
     leads: tokio::sync::watch::Receiver<bool>,
     world: &World,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<()> {
     let (clock, entropy) = (world.clock.clone(), world.entropy.clone());
     let sent = directory.state().join("warnings");
     let warner = client.clone();
-    crate::leases::while_leading(leads.clone(), parts, move |ended| {
+    crate::leases::while_leading("unsupported-features", leads.clone(), tasks, move |term| {
+        let ended = term.shutdown().clone();
         unsupported_features::run(warner.clone(), sent.clone(), clock.clone(), entropy.clone(), ended)
     });
 
@@ -40,7 +42,8 @@ pub async fn start(
         let (passed, first_pass) = tokio::sync::oneshot::channel();
         let (client, has_other_servers, mut passed) =
             (client.clone(), settings.replication.is_some(), Some(passed));
-        crate::leases::while_leading(leads, parts, move |ended| {
+        // It ends at once if it cannot read its record, and reports that itself.
+        crate::leases::while_leading("manifests", leads, tasks, move |term| {
             Controller::new(
                 folder.clone(),
                 record.clone(),
@@ -48,7 +51,8 @@ pub async fn start(
                 client.clone(),
                 problems.clone(),
             )
-            .run(passed.take(), ended)
+            .run(passed.take(), term.shutdown().clone())
+            .map(|()| Finished)
         });
         // After the timeout, the pass continues in the background.
         let _ = tokio::time::timeout(FIRST_PASS, first_pass).await;

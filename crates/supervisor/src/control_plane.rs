@@ -6,7 +6,6 @@ use anyhow::{Context, Result};
 use apiserver::server::ApiServer;
 use client::{Client, SharedInformers};
 use components::controller_manager::in_process as controller_args;
-use components::parts::Parts;
 use components::scheduler::in_process as scheduler_args;
 use components::world::World;
 use controllers::{AuthorityFiles, Controllers, RootCa, Signers};
@@ -16,7 +15,7 @@ use machine::certificates::rotate::Bundle;
 use machine::configs::{self, component_options};
 use machine::{Directory, Settings};
 use scheduler::Scheduler;
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 
 use crate::metrics::ActiveScheduler;
 use crate::{leases, transport};
@@ -27,7 +26,7 @@ pub fn start_controllers(
     server: &Arc<ApiServer>,
     (bundle, signing, root_ca): (&Bundle, AuthorityFiles, RootCa),
     world: &World,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<()> {
     const NAME: &str = "kube-controller-manager";
     let config = configs::configure(directory, &controller_args::COMPONENT, || {
@@ -52,8 +51,8 @@ pub fn start_controllers(
             transport::client(&server, &user, &groups, &format!("{NAME}/{account}"))
         }))
     };
-    let start = per_term(build, |controllers: Controllers, ended| Box::pin(controllers.run(ended)))?;
-    leases::hold(NAME, settings, client, world, parts, start);
+    let start = per_term(build, |controllers: Controllers, term| Box::pin(controllers.run(term)))?;
+    leases::hold(NAME, settings, client, world, tasks, start);
     Ok(())
 }
 
@@ -62,7 +61,7 @@ pub fn start_scheduler(
     settings: &Settings,
     server: &Arc<ApiServer>,
     world: &World,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<ActiveScheduler> {
     const NAME: &str = "kube-scheduler";
     let config = configs::configure(directory, &scheduler_args::COMPONENT, || {
@@ -76,8 +75,8 @@ pub fn start_scheduler(
     };
     let active = ActiveScheduler::default();
     let shared = active.clone();
-    let start = per_term(build, move |scheduler, ended| shared.run(scheduler, ended))?;
-    leases::hold(NAME, settings, client, world, parts, start);
+    let start = per_term(build, move |scheduler, term| shared.run(scheduler, term))?;
+    leases::hold(NAME, settings, client, world, tasks, start);
     Ok(active)
 }
 
@@ -85,11 +84,11 @@ pub fn start_scheduler(
 /// that an invalid configuration fails the start.
 fn per_term<T: Send + 'static>(
     build: impl Fn() -> Result<T> + Send + 'static,
-    run: impl Fn(T, CancellationToken) -> BoxFuture<'static, ()> + Send + 'static,
-) -> Result<impl FnMut(CancellationToken) -> BoxFuture<'static, ()> + Send + 'static> {
+    run: impl Fn(T, Tasks) -> BoxFuture<'static, ()> + Send + 'static,
+) -> Result<impl FnMut(Tasks) -> BoxFuture<'static, ()> + Send + 'static> {
     let mut first = Some(build()?);
-    Ok(move |ended| match first.take().map_or_else(&build, Ok) {
-        Ok(component) => run(component, ended),
+    Ok(move |term| match first.take().map_or_else(&build, Ok) {
+        Ok(component) => run(component, term),
         Err(error) => Box::pin(async move { tracing::error!("{error:#}") }),
     })
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use anyhow::{Context, Error, Result};
 use apiserver::history::{self, Config};
 use apiserver::server::ApiServer;
-use components::parts::Parts;
 use etcd::disk::RealDisk;
 use machine::problems::{Problem, Problems};
 use machine::settings::history_options;
 use machine::{Directory, Settings};
+use tasks::{Finished, Tasks};
 
 const SUBJECT: &str = "history";
 
@@ -39,9 +39,9 @@ pub fn config(directory: &Directory, settings: &Settings) -> Result<Option<Confi
 }
 
 /// Records until shutdown.
-pub fn start(directory: &Directory, server: &Arc<ApiServer>, parts: &Parts) {
+pub fn start(directory: &Directory, server: &Arc<ApiServer>, tasks: &Tasks) -> Result<()> {
     if server.history.is_none() {
-        return;
+        return Ok(());
     }
     let (problems, folder) = (Problems::of(directory), directory.history());
     let report = move |error: Option<&history::Error>| {
@@ -60,10 +60,12 @@ pub fn start(directory: &Directory, server: &Arc<ApiServer>, parts: &Parts) {
         ));
     };
     let (server, shutdown, runtime) =
-        (server.clone(), parts.shutdown.clone(), tokio::runtime::Handle::current());
-    parts.tracker.spawn_blocking(move || {
+        (server.clone(), tasks.shutdown().clone(), tokio::runtime::Handle::current());
+    let started = tasks.thread("history", move || {
         if let Some(history) = &server.history {
             runtime.block_on(history.run(&shutdown, report));
         }
+        Finished
     });
+    started.map(drop).context("starting the history's thread")
 }

@@ -1,14 +1,14 @@
 //! Leader election for the parts of `up` that must run on one server at a time.
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use client::{Client, LeaderConfig, LeaderElector};
-use components::parts::Parts;
 use components::world::World;
 use futures::future::BoxFuture;
 use machine::Settings;
+use tasks::{Exit, Tasks};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 /// The Lease for what upstream does not have: the load balancer, the Ingress's statuses and the virtual IP.
 const OWN_LEASE: &str = "corten";
@@ -38,22 +38,28 @@ pub fn hold(
     settings: &Settings,
     client: Client,
     world: &World,
-    parts: &Parts,
-    mut start: impl FnMut(CancellationToken) -> BoxFuture<'static, ()> + Send + 'static,
+    tasks: &Tasks,
+    start: impl FnMut(Tasks) -> BoxFuture<'static, ()> + Send + 'static,
 ) {
-    let (config, world, shutdown) = (config(name, settings), world.clone(), parts.shutdown.clone());
-    parts.tracker.spawn(async move {
-        while !shutdown.is_cancelled() {
-            let elector = LeaderElector::new(
-                config.clone(),
-                client.clone(),
-                world.clock.clone(),
-                world.entropy.clone(),
-            );
-            elector.run(shutdown.clone(), &mut start).await;
-            shutdown.run_until_cancelled(tokio::time::sleep(PAUSE)).await;
+    let (config, world, start) = (config(name, settings), world.clone(), shared(start));
+    tasks.graceful().restarting(name, move |tasks| {
+        let (config, client, World { clock, entropy }, start) =
+            (config.clone(), client.clone(), world.clone(), start.clone());
+        async move {
+            while !tasks.shutdown().is_cancelled() {
+                let elector =
+                    LeaderElector::new(config.clone(), client.clone(), clock.clone(), entropy.clone());
+                elector.run(tasks.shutdown().clone(), |term| start(tasks.until(term))).await;
+                tasks.shutdown().run_until_cancelled(tokio::time::sleep(PAUSE)).await;
+            }
         }
     });
+}
+
+/// Lets every run of a restarting task call `start`.
+fn shared<T>(start: impl FnMut(Tasks) -> T + Send) -> impl Fn(Tasks) -> T + Clone + Send + Sync {
+    let start = Arc::new(Mutex::new(start));
+    move |tasks| start.lock().unwrap_or_else(PoisonError::into_inner)(tasks)
 }
 
 /// Whether this server holds Corten's own lease. A lone server always does, without a Lease object.
@@ -61,7 +67,7 @@ pub fn leadership(
     settings: &Settings,
     admin: &Client,
     world: &World,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> watch::Receiver<bool> {
     struct Term(watch::Sender<bool>);
     // The elector drops the work when the lease is lost.
@@ -73,39 +79,38 @@ pub fn leadership(
     let (sender, receiver) = watch::channel(settings.replication.is_none());
     if settings.replication.is_none() {
         // A dropped sender would read as the end of the term.
-        parts
-            .tracker
-            .spawn(parts.shutdown.clone().run_until_cancelled_owned(async move { sender.closed().await }));
+        std::mem::forget(sender);
         return receiver;
     }
-    hold(OWN_LEASE, settings, admin.clone(), world, parts, move |ended| {
+    hold(OWN_LEASE, settings, admin.clone(), world, tasks, move |tasks| {
         sender.send_replace(true);
         let term = Term(sender.clone());
         Box::pin(async move {
-            ended.cancelled().await;
+            tasks.shutdown().cancelled().await;
             drop(term);
         })
     });
     receiver
 }
 
-/// Runs what `start` returns during each term of a [`leadership`]. Its token is cancelled when the term ends.
-pub fn while_leading<F: Future<Output = ()> + Send>(
-    mut leads: watch::Receiver<bool>,
-    parts: &Parts,
-    mut start: impl FnMut(CancellationToken) -> F + Send + 'static,
+/// Runs what `start` returns during each term of a [`leadership`]. Its tasks shut down when the term ends.
+pub fn while_leading<F: Future<Output: Exit> + Send + 'static>(
+    name: &str,
+    leads: watch::Receiver<bool>,
+    tasks: &Tasks,
+    start: impl FnMut(Tasks) -> F + Send + 'static,
 ) {
-    let shutdown = parts.shutdown.clone();
-    parts.tracker.spawn(async move {
-        while shutdown.run_until_cancelled(async { leads.wait_for(|leads| *leads).await.is_ok() }).await
-            == Some(true)
-        {
-            let term = shutdown.child_token();
-            let end = async {
-                term.run_until_cancelled(async { leads.wait_for(|leads| !leads).await.is_ok() }).await;
-                term.cancel();
-            };
-            tokio::join!(start(term.clone()), end);
+    let start = shared(start);
+    tasks.restarting(name, move |tasks| {
+        let (mut leads, start) = (leads.clone(), start.clone());
+        async move {
+            while leads.wait_for(|leads| *leads).await.is_ok() {
+                let (term, end_term) = tasks.scoped();
+                let work = term.graceful().vital("term", start(term.clone()));
+                let _ = leads.wait_for(|leads| !leads).await;
+                drop(end_term);
+                let _ = work.await;
+            }
         }
     });
 }

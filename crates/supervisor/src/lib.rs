@@ -1,6 +1,9 @@
 //! Starts, watches and stops what a machine runs in the one process of `corten up` and `corten join`.
 //!
-//! [`cluster`] has the start order. [`teardown`] removes what a start has set up on the machine.
+//! [`roles`] has the table of what each role runs, and [`cluster`] starts it.
+//! [`teardown`] removes what a start has set up on the machine.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod add_ons;
 pub mod cluster;
@@ -17,9 +20,12 @@ mod node_metadata;
 mod node_ready;
 mod pod_network;
 pub mod progress;
+pub mod roles;
 pub mod runtime;
+mod server;
 mod service_proxy;
 mod store;
+pub mod task_problems;
 pub mod teardown;
 mod traffic;
 mod transport;

@@ -16,7 +16,7 @@ use machine::{Directory, Settings};
 use membership::replication::survey::{self, Server};
 use prometheus_client::registry::Registry;
 use scheduler::{Scheduler, View};
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 
 /// The scheduler of this process, while it holds the Lease.
 #[derive(Clone, Default)]
@@ -24,11 +24,11 @@ pub struct ActiveScheduler(Arc<ArcSwapOption<View>>);
 
 impl ActiveScheduler {
     /// Runs one term as leader.
-    pub fn run(&self, scheduler: Scheduler, ended: CancellationToken) -> BoxFuture<'static, ()> {
+    pub fn run(&self, scheduler: Scheduler, term: Tasks) -> BoxFuture<'static, ()> {
         let active = self.0.clone();
         Box::pin(async move {
             active.store(Some(Arc::new(scheduler.view())));
-            scheduler.run(ended).await;
+            scheduler.run(term).await;
             active.store(None);
         })
     }

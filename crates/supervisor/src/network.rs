@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use client::{Client, SharedInformers};
-use components::parts::Parts;
 use components::proxy::health_check_ports;
 use components::world::World;
 use kubelet::Kubelet;
@@ -13,6 +12,7 @@ use machine::settings::options::Feature;
 use machine::{Directory, Settings};
 use network::status::{Failure, Part};
 use network::{cni, firewall, policy, routes};
+use tasks::Tasks;
 
 use crate::control_plane::Admin;
 use crate::network_status::status;
@@ -33,7 +33,7 @@ pub async fn guard_pods(
     settings: &Settings,
     kubelet: &Kubelet,
     other_runtime: Option<cri::Client>,
-    parts: &Parts,
+    tasks: &Tasks,
 ) {
     if !settings.has_own_pod_network() {
         return;
@@ -53,11 +53,13 @@ pub async fn guard_pods(
         let guard = guard.clone();
         Box::pin(async move { guard.filter_new_pods().await.map_err(|error| error.chain()) })
     }));
-    let host_ports = async move {
-        let plugin_dirs = crate::runtime::cni_plugin_directories(&runtime).await;
-        cni::HostPortGuard::new(config, plugin_dirs).run().await;
-    };
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(host_ports));
+    tasks.restarting("host-ports", move |_| {
+        let (config, runtime) = (config.clone(), runtime.clone());
+        async move {
+            let plugin_dirs = crate::runtime::cni_plugin_directories(&runtime).await;
+            cni::HostPortGuard::new(config, plugin_dirs).run().await;
+        }
+    });
 }
 
 /// Starts the network. `client` is the proxy's; `admin` exists only on the machine of the control plane.
@@ -68,7 +70,7 @@ pub async fn start(
     admin: Option<Admin>,
     (sandboxes, metrics, policies): (kubelet::Sandboxes, kubelet::MetricsSources, Option<policy::Handle>),
     world: &World,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<()> {
     let informers = SharedInformers::new(client.clone(), world.entropy.clone());
     let status = status(directory);
@@ -78,45 +80,26 @@ pub async fn start(
     let services = proxy.handle();
     // Otherwise these ports are left to the proxy that takes its place.
     if settings.is_enabled(Feature::KubeProxy) {
-        health_check_ports::start(
-            proxy.handle(),
-            client.clone(),
-            &settings.node_name,
-            world,
-            &parts.shutdown,
-        );
-        crate::service_proxy::serve_proxy_endpoints(
-            directory,
-            &setup,
-            proxy.handle(),
-            world,
-            &parts.shutdown,
-        )
-        .await;
+        health_check_ports::start(proxy.handle(), client.clone(), &settings.node_name, world, tasks);
+        crate::service_proxy::serve_proxy_endpoints(directory, &setup, proxy.handle(), world, tasks).await;
     }
-    parts.tracker.spawn(proxy.run(parts.shutdown.clone()));
+    proxy.start(tasks);
     if let Some(config) = routes_config(directory, settings) {
         // On a server, the proxy may not write to the Node.
         let client =
             admin.as_ref().map_or(&client, |admin| &admin.client).with_user_agent("corten-wireguard");
         let keys =
             routes::KeyEnvironment { client, clock: world.clock.clone(), entropy: world.entropy.clone() };
-        parts.tracker.spawn(routes::run(
-            config,
-            informers.clone(),
-            keys,
-            status.clone(),
-            parts.shutdown.clone(),
-        ));
+        routes::start(config, informers.clone(), keys, status.clone(), tasks);
     } else {
         status.report(Part::NodeRoutes, None);
     }
     if let Some(admin) = &admin {
-        crate::runtime::create_classes(settings, &informers.get(), admin.client.clone(), parts);
+        crate::runtime::create_classes(settings, &informers.get(), admin.client.clone(), tasks);
     }
     let (gateway_sender, gateways) = tokio::sync::watch::channel(Vec::new());
     let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateways, metrics };
-    traffic::start(directory, settings, node, world, parts)?;
+    traffic::start(directory, settings, node, world, tasks)?;
     let network = PodNetwork {
         directory: directory.clone(),
         settings: settings.clone(),
@@ -127,9 +110,10 @@ pub async fn start(
         informers,
         status,
         world: world.clone(),
-        shutdown: parts.shutdown.clone(),
+        tasks: tasks.clone(),
     };
-    parts.spawn_vital("setting up the pod network", network.run(gateway_sender));
+    let running = async move { network.run(gateway_sender).await.context("setting up the pod network") };
+    tasks.graceful().vital("pod-network", running);
     Ok(())
 }
 

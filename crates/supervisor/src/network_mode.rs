@@ -4,7 +4,6 @@
 use anyhow::Result;
 use api::core::v1::ConfigMap;
 use client::{Client, Informer, ListParams};
-use components::parts::Parts;
 use components::world::World;
 use kubeadm::token::NAMESPACE;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings};
@@ -13,12 +12,13 @@ use machine::resolve::network_mode::replaces_plugin;
 use machine::settings::options::PodNetworkMode;
 use machine::{Directory, Settings};
 use membership::replication::Restart;
+use tasks::Tasks;
 use tokio::sync::watch;
 
 const SUBJECT: &str = "--pod-network";
 
 /// Follows the published mode until the shutdown. Call it after the start, which cannot be restarted.
-pub fn follow(directory: &Directory, settings: &Settings, client: Client, world: &World, parts: &Parts) {
+pub fn follow(directory: &Directory, settings: &Settings, client: Client, world: &World, tasks: &Tasks) {
     if settings.server.is_none() && settings.replication.is_none() {
         return;
     }
@@ -30,20 +30,18 @@ pub fn follow(directory: &Directory, settings: &Settings, client: Client, world:
             sender.send_replace(Some(shared.pod_network.unwrap_or(PodNetworkMode::Routes)));
         }
     });
-    let (directory, settings, shutdown) = (directory.clone(), settings.clone(), parts.shutdown.clone());
-    parts.spawn_vital("following the cluster's --pod-network", async move {
-        let react = async {
-            while published.changed().await.is_ok() {
-                let Some(mode) = *published.borrow_and_update() else { continue };
-                adopt(&directory, &settings, mode)?;
+    informer.start(tasks);
+    let (directory, settings, own) = (directory.clone(), settings.clone(), tasks.clone());
+    tasks.vital("pod-network-mode", async move {
+        while published.changed().await.is_ok() {
+            let Some(mode) = *published.borrow_and_update() else { continue };
+            match adopt(&directory, &settings, mode).map_err(anyhow::Error::downcast::<Restart>) {
+                Ok(()) => {}
+                Err(Ok(restart)) => own.fail("pod-network-mode", restart),
+                Err(Err(error)) => return Err(error),
             }
-            Ok(())
-        };
-        tokio::select! {
-            biased;
-            () = informer.run(shutdown) => Ok(()),
-            result = react => result,
         }
+        Ok(())
     });
 }
 

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use apiserver::network_peer::SUBRESOURCE;
 use client::{Backoff, Client, Gvr};
-use components::parts::Parts;
 use components::world::World;
 use kubelet::{Kubelet, NetworkGate};
 use machine::problems::{Problem, Problems};
@@ -13,6 +12,7 @@ use machine::settings::options::Feature;
 use machine::{Directory, Settings};
 use network::status::{Failure, Part};
 use network::{cni, policy};
+use tasks::Tasks;
 use tree::{Value, json};
 
 use crate::network_status::status;
@@ -32,7 +32,7 @@ pub fn start(
     admin: Option<&Client>,
     kubelet: &Kubelet,
     world: &World,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Option<policy::Handle> {
     let (config, status) = (config(directory, settings), status(directory));
     let handle = if settings.is_enabled(Feature::NetworkPolicy) {
@@ -45,10 +45,10 @@ pub fn start(
             let handle = source.clone();
             Box::pin(async move { handle.metrics().await })
         });
-        parts.tracker.spawn(enforcer.run(parts.shutdown.clone()));
+        enforcer.start(tasks);
         Some(handle)
     } else {
-        parts.tracker.spawn(async move {
+        tasks.graceful().job("network-policy/cleanup", async move {
             if let Err(error) = cleanup(&config.table).await {
                 let message = format!("it is disabled, but its rules may be left: {}", error.chain());
                 let remedy = format!("if it exists, run `nft delete table inet {}`", config.table);
@@ -59,7 +59,7 @@ pub fn start(
     };
     if let Some(admin) = admin {
         let grants = Grants { admin: admin.clone(), directory: directory.clone(), world: world.clone() };
-        parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(grants.run(handle.clone())));
+        tasks.job("network-policy/permissions", grants.run(handle.clone()));
     }
     handle
 }

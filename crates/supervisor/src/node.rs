@@ -4,12 +4,12 @@ use anyhow::{Context, Result};
 use client::Client;
 use components::certificates::metrics::RenewalMetrics;
 use components::kubelet::metrics::build_kubelet;
-use components::parts::Parts;
 use components::world::World;
 use machine::certificates::worker::{access_as_joined, own_certificates};
 use machine::data_dir::{invitation, reserve};
 use machine::{Directory, Settings};
 use membership::ca_refresh;
+use tasks::Tasks;
 
 use crate::control_plane::Admin;
 use crate::progress::Progress;
@@ -37,7 +37,7 @@ impl Clients {
         directory: &Directory,
         settings: &Settings,
         world: &World,
-        parts: &Parts,
+        tasks: &Tasks,
         progress: &Progress,
     ) -> Result<Clients> {
         let [own, serving] = own_certificates(directory, settings, world);
@@ -50,18 +50,16 @@ impl Clients {
         serving.offer(Some(&invited.kubelet))?;
         let access = access_as_joined(directory, settings, world)?;
         let (sender, listed) = tokio::sync::watch::channel(Vec::new());
-        let way = membership::failover::start(directory, access.clone(), sender, world, parts)?;
+        let way = membership::failover::start(directory, access.clone(), sender, world, tasks)?;
         let client = |agent: &str| Client::new(way.clone(), agent);
         let renewals = RenewalMetrics::default();
         for certificate in [own, serving] {
-            parts.tracker.spawn(certificate.rotate(
-                client("kubelet"),
-                renewals.clone(),
-                parts.shutdown.clone(),
-            ));
+            certificate.start_rotation(client("kubelet"), renewals.clone(), tasks);
         }
-        let (clock, shutdown) = (world.clock.clone(), parts.shutdown.clone());
-        parts.tracker.spawn(ca_refresh::follow(directory.authority(), client("kubelet"), clock, shutdown));
+        let (file, own, clock) = (directory.authority(), client("kubelet"), world.clock.clone());
+        tasks.restarting("ca-refresh", move |tasks| {
+            ca_refresh::follow(file.clone(), own.clone(), clock.clone(), tasks.shutdown().clone())
+        });
         Ok(Clients {
             kubelet: client("kubelet"),
             renewals,
@@ -80,7 +78,7 @@ pub async fn start(
     clients: Clients,
     runtime: Runtime,
     world: &World,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<()> {
     let endpoint = runtime.endpoint();
     // Before the kubelet: after a reboot it starts pods at once.
@@ -96,7 +94,7 @@ pub async fn start(
     }
     let address = (config.address, config.port).into();
     let server = settings.server.as_deref().unwrap_or("in-process");
-    let kubelet = build_kubelet(config, clients.kubelet, server, clients.renewals, world)
+    let kubelet = build_kubelet(config, clients.kubelet, server, clients.renewals, world, tasks)
         .await
         .context("starting the kubelet")?;
     let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
@@ -105,17 +103,16 @@ pub async fn start(
         crate::metrics::add_server(&handles.1, directory, settings, admin.scheduler.clone(), world)?;
     }
     let admin = clients.admin.as_ref().map(|admin| &admin.client);
-    crate::network::guard_pods(directory, settings, &kubelet, other_runtime, parts).await;
+    crate::network::guard_pods(directory, settings, &kubelet, other_runtime, tasks).await;
     let policies =
-        crate::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, parts);
+        crate::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, tasks);
     let handles = (handles.0, handles.1, policies);
-    parts.tracker.spawn(kubelet.run(parts.shutdown.clone()));
+    tasks.graceful().vital("kubelet", kubelet.run(tasks.shutdown().clone()));
     if let Some(servers) = clients.servers {
-        crate::tunnel::start(directory, servers, address, parts);
+        crate::tunnel::start(directory, servers, address, tasks);
     }
-    volumes::provision(directory, settings, clients.volumes, world, parts);
+    volumes::provision(directory, settings, clients.volumes, world, tasks);
 
-    let reserve = reserve::allocate(directory.clone());
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(reserve));
-    crate::network::start(directory, settings, clients.proxy, clients.admin, handles, world, parts).await
+    tasks.job("disk-reserve", reserve::allocate(directory.clone()));
+    crate::network::start(directory, settings, clients.proxy, clients.admin, handles, world, tasks).await
 }

@@ -10,12 +10,12 @@ use anyhow::{Context, Result};
 use api::core::v1::{Node, Taint};
 use client::{Client, Patch};
 use components::component_args::last_value;
-use components::parts::Parts;
 use linux::netlink::IpNet;
 use machine::configs::kubelet::{is_allowed_for_kubelet, is_same_slot};
 use machine::problems::{Problem, Problems};
 use machine::{Directory, Settings};
 use serde::{Deserialize, Serialize};
+use tasks::Tasks;
 use tree::json;
 
 const ANNOTATION: &str = "corten.dev/configured-metadata";
@@ -213,7 +213,7 @@ pub async fn reconcile(
     directory: &Directory,
     settings: &Settings,
     client: Client,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<()> {
     let config = machine::configs::kubelet::requested(directory, settings, &mut Vec::new())?;
     let arguments = &settings.control_plane.kube_controller_manager_arg;
@@ -232,15 +232,15 @@ pub async fn reconcile(
         mask_size: mask_size.into_iter().flatten().find_map(|size| size.parse().ok()),
         problems: Problems::of(directory),
     };
-    if parts.shutdown.run_until_cancelled(reconciler.attempt()).await == Some(false) {
-        parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(async move {
+    if tasks.shutdown().run_until_cancelled(reconciler.attempt()).await == Some(false) {
+        tasks.job("node-metadata", async move {
             loop {
                 tokio::time::sleep(RETRY).await;
                 if reconciler.attempt().await {
                     return;
                 }
             }
-        }));
+        });
     }
     Ok(())
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::core::v1::{Node, NodeCondition};
 use client::{Client, Informer, ListParams};
-use components::parts::Parts;
 use components::world::World;
 use jiff::Timestamp;
 use machine::check::pressures;
 use machine::problems::{Problem, Problems};
 use machine::{Directory, Settings};
+use tasks::Tasks;
 use tokio::sync::watch;
 
 use crate::progress::Progress;
@@ -44,7 +44,7 @@ pub async fn wait(
     settings: &Settings,
     world: &World,
     progress: &Progress,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<bool> {
     let (name, awaits_plugin) = (&settings.node_name, !settings.has_own_pod_network());
     let own = ListParams::fields(format!("metadata.name={name}"));
@@ -61,11 +61,9 @@ pub async fn wait(
             });
         }
     });
-    let (problems, done) = (Problems::of(directory), parts.shutdown.child_token());
-    parts.tracker.spawn({
-        let (nodes, done) = (nodes.clone(), done.clone());
-        async move { nodes.run(done).await }
-    });
+    let (problems, done) = (Problems::of(directory), tasks.shutdown().child_token());
+    let tasks = tasks.named("node-readiness").until(done.clone());
+    nodes.start(&tasks);
 
     let why = || match &*state.borrow() {
         State::NotReady(message) => match problems.list().iter().find(|it| it.subject == CNI_DIRECTORIES) {
@@ -114,14 +112,14 @@ pub async fn wait(
         ),
     });
     let mut state = state;
-    parts.tracker.spawn(done.clone().run_until_cancelled_owned(async move {
+    tasks.job("report", async move {
         let is_over =
             |state: &State| if awaits_ready { *state == State::Ready } else { *state != State::Stale };
         if state.wait_for(is_over).await.is_ok() {
             problems.clear(SUBJECT);
         }
         done.cancel();
-    }));
+    });
     Ok(false)
 }
 

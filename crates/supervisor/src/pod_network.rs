@@ -14,8 +14,8 @@ use machine::settings::options::Feature;
 use machine::{Directory, Settings};
 use network::status::{Failure, Part, Status};
 use network::{cni, dns, firewall, policy};
+use tasks::Tasks;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 /// The node IP may be public, and must not become an open resolver. A CNI plugin may use any of these for pods.
 const PRIVATE_NETWORKS: [&str; 5] =
@@ -34,7 +34,7 @@ pub struct PodNetwork {
     pub informers: SharedInformers,
     pub status: Status,
     pub world: World,
-    pub shutdown: CancellationToken,
+    pub tasks: Tasks,
 }
 
 impl PodNetwork {
@@ -45,11 +45,12 @@ impl PodNetwork {
     pub async fn run(self, addresses: watch::Sender<Vec<IpAddr>>) -> Result<()> {
         // The DNS stops when the sender is dropped.
         let gateway = addresses.subscribe();
-        let bridge =
-            async { self.shutdown.run_until_cancelled(self.keep_bridge(addresses)).await.unwrap_or(Ok(())) };
+        let bridge = async {
+            self.tasks.shutdown().run_until_cancelled(self.keep_bridge(addresses)).await.unwrap_or(Ok(()))
+        };
         let dns = async {
             if !self.settings.is_enabled(Feature::Dns) {
-                self.shutdown.run_until_cancelled(self.withdraw_dns()).await;
+                self.tasks.shutdown().run_until_cancelled(self.withdraw_dns()).await;
                 return Ok(());
             }
             self.keep_dns(gateway, &self.follow_custom()).await
@@ -62,10 +63,9 @@ impl PodNetwork {
         let client = self.admin.as_ref().unwrap_or(self.informers.client());
         let custom = dns_objects::custom_informer(client.clone(), &self.world);
         if let Some(admin) = self.admin.clone() {
-            dns_objects::warn_of_unsupported(&custom, admin, &self.settings, &self.world, &self.shutdown);
+            dns_objects::warn_of_unsupported(&custom, admin, &self.settings, &self.world, &self.tasks);
         }
-        let (informer, shutdown) = (custom.clone(), self.shutdown.clone());
-        tokio::spawn(async move { informer.run(shutdown).await });
+        custom.start(&self.tasks);
         custom
     }
 
@@ -75,7 +75,7 @@ impl PodNetwork {
             return self.go_without_bridge(gateway).await;
         };
         let nodes = self.informers.get::<Node>();
-        self.informers.start(&self.shutdown);
+        self.informers.start(&self.tasks);
         let (unreachable_sender, unreachable) = watch::channel(BTreeSet::new());
         let tell = |laid: cni::BridgeState| {
             unreachable_sender.send_replace(laid.cut_off);
@@ -114,7 +114,7 @@ impl PodNetwork {
 
     /// Under `--pod-network none`, pods reach the node at its own IP.
     async fn go_without_bridge(&self, gateway: watch::Sender<Vec<IpAddr>>) -> Result<()> {
-        self.informers.start(&self.shutdown);
+        self.informers.start(&self.tasks);
         // Only their IP families matter.
         let config = cni_config(&self.directory, &self.settings);
         let config = cni::Config { pod_cidrs: config.service_cidrs.clone(), ..config };
@@ -162,7 +162,7 @@ impl PodNetwork {
         let mut server = self.former_dns(custom).await;
         loop {
             let at = server.as_ref().and_then(|server| server.addresses().first().copied());
-            let over = self.shutdown.child_token();
+            let over = self.tasks.shutdown().child_token();
             let moved = async {
                 let _over = over.drop_guard_ref();
                 let other =
@@ -171,7 +171,8 @@ impl PodNetwork {
             };
             let serve = async {
                 if let Some((server, at)) = server.zip(at) {
-                    tokio::join!(server.run(over.clone()), over.run_until_cancelled(self.announce(at)));
+                    let tasks = self.tasks.named("dns").until(over.clone());
+                    tokio::join!(server.run(tasks), over.run_until_cancelled(self.announce(at)));
                 }
             };
             let (Some(next), ()) = tokio::join!(moved, serve) else { return Ok(()) };
@@ -196,7 +197,7 @@ impl PodNetwork {
         let mut server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
         server.follow_custom(custom, vec![ranges.dns_address()]);
         // Started here, or they would stop with this server.
-        self.informers.start(&self.shutdown);
+        self.informers.start(&self.tasks);
         Ok(server)
     }
 

@@ -9,7 +9,7 @@ use components::world::World;
 use machine::configs::{component_options, configure};
 use machine::problems::{Problem, Problems};
 use machine::{Directory, Settings};
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 
 /// Applies `--kube-proxy-arg` to the proxy's default configuration, and to the kernel's conntrack settings.
 pub async fn proxy(directory: &Directory, settings: &Settings, default: proxy::Config) -> Result<ProxySetup> {
@@ -27,7 +27,7 @@ pub async fn serve_proxy_endpoints(
     setup: &ProxySetup,
     proxy: proxy::Handle,
     world: &World,
-    shutdown: &CancellationToken,
+    tasks: &Tasks,
 ) {
     let endpoints = [
         ("healthz-bind-address", setup.health, pages::HEALTH),
@@ -35,7 +35,7 @@ pub async fn serve_proxy_endpoints(
     ];
     let loopback = |default: SocketAddr| SocketAddr::from(([127, 0, 0, 1], default.port()));
     let addresses = endpoints.map(|(_, given, default)| given.unwrap_or(loopback(default)));
-    let results = pages::start_where_free(addresses, proxy, world.clock.clone(), shutdown).await;
+    let results = pages::start_where_free(addresses, proxy, world.clock.clone(), tasks).await;
     for ((flag, given, _), error) in endpoints.into_iter().zip(results) {
         if let Some(error) = error.filter(|_| given.is_some()) {
             let remedy = "free the port, or choose another address";

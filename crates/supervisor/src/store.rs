@@ -2,10 +2,10 @@
 
 use anyhow::{Result, bail};
 use components::datastore::Datastore;
-use components::parts::Parts;
 use components::world::World;
 use machine::{Directory, Settings, cluster_store};
 use membership::replication::{member, members};
+use tasks::Tasks;
 
 use crate::progress::Progress;
 
@@ -15,22 +15,25 @@ pub async fn open(
     settings: &Settings,
     world: &World,
     progress: &Progress,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<Datastore> {
     let Some(replication) = &settings.replication else {
-        return cluster_store::of_cluster(directory, settings, world).await;
+        return cluster_store::of_cluster(directory, settings, world)
+            .await
+            .inspect(|opened| opened.supervise(tasks));
     };
     let peers = || format!("they are {}", replication.peers.join(", "));
     let opening = progress.wait_with_notices(
         "the other servers",
         peers,
         None,
-        member::open(directory, settings, replication, world),
+        member::open(directory, settings, replication, world, tasks),
     );
-    let Some(opened) = parts.shutdown.run_until_cancelled(opening).await else {
+    let Some(opened) = tasks.shutdown().run_until_cancelled(opening).await else {
         bail!("stopped before the store was open")
     };
     let (opened, tls) = opened??;
+    opened.supervise(tasks);
     let caught_up = async {
         while opened.store.linearizable().await.is_err() {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -39,7 +42,7 @@ pub async fn open(
     let advice = || format!("{}; if they are lost for good, see corten recover --help", peers());
     let waiting =
         opened.during(progress.wait_with_notices("a majority of the servers", advice, None, caught_up));
-    match parts.shutdown.run_until_cancelled(waiting).await {
+    match tasks.shutdown().run_until_cancelled(waiting).await {
         Some(Ok(())) => {}
         ended => {
             opened.close();
@@ -48,8 +51,10 @@ pub async fn open(
                 .unwrap_or_else(|| anyhow::anyhow!("stopped before the store was ready")));
         }
     }
-    let upkeep = members::run(directory.clone(), opened.store.clone(), tls, replication.witness);
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(upkeep));
+    let (directory, store, is_witness) = (directory.clone(), opened.store.clone(), replication.witness);
+    tasks.restarting("store/members", move |_| {
+        members::run(directory.clone(), store.clone(), tls.clone(), is_witness)
+    });
     progress.say(&format!("store, as one of {} members", opened.store.members().len()));
     Ok(opened)
 }

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result};
+use arc_swap::ArcSwap;
 use client::SharedInformers;
 use components::logging::RotatingLog;
-use components::parts::Parts;
 use components::world::World;
 use ingress::controller;
 use ingress::data_plane::{self, AccessLog, Limits};
@@ -18,6 +18,7 @@ use machine::settings::options::Feature;
 use machine::{Directory, Settings};
 use network::load_balancer;
 use nix::sys::resource::{Resource, getrlimit};
+use tasks::Tasks;
 use tokio::sync::watch;
 
 use crate::control_plane::Admin;
@@ -42,22 +43,17 @@ pub fn start(
     settings: &Settings,
     node: Node<'_>,
     world: &World,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<()> {
-    let (name, shutdown) = (settings.node_name.clone(), &parts.shutdown);
+    let (name, address) = (settings.node_name.clone(), settings.advertise_address);
     // Whatever this node's settings are: the server decides which node announces an address.
     let (client, status) =
         (node.admin.map_or(node.informers.client(), |admin| &admin.client), status(directory));
-    let speaker = load_balancer::speak(
-        name,
-        settings.advertise_address,
-        node.informers,
-        client,
-        status,
-        &world.entropy,
-        shutdown.clone(),
-    );
-    parts.tracker.spawn(speaker);
+    let (informers, client, entropy) = (node.informers.clone(), client.clone(), world.entropy.clone());
+    tasks.restarting("address-announcer", move |tasks| {
+        let shutdown = tasks.shutdown().clone();
+        load_balancer::speak(name.clone(), address, &informers, &client, status.clone(), &entropy, shutdown)
+    });
     let Some(Admin { client: admin, leads, .. }) = node.admin else { return Ok(()) };
 
     let mode = match settings.is_enabled(Feature::LoadBalancer) {
@@ -66,31 +62,36 @@ pub fn start(
     };
     let (pool, client) = (pool(settings)?, admin.with_user_agent("corten-load-balancer"));
     let (informers, World { clock, entropy }) = (node.informers.clone(), world.clone());
-    crate::leases::while_leading(leads.clone(), parts, move |ended| {
+    crate::leases::while_leading("load-balancer", leads.clone(), tasks, move |term| {
         let config = load_balancer::Config { mode, pool: pool.clone() };
         load_balancer::Controller::build(config, client.clone(), &informers, clock.clone(), entropy.clone())
-            .run(ended)
+            .run(term)
     });
 
-    hold_virtual_ip(directory, settings, leads, parts);
+    hold_virtual_ip(directory, settings, leads, tasks);
 
     let config = ingress_config(directory, settings, node.gateways, leads.clone(), world)?;
-    let ingress =
-        controller::Controller::build(config, admin, node.informers, world.entropy.clone(), shutdown);
-    let routing = ingress.routing();
-    node.metrics.add(move || Box::pin(std::future::ready(routing.metrics())));
-    parts.tracker.spawn(ingress.run(shutdown.clone()));
+    let routing = Arc::new(ArcSwap::<ingress::data_plane::Routing>::default());
+    let (admin, informers, entropy, current) =
+        (admin.clone(), node.informers.clone(), world.entropy.clone(), routing.clone());
+    tasks.graceful().restarting("ingress", move |tasks| {
+        let ingress =
+            controller::Controller::build(config.clone(), &admin, &informers, entropy.clone(), &tasks);
+        current.store(ingress.routing());
+        ingress.run(tasks.shutdown().clone())
+    });
+    node.metrics.add(move || Box::pin(std::future::ready(routing.load().metrics())));
     warn_of_idle_settings(directory, settings);
     Ok(())
 }
 
-fn hold_virtual_ip(directory: &Directory, settings: &Settings, leads: &watch::Receiver<bool>, parts: &Parts) {
+fn hold_virtual_ip(directory: &Directory, settings: &Settings, leads: &watch::Receiver<bool>, tasks: &Tasks) {
     const SUBJECT: &str = "--vip";
     let Some(address) = settings.control_plane.vip else { return };
     let (node_address, problems) = (settings.advertise_address, Problems::of(directory));
-    crate::leases::while_leading(leads.clone(), parts, move |ended| {
+    crate::leases::while_leading("virtual-ip", leads.clone(), tasks, move |term| {
         let problems = problems.clone();
-        network::virtual_ip::hold(address, node_address, ended, move |error| match error {
+        network::virtual_ip::hold(address, node_address, term.shutdown().clone(), move |error| match error {
             Some(error) => problems.report(&Problem::error(
                 SUBJECT,
                 error.chain(),

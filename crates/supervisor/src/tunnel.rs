@@ -15,7 +15,6 @@ use apiserver::proxy::node_tunnel::{
 };
 use bytes::Bytes;
 use client::{Access, HttpTransport};
-use components::parts::Parts;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Empty;
 use hyper::body::Incoming;
@@ -23,6 +22,7 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use machine::Directory;
 use machine::problems::{Problem, Problems};
+use tasks::Tasks;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -59,28 +59,27 @@ struct Dialer {
 struct Refused(StatusCode);
 
 /// Keeps a tunnel to each server until shutdown. `kubelet` is the address on which the kubelet listens.
-pub fn start(directory: &Directory, servers: Servers, mut kubelet: SocketAddr, parts: &Parts) {
+pub fn start(directory: &Directory, servers: Servers, mut kubelet: SocketAddr, tasks: &Tasks) {
     if kubelet.ip().is_unspecified() {
         kubelet.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     let Servers { access, mut listed } = servers;
     let dialer = Arc::new(Dialer { access, kubelet, problems: Problems::of(directory) });
-    let Parts { tracker, shutdown, .. } = parts.clone();
+    let tunnels = tasks.clone();
     let follow = async move {
         let mut known = BTreeSet::new();
         loop {
             let urls = listed.borrow_and_update().clone();
             for url in urls.into_iter().filter(|url| known.insert(url.clone())) {
-                tracker.spawn(
-                    shutdown.clone().run_until_cancelled_owned(dialer.clone().keep(url, listed.clone())),
-                );
+                let (dialer, listed) = (dialer.clone(), listed.clone());
+                tunnels.restarting("tunnel", move |_| dialer.clone().keep(url.clone(), listed.clone()));
             }
             if listed.changed().await.is_err() {
                 return;
             }
         }
     };
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(follow));
+    tasks.vital("tunnels", follow);
 }
 
 fn pause(failures: u32) -> Duration {
@@ -183,6 +182,7 @@ async fn serve(connection: Upgraded, kubelet: SocketAddr) -> hyper::Result<()> {
         async move {
             let mut response = Response::new(Empty::<Bytes>::new());
             match linux::tcp::connect(&kubelet.ip().to_string(), kubelet.port()).await {
+                #[expect(clippy::disallowed_methods, reason = "one stream, on which nothing else depends")]
                 Ok(socket) => drop(tokio::spawn(closed.run_until_cancelled_owned(relay(request, socket)))),
                 Err(error) => {
                     tracing::warn!("connecting a tunnel to the kubelet at {kubelet}: {error}");

@@ -5,15 +5,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use client::Client;
-use components::parts::Parts;
 use components::world::World;
 use kubelet::local_path::{self, LocalPath, Locations};
 use machine::problems::{Problem, Problems};
 use machine::settings::options::Feature;
 use machine::{Directory, Settings};
+use tasks::Tasks;
 
 /// Starts the provisioner of the default class on this node.
-pub fn provision(directory: &Directory, settings: &Settings, client: Client, world: &World, parts: &Parts) {
+pub fn provision(directory: &Directory, settings: &Settings, client: Client, world: &World, tasks: &Tasks) {
     let problems = Problems::of(directory);
     if let Err(error) = Locations::new(&directory.root).adopt() {
         let remedy = "repair or remove that file, and restart Corten";
@@ -38,8 +38,10 @@ pub fn provision(directory: &Directory, settings: &Settings, client: Client, wor
         data_dir: directory.root.clone(),
         directory: chosen.unwrap_or_else(|| directory.volumes()),
     };
-    let provisioner = LocalPath::new(config, client, world.clock.clone(), world.entropy.clone());
-    parts.tracker.spawn(provisioner.run(parts.shutdown.clone()));
+    let World { clock, entropy } = world.clone();
+    tasks.restarting("local-path", move |tasks| {
+        LocalPath::new(config.clone(), client.clone(), clock.clone(), entropy.clone()).run(tasks)
+    });
 }
 
 /// Creates the directory of `--default-local-storage-path`, and returns any problem with it.

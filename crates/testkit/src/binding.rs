@@ -120,7 +120,7 @@ pub async fn run(directory: &Path, plan: Plan) -> Result<Value> {
     let informers = SharedInformers::new(client.clone(), entropy.clone());
     let scheduler = Scheduler::build(scheduler::Config::default(), client, clock, entropy, informers)?;
     let (shutdown, started) = (CancellationToken::new(), Instant::now());
-    let scheduling = tokio::spawn(scheduler.run(shutdown.clone()));
+    let scheduling = tokio::spawn(scheduler.run(tasks::Tasks::new(shutdown.clone())));
     tokio::time::timeout(TIMEOUT, bound.first.notified()).await.context("no pod was bound")?;
     let (before, used) = (started.elapsed(), cpu_time(std::process::id())?);
     tokio::time::timeout(TIMEOUT, bound.all.notified()).await.context("not all pods were bound")?;

@@ -9,6 +9,7 @@ use apimachinery::status::Status;
 use etcd::{Watch, WatchStream};
 use futures::{FutureExt as _, StreamExt as _, future::select_all, stream::FuturesUnordered};
 use http::Method;
+use tasks::{Finished, Tasks};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tree::{List, Value, json};
@@ -62,11 +63,6 @@ pub(crate) async fn register(server: &Arc<ApiServer>) -> Result<(), Status> {
     loopback::ensure_all(server, wanted, registration::reconcile).await
 }
 
-/// The task that follows APIServices from now on.
-pub(crate) fn prepare(server: &Arc<ApiServer>) -> impl Future<Output = ()> + use<> {
-    run(server.clone(), watch(server))
-}
-
 fn watch(server: &ApiServer) -> Option<WatchStream> {
     let store = server.storage.store();
     let resource = api::resource(OWN_GROUP, "v1", "apiservices")?;
@@ -95,7 +91,9 @@ struct ServiceMonitor {
     _until: DropGuard,
 }
 
-async fn run(server: Arc<ApiServer>, mut stream: Option<WatchStream>) {
+/// Follows APIServices.
+pub(crate) async fn run(server: Arc<ApiServer>, tasks: Tasks) {
+    let mut stream = watch(&server);
     let mut watched: BTreeMap<String, ServiceMonitor> = BTreeMap::new();
     loop {
         let services = server.aggregator.services(server.storage.store());
@@ -109,10 +107,12 @@ async fn run(server: Arc<ApiServer>, mut stream: Option<WatchStream>) {
             let Some(remote) = service.remote.as_ref().filter(|_| !watched.contains_key(name)) else {
                 continue;
             };
-            let until = CancellationToken::new();
-            tokio::spawn(watch_over(server.clone(), name.clone(), remote.clone(), until.clone()));
-            watched
-                .insert(name.clone(), ServiceMonitor { remote: remote.clone(), _until: until.drop_guard() });
+            let ((tasks, until), own) = (tasks.scoped(), (server.clone(), name.clone(), remote.clone()));
+            tasks.restarting("monitor", move |run| {
+                let (server, name, remote) = own.clone();
+                watch_over(server, name, remote, run.shutdown().clone()).map(|()| Finished)
+            });
+            watched.insert(name.clone(), ServiceMonitor { remote: remote.clone(), _until: until });
         }
         let kept = sync_api_services(&server, &services).await;
         if let Err(error) = kept {

@@ -19,6 +19,7 @@ use apimachinery::status::Status;
 use client::Backoff;
 use etcd::{Watch, WatchStream};
 use http::{HeaderMap, HeaderValue, Request, Response};
+use tasks::{Finished, Tasks};
 use tokio_util::sync::DropGuard;
 use tree::{List, Value, json};
 
@@ -121,8 +122,8 @@ pub(crate) async fn discover_once(server: &ApiServer) {
 }
 
 /// Tracks the set of peers until shutdown.
-pub(crate) async fn run_discovery(server: Arc<ApiServer>) {
-    let Some(peers) = &server.peers else { return };
+pub(crate) async fn run_discovery(server: Arc<ApiServer>, tasks: Tasks) -> Finished {
+    let Some(peers) = &server.peers else { return Finished };
     // Keyed by name and holder, because a restarted peer may serve other resources.
     let mut asked: BTreeMap<(String, String), DropGuard> = BTreeMap::new();
     let mut stream = watch(&server);
@@ -132,16 +133,12 @@ pub(crate) async fn run_discovery(server: Arc<ApiServer>) {
         peers.served().retain(|name, _| others.contains_key(name));
         for other in others {
             asked.entry(other).or_insert_with_key(|(name, _)| {
-                let until = server.shutdown.child_token();
-                tokio::spawn(until.clone().run_until_cancelled_owned(learn(server.clone(), name.clone())));
-                until.drop_guard()
+                let (tasks, until) = tasks.scoped();
+                tasks.job("peer", learn(server.clone(), name.clone()));
+                until
             });
         }
-        let Some(good) = server.shutdown.run_until_cancelled(controller::wait_for_change(&mut stream)).await
-        else {
-            return;
-        };
-        if !good {
+        if !controller::wait_for_change(&mut stream).await {
             stream = watch(&server);
         }
     }

@@ -15,6 +15,7 @@ use apimachinery::{schema::Resource, status::Status};
 use etcd::{KeyRange, Watch};
 use futures::StreamExt as _;
 use http::Method;
+use tasks::Tasks;
 use tree::Value;
 
 use crate::options::DeleteOptions;
@@ -69,7 +70,7 @@ impl CrdSummaries {
 }
 
 /// Runs the controller until the server stops.
-pub async fn run(server: Arc<ApiServer>) {
+pub async fn run(server: Arc<ApiServer>, tasks: Tasks) {
     let crds = api::resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
     let Some((crds, prefix)) = crds.and_then(|crds| Some((crds, storage::prefix(crds, "").ok()?))) else {
         return;
@@ -85,7 +86,7 @@ pub async fn run(server: Arc<ApiServer>) {
         loop {
             let todo = std::mem::take(&mut again);
             for name in todo {
-                if let Err(error) = sync_crd(&server, crds, &name, &mut known, &going).await {
+                if let Err(error) = sync_crd(&server, crds, &name, &mut known, &going, &tasks).await {
                     tracing::warn!(name, %error, "failed to update the status of a CRD");
                     again.insert(name);
                 }
@@ -121,6 +122,7 @@ async fn sync_crd(
     name: &str,
     known: &mut CrdSummaries,
     going: &Arc<Mutex<BTreeSet<String>>>,
+    tasks: &Tasks,
 ) -> Result<(), Status> {
     let Some(mut definition) = server.storage.read(crds, "", name)? else { return Ok(()) };
     let now = apimachinery::time::format(server.clock.now());
@@ -143,7 +145,7 @@ async fn sync_crd(
         && going.lock().unwrap_or_else(PoisonError::into_inner).insert(uid.to_owned())
     {
         let cleanup = Cleanup { server: server.clone(), crds, name: name.to_owned(), uid: uid.to_owned() };
-        tokio::spawn(cleanup.run(going.clone()));
+        tasks.job("cleanup", cleanup.run(going.clone()));
     }
     Ok(())
 }

@@ -33,6 +33,7 @@ use futures::{
     future::{join_all, select_all},
 };
 use http::Method;
+use tasks::Finished;
 use tokio::time::{Instant, sleep_until};
 use tree::json;
 
@@ -129,7 +130,7 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
     let has_run = namespaces.is_some_and(|namespaces| server.storage.has_any(namespaces, ""));
     // Start watching before the first read, so that no change is missed.
     let watches = watches(server);
-    let aggregator = crate::aggregator::controller::prepare(server);
+
     let mut due = BTreeSet::new();
     let mut presence = presence::Presence::default();
     for duty in START {
@@ -151,18 +152,31 @@ pub async fn run(server: &Arc<ApiServer>) -> Result<(), Status> {
         }
         done(Some(duty));
     }
-    tokio::spawn(aggregator);
+    server.start_task("aggregator", crate::aggregator::controller::run);
     peers::discover_once(server).await;
-    tokio::spawn(peers::run_discovery(server.clone()));
-    tokio::spawn(crd_controller::run(server.clone()));
+    server.start_task("peer-discovery", peers::run_discovery);
+    server.start_task("crds", crd_controller::run);
     if server.gates.enabled(elections::GATE) {
-        tokio::spawn(elections::run_elections(server.clone()));
+        // It releases its Lease at shutdown.
+        let own = server.clone();
+        server.tasks.graceful().restarting("elections", move |_| elections::run_elections(own.clone()));
     }
     done(None);
     server.ready.store(true, Ordering::Release);
-    tokio::spawn(follow(server.clone(), watches, due));
-    tokio::spawn(presence.keep(server.clone()));
-    tokio::spawn(repair::run(server.clone()));
+    let mut first = Some((watches, due));
+    server.start_task("bootstrap-objects", move |server, _| {
+        let (watches, due) = first.take().unwrap_or_else(|| {
+            let watches = self::watches(&server);
+            let all = watches.iter().map(|(duty, _)| *duty).collect();
+            (watches, all)
+        });
+        follow(server, watches, due)
+    });
+    // It ends when the server begins to shut down.
+    server.start_task("registration", move |server, _| {
+        std::mem::take(&mut presence).keep(server).map(|()| Finished)
+    });
+    server.start_task("service-ip-repair", |server, _| repair::run(server));
     Ok(())
 }
 

@@ -78,10 +78,8 @@ async fn accept(
     mut tls: Acceptor,
     shutdown: CancellationToken,
 ) {
+    super::upkeep::start(&server);
     let connections = TaskTracker::new();
-    connections.spawn(super::upkeep::compact(server.clone(), shutdown.clone()));
-    connections.spawn(super::upkeep::sweep(server.clone(), shutdown.clone()));
-    connections.spawn(super::upkeep::encryption(server.clone(), shutdown.clone()));
     let sends_retry_after = server.ending.sends_retry_after;
     // Cancelling this closes the connections gracefully.
     let closing = if sends_retry_after { CancellationToken::new() } else { shutdown.clone() };

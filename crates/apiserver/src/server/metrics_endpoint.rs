@@ -62,6 +62,10 @@ pub fn handle(
     if let Some(tunnels) = &server.tunnels {
         tunnels.write_metrics(&mut out);
     }
+    // Otherwise the kubelet of this process serves them.
+    if !server.settings.whole {
+        server.tasks.registry().write_metrics(&mut out);
+    }
     features(server, &mut out);
     build(&mut out);
     process::write(&mut out);

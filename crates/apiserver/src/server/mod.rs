@@ -24,7 +24,7 @@ use apimachinery::clock::{Clock, Entropy};
 use client::LeaderConfig;
 use etcd::Store;
 use futures::future::BoxFuture;
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 
 use crate::allocator::{Allocators, Cidr};
 use crate::apiservices::peers::{GATE, Peers};
@@ -127,6 +127,8 @@ pub struct Config {
     pub history: Option<crate::history::Config>,
     /// The flag values by name, for `/flagz`.
     pub flags: BTreeMap<String, String>,
+    /// The tasks of the process, which the server's join. With them, `/healthz` has the check `tasks`.
+    pub tasks: Option<Tasks>,
 }
 
 impl Config {
@@ -175,6 +177,7 @@ impl Config {
             encryption: None,
             history: None,
             flags: BTreeMap::new(),
+            tasks: None,
         }
     }
 }
@@ -199,7 +202,8 @@ impl ApiServer {
         let metrics = crate::metrics::Metrics::default();
         let mut storage = Storage::new(store, config.encryption, config.encoding_bytes, config.event_ttl);
         storage.times = metrics.store_times();
-        let shutdown = CancellationToken::new();
+        let tasks = config.tasks.clone().unwrap_or_default().independent().named("apiserver");
+        let shutdown = tasks.shutdown().clone();
         let has_metrics = config.metrics_api;
         let server = Arc::new(Self {
             conversions: crate::state::conversion_webhook::Conversions::default(),
@@ -221,6 +225,7 @@ impl ApiServer {
             tunnels: (config.node_tunnels && matches!(config.egress.cluster, EgressRoute::Direct))
                 .then(Arc::default),
             shutdown,
+            tasks,
             ending: crate::state::shutdown::GracefulShutdown::new(
                 config.watch_grace,
                 config.sends_retry_after,
@@ -270,6 +275,7 @@ impl ApiServer {
                 compaction: config.compaction,
                 egress: config.egress,
                 whole: config.whole,
+                checks_tasks: config.tasks.is_some(),
                 join_handler: config.join_handler,
                 flags: config.flags,
             },

@@ -7,6 +7,7 @@ use apimachinery::{field, status::Status};
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use tokio::time::{Instant, timeout, timeout_at};
+use tracing::Instrument as _;
 use tree::Value;
 
 use super::{metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metrics};
@@ -78,10 +79,12 @@ impl ApiServer {
             Ok(info) if let Some(late) = self.ending.refusal(&peer, &info) => limit_unauthenticated(late),
             Ok(info) => {
                 let mut measured = request_metrics::start(self, &info, &query, request.headers());
+                // The path as it was sent: a decoded one could contain a line break.
+                let span = tracing::error_span!("request", verb = %info.verb, path = %request.uri().path());
                 let (answer, waited) = {
                     let answer =
                         std::pin::pin!(self.answer(peer, &mut measured, &query, request, output, &audit_id));
-                    metrics::with_waits(answer).await
+                    metrics::with_waits(answer).instrument(span).await
                 };
                 let response = answer.unwrap_or_else(|status| response::status(&status, output));
                 request_metrics::finish(measured, waited, response)

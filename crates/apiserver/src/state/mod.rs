@@ -30,6 +30,7 @@ use apimachinery::{
     schema::ResourceRef,
 };
 use client::LeaderConfig;
+use tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
 use crate::allocator::{Allocators, Cidr};
@@ -56,6 +57,8 @@ pub struct ApiServer {
     pub(crate) tunnels: Option<Arc<Tunnels>>,
     /// Cancelled on shutdown, which ends all watches.
     pub shutdown: CancellationToken,
+    /// The background tasks, which stop on `shutdown`.
+    pub(crate) tasks: Tasks,
     pub(crate) ending: Arc<shutdown::GracefulShutdown>,
     /// Set once the bootstrap objects exist.
     pub ready: AtomicBool,
@@ -94,6 +97,18 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
+    /// Starts a background task that reads its state from the store, and so can be restarted.
+    pub(crate) fn start_task<F>(
+        self: &Arc<Self>,
+        name: &str,
+        mut run: impl FnMut(Arc<Self>, Tasks) -> F + Send + 'static,
+    ) where
+        F: Future<Output: tasks::Exit> + Send + 'static,
+    {
+        let server = self.clone();
+        self.tasks.restarting(name, move |tasks| run(server.clone(), tasks));
+    }
+
     /// The transport to the kubelet of this Node.
     pub(crate) fn kubelet_of(&self, node: &tree::Value) -> Backend {
         let name = node["metadata"]["name"].as_str().unwrap_or_default();
@@ -125,6 +140,8 @@ pub struct Settings {
     pub compaction: Duration,
     pub egress: Egress,
     pub whole: bool,
+    /// Whether `/healthz` has the check `tasks`.
+    pub checks_tasks: bool,
     pub join_handler: Option<JoinHandler>,
     pub flags: BTreeMap<String, String>,
 }

@@ -9,6 +9,7 @@ use apiserver::audit::{AuditLog, Auditor, Batches, Mode, Policy, Rotation, Sink,
 use apiserver::connection::EgressRoute;
 use apiserver::remote::Endpoint;
 use clap::Args;
+use tasks::{Finished, Tasks};
 
 use crate::flags::duration;
 use crate::flags::warnings::warn;
@@ -139,15 +140,20 @@ impl AuditFlags {
     }
 
     /// Starts the auditor, if there is a policy and a backend.
-    pub fn start(&self, way: &EgressRoute) -> Result<Option<Arc<Auditor>>> {
+    pub fn start(&self, way: &EgressRoute, tasks: &Tasks) -> Result<Option<Arc<Auditor>>> {
         let Some(policy) = self.policy()? else { return Ok(None) };
-        let mut sinks = Vec::new();
+        // The backends outlast the server's last request, and end with the auditor.
+        let (mut sinks, tasks) = (Vec::new(), tasks.independent());
         if let Some(path) = &self.audit_log_path {
             let log = AuditLog::open(path, self.rotation())
                 .with_context(|| format!("--audit-log-path {}", path.display()))?;
             let size = room("log", self.audit_log_mode, self.audit_log_batch_buffer_size)?;
             let (sink, entries) = Sink::new("log", self.audit_log_mode, size);
-            std::thread::spawn(move || log.run(entries, &*crate::world::World::real().clock));
+            let write = move || {
+                log.run(entries, &*crate::world::World::real().clock);
+                Finished
+            };
+            tasks.thread("audit-log", write).context("starting the audit log's thread")?;
             sinks.push(sink);
         }
         if let Some(endpoint) = self.webhook(way)? {
@@ -155,11 +161,10 @@ impl AuditFlags {
                 Batches { size: self.audit_webhook_batch_max_size, wait: self.audit_webhook_batch_max_wait };
             let (sink, entries) =
                 Sink::new("webhook", self.audit_webhook_mode, self.audit_webhook_batch_buffer_size);
-            tokio::spawn(deliver(
-                endpoint.retrying_after(self.audit_webhook_initial_backoff),
-                entries,
-                batches,
-            ));
+            tasks.job(
+                "audit-webhook",
+                deliver(endpoint.retrying_after(self.audit_webhook_initial_backoff), entries, batches),
+            );
             sinks.push(sink);
         }
         Ok((!sinks.is_empty()).then(|| Auditor::new(policy, sinks)))

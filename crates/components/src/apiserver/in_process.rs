@@ -13,7 +13,7 @@ use apiserver::server::{ApiServer, Config};
 use etcd::Store;
 use pki::identity::Identity;
 use rustls::server::ResolvesServerCert;
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 
 use super::{Credentials, Flags, egress_of, follow_authentication, options_with, ports, tune};
 use crate::api_server;
@@ -155,7 +155,7 @@ impl Arguments {
         flags.tls.check()
     }
 
-    /// Builds the server, and reloads the files that the flags name until `shutdown`. `finish` sets what no
+    /// Builds the server, and reloads the files that the flags name until shutdown. `finish` sets what no
     /// flag covers.
     pub fn build(
         &self,
@@ -163,7 +163,7 @@ impl Arguments {
         identity: Arc<Identity>,
         store: Store,
         world: &World,
-        shutdown: &CancellationToken,
+        tasks: &Tasks,
         finish: impl FnOnce(&mut Config),
     ) -> Result<Server> {
         let flags = &self.flags;
@@ -173,7 +173,8 @@ impl Arguments {
         let mut auditor = None;
         let server = api_server::build_with(options, store, world, |config| {
             self.apply(config)?;
-            auditor = flags.audit.start(&config.egress.control_plane)?;
+            auditor = flags.audit.start(&config.egress.control_plane, tasks)?;
+            config.tasks = Some(tasks.clone());
             config.auditor = auditor.clone();
             finish(config);
             Ok(())
@@ -183,9 +184,9 @@ impl Arguments {
             certificates.named().map(|(files, identity)| FileReloader::pair(files.clone(), identity.clone()));
         let watched: Vec<FileReloader> = named.chain(super::watched_authorization(flags, &server)).collect();
         if !watched.is_empty() {
-            tokio::spawn(follow(watched, shutdown.clone()));
+            follow(watched, tasks);
         }
-        follow_authentication(flags, authentication, &server, shutdown.clone());
+        follow_authentication(flags, authentication, &server, tasks);
         Ok(Server { server, certificates, agreement: flags.tls.agreement()?, auditor })
     }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use apiserver::authentication::signer::{self, Signer};
 use clap::Args;
+use tasks::Tasks;
 
 use crate::api_server::TokenKeys;
 use crate::text::read;
@@ -42,10 +43,11 @@ fn endpoint(text: &str) -> Result<String, &'static str> {
 
 impl KeyFlags {
     /// Loads the keys. Waits up to a minute for an external signer.
-    pub async fn keys(&self, world: &World) -> Result<TokenKeys> {
+    pub async fn keys(&self, world: &World, tasks: &Tasks) -> Result<TokenKeys> {
         if let Some(endpoint) = &self.service_account_signing_endpoint {
             tracing::info!(%endpoint, "fetching the keys of the external token signer");
-            let started = Signer::start(endpoint, signer::TIMEOUT, world.clock.clone()).await;
+            let started =
+                Signer::start(endpoint, signer::TIMEOUT, world.clock.clone(), &tasks.independent()).await;
             let flag = || format!("--service-account-signing-endpoint {endpoint}");
             return started.map(TokenKeys::Signer).map_err(anyhow::Error::msg).with_context(flag);
         }

@@ -30,6 +30,7 @@ use clap::builder::NonEmptyStringValueParser;
 use futures::future::BoxFuture;
 use pki::identity::{CaBundle, Identity};
 use pki::issue::{CertKeyPair, Subject};
+use tasks::Tasks;
 
 use crate::flags::etcd::EtcdFlags;
 use crate::flags::parsed::{ParsedFlags, WithParsedFlags};
@@ -283,11 +284,12 @@ fn ports(text: &str) -> Result<(u16, u16), String> {
 }
 
 pub fn run(WithParsedFlags(flags, given): WithParsedFlags<Flags>) -> Result<ExitCode> {
-    execute(&flags.common.clone(), |world, shutdown| async move {
+    execute(&flags.common.clone(), |world, tasks| async move {
         flags.other.warn_of_ignored();
         let shown = ClientCredentials::read(&flags)?;
         let advertised = advertise_address(&flags).await?;
-        let options = shutdown.run_until_cancelled(options(&flags, advertised, &shown, &world)).await;
+        let options =
+            tasks.shutdown().run_until_cancelled(options(&flags, advertised, &shown, &world, &tasks)).await;
         let Some(options) = options.transpose()? else { return Ok(()) };
         flags.tls.provide(&subject(&flags, advertised), world.clock.now())?;
         let [certificate, key] = flags.tls.files();
@@ -297,9 +299,9 @@ pub fn run(WithParsedFlags(flags, given): WithParsedFlags<Flags>) -> Result<Exit
             Some(config) => datastore::connect(config).await?,
             None => datastore::open(&flags.data_dir, &world)?,
         };
-        let served = opened
-            .during(serve(&flags, &given, options, &opened, (identity, shown), &world, &shutdown))
-            .await;
+        opened.supervise(&tasks);
+        let served =
+            opened.during(serve(&flags, &given, options, &opened, (identity, shown), &world, &tasks)).await;
         opened.close();
         served
     })
@@ -327,10 +329,10 @@ async fn serve(
     opened: &datastore::Datastore,
     (identity, shown): (Arc<Identity>, ClientCredentials),
     world: &World,
-    shutdown: &tokio_util::sync::CancellationToken,
+    tasks: &Tasks,
 ) -> Result<()> {
     let egress = egress_of(flags).context("--egress-selector-config-file")?;
-    let auditor = flags.audit.start(&egress.control_plane)?;
+    let auditor = flags.audit.start(&egress.control_plane, tasks)?;
     let file = flags.encryption_provider_config.as_deref();
     let reloads = flags.encryption_provider_config_automatic_reload;
     if reloads && file.is_none() {
@@ -342,6 +344,7 @@ async fn serve(
     let server = api_server::build_with(options, opened.store.clone(), world, |config| {
         config.encryption = encryption;
         config.egress = egress;
+        config.tasks = Some(tasks.clone());
         config.auditor = auditor.clone();
         config.flags = given.by_name::<Flags>();
         config.aggregator.identity = shown.extensions.as_ref().map(|(_, identity)| identity.clone() as _);
@@ -352,11 +355,11 @@ async fn serve(
     let bound = if is_for_both { Ipv6Addr::UNSPECIFIED.into() } else { flags.bind_address };
     let address = SocketAddr::new(bound, flags.secure_port);
     let (certificates, agreement) = (flags.tls.certificates(identity.clone())?, flags.tls.agreement()?);
-    tokio::spawn(follow(watched(flags, &server, &identity, &shown, &certificates), shutdown.clone()));
-    follow_authentication(flags, initial, &server, shutdown.clone());
-    let serving = api_server::start(server, address, certificates, &agreement, auditor).await?;
+    follow(watched(flags, &server, &identity, &shown, &certificates), tasks);
+    follow_authentication(flags, initial, &server, tasks);
+    let serving = api_server::start(server, address, certificates, &agreement, auditor, tasks).await?;
     tracing::info!(address = %serving.address, "serving");
-    shutdown.cancelled().await;
+    tasks.shutdown().cancelled().await;
     serving.stop_after(flags.load.shutdown_delay_duration).await;
     Ok(())
 }
@@ -431,12 +434,7 @@ fn watched_authorization(flags: &Flags, server: &Arc<ApiServer>) -> Option<FileR
 /// Reloads `--authentication-config`. The old configuration stays in use until the keys of every new issuer
 /// have been fetched: a wrong URL or CA, or an issuer that is down, would lock its users out. `text` is the
 /// file's content at startup.
-fn follow_authentication(
-    flags: &Flags,
-    text: Option<String>,
-    server: &Arc<ApiServer>,
-    shutdown: tokio_util::sync::CancellationToken,
-) {
+fn follow_authentication(flags: &Flags, text: Option<String>, server: &Arc<ApiServer>, tasks: &Tasks) {
     let who = &flags.authentication;
     let (Some(file), _) = who.access.files() else { return };
     server.metrics.authentication_config.begin(text.as_deref().unwrap_or_default());
@@ -459,7 +457,7 @@ fn follow_authentication(
         },
         move |taken| counting.metrics.authentication_config.tried(taken, counting.clock.now()),
     );
-    tokio::spawn(shutdown.run_until_cancelled_owned(following));
+    tasks.vital("authentication-reload", following);
 }
 
 /// Watches a configuration file whose reloads are reported in `/metrics`.
@@ -584,6 +582,7 @@ async fn options(
     advertise: Option<IpAddr>,
     shown: &ClientCredentials,
     world: &World,
+    tasks: &Tasks,
 ) -> Result<api_server::Options> {
     let who = &flags.authentication;
     let (client_authority, request_header) =
@@ -597,7 +596,7 @@ async fn options(
         );
     }
     who.longest_token()?;
-    let (token_keys, kubelets) = (who.keys.keys(world).await?, kubelets(shown));
+    let (token_keys, kubelets) = (who.keys.keys(world, tasks).await?, kubelets(shown));
     options_with(flags, advertise, Credentials { client_authority, request_header, token_keys, kubelets })
 }
 

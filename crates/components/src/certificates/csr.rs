@@ -19,6 +19,7 @@ use pki::file::write_file;
 use pki::issue::{BACKDATE_SECONDS, CertKeyPair};
 use pki::plan::{CertificateInfo, parse_certificate};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
+use tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::RenewalMetrics;
@@ -155,11 +156,17 @@ impl NodeCertificate {
         Ok(access)
     }
 
-    /// Renews the certificate until `shutdown`. Its users reload the file when it changes.
-    pub async fn rotate(self, client: Client, metrics: RenewalMetrics, shutdown: CancellationToken) {
+    /// Renews the certificate until shutdown. Its users reload the file when it changes.
+    pub fn start_rotation(self, client: Client, metrics: RenewalMetrics, tasks: &Tasks) {
+        let name = format!("{}-certificate", self.purpose.word());
+        tasks.vital(&name, self.rotate(client, metrics, tasks.named(&name)));
+    }
+
+    async fn rotate(self, client: Client, metrics: RenewalMetrics, tasks: Tasks) {
+        let shutdown = tasks.shutdown().clone();
         metrics.record(&self.purpose, self.current(), 0);
         let clock = self.world.clock.clone();
-        let events = Recorder::start(client.clone(), "kubelet", &self.node, clock, shutdown.clone());
+        let events = Recorder::start(client.clone(), "kubelet", &self.node, clock, &tasks);
         let (mut backoff, purpose) = (BACKOFF, self.purpose.word());
         // Only until the first renewal: a signer may leave names out.
         let mut checks_names = matches!(self.purpose, Purpose::ServingAll { .. });
@@ -262,17 +269,14 @@ impl NodeCertificate {
                 told.send_replace(Some(answer));
             }
         });
-        let done = shutdown.child_token();
-        let _ends = done.clone().drop_guard();
-        let following = tokio::spawn(async move { requests.run(done).await });
         let answered = tokio::select! {
             biased;
-            () = shutdown.cancelled() => bail!("the kubelet is shutting down"),
+            () = requests.run(shutdown.clone()) => bail!("the kubelet is shutting down"),
             answered = known.wait_for(Option::is_some) => {
                 answered.context("watching the CSR")?.clone().unwrap_or_else(|| Err(String::new()))
             }
         };
-        following.abort();
+
         answered.map_err(anyhow::Error::msg)
     }
 

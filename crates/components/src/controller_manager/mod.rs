@@ -134,7 +134,7 @@ impl Flags {
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
-    execute(&flags.common.clone(), |world, shutdown| async move {
+    execute(&flags.common.clone(), |world, tasks| async move {
         flags.absent.warn_of_ignored();
         let access = flags.master.access(flags.kubeconfig.as_deref())?;
         let (client, registry) = measured(&access, NAME)?;
@@ -155,14 +155,15 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         }
         let leads = Arc::new(AtomicBool::new(!flags.leadership.leader_elect));
         let (counted, queues) = (controllers.metrics(), client.metrics().cloned());
-        let handler = endpoints::leader_handler(NAME, leads.clone(), registry, move || {
-            queues.iter().for_each(client::Metrics::refresh);
-            counted.text()
-        });
-        flags.serving.start(NAME, 10257, handler, &world, &shutdown).await?;
+        let handler =
+            endpoints::leader_handler(NAME, leads.clone(), registry, tasks.registry().clone(), move || {
+                queues.iter().for_each(client::Metrics::refresh);
+                counted.text()
+            });
+        flags.serving.start(NAME, 10257, handler, &world, &tasks).await?;
         flags
             .leadership
-            .run((NAME, NAME), client, &world, shutdown, &leads, |leading| controllers.run(leading))
+            .run((NAME, NAME), client, &world, &tasks, &leads, |leading| controllers.run(leading))
             .await
     })
 }

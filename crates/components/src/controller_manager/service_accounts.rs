@@ -47,6 +47,7 @@ impl ServiceAccounts {
         let token = Token { of: self.clone(), account: account.to_owned(), current: Mutex::default() };
         let token = Arc::new(token);
         let first = token.clone();
+        #[expect(clippy::disallowed_methods, reason = "one request, on which nothing depends")]
         tokio::spawn(async move {
             // The client's first request retries, and reports the error.
             if let Err(error) = first.bearer().await {

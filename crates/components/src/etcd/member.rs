@@ -7,10 +7,9 @@ use etcd::disk::Disk;
 use etcd::raft::{ClientTls, Replica, Start, Wire, introduce};
 use etcd::server::Tls;
 use etcd::{OpenError, QUARANTINE_DIR};
+use tasks::Tasks;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use super::options::{Cluster, ListenAddress, Options};
 use super::repair::{self, Damage};
@@ -33,13 +32,13 @@ impl Peers {
         given: &EtcdSettings,
         options: &Options,
         watched: &mut Vec<FileReloader>,
-        shutdown: &CancellationToken,
+        tasks: &Tasks,
     ) -> Result<Peers> {
         let (mut server, mut client) = (None, None);
         if let Some(mut files) = tls::Files::of_peers(given, &options.data)? {
             let peer_client = files.peer_client()?;
             if let Some(made) = files.made.take() {
-                tokio::spawn(made.keep_renewing(shutdown.clone()));
+                tasks.vital("peer-certificate", made.keep_renewing(tasks.shutdown().clone()));
             }
             let (tls, files) = files.open()?;
             watched.extend([peer_client.watched, files]);
@@ -73,8 +72,8 @@ impl Peers {
         Options { cluster, data, .. }: &Options,
         mut config: etcd::Config,
         disk: Arc<dyn Disk>,
-        shutdown: &CancellationToken,
-    ) -> Result<(etcd::Store, Replica, JoinSet<()>)> {
+        tasks: &Tasks,
+    ) -> Result<(etcd::Store, Replica)> {
         // A member that was repaired must never bootstrap a cluster, whatever the flags say.
         let was_repaired = || data.join(QUARANTINE_DIR).exists();
         let identity = Replica::identity(&*disk);
@@ -128,12 +127,13 @@ impl Peers {
         if !self.skip_san_verification {
             wire = wire.with_san_verification(crate::world::for_etcd().spawn_blocking);
         }
-        let mut tasks = JoinSet::new();
-        tasks.spawn(wire.clone().send(outgoing, shutdown.clone()));
+        let shutdown = tasks.shutdown();
+        // It ends with the member's thread.
+        tasks.job("peer-messages", wire.clone().send(outgoing, shutdown.clone()));
         for (listener, tls) in self.listeners {
-            tasks.spawn(wire.clone().serve(listener, tls, shutdown.clone()));
+            tasks.graceful().vital("peer-listener", wire.clone().serve(listener, tls, shutdown.clone()));
         }
-        Ok((store, replica, tasks))
+        Ok((store, replica))
     }
 
     /// Asks the peers for the ID of the running cluster and this member's ID in it.

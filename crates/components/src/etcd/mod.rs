@@ -19,10 +19,9 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use etcd::disk::RealDisk;
 use etcd::server::{CLUSTER_VERSION, Server, TimedDisk, Tokens, VERSION};
+use tasks::{Finished, Tasks};
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
 
-use crate::executor::cancel_on_signal;
 use crate::logging;
 use crate::reload::follow;
 use options::{ListenAddress, Options};
@@ -55,17 +54,10 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         }
     };
     logging::start(given.get("log-level"), None)?;
-    let runtime = crate::executor::runtime()?;
-    let ended = runtime.block_on(async {
-        let shutdown = CancellationToken::new();
-        tokio::spawn(cancel_on_signal(shutdown.clone()));
-        serve(&given, shutdown).await
-    });
-    runtime.shutdown_timeout(std::time::Duration::from_secs(2));
-    ended.map(|()| ExitCode::SUCCESS)
+    crate::executor::run(|tasks| serve(&given, tasks)).map(|()| ExitCode::SUCCESS)
 }
 
-async fn serve(given: &EtcdSettings, shutdown: CancellationToken) -> Result<()> {
+async fn serve(given: &EtcdSettings, tasks: Tasks) -> Result<()> {
     for flag in given.ignored() {
         tracing::debug!("--{} has no effect: {}", flag.name, flag.about);
     }
@@ -74,15 +66,17 @@ async fn serve(given: &EtcdSettings, shutdown: CancellationToken) -> Result<()> 
     }
     let data = Options::new(given)?.data;
     loop {
-        run_member(given, shutdown.child_token()).await?;
-        if shutdown.is_cancelled() || Damage::noted(&data).is_none() {
+        let (member, _stop) = tasks.scoped();
+        run_member(given, &member).await?;
+        if tasks.shutdown().is_cancelled() || Damage::noted(&data).is_none() {
             return Ok(());
         }
     }
 }
 
-/// Serves until `shutdown`, or until the member stops.
-async fn run_member(given: &EtcdSettings, shutdown: CancellationToken) -> Result<()> {
+/// Serves until shutdown, or until the member stops.
+async fn run_member(given: &EtcdSettings, tasks: &Tasks) -> Result<()> {
+    let shutdown = tasks.shutdown();
     let options = Options::new(given)?;
     let ttl = std::time::Duration::from_secs(given.number("auth-token-ttl")?);
     let tokens = Tokens::parse(given.get("auth-token"), ttl).context("--auth-token")?;
@@ -91,7 +85,7 @@ async fn run_member(given: &EtcdSettings, shutdown: CancellationToken) -> Result
     let (tls, mut watched) = match tls::Files::new(given, &options.data)? {
         Some(mut files) => {
             if let Some(made) = files.made.take() {
-                tokio::spawn(made.keep_renewing(shutdown.clone()));
+                tasks.vital("client-certificate", made.keep_renewing(shutdown.clone()));
             }
             files.open().map(|(tls, watched)| (Some(tls), vec![watched]))?
         }
@@ -116,26 +110,26 @@ async fn run_member(given: &EtcdSettings, shutdown: CancellationToken) -> Result
         max_txn_bytes: options.server.max_request_bytes,
         ..etcd::Config::default()
     };
-    let peers = member::Peers::bind(given, &options, &mut watched, &shutdown).await?;
-    let silence = CancellationToken::new();
+    let peers = member::Peers::bind(given, &options, &mut watched, tasks).await?;
+    // The member talks to its peers until it has stopped.
+    let talking = tasks.independent();
     let opened = tokio::select! {
         biased;
-        opened = peers.open(&options, config, Arc::new(disk), &silence) => opened,
+        opened = peers.open(&options, config, Arc::new(disk), &talking) => opened,
         // Opening may wait for the peers.
         () = shutdown.cancelled() => return Ok(()),
     };
-    let (store, replica, talking) =
+    let (store, replica) =
         opened.with_context(|| format!("opening the store in {}", options.data.display()))?;
     let begin = Instant::now();
-    let ended = shutdown.clone();
-    let writer = std::thread::Builder::new()
-        .name("store".to_owned())
-        .spawn(move || {
-            // Also shuts down if the cluster removes this member, its disk fails, or the thread panics.
-            let _ended = ended.drop_guard();
-            replica.run(move || begin.elapsed())
-        })
-        .context("starting the store's thread")?;
+    let (ended, (sender, outcome)) = (shutdown.clone(), tokio::sync::oneshot::channel());
+    let write = move || {
+        // Also shuts down if the cluster removes this member, or its disk fails.
+        let _ended = ended.drop_guard();
+        let _ = sender.send(replica.run(move || begin.elapsed()));
+        Finished
+    };
+    talking.thread("store", write).context("starting the store's thread")?;
 
     let server = Server::new(
         store.clone(),
@@ -147,7 +141,7 @@ async fn run_member(given: &EtcdSettings, shutdown: CancellationToken) -> Result
         .into_iter()
         .map(|(listener, tls, for_clients)| {
             let (server, shutdown) = (server.clone(), shutdown.clone());
-            tokio::spawn(async move {
+            tasks.graceful().vital("listener", async move {
                 match for_clients {
                     true => server.serve(listener, tls, shutdown).await,
                     false => server.serve_health_and_metrics(listener, tls, shutdown).await,
@@ -162,7 +156,7 @@ async fn run_member(given: &EtcdSettings, shutdown: CancellationToken) -> Result
         "serving clients on {}",
         clients.join(", ")
     );
-    tokio::spawn(follow(watched, shutdown.clone()));
+    follow(watched, tasks);
     tokio::select! {
         biased;
         () = server.upkeep(shutdown.clone()) => {}
@@ -172,10 +166,10 @@ async fn run_member(given: &EtcdSettings, shutdown: CancellationToken) -> Result
         one.await.context("serving clients")?;
     }
     store.stop();
-    let joined = tokio::task::spawn_blocking(move || writer.join()).await?;
-    silence.cancel();
-    talking.join_all().await;
-    match joined.map_err(|_| anyhow::anyhow!("the store's thread has panicked"))? {
+    let outcome = outcome.await;
+    talking.shutdown().cancel();
+    talking.wait().await;
+    match outcome.map_err(|_| anyhow::anyhow!("the store's thread has panicked"))? {
         // Exit with an error, for supervisors that restart only on failure. Recorded corruption is repaired
         // in this process.
         Some(error) if Damage::noted(&options.data).is_none() => Err(error).context("the store has failed"),

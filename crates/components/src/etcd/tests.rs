@@ -61,7 +61,10 @@ impl Members {
         let Invocation::Run(given) = read(&args, []).unwrap() else { panic!("no run") };
         let shutdown = CancellationToken::new();
         let guard = shutdown.clone().drop_guard();
-        self.running.push((tokio::spawn(async move { super::serve(&given, shutdown).await }), guard));
+        self.running.push((
+            tokio::spawn(async move { super::serve(&given, tasks::Tasks::new(shutdown)).await }),
+            guard,
+        ));
     }
 
     /// Stops the member that was started last.

@@ -12,8 +12,8 @@ use apimachinery::clock::Backoff;
 use bytes::Bytes;
 use client::{Body, Client, HttpTransport, Transport, TransportError};
 use futures::future::BoxFuture;
+use tasks::Tasks;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::certificates;
 use crate::certificates::csr::{NodeCertificate, Purpose};
@@ -35,7 +35,7 @@ pub struct Credentials {
     pub rotate: bool,
     pub renewals: RenewalMetrics,
     pub world: World,
-    pub shutdown: CancellationToken,
+    pub tasks: Tasks,
 }
 
 impl Credentials {
@@ -53,9 +53,9 @@ impl Credentials {
                 // A broken file is an error at once: waiting would not repair it.
                 certificates::client_of(access(file)?)?;
                 let (sender, receiver) = watch::channel(None);
-                tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(async move {
+                self.tasks.clone().job("tls-bootstrap", async move {
                     sender.send_replace(Some(self.connect_with_retries().await));
-                }));
+                });
                 Arc::new(DeferredTransport(receiver))
             }
             _ => self.connect().await?,
@@ -74,17 +74,13 @@ impl Credentials {
         let own =
             NodeCertificate::new(self.cert_dir.clone(), &self.node, Purpose::Client, self.world.clone());
         if let Some(file) = self.needs_bootstrap() {
-            certificates::bootstrap(&own, file, &self.kubeconfig, &self.shutdown).await?;
+            certificates::bootstrap(&own, file, &self.kubeconfig, self.tasks.shutdown()).await?;
         }
         let access = access(&self.kubeconfig)?;
         let access = if self.rotate { own.adopt(access)? } else { access };
         let transport = Arc::new(HttpTransport::new(access).context("creating the API client")?);
         if self.rotate {
-            tokio::spawn(own.rotate(
-                Client::new(transport.clone(), "kubelet"),
-                self.renewals.clone(),
-                self.shutdown.clone(),
-            ));
+            own.start_rotation(Client::new(transport.clone(), "kubelet"), self.renewals.clone(), &self.tasks);
         }
         Ok(transport)
     }

@@ -4,6 +4,7 @@
 use client::Client;
 use kubelet::{Config, Kubelet};
 use prometheus_client::registry::Registry;
+use tasks::Tasks;
 
 use crate::certificates::metrics::RenewalMetrics;
 use crate::world::World;
@@ -15,11 +16,12 @@ pub async fn build_kubelet(
     server: &str,
     renewals: RenewalMetrics,
     world: &World,
+    tasks: &Tasks,
 ) -> Result<Kubelet, kubelet::Error> {
     let (requests, mut registry) = (client::Metrics::default(), Registry::default());
     requests.register(&mut registry);
     let client = client.with_metrics(&requests, crate::program::host_of(server));
-    let kubelet = Kubelet::build(config, client, world.clock.clone(), world.entropy.clone()).await?;
+    let kubelet = Kubelet::build(config, client, world.clock.clone(), world.entropy.clone(), tasks).await?;
     let clock = world.clock.clone();
     kubelet.metrics_sources().add(move || {
         let mut text = String::new();

@@ -394,7 +394,7 @@ fn check_host(asked: &ProcessSettings) -> Result<()> {
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
-    execute(&flags.common.over_file(flags.config.as_deref()), |world, shutdown| async move {
+    execute(&flags.common.over_file(flags.config.as_deref()), |world, tasks| async move {
         flags.absent.warn_of_ignored();
         let (kubeconfig, cert_dir) = (flags.kubeconfig.kubeconfig.clone(), flags.cert_dir.clone());
         let bootstrap_kubeconfig = flags.bootstrap_kubeconfig.clone();
@@ -416,7 +416,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             rotate: asked.rotate_certificates,
             renewals: Default::default(),
             world: world.clone(),
-            shutdown: shutdown.clone(),
+            tasks: tasks.clone(),
         };
         let has_static_pods = config.static_pod_path.is_some() || config.static_pod_url.is_some();
         let (server, renewals) = (credentials.server(), credentials.renewals.clone());
@@ -428,25 +428,28 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
                 client.clone(),
                 renewals.clone(),
                 world.clone(),
-                &shutdown,
+                &tasks,
             )?;
         } else if config.tls_cert_file.as_os_str().is_empty() {
             let (node, addresses) = (config.node_name.clone(), config.node_ips.clone());
             (config.tls_cert_file, config.tls_private_key_file) =
                 certificates::serving(&cert_dir, &node, &addresses, world.clock.now())?;
-            let (world, shutdown) = (world.clone(), shutdown.clone());
-            tokio::spawn(certificates::renew_serving(cert_dir, node, addresses, world, shutdown));
+            let (world, shutdown) = (world.clone(), tasks.shutdown().clone());
+            tasks.vital(
+                "self-signed-certificate",
+                certificates::renew_serving(cert_dir, node, addresses, world, shutdown),
+            );
         }
         if linux::is_root()
             && let Err(error) = crate::mounts::make_shared(&config.root_dir)
         {
             tracing::warn!("the mounts of CSI drivers will not reach pods: {error:#}");
         }
-        let kubelet = metrics::build_kubelet(config, client, &server, renewals, &world)
+        let kubelet = metrics::build_kubelet(config, client, &server, renewals, &world, &tasks)
             .await
             .context("starting the kubelet")?;
         metrics::add_process(&kubelet);
-        kubelet.run(shutdown).await;
+        kubelet.run(tasks.shutdown().clone()).await;
         Ok(())
     })
 }

@@ -10,8 +10,8 @@ use api::core::v1::Node;
 use client::{Client, Informer, ListParams};
 use kubelet::Config;
 use pki::issue::CertKeyPair;
+use tasks::Tasks;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::certificates::csr::{NodeCertificate, Purpose};
 use crate::certificates::metrics::RenewalMetrics;
@@ -26,7 +26,7 @@ pub fn start(
     client: Client,
     renewals: RenewalMetrics,
     world: World,
-    shutdown: &CancellationToken,
+    tasks: &Tasks,
 ) -> Result<()> {
     let node = config.node_name.clone();
     let any = Purpose::ServingAll { names: Vec::new(), addresses: Vec::new() };
@@ -36,7 +36,9 @@ pub fn start(
         stored.offer(Some(&CertKeyPair { certificate, key }))?;
     }
     (config.tls_cert_file, config.tls_private_key_file) = (stored.current(), stored.current());
-    tokio::spawn(run(directory, node, client, renewals, world, shutdown.clone()));
+    tasks.restarting("node-addresses", move |tasks| {
+        run(directory.clone(), node.clone(), client.clone(), renewals.clone(), world.clone(), tasks)
+    });
     Ok(())
 }
 
@@ -46,7 +48,7 @@ async fn run(
     client: Client,
     renewals: RenewalMetrics,
     world: World,
-    shutdown: CancellationToken,
+    tasks: Tasks,
 ) {
     let own = ListParams::fields(format!("metadata.name={node}"));
     let nodes: Informer<Node> = Informer::new(client.clone(), "", own, world.entropy.clone());
@@ -55,25 +57,17 @@ async fn run(
         let new = purpose(event.object());
         sender.send_if_modified(|old| std::mem::replace(old, new) != *old);
     });
-    let renew = async {
-        loop {
-            let round = shutdown.child_token();
-            let current = wanted.borrow_and_update().clone();
-            if let Some(purpose) = current {
-                let certificate = NodeCertificate::new(directory.clone(), &node, purpose, world.clone());
-                tokio::spawn(certificate.rotate(client.clone(), renewals.clone(), round.clone()));
-            }
-            let changed = wanted.changed().await;
-            round.cancel();
-            if changed.is_err() {
-                return;
-            }
+    nodes.start(&tasks);
+    loop {
+        let (round, _end_round) = tasks.scoped();
+        let current = wanted.borrow_and_update().clone();
+        if let Some(purpose) = current {
+            let certificate = NodeCertificate::new(directory.clone(), &node, purpose, world.clone());
+            certificate.start_rotation(client.clone(), renewals.clone(), &round);
         }
-    };
-    tokio::select! {
-        biased;
-        () = nodes.run(shutdown.clone()) => {}
-        () = renew => {}
+        if wanted.changed().await.is_err() {
+            return;
+        }
     }
 }
 

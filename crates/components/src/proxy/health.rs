@@ -7,7 +7,7 @@ use apimachinery::clock::Clock;
 use component_base::endpoints::{self, Handler, Reply};
 use jiff::Timestamp;
 use proxy::{Handle, Health};
-use tokio_util::sync::CancellationToken;
+use tasks::{Registry, Tasks};
 use tree::{Value, json};
 
 /// The default address at which load balancers check this node.
@@ -24,11 +24,15 @@ pub(crate) fn health_handler(proxy: Handle, clock: Arc<dyn Clock>) -> Handler {
     })
 }
 
-pub(crate) fn metrics_handler(proxy: Handle) -> Handler {
+pub(crate) fn metrics_handler(proxy: Handle, tasks: Registry) -> Handler {
     Arc::new(move |path: &str| match path {
-        "/healthz" => Some(Reply::text("ok")),
+        "/healthz" => Some(Reply::health(&tasks)),
         "/proxyMode" => Some(Reply::text(proxy.mode().name())),
-        "/metrics" => Some(Reply::metrics(proxy.metrics())),
+        "/metrics" => {
+            let mut text = proxy.metrics();
+            tasks.write_metrics(&mut text);
+            Some(Reply::metrics(text))
+        }
         _ => None,
     })
 }
@@ -39,15 +43,15 @@ pub async fn start_where_free(
     [health_at, metrics_at]: [SocketAddr; 2],
     proxy: Handle,
     clock: Arc<dyn Clock>,
-    shutdown: &CancellationToken,
+    tasks: &Tasks,
 ) -> Vec<Option<anyhow::Error>> {
     let ports = [
         ("health", health_at, health_handler(proxy.clone(), clock)),
-        ("metrics", metrics_at, metrics_handler(proxy)),
+        ("metrics", metrics_at, metrics_handler(proxy, tasks.registry().clone())),
     ];
     let mut errors = Vec::new();
     for (what, address, pages) in ports {
-        let started = endpoints::start_plain(address, pages, shutdown).await.map_err(anyhow::Error::from);
+        let started = endpoints::start_plain(address, pages, tasks).await.map_err(anyhow::Error::from);
         errors.push(
             started
                 .inspect_err(|error| tracing::info!("the proxy runs without its {what} port: {error:#}"))
@@ -93,8 +97,8 @@ mod tests {
         let taken = TcpListener::bind("127.0.2.49:0").await.unwrap();
         let health_at = taken.local_addr().unwrap();
         let free = SocketAddr::from(([127, 0, 2, 50], health_at.port()));
-        let shutdown = CancellationToken::new();
-        start_where_free([health_at, free], Handle::default(), World::real().clock, &shutdown).await;
+        let tasks = Tasks::default();
+        start_where_free([health_at, free], Handle::default(), World::real().clock, &tasks).await;
         let answer = ask(TcpStream::connect(free).await.unwrap(), "GET /proxyMode").await.unwrap();
         assert!(answer.ends_with("nftables"), "{answer}");
     }

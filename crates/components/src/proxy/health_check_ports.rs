@@ -10,19 +10,19 @@ use client::{Client, EventType, Recorder};
 use component_base::endpoints::{self, Handler, Reply};
 use nix::sys::socket::{setsockopt, sockopt};
 use proxy::{Handle, HealthCheck, HealthChecks};
+use tasks::Tasks;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::world::World;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Serves them in the background until `shutdown`.
-pub fn start(proxy: Handle, client: Client, node: &str, world: &World, shutdown: &CancellationToken) {
-    let events = Recorder::start(client, "kube-proxy", node, world.clock.clone(), shutdown.clone());
-    let (node, shutdown) = (node.to_owned(), shutdown.clone());
+/// Serves them in the background until shutdown.
+pub fn start(proxy: Handle, client: Client, node: &str, world: &World, tasks: &Tasks) {
+    let events = Recorder::start(client, "kube-proxy", node, world.clock.clone(), tasks);
+    let node = node.to_owned();
     let complain = move |check: &HealthCheck, fault: String| {
         let message = format!("node {node} cannot serve health checks on {fault}; retrying");
         tracing::warn!(namespace = %check.namespace, service = %check.service, "{message}");
@@ -36,8 +36,10 @@ pub fn start(proxy: Handle, client: Client, node: &str, world: &World, shutdown:
         events.record(about, EventType::Warning, "FailedToStartServiceHealthcheck", message);
     };
     let wanted = proxy.health_checks();
-    let serving = keep_open(wanted, Arc::new(move || proxy.health().healthy), complain);
-    tokio::spawn(async move { shutdown.run_until_cancelled(serving).await });
+    let healthy: HealthProbe = Arc::new(move || proxy.health().healthy);
+    tasks.restarting("health-check-ports", move |tasks| {
+        keep_open(wanted.clone(), healthy.clone(), complain.clone(), tasks)
+    });
 }
 
 /// Reports whether the proxy's rules are up to date.
@@ -48,6 +50,7 @@ async fn keep_open(
     mut wanted: watch::Receiver<HealthChecks>,
     healthy: HealthProbe,
     complain: impl Fn(&HealthCheck, String),
+    tasks: Tasks,
 ) {
     let mut open: BTreeMap<SocketAddr, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut failed: BTreeSet<SocketAddr> = BTreeSet::new();
@@ -61,7 +64,7 @@ async fn keep_open(
             match listen(address) {
                 Ok(listener) => {
                     let pages = pages(address, wanted.clone(), healthy.clone());
-                    open.insert(address, endpoints::serve_plain(listener, pages));
+                    open.insert(address, endpoints::serve_plain(listener, pages, &tasks));
                 }
                 Err(error) => {
                     if !known.contains(&address) {
@@ -155,7 +158,12 @@ pub(super) mod tests {
         let complain = move |_: &HealthCheck, fault: String| complaints.send(fault).unwrap();
         let healthy = Arc::new(AtomicBool::new(true));
         let seen = healthy.clone();
-        tokio::spawn(keep_open(wanted, Arc::new(move || seen.load(Ordering::Relaxed)), complain));
+        tokio::spawn(keep_open(
+            wanted,
+            Arc::new(move || seen.load(Ordering::Relaxed)),
+            complain,
+            Tasks::default(),
+        ));
         assert!(heard.recv().await.unwrap().starts_with(&address.to_string()));
         drop(other);
         until_open(address, true).await;

@@ -143,7 +143,7 @@ fn standalone_config(said: &ProxySettings) -> Result<Config> {
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
-    execute(&flags.common.over_file(flags.config.as_deref()), |world, shutdown| async move {
+    execute(&flags.common.over_file(flags.config.as_deref()), |world, tasks| async move {
         let (cleanup, file) = (flags.cleanup, flags.file()?);
         let said = flags.over(file)?;
         let config = standalone_config(&said)?;
@@ -158,13 +158,15 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let informers = SharedInformers::new(client.clone(), world.entropy.clone());
         let node = config.node_name.clone();
         let proxy = Proxy::build(config, &informers, world.entropy.clone());
-        health_check_ports::start(proxy.handle(), client, &node, &world, &shutdown);
+        health_check_ports::start(proxy.handle(), client, &node, &world, &tasks);
         let at = said.healthz.unwrap_or(health::HEALTH);
-        endpoints::start_plain(at, health::health_handler(proxy.handle(), world.clock.clone()), &shutdown)
+        endpoints::start_plain(at, health::health_handler(proxy.handle(), world.clock.clone()), &tasks)
             .await?;
         let at = said.metrics.unwrap_or(health::METRICS);
-        endpoints::start_plain(at, health::metrics_handler(proxy.handle()), &shutdown).await?;
-        proxy.run(shutdown).await;
+        endpoints::start_plain(at, health::metrics_handler(proxy.handle(), tasks.registry().clone()), &tasks)
+            .await?;
+        proxy.start(&tasks);
+        tasks.shutdown().cancelled().await;
         Ok(())
     })
 }

@@ -47,7 +47,7 @@ pub struct Flags {
 }
 
 pub fn run(WithParsedFlags(mut flags, given): WithParsedFlags<Flags>) -> Result<ExitCode> {
-    execute(&flags.common.clone(), |world, shutdown| async move {
+    execute(&flags.common.clone(), |world, tasks| async move {
         flags.absent.warn_of_ignored();
         flags.features.check_unused(NAME)?;
         let mut config = scheduler::Config::default();
@@ -66,16 +66,17 @@ pub fn run(WithParsedFlags(mut flags, given): WithParsedFlags<Flags>) -> Result<
         let view = scheduler.view();
         view.register(&mut registry);
         let (refreshed, counted) = (view.clone(), client.metrics().cloned());
-        let handler = endpoints::leader_handler(NAME, leads.clone(), registry, move || {
-            refreshed.refresh();
-            counted.iter().for_each(client::Metrics::refresh);
-            String::new()
-        });
+        let handler =
+            endpoints::leader_handler(NAME, leads.clone(), registry, tasks.registry().clone(), move || {
+                refreshed.refresh();
+                counted.iter().for_each(client::Metrics::refresh);
+                String::new()
+            });
         let handler = with_explanations(handler, view);
-        flags.serving.start(NAME, 10259, handler, &world, &shutdown).await?;
+        flags.serving.start(NAME, 10259, handler, &world, &tasks).await?;
         flags
             .leadership
-            .run((NAME, &author), client, &world, shutdown, &leads, |leading| scheduler.run(leading))
+            .run((NAME, &author), client, &world, &tasks, &leads, |leading| scheduler.run(leading))
             .await
     })
 }

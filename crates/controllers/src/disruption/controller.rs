@@ -136,7 +136,7 @@ impl Controller {
                 let message = format!("Failed to calculate the number of expected pods: {why}");
                 let reason = "CalculateExpectedPodCountFailed";
                 self.recorder.event(&*budget, EventType::Warning, reason, message);
-                tracing::debug!(budget = %key, %why, "no disruption is allowed");
+                tracing::debug!( %why, "no disruption is allowed");
                 let status = plan::failed(&budget, &why.to_string(), self.context.clock.now());
                 return self.write(&budget, status).await;
             }
@@ -176,7 +176,7 @@ impl Controller {
                  for these pods please set \".spec.minAvailable\" field of the PDB to an integer value.",
                 selector_text(spec.selector.as_ref())
             );
-            tracing::debug!(budget = name(budget), pods = ?wanted.unmanaged, "pods without a controller");
+            tracing::debug!( pods = ?wanted.unmanaged, "pods without a controller");
             self.recorder.event(budget, EventType::Warning, "UnmanagedPods", message);
         }
         Ok(amounts)

@@ -47,8 +47,8 @@ pub(crate) fn start(context: &Context) {
     });
     // Endpoints may be left over from Services that were deleted while the controller was not running.
     let (this, wait) = (controller.clone(), context.clone());
-    context.spawn(async move {
-        if wait.informers.wait_for_sync(&wait.shutdown).await {
+    context.tasks.job("leftovers", async move {
+        if wait.wait_for_sync().await {
             let all = this.endpoints.list();
             let leads =
                 |e: &Endpoints| e.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(LEADER));

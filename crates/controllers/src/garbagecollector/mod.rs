@@ -65,9 +65,10 @@ pub(crate) fn start(context: &Context) {
     // same identity as the shared informers.
     let informers = SharedInformers::new(context.informers.client().clone(), context.entropy.clone());
     let run = context.clone();
-    context.spawn(async move {
+    context.tasks.vital("discovery", async move {
         controller.follow(&informers, &run).await;
-        let synced = tokio::time::timeout(INITIAL_SYNC_TIMEOUT, informers.wait_for_sync(&run.shutdown)).await;
+        let synced =
+            tokio::time::timeout(INITIAL_SYNC_TIMEOUT, informers.wait_for_sync(run.tasks.shutdown())).await;
         if synced.is_err() {
             tracing::warn!("some resources cannot be listed; collecting garbage without them");
         }
@@ -193,8 +194,9 @@ impl Controller {
             if let Some(before) = replaced.remove(&*gvr) {
                 // The other version's informer reports the same objects. Those that it lacks were deleted
                 // meanwhile.
-                let (this, informer, until) = (self.clone(), informer.clone(), context.shutdown.clone());
-                context.spawn(async move {
+                let (this, informer, until) =
+                    (self.clone(), informer.clone(), context.tasks.shutdown().clone());
+                context.tasks.job("version-change", async move {
                     if informer.wait_for_sync(&until).await {
                         this.forget(&before);
                     }
@@ -202,7 +204,7 @@ impl Controller {
             }
             informer.add_handler(move |event: &Event<Object>| this.changed(&gvr, event));
         }
-        informers.start(&context.shutdown);
+        informers.start(&context.tasks);
     }
 
     /// Removes the objects of a resource from the graph.
@@ -234,11 +236,7 @@ impl Controller {
             Task::Delete(uid) => self.delete(uid).await,
             Task::Orphan(uid) => self.orphan(uid).await,
         };
-        tracing::debug!(
-            ?task,
-            seconds = begun.elapsed().as_secs_f64(),
-            "processed a garbage collection item"
-        );
+        tracing::debug!(seconds = begun.elapsed().as_secs_f64(), "processed a garbage collection item");
         answer
     }
 

@@ -111,7 +111,7 @@ impl Controller {
                 Ok(written) => found = written,
                 Err(error) if error.is_not_found() => return Ok(()),
                 Err(error) => {
-                    tracing::debug!(namespace = %key, error = %error.chain(), "failed to write the namespace's conditions")
+                    tracing::debug!( error = %error.chain(), "failed to write the namespace's conditions")
                 }
             }
         }

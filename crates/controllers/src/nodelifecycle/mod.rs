@@ -98,8 +98,8 @@ pub(crate) fn start(context: &Context) {
         async move { this.sync_pod(key).await }
     });
     let wait = context.clone();
-    context.spawn(async move {
-        if !wait.informers.wait_for_sync(&wait.shutdown).await {
+    context.tasks.vital("monitor", async move {
+        if !wait.wait_for_sync().await {
             return;
         }
         loop {

@@ -96,7 +96,7 @@ pub(crate) fn start(context: &Context) {
         async move {
             if let Some(autoscaler) = this.autoscalers.get_key(&key) {
                 if let Err(error) = this.reconcile(&key, &autoscaler).await {
-                    tracing::warn!(autoscaler = %key, %error, "failed to sync the autoscaler; retrying in the next period");
+                    tracing::warn!( %error, "failed to sync the autoscaler; retrying in the next period");
                 }
                 again.add_after(key, period);
             } else {

@@ -31,18 +31,12 @@ const FORCE_DELETION_ERRORS: Metric = Metric::counter(
 );
 
 pub(crate) fn start(context: &Context) {
-    let controller = Controller {
-        client: context.client.clone(),
-        context: context.clone(),
-        pods: context.informers.get::<Pod>().store().clone(),
-        nodes: context.informers.get::<Node>().store().clone(),
-        missing: BTreeMap::new(),
-    };
-    let wait = context.clone();
-    context.spawn(async move {
-        if wait.informers.wait_for_sync(&wait.shutdown).await {
-            controller.run().await;
-        }
+    let (own, pods, nodes) =
+        (context.clone(), context.informers.get::<Pod>(), context.informers.get::<Node>());
+    context.tasks.restarting("collect", move |_| {
+        let (pods, nodes) = (pods.store().clone(), nodes.store().clone());
+        Controller { client: own.client.clone(), context: own.clone(), pods, nodes, missing: BTreeMap::new() }
+            .run()
     });
 }
 
@@ -78,6 +72,9 @@ impl Reason {
 
 impl Controller {
     async fn run(mut self) {
+        if !self.context.wait_for_sync().await {
+            return;
+        }
         loop {
             let all = self.pods.list();
             let gone = self.gone_nodes(&all).await;

@@ -253,6 +253,6 @@ impl Controller {
                 this.changed(&group, &name, object.metadata.namespace.as_deref().unwrap_or_default());
             }
         });
-        self.informers.start(&self.context.shutdown);
+        self.informers.start(&self.context.tasks);
     }
 }

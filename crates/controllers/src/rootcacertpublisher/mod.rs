@@ -53,9 +53,12 @@ pub(crate) fn start(context: &Context) {
         }
     });
     let (all, renewal_queue) = (namespaces.store().clone(), queue.clone());
-    context.spawn(context.config.root_ca.follow(move || {
-        all.keys().into_iter().for_each(|key| renewal_queue.add(key));
-    }));
+    context.tasks.vital(
+        "root-ca",
+        context.config.root_ca.follow(move || {
+            all.keys().into_iter().for_each(|key| renewal_queue.add(key));
+        }),
+    );
     let metrics = context.metrics.clone();
     context.work("root_ca_cert_publisher", &queue, WORKERS, move |key| {
         let (controller, metrics) = (controller.clone(), metrics.clone());

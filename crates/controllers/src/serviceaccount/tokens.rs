@@ -50,9 +50,12 @@ pub(crate) fn start(context: &Context) {
         }
     });
     let (all, renewal_queue) = (secrets.store().clone(), queue.clone());
-    context.spawn(context.config.root_ca.follow(move || {
-        all.list().iter().filter_map(|secret| Task::of(secret)).for_each(|task| renewal_queue.add(task));
-    }));
+    context.tasks.vital(
+        "root-ca",
+        context.config.root_ca.follow(move || {
+            all.list().iter().filter_map(|secret| Task::of(secret)).for_each(|task| renewal_queue.add(task));
+        }),
+    );
     let workers = context.config.concurrency.serviceaccount_token;
     context.work("serviceaccount_tokens_service", &queue, workers, move |task| {
         let controller = controller.clone();

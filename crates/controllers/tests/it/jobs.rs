@@ -96,7 +96,7 @@ impl Cluster {
             Arc::new(ZeroEntropy),
         )
         .unwrap();
-        let run = tokio::spawn(controllers.run(death.clone()));
+        let run = tokio::spawn(controllers.run(tasks::Tasks::new(death.clone())));
         let mut alive = true;
         while alive && !over(self) {
             self.play(fate);

@@ -94,7 +94,7 @@ impl World {
         let controllers =
             Controllers::build(config, fake.client(), clock.clone(), Arc::new(ZeroEntropy)).unwrap();
         let shutdown = CancellationToken::new();
-        let run = tokio::spawn(controllers.run(shutdown.clone()));
+        let run = tokio::spawn(controllers.run(tasks::Tasks::new(shutdown.clone())));
         let world = World { fake, clock, shutdown, run };
         world.settle().await;
         world
@@ -423,7 +423,7 @@ async fn a_controller_that_is_switched_off_asks_for_no_account() {
         });
         let shutdown = CancellationToken::new();
         shutdown.cancel();
-        controllers.run(shutdown).await;
+        controllers.run(tasks::Tasks::new(shutdown)).await;
         assert_eq!(asked.try_iter().count(), count);
     }
 }

@@ -5,14 +5,13 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use components::executor::{self, cancel_on_signal};
+use components::executor;
 use components::logging;
 use machine::container_runtime::{builtin, handlers};
 use machine::data_dir::pid_file;
 use machine::preflight;
 use machine::service::notify;
 use machine::settings::options::{CgroupDriver, NodeOptions};
-use tokio_util::sync::CancellationToken;
 
 #[derive(Args)]
 pub struct Flags {
@@ -95,17 +94,16 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         anyhow::anyhow!("process {pid} is already running the runtime in {}", flags.root.display())
     })?;
     supervisor::runtime::lower_oom_score();
-    executor::runtime()?.block_on(async {
+    executor::run(|tasks| async move {
         if flags.cleanup {
             return Ok(runtime::teardown(config).await?);
         }
-        let (socket, shutdown) = (config.socket.clone(), CancellationToken::new());
-        tokio::spawn(cancel_on_signal(shutdown.clone()));
+        let socket = config.socket.clone();
         runtime::share_netns_dir().context("preparing the directory of network namespaces")?;
-        let runtime = runtime::Runtime::build(config).await?;
+        let runtime = runtime::Runtime::build(config, &tasks).await?;
         tracing::info!("serving the CRI on unix://{}", socket.display());
         notify::ready();
-        runtime.run(shutdown).await;
+        runtime.run(tasks.shutdown().clone()).await;
         anyhow::Ok(())
     })?;
     Ok(ExitCode::SUCCESS)

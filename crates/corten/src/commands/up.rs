@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use components::environment::{is_detached, own_program};
-use components::executor::{self, cancel_on_signal};
+use components::executor;
 use components::logging;
 use components::text::shell_quote;
 use machine::data_dir::run_record::Log;
@@ -101,9 +101,9 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
     let runtime = executor::runtime()?;
     let ended = runtime.block_on(async {
         let told = CancellationToken::new();
-        tokio::spawn(cancel_on_signal(told.clone()));
-        let shutdown = told.child_token();
-        let boot = tokio::spawn(async {
+        let tasks = executor::process_tasks(told.clone(), supervisor::task_problems::registry(directory))?;
+        let shutdown = tasks.shutdown();
+        let boot = tasks.job("boot-timeout", async {
             tokio::time::sleep(BOOT_TIMEOUT).await;
             notify::ready();
         });
@@ -111,7 +111,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
             let (directory, settings) = (directory.clone(), settings.clone());
             tokio::task::spawn_blocking(move || check::host(&directory, Some(&settings)))
         };
-        let cluster = supervisor::cluster::start(directory, &settings, progress, &shutdown).await;
+        let cluster = supervisor::cluster::start(directory, &settings, progress, &tasks).await;
         let host = host.await.unwrap_or_default();
         // A host problem may be the cause of the failure.
         let cluster = cluster.inspect_err(|_| progress.list(&host))?;
@@ -128,11 +128,11 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
                  with the old address in their environment"
             );
         });
-        match tokio::join!(cluster.run(&shutdown), moving) {
+        match tokio::join!(cluster.run(), moving) {
             (Ok(()), Some(())) if !told.is_cancelled() => {
                 Err(start_again(true)).context("restarting with the new node IP")
             }
-            (Err(error), _) if !told.is_cancelled() && error.is::<Restart>() => {
+            (Err(error), _) if !told.is_cancelled() && error.root_cause().is::<Restart>() => {
                 tracing::warn!("{}; containers keep running", error.root_cause());
                 Err(start_again(false)).context("restarting")
             }

@@ -200,6 +200,10 @@ impl BackgroundProcess {
         text(&self.out)
     }
 
+    pub fn err(&self) -> String {
+        text(&self.err)
+    }
+
     fn child(&self) -> std::sync::MutexGuard<'_, Child> {
         self.child.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -120,11 +120,17 @@ impl Host {
         self.release(CORTEN, command, args)
     }
 
-    /// Runs any release of Corten. Enters only the network namespace: `ip netns exec` would hide the cgroups.
+    /// Runs any release of Corten.
     pub fn release(&self, program: &str, command: &[&str], args: &[&str]) -> CommandOutput {
+        run(&mut self.command(program, command, args), "")
+    }
+
+    /// Enters only the network namespace: `ip netns exec` would hide the cgroups.
+    pub fn command(&self, program: &str, command: &[&str], args: &[&str]) -> Command {
         let mut corten = Command::new("nsenter");
         corten.args([&format!("--net=/run/netns/{}", self.namespace), program]).args(command);
-        run(corten.arg("--data-dir").arg(&self.dir).args(args), "")
+        corten.arg("--data-dir").arg(&self.dir).args(args);
+        corten
     }
 
     /// Runs a script in the machine's network namespace.

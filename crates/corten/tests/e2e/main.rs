@@ -48,8 +48,13 @@ mod servers;
 mod service;
 mod shutdown;
 mod streaming;
+mod supervision;
+mod task_panics;
 mod third_party_network;
 mod tunnel;
 mod undo;
 mod volumes;
 mod why;
+
+// For `task_panics`, which the test of the standalone components shares.
+use cluster::eventually;

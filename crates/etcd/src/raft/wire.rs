@@ -128,6 +128,8 @@ impl Wire {
                 });
                 continue;
             }
+            // A sender that has panicked is replaced.
+            others.retain(|_, sender| !sender.is_closed());
             let other = others.entry(to).or_insert_with(|| {
                 let (sender, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
                 let (wire, shutdown) = (self.clone(), shutdown.clone());

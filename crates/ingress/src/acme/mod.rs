@@ -15,8 +15,8 @@ use std::time::Duration;
 use api::core::v1::{ObjectReference, Secret};
 use apimachinery::clock::{Backoff, Clock};
 use client::{Client, EventType, Key, Recorder, WorkQueue};
+use tasks::Tasks;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::data_plane::Routing;
 use crate::lock;
@@ -75,12 +75,12 @@ impl Acme {
         routing: Arc<Routing>,
         recorder: Recorder,
         clock: Arc<dyn Clock>,
-        shutdown: &CancellationToken,
+        tasks: &Tasks,
     ) -> Acme {
         let acme = Acme { requests: Arc::default(), queue: WorkQueue::new() };
         let (requests, queue) = (acme.requests.clone(), acme.queue.clone());
         let worker = Worker { config, client, routing, recorder, clock };
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+        tasks.vital("acme", async move {
             let mut attempts: BTreeMap<Key, Attempt> = BTreeMap::new();
             while let Some(secret) = queue.get().await {
                 let users = Vec::from_iter(
@@ -98,7 +98,7 @@ impl Acme {
                 }
                 queue.done(&secret);
             }
-        }));
+        });
         acme
     }
 

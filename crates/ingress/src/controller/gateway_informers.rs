@@ -4,7 +4,8 @@ use api::core::v1::ConfigMap;
 use client::{Gvr, Informer, Key, Kind as _, ListParams};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tasks::Tasks;
+use tokio_util::sync::DropGuard;
 use tree::Value;
 
 use super::observer::Watcher;
@@ -15,11 +16,11 @@ use crate::translate::gateway::objects::{
 
 /// An informer that runs until this is dropped.
 type Running<S> = Option<(Informer<Object<S>>, DropGuard)>;
-type Shared<'a> = (&'a Watcher, &'a CancellationToken, &'a Informer<MetadataOnly>);
+type Shared<'a> = (&'a Watcher, &'a Tasks, &'a Informer<MetadataOnly>);
 
 pub struct GatewayInformers {
     watcher: Watcher,
-    stop: CancellationToken,
+    tasks: Tasks,
     crds: Informer<MetadataOnly>,
     classes: Running<ClassSpec>,
     gateways: Running<GatewaySpec>,
@@ -50,7 +51,7 @@ fn list_selected<S: Default + DeserializeOwned + Send + Sync + 'static>(
     running: &mut Running<S>,
     kind: Kind,
     (gvr, selection): (Gvr, ListParams),
-    (watcher, stop, crds): Shared<'_>,
+    (watcher, tasks, crds): Shared<'_>,
 ) -> Option<Vec<Arc<Object<S>>>> {
     if crds.store().get("", &crd_name(kind)).is_none() {
         *running = None;
@@ -58,9 +59,10 @@ fn list_selected<S: Default + DeserializeOwned + Send + Sync + 'static>(
     }
     running.take_if(|(informer, _)| *informer.gvr() != gvr);
     let (informer, _) = running.get_or_insert_with(|| {
-        let (client, entropy, stop) = (watcher.client.clone(), watcher.entropy.clone(), stop.child_token());
+        let (client, entropy, (tasks, guard)) =
+            (watcher.client.clone(), watcher.entropy.clone(), tasks.scoped());
         let informer = Informer::compact(client, gvr, selection, |_| {}, entropy);
-        (watcher.start(informer, &stop, |dirty, _| dirty.gateways = true), stop.drop_guard())
+        (watcher.start(informer, &tasks, |dirty, _| dirty.gateways = true), guard)
     });
     informer.has_synced().then(|| informer.store().list())
 }
@@ -78,26 +80,26 @@ fn metadata(watcher: &Watcher, gvr: Gvr) -> Informer<MetadataOnly> {
 }
 
 /// Follows all ConfigMaps, and caches nothing of them but CAs.
-fn ca_bundles(watcher: &Watcher, stop: &CancellationToken) -> Informer<ConfigMap> {
+fn ca_bundles(watcher: &Watcher, tasks: &Tasks) -> Informer<ConfigMap> {
     let trim = |map: &mut ConfigMap| {
         (map.metadata.annotations, map.metadata.labels, map.binary_data) = (None, None, None);
         map.data.iter_mut().for_each(|data| data.retain(|key, _| key == CA_KEY));
     };
     let (client, entropy) = (watcher.client.clone(), watcher.entropy.clone());
     let informer = Informer::compact(client, ConfigMap::gvr(), ListParams::default(), trim, entropy);
-    watcher.start(informer, stop, |dirty, map| {
+    watcher.start(informer, tasks, |dirty, map| {
         dirty.gateways |= map.data.as_ref().is_some_and(|data| !data.is_empty());
     })
 }
 
 impl GatewayInformers {
-    pub fn start(watcher: Watcher, stop: &CancellationToken) -> GatewayInformers {
+    pub fn start(watcher: Watcher, tasks: &Tasks) -> GatewayInformers {
         let crds = metadata(&watcher, crds_gvr());
         GatewayInformers {
             crds: watcher
-                .start(crds, stop, |dirty, crd| dirty.gateways |= crd.metadata.name.ends_with(GROUP)),
+                .start(crds, tasks, |dirty, crd| dirty.gateways |= crd.metadata.name.ends_with(GROUP)),
             watcher,
-            stop: stop.clone(),
+            tasks: tasks.clone(),
             classes: None,
             gateways: None,
             http_routes: None,
@@ -112,7 +114,7 @@ impl GatewayInformers {
 
     /// Starts and stops informers as the CRDs require. `None` until all have synced.
     pub fn objects(&mut self) -> Option<Objects> {
-        let shared = (&self.watcher, &self.stop, &self.crds);
+        let shared = (&self.watcher, &self.tasks, &self.crds);
         let (classes, gateways) =
             (list(&mut self.classes, CLASS, shared), list(&mut self.gateways, GATEWAY, shared));
         let http = list(&mut self.http_routes, HTTP_ROUTE, shared);
@@ -122,7 +124,7 @@ impl GatewayInformers {
         if !gateways.is_empty() {
             let informer = self.namespaces.get_or_insert_with(|| {
                 let informer = metadata(&self.watcher, Gvr::new("", "v1", "namespaces"));
-                self.watcher.start(informer, &self.stop, |dirty, _| dirty.gateways = true)
+                self.watcher.start(informer, &self.tasks, |dirty, _| dirty.gateways = true)
             });
             namespaces = informer.has_synced().then(|| informer.store().list())?;
         }
@@ -136,7 +138,7 @@ impl GatewayInformers {
 
     /// `None` until the policies and their CAs are known, because a route must not be served without them.
     fn add_tls_policies(&mut self, objects: &mut Objects) -> Option<()> {
-        let shared = (&self.watcher, &self.stop, &self.crds);
+        let shared = (&self.watcher, &self.tasks, &self.crds);
         let one = ListParams::fields(format!("metadata.name={}", crd_name(TLS_POLICY)));
         let crds = list_selected(&mut self.tls_policy_crd, TLS_POLICY, (crds_gvr(), one), shared)?;
         let versions = || crds.iter().filter_map(|crd| crd.spec["versions"].as_array()).flatten();
@@ -147,7 +149,7 @@ impl GatewayInformers {
         };
         for policy in list(&mut self.tls_policies, kind, shared)? {
             for reference in &policy.spec.validation.ca_certificate_refs {
-                let maps = self.config_maps.get_or_insert_with(|| ca_bundles(&self.watcher, &self.stop));
+                let maps = self.config_maps.get_or_insert_with(|| ca_bundles(&self.watcher, &self.tasks));
                 let key = Key::new(&policy.metadata.namespace, &reference.name);
                 let map = maps.has_synced().then(|| maps.store().get_key(&key))?;
                 objects.config_maps.extend(map.map(|map| (key, map)));

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Key, Kind as _, Recorder, SharedInformers, reference};
+use tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -52,6 +53,7 @@ pub enum Mode {
     Disabled,
 }
 
+#[derive(Clone)]
 pub struct Config {
     pub mode: Mode,
     /// The name of the server's Node.
@@ -90,31 +92,30 @@ pub struct Controller {
 
 impl Controller {
     /// `client` must be able to read Secrets. The caller starts the `informers`, of which Services and
-    /// EndpointSlices are used. Background tasks end on `shutdown`.
+    /// EndpointSlices are used.  All its tasks are vital: a restart needs a new controller.
     pub fn build(
         config: Config,
         client: &Client,
         informers: &SharedInformers,
         entropy: Arc<dyn Entropy>,
-        shutdown: &CancellationToken,
+        tasks: &Tasks,
     ) -> Controller {
         let (client, clock) = (client.with_user_agent(AGENT), config.proxy.clock.clone());
-        let recorder = Recorder::start(client.clone(), AGENT, "", clock.clone(), shutdown.clone());
+        let recorder = Recorder::start(client.clone(), AGENT, "", clock.clone(), tasks);
         let routing = Arc::<Routing>::default();
         let ports = [config.http_port, config.proxy.https_port];
         let own =
             config.addresses.iter().flat_map(|address| ports.map(|port| SocketAddr::new(*address, port)));
         let own = Vec::from_iter(own);
-        let start_acme = |acme| {
-            Acme::start(acme, client.clone(), routing.clone(), recorder.clone(), clock.clone(), shutdown)
-        };
+        let start_acme =
+            |acme| Acme::start(acme, client.clone(), routing.clone(), recorder.clone(), clock.clone(), tasks);
         Controller {
-            observer: Observer::start(client.clone(), informers, entropy, config.mode, shutdown),
+            observer: Observer::start(client.clone(), informers, entropy, config.mode, tasks),
             classes: Classes::default(),
             planner: Planner::new(config.shared_hosts.clone(), own),
             gateways: gateway::Plan::default(),
-            ports: Ports::new(config.proxy.clone(), config.bind_address, routing.clone()),
-            statuses: StatusWriter::start(client.clone(), shutdown),
+            ports: Ports::new(config.proxy.clone(), config.bind_address, routing.clone(), tasks.clone()),
+            statuses: StatusWriter::start(client.clone(), tasks),
             acme: config.acme.clone().filter(|_| config.mode == Mode::Enabled).map(start_acme),
             events: Events::new(recorder),
             undecided: BTreeSet::new(),

@@ -8,8 +8,8 @@ use api::core::v1::{Secret, Service};
 use api::discovery::v1::EndpointSlice;
 use apimachinery::clock::Entropy;
 use client::{Client, Informer, Key, Kind as _, ListParams, Object, SharedInformers, key_of};
+use tasks::Tasks;
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
 
 use super::Mode;
 use super::gateway_informers::GatewayInformers;
@@ -54,21 +54,19 @@ impl Watcher {
         });
     }
 
-    /// Runs an informer until `stop`. Its first list counts as a change even if it is empty.
+    /// Runs an informer until shutdown. Its first list counts as a change even if it is empty.
     pub fn start<K: Object>(
         &self,
         informer: Informer<K>,
-        stop: &CancellationToken,
+        tasks: &Tasks,
         record: fn(&mut Dirty, &K),
     ) -> Informer<K> {
         self.follow(&informer, record);
-        let (runner, stop, wake) = (informer.clone(), stop.clone(), self.wake.clone());
-        tokio::spawn(async move {
-            let synced = async {
-                runner.wait_for_sync(&stop).await;
-                wake.notify_one();
-            };
-            tokio::join!(runner.run(stop.clone()), synced);
+        informer.start(tasks);
+        let (listed, shutdown, wake) = (informer.clone(), tasks.shutdown().clone(), self.wake.clone());
+        tasks.job("first-list", async move {
+            listed.wait_for_sync(&shutdown).await;
+            wake.notify_one();
         });
         informer
     }
@@ -90,7 +88,7 @@ pub struct Observer {
     /// The server's own, for their host ports. It starts with the `references`.
     pods: Option<Informer<Pod>>,
     watcher: Watcher,
-    stop: CancellationToken,
+    tasks: Tasks,
 }
 
 impl Observer {
@@ -99,7 +97,7 @@ impl Observer {
         shared: &SharedInformers,
         entropy: Arc<dyn Entropy>,
         mode: Mode,
-        stop: &CancellationToken,
+        tasks: &Tasks,
     ) -> Observer {
         let trim = |ingress: &mut Ingress| {
             drop(ingress.metadata.annotations.as_mut().map(|all| all.remove(LAST_APPLIED)))
@@ -110,9 +108,9 @@ impl Observer {
         let watcher = Watcher { client, entropy, dirty: Arc::default(), wake: Arc::default() };
         Observer {
             ingresses: watcher
-                .start(ingresses, stop, |dirty, ingress| _ = dirty.ingresses.insert(key_of(ingress))),
-            classes: watcher.start(classes, stop, |dirty, _| dirty.classes = true),
-            gateways: (mode != Mode::Disabled).then(|| GatewayInformers::start(watcher.clone(), stop)),
+                .start(ingresses, tasks, |dirty, ingress| _ = dirty.ingresses.insert(key_of(ingress))),
+            classes: watcher.start(classes, tasks, |dirty, _| dirty.classes = true),
+            gateways: (mode != Mode::Disabled).then(|| GatewayInformers::start(watcher.clone(), tasks)),
             services: shared.get(),
             slices: shared.get(),
             references: References::default(),
@@ -121,13 +119,13 @@ impl Observer {
             balanced_ports: BTreeMap::new(),
             pods: None,
             watcher,
-            stop: stop.clone(),
+            tasks: tasks.clone(),
         }
     }
 
     pub async fn wait_for_sync(&self) {
-        self.ingresses.wait_for_sync(&self.stop).await;
-        self.classes.wait_for_sync(&self.stop).await;
+        self.ingresses.wait_for_sync(self.tasks.shutdown()).await;
+        self.classes.wait_for_sync(self.tasks.shutdown()).await;
     }
 
     pub async fn changed(&self) {
@@ -150,7 +148,7 @@ impl Observer {
         if std::mem::replace(&mut self.has_references, true) {
             return;
         }
-        let (Watcher { client, entropy, .. }, stop) = (&self.watcher, &self.stop);
+        let (Watcher { client, entropy, .. }, tasks) = (&self.watcher, &self.tasks);
         let own = ListParams::fields(Pod::selector(node));
         let pods = Informer::compact(client.clone(), Pod::gvr(), own, Pod::trim, entropy.clone());
         pods.store().add_index(WITH_HOST_PORTS, |pod| Vec::from_iter(pod.has_host_ports().then(String::new)));
@@ -160,20 +158,19 @@ impl Observer {
                 wake.notify_one();
             }
         });
-        let (runner, until) = (pods.clone(), stop.clone());
-        tokio::spawn(async move { runner.run(until).await });
+        pods.start(tasks);
         self.pods = Some(pods);
         // Helm's are large, and many.
         let some = ListParams::fields("type!=helm.sh/release.v1");
         let secrets = Informer::compact(client.clone(), Secret::gvr(), some, trim_secret, entropy.clone());
         let secrets =
-            self.watcher.start(secrets, stop, |dirty, secret| _ = dirty.secrets.insert(key_of(secret)));
+            self.watcher.start(secrets, tasks, |dirty, secret| _ = dirty.secrets.insert(key_of(secret)));
         self.watcher.follow(&self.services, |dirty, service| _ = dirty.services.insert(key_of(service)));
         self.watcher.follow(&self.slices, |dirty, slice| dirty.endpoints.extend(service_of(slice)));
         tokio::join!(
-            secrets.wait_for_sync(stop),
-            self.services.wait_for_sync(stop),
-            self.slices.wait_for_sync(stop)
+            secrets.wait_for_sync(tasks.shutdown()),
+            self.services.wait_for_sync(tasks.shutdown()),
+            self.slices.wait_for_sync(tasks.shutdown())
         );
         self.references = References::new(
             secrets.store().clone(),

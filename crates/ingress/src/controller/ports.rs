@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use tasks::Tasks;
+
 use crate::data_plane::{Config, DataPlane, Listener, Routing};
 use crate::model::ListenPort;
 
@@ -11,14 +13,23 @@ pub struct Ports {
     config: Config,
     bind_address: IpAddr,
     routing: Arc<Routing>,
+    tasks: Tasks,
     proxy: Option<DataPlane>,
     open: Vec<(ListenPort, Listener)>,
     failures: BTreeMap<u16, String>,
 }
 
 impl Ports {
-    pub fn new(config: Config, bind_address: IpAddr, routing: Arc<Routing>) -> Ports {
-        Ports { config, bind_address, routing, proxy: None, open: Vec::new(), failures: BTreeMap::new() }
+    pub fn new(config: Config, bind_address: IpAddr, routing: Arc<Routing>, tasks: Tasks) -> Ports {
+        Ports {
+            config,
+            bind_address,
+            routing,
+            tasks,
+            proxy: None,
+            open: Vec::new(),
+            failures: BTreeMap::new(),
+        }
     }
 
     /// Why wanted ports are not open.
@@ -67,7 +78,8 @@ impl Ports {
         let proxy = match &mut self.proxy {
             Some(proxy) => proxy,
             none => none.insert(
-                DataPlane::start(self.config.clone(), self.routing.clone()).map_err(|e| e.to_string())?,
+                DataPlane::start(self.config.clone(), self.routing.clone(), &self.tasks)
+                    .map_err(|e| e.to_string())?,
             ),
         };
         let listener =

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::{Client, Gvr, Key, Patch, WorkQueue};
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 use tree::{Value, json};
 
 use crate::lock;
@@ -20,11 +20,11 @@ pub struct StatusWriter {
 }
 
 impl StatusWriter {
-    pub fn start(client: Client, shutdown: &CancellationToken) -> StatusWriter {
+    pub fn start(client: Client, tasks: &Tasks) -> StatusWriter {
         let queue = WorkQueue::with_delays(Duration::from_secs(1), Duration::from_secs(60));
         let writer = StatusWriter { pending: Arc::default(), queue };
         let (pending, queue) = (writer.pending.clone(), writer.queue.clone());
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+        tasks.vital("statuses", async move {
             while let Some(target) = queue.get().await {
                 let (next, (plural, key)) = (lock(&pending).remove(&target), &target);
                 if let Some((gvr, patch)) = next {
@@ -44,7 +44,7 @@ impl StatusWriter {
                 }
                 queue.done(&target);
             }
-        }));
+        });
         writer
     }
 

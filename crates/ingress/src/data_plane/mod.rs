@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use apimachinery::clock::Clock;
 use rustls::sign::CertifiedKey;
+use tasks::Tasks;
 use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, watch};
@@ -140,6 +141,7 @@ pub struct DataPlane {
     default_certificate: Arc<CertifiedKey>,
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
+    tasks: Tasks,
 }
 
 /// An open port.
@@ -158,7 +160,7 @@ impl Listener {
 
 impl DataPlane {
     /// Starts the threads, without a port.
-    pub fn start(config: Config, routing: Arc<Routing>) -> Result<DataPlane, Error> {
+    pub fn start(config: Config, routing: Arc<Routing>, tasks: &Tasks) -> Result<DataPlane, Error> {
         let default_certificate = tls_front::default_certificate().map_err(Error::Tls)?;
         let pool = pool::Pool::new(config.limits.connections.div_ceil(2)).map_err(Error::Tls)?;
         let runtime = Builder::new_multi_thread()
@@ -180,9 +182,10 @@ impl DataPlane {
             .routing
             .metrics
             .set_connections(Some((state.connections.clone(), state.config.limits.connections)));
-        let sweeper = state.clone();
-        runtime.spawn(async move { sweeper.pool.close_idle_connections().await });
-        Ok(DataPlane { state, default_certificate, runtime: Some(runtime) })
+        let (sweeper, tasks) = (state.clone(), tasks.until(state.stop.clone()));
+        let _context = runtime.enter();
+        tasks.vital("idle-connections", async move { sweeper.pool.close_idle_connections().await });
+        Ok(DataPlane { state, default_certificate, runtime: Some(runtime), tasks })
     }
 
     /// Serves the routes of `port` at `address`.
@@ -195,10 +198,9 @@ impl DataPlane {
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         let socket = socket.listen(BACKLOG)?;
-        let (address, stop) = (socket.local_addr()?, self.state.stop.clone());
+        let address = socket.local_addr()?;
         let accept = connection::accept(self.state.clone(), socket, port, tls);
-        let task = tokio::spawn(async move { stop.run_until_cancelled(accept).await.unwrap_or_default() });
-        Ok(Listener { address, task })
+        Ok(Listener { address, task: self.tasks.vital("listener", accept) })
     }
 
     /// Closes the ports, and gives the requests in progress a moment to finish.

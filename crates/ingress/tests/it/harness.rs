@@ -59,7 +59,7 @@ impl Proxy {
             access_log: Some(Arc::new(move |line| lines.lock().unwrap().push_str(line))),
             clock: Arc::new(linux::time::SystemClock),
         };
-        let running = DataPlane::start(config, routing.clone()).unwrap();
+        let running = DataPlane::start(config, routing.clone(), &tasks::Tasks::default()).unwrap();
         let [http, https] = [(80, false), (443, true)].map(|(number, is_tls)| {
             let port = ListenPort { number, is_tls, has_ingresses: true };
             running.listen(port, ([127, 0, 0, 1], 0).into()).unwrap().address

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use linux::cgroup::{Cgroups, Resources, Version};
-use tokio_util::sync::CancellationToken;
+use tasks::Finished;
 
 use crate::context::Context;
 
@@ -14,14 +14,14 @@ use crate::context::Context;
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// Runs until `shutdown`, unless neither cgroup is configured.
-pub async fn run(context: Arc<Context>, shutdown: CancellationToken) {
+pub async fn run(context: Arc<Context>) -> Finished {
     let (kubelet, system) = (&context.config.kubelet_cgroups, &context.config.system_cgroups);
     if kubelet.is_empty() && system.is_empty() {
-        return;
+        return Finished;
     }
     let Some(files) = &context.cgroups.hierarchies else {
         tracing::warn!("kubeletCgroups and systemCgroups have no effect: no cgroup file system is mounted");
-        return;
+        return Finished;
     };
     let own = i32::try_from(std::process::id()).unwrap_or_default();
     loop {
@@ -36,9 +36,7 @@ pub async fn run(context: Arc<Context>, shutdown: CancellationToken) {
         {
             tracing::warn!("moving processes into systemCgroups {system}: {why}");
         }
-        if shutdown.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_none() {
-            return;
-        }
+        tokio::time::sleep(PERIOD).await;
     }
 }
 

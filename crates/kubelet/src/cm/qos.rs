@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::core::v1::Pod;
 use linux::cgroup::Resources;
-use tokio_util::sync::CancellationToken;
+use tasks::Finished;
 
 use super::cgroups;
 use crate::config::Signal;
@@ -15,10 +15,11 @@ use crate::pod::{resources, spec};
 use crate::pods::Pods;
 
 /// Creates the QoS cgroups and keeps the CPU weight of the Burstable class up to date, until `stop`.
-pub async fn run(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
+pub async fn run(context: Arc<Context>, pods: Pods) -> Finished {
     if context.cgroups.files().is_some() {
-        stop.run_until_cancelled(maintain(&context, &pods)).await;
+        maintain(&context, &pods).await;
     }
+    Finished
 }
 
 async fn maintain(context: &Context, pods: &Pods) {

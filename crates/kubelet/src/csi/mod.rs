@@ -28,7 +28,6 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::context::Context;
@@ -50,7 +49,6 @@ pub struct Csi {
     /// Tells waiting pod workers that a task has finished a step.
     progress: watch::Sender<()>,
     started: Instant,
-    stop: CancellationToken,
 }
 
 #[derive(Default)]
@@ -83,7 +81,7 @@ impl Volume {
     fn start_task(&mut self, context: &Arc<Context>, id: &VolumeId) {
         if !std::mem::replace(&mut self.has_task, true) {
             let task = task::run(context.clone(), id.clone(), self.wake.clone());
-            tokio::spawn(context.csi.stop.clone().run_until_cancelled_owned(task));
+            context.tasks.job("csi-volume", task);
         }
         self.wake.notify_one();
     }
@@ -111,7 +109,6 @@ impl Csi {
             volumes: Mutex::new(volumes),
             progress: Default::default(),
             started: Instant::now(),
-            stop: CancellationToken::new(),
         }
     }
 
@@ -208,11 +205,8 @@ pub fn want(context: &Arc<Context>, request: Arc<Request>) {
     volume.requests.insert(request.target.clone(), request);
 }
 
-/// Starts the tasks of the reconstructed volumes, and stops all tasks at `stop`.
-pub async fn run(context: Arc<Context>, stop: CancellationToken) {
-    let csi = &context.csi;
-    let _stop_tasks = csi.stop.clone().drop_guard();
-    attachment::follow_node(&context);
-    csi.volumes().iter_mut().for_each(|(id, volume)| volume.start_task(&context, id));
-    stop.cancelled().await;
+/// Starts the tasks of the reconstructed volumes.
+pub fn start(context: &Arc<Context>) {
+    attachment::follow_node(context);
+    context.csi.volumes().iter_mut().for_each(|(id, volume)| volume.start_task(context, id));
 }

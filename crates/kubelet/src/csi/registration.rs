@@ -52,8 +52,7 @@ impl Drivers {
                 context.csi.retry_driver(event.object().metadata.name.as_deref().unwrap_or_default());
                 context.csi.drivers.objects_changed.send_replace(());
             });
-            let (running, stop) = (informer.clone(), context.csi.stop.clone());
-            tokio::spawn(async move { running.run(stop).await });
+            informer.start(&context.tasks);
             informer
         })
     }
@@ -64,7 +63,7 @@ impl Drivers {
         context: &Arc<Context>,
         name: &str,
     ) -> Result<Option<Arc<CSIDriver>>, String> {
-        let synced = self.objects(context).wait_for_sync(&context.csi.stop);
+        let synced = self.objects(context).wait_for_sync(context.tasks.shutdown());
         match tokio::time::timeout(SYNC_TIMEOUT, synced).await {
             Ok(true) => Ok(self.cached_settings(name)),
             _ => Err("the CSIDriver objects have not been listed yet".into()),
@@ -105,10 +104,10 @@ pub async fn register(context: &Arc<Context>, plugin: &Plugin) -> Result<(), Str
     let info = read_info(&driver).await?;
     let _turn = drivers.writing.lock().await;
     node_info::write(context, &plugin.name, Some(&info)).await?;
-    let stop = csi.stop.child_token();
-    tokio::spawn(stop.clone().run_until_cancelled_owned(follow_limit(context.clone(), plugin.name.clone())));
+    let (tasks, stop) = context.tasks.scoped();
+    tasks.job("csi-volume-limit", follow_limit(context.clone(), plugin.name.clone()));
     drivers.remove(plugin);
-    drivers.registered().push((driver, stop.drop_guard()));
+    drivers.registered().push((driver, stop));
     csi.retry_driver(&plugin.name);
     Ok(())
 }

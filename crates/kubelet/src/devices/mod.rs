@@ -19,7 +19,6 @@ use std::time::Duration;
 use api::core::v1::{NodeStatus, Pod};
 use futures::future::join_all;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
-use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
 use crate::config::Config;
@@ -48,8 +47,6 @@ pub struct Devices {
     orphans: Mutex<BTreeSet<String>>,
     /// Notified by each round of housekeeping that finds one, and when a DRA driver registers.
     retry_orphans: Notify,
-    /// Ends the connections to plugins when the kubelet stops.
-    stop: CancellationToken,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -65,7 +62,6 @@ impl Devices {
             workers: Mutex::default(),
             orphans: Mutex::default(),
             retry_orphans: Notify::new(),
-            stop: CancellationToken::new(),
         }
     }
 
@@ -115,17 +111,13 @@ impl Devices {
     }
 }
 
-pub async fn run(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
-    let _connections = context.devices.stop.clone().drop_guard();
-    let all = async {
-        tokio::join!(
-            device_plugin::serve(&context),
-            pod_resources::serve(&context, pods),
-            dra::wipe_slices(&context),
-            clean_up_orphans(&context),
-        )
-    };
-    stop.run_until_cancelled(Box::pin(all)).await;
+pub async fn run(context: Arc<Context>, pods: Pods) {
+    tokio::join!(
+        device_plugin::serve(&context),
+        pod_resources::serve(&context, pods),
+        dra::wipe_slices(&context),
+        clean_up_orphans(&context),
+    );
 }
 
 async fn clean_up_orphans(context: &Context) {
@@ -151,7 +143,7 @@ async fn clean_up_orphans(context: &Context) {
 async fn serve_socket(context: &Context, directory: &Path, router: unix_grpc::Router) {
     let socket = directory.join("kubelet.sock");
     match unix_grpc::bind(&socket) {
-        Ok(listener) => unix_grpc::serve(listener, router, context.devices.stop.clone()).await,
+        Ok(listener) => unix_grpc::serve(listener, router, context.tasks.shutdown().clone()).await,
         Err(error) => {
             let message = format!("Listening on {}: {error}", socket.display());
             tracing::error!("{message}");

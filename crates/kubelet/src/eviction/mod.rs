@@ -90,12 +90,11 @@ impl Notice {
 }
 
 /// Runs until `shutdown`.
-pub(crate) async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>, pods: Pods) {
     // The loops run concurrently, so that measuring a volume with millions of files does not delay a memory
     // eviction.
     tokio::select! {
         biased;
-        () = shutdown.cancelled() => {}
         () = watch_node(&context, &pods) => {}
         () = watch_limits(&context, &pods) => {}
     }

@@ -23,7 +23,8 @@ use api::storage::v1::StorageClass;
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Event, EventType, Informer, Key, ListParams, Recorder, Store, WorkQueue, key_of};
 use kinds::volume_binding::{PROVISIONER_FINALIZER, claim_class, claim_name, requested};
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
+use tracing::Instrument as _;
 
 use location::Location;
 pub use location::Locations;
@@ -152,20 +153,19 @@ impl LocalPath {
         this
     }
 
-    /// Runs until `shutdown`.
-    pub async fn run(self, shutdown: CancellationToken) {
+    /// Runs until shutdown.
+    pub async fn run(self, tasks: Tasks) {
+        let shutdown = tasks.shutdown();
         let component = format!("{PROVISIONER}_{}", self.config.node_name);
-        let recorder =
-            Recorder::start(self.client.clone(), &component, "", self.clock.clone(), shutdown.clone());
-        let mut tasks = tokio::task::JoinSet::new();
-        follow(&mut tasks, &self.claims, &shutdown);
-        follow(&mut tasks, &self.volumes, &shutdown);
-        follow(&mut tasks, &self.classes, &shutdown);
-        follow(&mut tasks, &self.pods, &shutdown);
-        let synced = self.claims.wait_for_sync(&shutdown).await
-            && self.volumes.wait_for_sync(&shutdown).await
-            && self.classes.wait_for_sync(&shutdown).await
-            && self.pods.wait_for_sync(&shutdown).await;
+        let recorder = Recorder::start(self.client.clone(), &component, "", self.clock.clone(), &tasks);
+        self.claims.start(&tasks);
+        self.volumes.start(&tasks);
+        self.classes.start(&tasks);
+        self.pods.start(&tasks);
+        let synced = self.claims.wait_for_sync(shutdown).await
+            && self.volumes.wait_for_sync(shutdown).await
+            && self.classes.wait_for_sync(shutdown).await
+            && self.pods.wait_for_sync(shutdown).await;
         if !synced {
             return;
         }
@@ -179,7 +179,7 @@ impl LocalPath {
             recorder,
         });
         for _ in 0..WORKERS {
-            tasks.spawn(work(worker.clone(), self.queue.clone()));
+            tasks.vital("worker", work(worker.clone(), self.queue.clone()));
         }
         shutdown.cancelled().await;
     }
@@ -187,24 +187,16 @@ impl LocalPath {
 
 async fn work(worker: Arc<Worker>, queue: WorkQueue<Item>) {
     while let Some(item) = queue.get().await {
-        match worker.sync(&item).await {
+        let span = tracing::error_span!("reconcile", controller = %"local-path", object = ?item);
+        match worker.sync(&item).instrument(span.clone()).await {
             Ok(()) => queue.forget(&item),
             Err(error) => {
-                tracing::warn!(?item, "local volumes: {error}; trying again");
+                tracing::warn!(parent: &span, "{error}; trying again");
                 queue.add_rate_limited(item.clone());
             }
         }
         queue.done(&item);
     }
-}
-
-fn follow<K: client::Kind>(
-    tasks: &mut tokio::task::JoinSet<()>,
-    informer: &Informer<K>,
-    shutdown: &CancellationToken,
-) {
-    let (informer, until) = (informer.clone(), shutdown.clone());
-    tasks.spawn(async move { informer.run(until).await });
 }
 
 struct Worker {

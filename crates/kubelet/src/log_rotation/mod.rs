@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
+use tasks::Finished;
 
 use crate::context::Context;
 use crate::pod::runtime_state::{State, state};
@@ -18,18 +18,15 @@ use crate::pod::spec;
 use crate::pods::Pods;
 
 /// Runs until `shutdown`. The next kubelet finishes an interrupted rotation.
-pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
+pub async fn run(context: Arc<Context>, pods: Pods) -> Finished {
     let policy = context.config.log_rotation;
     if policy.max_size.is_none() {
-        return;
+        return Finished;
     }
-    let work = async {
-        loop {
-            tokio::time::sleep(policy.interval).await;
-            once(&context, &pods).await;
-        }
-    };
-    shutdown.run_until_cancelled(work).await;
+    loop {
+        tokio::time::sleep(policy.interval).await;
+        once(&context, &pods).await;
+    }
 }
 
 async fn once(context: &Context, pods: &Pods) {

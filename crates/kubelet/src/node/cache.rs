@@ -11,7 +11,7 @@ use api::core::v1::Node;
 use apimachinery::clock::Entropy;
 use client::{Client, Event, Informer, ListParams};
 use jiff::Timestamp;
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 
 use super::lease;
 use crate::config::Config;
@@ -60,8 +60,8 @@ impl NodeCache {
     }
 
     /// Watches until `shutdown`.
-    pub async fn follow(&self, shutdown: CancellationToken) {
-        self.informer.run(shutdown).await;
+    pub fn start(&self, tasks: &Tasks) {
+        self.informer.start(tasks);
     }
 
     /// See [`Informer::add_handler`].

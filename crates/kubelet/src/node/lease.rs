@@ -7,7 +7,6 @@ use api::coordination::v1::{Lease, LeaseSpec};
 use api::core::v1::Node;
 use api::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
 use client::Client;
-use tokio_util::sync::CancellationToken;
 
 use super::heartbeat;
 use crate::context::Context;
@@ -20,7 +19,7 @@ pub fn period(duration: Duration) -> Duration {
 }
 
 /// Renews the lease until `shutdown`.
-pub async fn run(context: Arc<Context>, shutdown: CancellationToken) {
+pub async fn run(context: Arc<Context>) {
     let period = period(context.config.node_lease_duration);
     let mut held: Option<Lease> = None;
     loop {
@@ -37,11 +36,7 @@ pub async fn run(context: Arc<Context>, shutdown: CancellationToken) {
                 Duration::from_secs(1)
             }
         };
-        tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
-        }
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -16,7 +16,7 @@ use api::meta::v1::ObjectMeta;
 use apimachinery::clock::Backoff;
 use apimachinery::quantity::Quantity;
 use client::{Patch, TransportError};
-use tokio_util::sync::CancellationToken;
+use tasks::Tasks;
 
 use crate::config::{Config, Signal};
 use crate::context::{Context, Machine};
@@ -106,7 +106,7 @@ pub fn check_reserved(config: &Config, machine: &Machine, tasks: Option<u64>) ->
 }
 
 /// Registers the node, and updates its status and lease until `shutdown`.
-pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) {
+pub async fn run(context: Arc<Context>, port: u16, tasks: Tasks) {
     let mut readiness = context.readiness.clone();
     let mut pressure = context.eviction.changes();
     let mut shutting_down = context.shutting_down.subscribe();
@@ -123,14 +123,10 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
                 Ok(()) => break,
                 Err(error) => tracing::warn!("registering the node: {error}"),
             }
-            tokio::select! {
-                biased;
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(backoff.next_without_jitter()) => {}
-            }
+            tokio::time::sleep(backoff.next_without_jitter()).await;
         }
     }
-    let _lease = tokio::spawn(lease::run(context.clone(), shutdown.clone()));
+    tasks.vital("lease", lease::run(context.clone()));
     let mut reported = None;
     loop {
         let _ = tokio::time::timeout(RUNTIME_TIMEOUT, identity.refresh(&context)).await;
@@ -142,7 +138,6 @@ pub async fn run(context: Arc<Context>, port: u16, shutdown: CancellationToken) 
         }
         tokio::select! {
             biased;
-            () = shutdown.cancelled() => return,
             // A change of readiness or pressure is reported at once.
             changed = readiness.changed() => if changed.is_err() { return },
             _ = pressure.changed() => {}

@@ -13,6 +13,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tasks::Tasks;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -71,11 +72,11 @@ pub fn create_directory(context: &Context, name: &str) -> PathBuf {
     path
 }
 
-/// Runs until `stop`. Plugins are not deregistered then, because the next kubelet takes them over.
-pub async fn run(context: Arc<Context>, stop: CancellationToken) {
+/// Plugins are not deregistered at shutdown, because the next kubelet takes them over.
+pub async fn run(context: Arc<Context>) {
     create_directory(&context, "plugins");
     let registry = create_directory(&context, REGISTRY_DIR);
-    stop.run_until_cancelled(follow(registry, context)).await;
+    follow(registry, context.clone(), context.tasks.clone()).await;
 }
 
 /// The sockets to deregister, and those to register. One that was created anew is in both lists.
@@ -86,26 +87,28 @@ fn plan<'a>(known: &'a Sockets, found: &'a Sockets) -> [Vec<&'a PathBuf>; 2] {
     [only_in(known, found), only_in(found, known)]
 }
 
-async fn follow(registry: PathBuf, handler: impl Handler) {
+async fn follow(registry: PathBuf, handler: impl Handler, tasks: Tasks) {
     let mut watcher = Watcher::new(registry);
     let mut known = Sockets::new();
-    let mut tasks: BTreeMap<PathBuf, (CancellationToken, AbortOnDropHandle<()>)> = BTreeMap::new();
+    let mut registrations: BTreeMap<PathBuf, (CancellationToken, AbortOnDropHandle<()>)> = BTreeMap::new();
     loop {
         let found = watcher.scan();
         let [gone, new] = plan(&known, &found);
-        gone.into_iter().filter_map(|socket| tasks.get(socket)).for_each(|(removed, _)| removed.cancel());
-        tasks.retain(|_, (_, task)| !task.is_finished());
+        gone.into_iter()
+            .filter_map(|socket| registrations.get(socket))
+            .for_each(|(removed, _)| removed.cancel());
+        registrations.retain(|_, (_, task)| !task.is_finished());
         for socket in new {
-            let (previous, removed) = (tasks.remove(socket), CancellationToken::new());
+            let (previous, removed) = (registrations.remove(socket), CancellationToken::new());
             let work = registration::run(handler.clone(), socket.clone(), removed.clone());
-            let task = tokio::spawn(async move {
+            let task = tasks.job("plugin", async move {
                 // The plugin that had this path is deregistered first.
                 if let Some((_, previous)) = previous {
                     let _ = previous.await;
                 }
                 Box::pin(work).await;
             });
-            tasks.insert(socket.clone(), (removed, AbortOnDropHandle::new(task)));
+            registrations.insert(socket.clone(), (removed, AbortOnDropHandle::new(task)));
         }
         known = found;
         watcher.changed().await;

@@ -105,7 +105,7 @@ async fn plugins_come_and_go_beside_one_that_is_silent() {
     serve("early", "early.sock");
     serve("hidden", ".hidden.sock");
     let _silent = unix_grpc::bind(&registry.join("a-silent.sock")).unwrap();
-    tokio::spawn(follow(registry.clone(), recorder.clone()));
+    tokio::spawn(follow(registry.clone(), recorder.clone(), tasks::Tasks::default()));
     expect(&["register early", "early true"]).await;
 
     serve("flaky", "a/b/flaky.sock");

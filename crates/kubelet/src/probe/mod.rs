@@ -14,8 +14,9 @@ use std::time::Duration;
 use api::core::v1::{Container, Pod, PodStatus, Probe};
 use apimachinery::clock::Clock;
 use jiff::Timestamp;
+use tasks::{Finished, Tasks};
 use tokio::sync::Notify;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::DropGuard;
 
 use crate::events::Events;
 use crate::pod::plan::{Health, HealthByContainer};
@@ -66,6 +67,7 @@ pub struct Probes {
     client: cri::Client,
     clock: Arc<dyn Clock>,
     events: Events,
+    tasks: Tasks,
     /// The running containers, by their pod's UID.
     pods: Mutex<BTreeMap<String, Vec<Entry>>>,
     pub counts: counts::Counts,
@@ -106,8 +108,8 @@ fn on_this_machine(node_ip: &str) -> &str {
 }
 
 impl Probes {
-    pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events) -> Probes {
-        Probes { client, clock, events, pods: Mutex::default(), counts: Default::default() }
+    pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events, tasks: Tasks) -> Probes {
+        Probes { client, clock, events, tasks, pods: Mutex::default(), counts: Default::default() }
     }
 
     /// Starts probes for running containers, and stops those of other containers. The published status
@@ -177,16 +179,15 @@ impl Probes {
                 started: started.clone(),
                 wake: wake.clone(),
             };
-            let token = CancellationToken::new();
-            let (this, stopped) = (self.clone(), token.clone());
-            tokio::spawn(async move {
-                tokio::select! {
-                    biased;
-                    () = stopped.cancelled() => {}
-                    () = this.probe(&task) => {}
+            let (this, task, (tasks, guard)) = (self.clone(), Arc::new(task), self.tasks.scoped());
+            tasks.restarting("probe", move |_| {
+                let (this, task) = (this.clone(), task.clone());
+                async move {
+                    this.probe(&task).await;
+                    Finished
                 }
             });
-            stop.push(token.drop_guard());
+            stop.push(guard);
         }
         Entry { id: seen.id.clone(), results, started, _stop: stop }
     }

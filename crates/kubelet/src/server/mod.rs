@@ -289,7 +289,8 @@ fn configz(shared: &ServerState) -> Response<Body> {
 
 fn healthz(context: &Context) -> Response<Body> {
     context.metrics.count_health_check();
-    text(StatusCode::OK, "ok")
+    let reply = component_base::endpoints::Reply::health(context.tasks.registry());
+    reply.response().map(|body| body.map_err(|never| match never {}).boxed_unsync())
 }
 
 /// Serves `/healthz` without TLS or authentication. It is bound to the loopback address.

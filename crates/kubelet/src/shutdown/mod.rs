@@ -15,6 +15,7 @@ use api::core::v1::PodCondition;
 use apimachinery::clock::Backoff;
 use futures::future::join_all;
 use systemd::Logind;
+use tasks::Finished;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
@@ -44,10 +45,11 @@ pub struct ShutdownOrder {
 }
 
 /// Runs until `stop`, if graceful shutdown is on.
-pub async fn run(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
+pub async fn run(context: Arc<Context>, pods: Pods) -> Finished {
     if !context.config.shutdown.groups().is_empty() {
-        stop.run_until_cancelled(keep_watching(&context, &pods)).await;
+        keep_watching(&context, &pods).await;
     }
+    Finished
 }
 
 async fn keep_watching(context: &Context, pods: &Pods) {

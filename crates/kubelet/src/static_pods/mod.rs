@@ -30,7 +30,7 @@ type Source = watch::Receiver<Option<PodsByUid>>;
 /// Starts the directory's pods before it returns. The returned token is cancelled once all static pods are
 /// known, which is delayed while the directory or the URL has never been read. Housekeeping waits for it,
 /// because it treats pods without a worker as orphans.
-pub fn begin(context: &Arc<Context>, pods: &Pods, shutdown: &CancellationToken) -> CancellationToken {
+pub fn begin(context: &Arc<Context>, pods: &Pods) -> CancellationToken {
     let (config, listed) = (&context.config, CancellationToken::new());
     if config.static_pod_path.is_none() && config.static_pod_url.is_none() {
         listed.cancel();
@@ -46,20 +46,18 @@ pub fn begin(context: &Arc<Context>, pods: &Pods, shutdown: &CancellationToken) 
         };
         read(&ReadScope::All);
         files.borrow().iter().for_each(|known| start(pods, known));
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+        context.tasks.vital("static-pod-files", async move {
             loop {
                 read(&changes.next().await);
             }
-        }));
+        });
     }
     let (url_sender, from_url) = watch::channel(config.static_pod_url.is_none().then(PodsByUid::new));
     if let Some(url) = config.static_pod_url.clone() {
-        let context = context.clone();
-        let poll = async move { url::poll(&url, &context.config, url_sender).await };
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(poll));
+        let own = context.clone();
+        context.tasks.vital("static-pod-url", async move { url::poll(&url, &own.config, url_sender).await });
     }
-    let run = run(context.clone(), pods.clone(), files, from_url, listed.clone());
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(run));
+    context.tasks.vital("static-pods", run(context.clone(), pods.clone(), files, from_url, listed.clone()));
     listed
 }
 

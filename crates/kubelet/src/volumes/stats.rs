@@ -117,7 +117,9 @@ pub(crate) async fn read(context: &Arc<Context>) -> Vec<VolumeStats> {
 
 async fn measure(context: Arc<Context>, key: Key, source: Source) {
     let found = match source {
-        Source::Driver(request) => csi::measure(&context, &request).await,
+        Source::Driver(request) => {
+            context.tasks.catch_panic("volume-stats", csi::measure(&context, &request)).await.flatten()
+        }
         Source::FileSystem(path) => {
             linux::run_blocking(move || linux::mount::usage(&path)).await.ok().map(|it| {
                 let inodes_used = it.inodes.saturating_sub(it.inodes_free);

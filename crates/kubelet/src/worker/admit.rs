@@ -49,7 +49,7 @@ impl Worker {
             AdmissionState::New if !self.victims.is_empty() => {}
             AdmissionState::New => {
                 let decision = self.judge(pod).await.map_err(|error| {
-                    tracing::warn!(pod = spec::full_name(pod), "{error}");
+                    tracing::warn!("{error}");
                     Step::Wait(RETRY)
                 })?;
                 match decision {

@@ -28,6 +28,7 @@ use api::core::v1::{PersistentVolume, Pod, PodStatus};
 use jiff::{SignedDuration, Timestamp};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use crate::context::Context;
 use crate::eviction::Notice;
@@ -163,8 +164,9 @@ pub fn spawn(
     let wake = Arc::new(Notify::new());
     let shown = Arc::new(Mutex::new(spec::status(&pod).clone()));
     let handle = Handle { desired: sender, wake: wake.clone(), status: shown.clone() };
+    let (span, tasks) = (tracing::error_span!("sync", pod = %spec::full_name(&pod)), context.tasks.clone());
     let worker = Worker {
-        writer: Writer::spawn(context.client.clone(), receiver.clone()),
+        writer: span.in_scope(|| Writer::spawn(context.client.clone(), receiver.clone(), &tasks)),
         context,
         desired: receiver,
         wake,
@@ -188,7 +190,7 @@ pub fn spawn(
         cleaned: false,
         resizing: None,
     };
-    tokio::spawn(async move {
+    let work = async move {
         let readiness = worker.publish_probe_results();
         tokio::select! {
             biased;
@@ -196,14 +198,15 @@ pub fn spawn(
             () = worker.run() => {}
         }
         done();
-    });
+    };
+    tasks.job("pod-worker", work.instrument(span));
     handle
 }
 
 impl Worker {
     async fn run(mut self) {
         let mut failures = 0u32;
-        let mut readiness = self.context.readiness.clone();
+        let (mut readiness, tasks) = (self.context.readiness.clone(), self.context.tasks.clone());
         loop {
             readiness.mark_unchanged();
             let desired = self.desired.borrow_and_update().clone();
@@ -213,14 +216,8 @@ impl Worker {
                 self.stage = Stage::Terminating;
             }
             let (started, stage) = (Instant::now(), self.stage);
-            let step = match self.stage {
-                Stage::Running => match &desired.shutdown {
-                    Some(order) => self.suspend(&desired, order).await,
-                    None => self.sync(&desired).await,
-                },
-                Stage::Terminating => self.terminate(&desired).await,
-                Stage::Terminated => self.finish(&desired).await,
-            };
+            // Each step observes the pod anew, so the next one can follow a panic.
+            let step = tasks.catch_panic("pod-sync", self.step(&desired)).await.unwrap_or(Step::Failed);
             self.observe_step(&desired.pod, stage, started.elapsed());
             failures = if matches!(step, Step::Failed) { failures.saturating_add(1) } else { 0 };
             let wait = match step {
@@ -243,6 +240,15 @@ impl Worker {
         self.context.metrics.pods.remove(spec::uid(&self.desired.borrow().pod));
     }
 
+    async fn step(&mut self, desired: &DesiredState) -> Step {
+        match (self.stage, &desired.shutdown) {
+            (Stage::Running, Some(order)) => self.suspend(desired, order).await,
+            (Stage::Running, None) => self.sync(desired).await,
+            (Stage::Terminating, _) => self.terminate(desired).await,
+            (Stage::Terminated, _) => self.finish(desired).await,
+        }
+    }
+
     /// Reads the pod's state from the runtime.
     async fn observe(&self, pod: &Pod) -> Result<PodRuntimeState, Step> {
         let runtime = &self.context.runtime;
@@ -251,7 +257,7 @@ impl Worker {
             runtime.observe(spec::uid(pod)).await
         };
         observed.await.map_err(|error| {
-            tracing::warn!(pod = spec::full_name(pod), "reading the pod's state from the runtime: {error}");
+            tracing::warn!("reading the pod's state from the runtime: {error}");
             Step::Wait(RETRY)
         })
     }
@@ -352,7 +358,7 @@ impl Worker {
             Ok(true) => return Step::Again,
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(pod = spec::full_name(pod), "{error}");
+                tracing::warn!("{error}");
                 return Step::Failed;
             }
         }

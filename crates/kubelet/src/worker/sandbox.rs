@@ -50,20 +50,10 @@ impl Worker {
     /// Stops dead sandboxes, which hold their IP and host ports until then, and returns whether that
     /// succeeded. No pod waits for it, because after a power loss the CNI plugins may fail forever
     /// (containerd#8197).
-    pub(super) async fn release_dead(
-        &self,
-        pod: &Pod,
-        observed: &PodRuntimeState,
-        which: fn(&Sandbox) -> bool,
-    ) -> bool {
+    pub(super) async fn release_dead(&self, observed: &PodRuntimeState, which: fn(&Sandbox) -> bool) -> bool {
         let stopped = self.stop_sandboxes(observed, which).await;
         stopped
-            .inspect_err(|error| {
-                tracing::warn!(
-                    pod = spec::full_name(pod),
-                    "stopping a dead sandbox to release its IP: {error}"
-                )
-            })
+            .inspect_err(|error| tracing::warn!("stopping a dead sandbox to release its IP: {error}"))
             .is_ok()
     }
 

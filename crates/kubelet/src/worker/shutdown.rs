@@ -42,7 +42,7 @@ impl Worker {
             let all = observed.containers.iter().map(|c| c.id.clone()).collect();
             interruption::mark(&context.pod_dir(uid), running, all).await;
             if let Err(error) = self.kill_all(pod, &observed, desired.grace()).await {
-                tracing::warn!(pod = spec::full_name(pod), "stopping the pod for a shutdown: {error}");
+                tracing::warn!("stopping the pod for a shutdown: {error}");
                 return Step::Failed;
             }
             context.probes.remove(uid);

@@ -87,7 +87,7 @@ impl Worker {
                 Ok(()) => done = true,
                 // A resize may keep failing, and must not block container starts.
                 Err(error) => {
-                    tracing::debug!(pod = spec::full_name(pod), "resizing: {error}");
+                    tracing::debug!("resizing: {error}");
                     let now = self.context.clock.now();
                     self.sync_at(now.checked_add(super::RETRY).unwrap_or(now));
                 }

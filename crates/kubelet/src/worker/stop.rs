@@ -55,7 +55,7 @@ impl Worker {
             let ip = self.ip_of(pod).await;
             let running = lifecycle::run(context, &seen.id, &ip, pod, container, &hook);
             if let Ok(Err(error)) = tokio::time::timeout(limit, running).await {
-                tracing::warn!(pod = spec::full_name(pod), container = seen.name, "the preStop hook failed");
+                tracing::warn!(container = seen.name, "the preStop hook failed");
                 tracing::debug!("{error}");
                 context.events.container(pod, &seen.name, true, "FailedPreStopHook", "PreStopHook failed");
             }
@@ -115,7 +115,7 @@ impl Worker {
             }
         });
         join_all(stops).await.into_iter().collect::<Result<(), _>>()?;
-        self.release_dead(pod, observed, |sandbox| !sandbox.ready).await;
+        self.release_dead(observed, |sandbox| !sandbox.ready).await;
         self.stop_sandboxes(observed, |sandbox| sandbox.ready).await?;
         if !observed.sandboxes.is_empty() {
             // The runtime considers the processes of a killed shim dead. They would keep running beside their
@@ -128,7 +128,7 @@ impl Worker {
     /// Stops a pod's containers without a grace period and removes them, so that all of them restart.
     pub(super) async fn remove_for_restart(&mut self, pod: &Pod, observed: &PodRuntimeState) -> Step {
         if let Err(error) = self.remove_containers(pod, &restart_all::to_remove(pod, observed)).await {
-            tracing::warn!(pod = spec::full_name(pod), "restarting all containers: {error}");
+            tracing::warn!("restarting all containers: {error}");
             return Step::Wait(RETRY);
         }
         self.reasons.clear();
@@ -209,11 +209,11 @@ impl Worker {
         }
         if !self.cleaned {
             if let Err(error) = self.clean(&pod).await {
-                tracing::warn!(pod = spec::full_name(&pod), "cleaning up: {error}");
+                tracing::warn!("cleaning up: {error}");
                 return Step::Wait(RETRY);
             }
             if let Err(error) = self.free_if_evicted(&pod).await {
-                tracing::warn!(pod = spec::full_name(&pod), "cleaning up an evicted pod: {error}");
+                tracing::warn!("cleaning up an evicted pod: {error}");
                 return Step::Wait(RETRY);
             }
             self.cleaned = true;
@@ -224,7 +224,7 @@ impl Worker {
         let deleted = pod.metadata.deletion_timestamp.is_some();
         if !deleted && !desired.removed {
             let Ok(observed) = self.observe(&pod).await else { return Step::Failed };
-            if !self.release_dead(&pod, &observed, Sandbox::lingers).await {
+            if !self.release_dead(&observed, Sandbox::lingers).await {
                 return Step::Failed;
             }
             // Its containers are kept for their logs.
@@ -232,7 +232,7 @@ impl Worker {
         }
         self.writer.flush().await;
         if let Err(error) = self.remove(&pod).await {
-            tracing::warn!(pod = spec::full_name(&pod), "removing the pod: {error}");
+            tracing::warn!("removing the pod: {error}");
             return Step::Wait(RETRY);
         }
         if deleted && !desired.removed && !spec::is_static(&pod) {
@@ -242,7 +242,7 @@ impl Worker {
                 Ok(()) => {}
                 Err(error) if error.is_not_found() || error.is_conflict() => {}
                 Err(error) => {
-                    tracing::warn!(pod = spec::full_name(&pod), "deleting the pod: {}", error.chain());
+                    tracing::warn!("deleting the pod: {}", error.chain());
                     return Step::Wait(RETRY);
                 }
             }
@@ -312,7 +312,7 @@ impl Worker {
                 Err(error) => tracing::debug!("removing a dead container: {error}"),
             }
         }
-        self.release_dead(&pod, observed, Sandbox::lingers).await;
+        self.release_dead(observed, Sandbox::lingers).await;
         for sandbox in observed.sandboxes.iter().skip(1).filter(|s| !s.ready) {
             if !observed.containers.iter().any(|c| c.sandbox_id == sandbox.id) {
                 let _ = client.remove_pod_sandbox(&sandbox.id).await;

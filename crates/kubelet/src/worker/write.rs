@@ -6,7 +6,10 @@ use std::time::Duration;
 use api::core::v1::{Pod, PodStatus};
 use apimachinery::clock::Backoff;
 use client::{Client, Patch};
+use futures::FutureExt as _;
+use tasks::{Finished, Tasks};
 use tokio::sync::watch;
+use tracing::Instrument as _;
 
 use super::DesiredState;
 use crate::pod::{spec, status};
@@ -22,10 +25,15 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn spawn(client: Client, desired: watch::Receiver<DesiredState>) -> Writer {
+    /// The writer logs in the caller's span.
+    pub fn spawn(client: Client, desired: watch::Receiver<DesiredState>, tasks: &Tasks) -> Writer {
         let (wanted, receiver) = watch::channel((0, None));
         let (sender, settled) = watch::channel(0);
-        tokio::spawn(run(client, desired, receiver, sender));
+        let span = tracing::Span::current();
+        tasks.restarting("pod-status", move |_| {
+            let writing = run(client.clone(), desired.clone(), receiver.clone(), sender.clone());
+            writing.map(|()| Finished).instrument(span.clone())
+        });
         Writer { wanted, settled }
     }
 
@@ -86,17 +94,9 @@ async fn run(
                     // These errors usually mean that the pod is gone. But only the informer is trusted on
                     // that, because a load balancer or a webhook can return them too.
                     if backoff.is_reset() && (error.is_not_found() || error.is_conflict()) {
-                        tracing::debug!(
-                            pod = spec::full_name(&known),
-                            "writing the status: {}",
-                            error.chain()
-                        );
+                        tracing::debug!("writing the status: {}", error.chain());
                     } else {
-                        tracing::warn!(
-                            pod = spec::full_name(&known),
-                            "writing the status: {}",
-                            error.chain()
-                        );
+                        tracing::warn!("writing the status: {}", error.chain());
                     }
                     tokio::select! {
                         biased;

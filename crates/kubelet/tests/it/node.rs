@@ -130,7 +130,9 @@ impl Node {
         let clock = Arc::new(linux::time::SystemClock);
         let entropy = Arc::new(linux::time::SystemEntropy::new());
         let threads = Runtime::new().expect("threads");
-        let built = threads.spawn(Kubelet::build(self.config.clone(), client, clock, entropy));
+        let (config, tasks) = (self.config.clone(), tasks::Tasks::default());
+        let built =
+            threads.spawn(async move { Kubelet::build(config, client, clock, entropy, &tasks).await });
         let kubelet = built.await.expect("no panic").expect("kubelet");
         self.address = kubelet.address();
         let stop = CancellationToken::new();

@@ -15,8 +15,8 @@ use machine::settings::peers::peer_address;
 use machine::settings::stored;
 use machine::{Directory, Settings, snapshots};
 use serde::{Deserialize, Serialize};
+use tasks::Tasks;
 use tokio::sync::Mutex;
-use tokio::sync::mpsc::Sender;
 
 use super::token::{self, TokenRecord};
 use super::{Restart, peer_tls};
@@ -67,7 +67,7 @@ pub struct Admission {
     store: Store,
     /// An administrator's client, which exists only after the API server that needs this handler.
     pub admin: OnceLock<Client>,
-    restart: Sender<anyhow::Error>,
+    tasks: Tasks,
     /// Whether the restart as a member has been requested.
     is_converting: Mutex<bool>,
 }
@@ -75,19 +75,14 @@ pub struct Admission {
 type Refusal = (u16, String);
 
 impl Admission {
-    /// `restart` is the channel for the errors of vital parts.
-    pub fn new(
-        directory: &Directory,
-        settings: &Settings,
-        store: &Store,
-        restart: Sender<anyhow::Error>,
-    ) -> Arc<Admission> {
+    /// `tasks` fail with a [`Restart`] when the store must become replicated.
+    pub fn new(directory: &Directory, settings: &Settings, store: &Store, tasks: Tasks) -> Arc<Admission> {
         Arc::new(Admission {
             directory: directory.clone(),
             settings: settings.clone(),
             store: store.clone(),
             admin: OnceLock::new(),
-            restart,
+            tasks,
             is_converting: Mutex::new(false),
         })
     }
@@ -205,7 +200,7 @@ impl Admission {
         };
         tokio::task::spawn_blocking(prepare).await??;
         *is_converting = true;
-        let _ = self.restart.try_send(Restart("as the first of several servers").into());
+        self.tasks.fail("join", Restart("as the first of several servers"));
         Ok(())
     }
 

@@ -45,14 +45,14 @@ impl SharedConfig {
     }
 
     /// The API server reloads a file that changes. It needs a restart only for the first one.
-    pub async fn run(mut self) -> Result<()> {
+    pub async fn run(mut self) -> Restart {
         let is_encrypting = self.own.is_some() || self.copy.exists();
         let mut last_error = String::new();
         loop {
             tokio::time::sleep(INTERVAL).await;
             match self.synchronize().await.map_err(|error| format!("{error:#}")) {
                 Ok(()) if !is_encrypting && self.copy.exists() => {
-                    return Err(Restart("to encrypt at rest").into());
+                    return Restart("to encrypt at rest");
                 }
                 Ok(()) => last_error.clear(),
                 Err(error) if error == last_error => {}

@@ -16,9 +16,9 @@ use machine::settings::Replication;
 use machine::settings::peers::{peer_address, peer_url};
 use machine::{Directory, Settings};
 use sha2::{Digest as _, Sha256};
+use tasks::Tasks;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::peer_tls::PeerTls;
 
@@ -34,6 +34,7 @@ pub async fn open(
     settings: &Settings,
     replication: &Replication,
     world: &World,
+    tasks: &Tasks,
 ) -> Result<(Datastore, ClientTls)> {
     let (path, address, own_url) = (directory.store(), peer_address(settings), peer_url(settings));
     let tls = PeerTls::load(directory, settings)?;
@@ -87,11 +88,13 @@ pub async fn open(
         }
         opened => opened.map_err(|error| datastore::refused(error, &path))?,
     };
-    let (wire, peers_stop) =
-        (Wire::new(store.clone(), replica.mailbox(), Some(client.clone())), CancellationToken::new());
-    tokio::spawn(wire.clone().send(outgoing, peers_stop.clone()));
-    tokio::spawn(wire.serve(listener, Some(tls.server()), peers_stop.clone()));
-    tokio::spawn(peers_stop.clone().run_until_cancelled_owned(tls.keep_renewed()));
+    let wire = Wire::new(store.clone(), replica.mailbox(), Some(client.clone()));
+    let tasks = tasks.independent().named("store");
+    let peers_stop = tasks.shutdown().clone();
+    // It ends with the member's thread.
+    tasks.job("peer-messages", wire.clone().send(outgoing, peers_stop.clone()));
+    tasks.graceful().vital("peer-listener", wire.serve(listener, Some(tls.server()), peers_stop.clone()));
+    tasks.vital("peer-certificate", tls.keep_renewed());
     Ok((datastore::start_member(store, replica, peers_stop)?, client))
 }
 

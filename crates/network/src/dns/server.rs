@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
+use tasks::Tasks;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Notify, Semaphore};
@@ -225,20 +226,28 @@ impl Server {
         });
     }
 
-    /// Runs until `shutdown`. Queries that arrive before any records are known wait in the socket buffers,
+    /// Runs until shutdown. Queries that arrive before any records are known wait in the socket buffers,
     /// because clients would cache a wrong NXDOMAIN.
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        self.informers.start(&shutdown);
+    pub async fn run(mut self, tasks: Tasks) {
+        self.informers.start(&tasks);
+        let shutdown = tasks.shutdown().clone();
         let sockets = std::mem::take(&mut self.sockets);
         let may_answer = CancellationToken::new();
         let serve = async {
             may_answer.cancelled().await;
-            let mut tasks = JoinSet::new();
+            // The sockets are closed when this returns.
+            let servers = tasks.independent().until(shutdown.clone());
             for (udp, tcp) in sockets {
-                tasks.spawn(serve_udp(self.core.clone(), Arc::new(udp), shutdown.clone()));
-                tasks.spawn(serve_tcp(self.core.clone(), tcp, shutdown.clone()));
+                let (core, udp) = (self.core.clone(), Arc::new(udp));
+                servers.restarting("udp", move |run| {
+                    serve_udp(core.clone(), udp.clone(), run.shutdown().clone())
+                });
+                let (core, tcp) = (self.core.clone(), Arc::new(tcp));
+                servers.restarting("tcp", move |run| {
+                    serve_tcp(core.clone(), tcp.clone(), run.shutdown().clone())
+                });
             }
-            while tasks.join_next().await.is_some() {}
+            servers.wait().await;
         };
         let follow = async {
             if self.is_restored && timeout(INITIAL_SYNC_TIMEOUT, self.catch_up(&shutdown)).await.is_err() {
@@ -384,7 +393,7 @@ fn fit(query: &Message, reply: &Message) -> Option<Vec<u8>> {
     first(counts.partition_point(|count| first(*count).is_some()))
 }
 
-async fn serve_tcp(core: Arc<Core>, listener: TcpListener, shutdown: CancellationToken) {
+async fn serve_tcp(core: Arc<Core>, listener: Arc<TcpListener>, shutdown: CancellationToken) {
     let mut open: VecDeque<AbortOnDropHandle<()>> = VecDeque::new();
     loop {
         let accepted = tokio::select! {

@@ -9,8 +9,9 @@ use api::coordination::v1::Lease;
 use api::meta::v1::MicroTime;
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Event, Informer, ListParams, Object as _};
+use tasks::Tasks;
 use tokio::time::Instant;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::DropGuard;
 
 use super::plan::prefer;
 use super::{LEASE_LABEL, LEASE_NAMESPACE};
@@ -71,11 +72,11 @@ pub struct Heartbeats {
 }
 
 impl Heartbeats {
-    pub fn start(client: &Client, entropy: &Arc<dyn Entropy>) -> Heartbeats {
+    pub fn start(client: &Client, entropy: &Arc<dyn Entropy>, tasks: &Tasks) -> Heartbeats {
         let leases =
             Informer::<Lease>::new(client.clone(), "kube-node-lease", ListParams::default(), entropy.clone());
-        let (last, stop) = (Arc::<Mutex<BTreeMap<String, Instant>>>::default(), CancellationToken::new());
-        let (record, until) = (last.clone(), stop.clone());
+        let last = Arc::<Mutex<BTreeMap<String, Instant>>>::default();
+        let (record, (tasks, stop)) = (last.clone(), tasks.scoped());
         leases.add_handler(move |event| {
             let (mut last, name) =
                 (record.lock().unwrap_or_else(PoisonError::into_inner), event.object().name());
@@ -85,8 +86,8 @@ impl Heartbeats {
                 _ => drop(last.insert(name.to_owned(), Instant::now())),
             }
         });
-        tokio::spawn(async move { leases.run(until).await });
-        Heartbeats { last, _stop: stop.drop_guard() }
+        leases.start(&tasks);
+        Heartbeats { last, _stop: stop }
     }
 
     pub fn lost_nodes(&self) -> BTreeSet<String> {

@@ -12,9 +12,9 @@ use api::meta::v1::Time;
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Event, EventType, Informer, Receipt, Recorder, SharedInformers};
 use client::{Object as _, key_of};
+use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use super::announcers::{self, Candidates, Heartbeats};
 use super::plan::{self, Decision, Snapshot};
@@ -55,6 +55,8 @@ pub struct Controller {
     may_have_leases: bool,
     /// By UID, the resource versions at which another controller had changed our addresses.
     overwrites: BTreeMap<String, BTreeSet<String>>,
+    /// Set by [`Controller::run`].
+    tasks: Tasks,
 }
 
 impl Controller {
@@ -76,6 +78,7 @@ impl Controller {
             entropy,
             wake: Arc::default(),
             is_active: Arc::default(),
+            tasks: Tasks::default(),
             heartbeats: None,
             may_have_leases: true,
             overwrites: BTreeMap::new(),
@@ -109,14 +112,15 @@ impl Controller {
         });
     }
 
-    /// Runs until `shutdown`. Statuses and Leases stay as they are afterwards.
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        let name = "corten-load-balancer";
-        let recorder = Recorder::start(self.client.clone(), name, "", self.clock.clone(), shutdown.clone());
+    /// Runs until shutdown. Statuses and Leases stay as they are afterwards.
+    pub async fn run(mut self, tasks: Tasks) {
+        let (name, shutdown) = ("corten-load-balancer", tasks.shutdown());
+        let recorder = Recorder::start(self.client.clone(), name, "", self.clock.clone(), &tasks);
+        self.tasks = tasks.clone();
         let work = async {
-            self.services.wait_for_sync(&shutdown).await;
-            self.slices.wait_for_sync(&shutdown).await;
-            self.nodes.wait_for_sync(&shutdown).await;
+            self.services.wait_for_sync(shutdown).await;
+            self.slices.wait_for_sync(shutdown).await;
+            self.nodes.wait_for_sync(shutdown).await;
             loop {
                 let needs_recheck = self.pass(&recorder).await;
                 sleep(PAUSE).await;
@@ -225,7 +229,9 @@ impl Controller {
             self.heartbeats = None;
             BTreeSet::new()
         } else {
-            self.heartbeats.get_or_insert_with(|| Heartbeats::start(&self.client, &self.entropy)).lost_nodes()
+            self.heartbeats
+                .get_or_insert_with(|| Heartbeats::start(&self.client, &self.entropy, &self.tasks))
+                .lost_nodes()
         };
         self.may_have_leases |= !candidates.is_empty();
         if !self.may_have_leases {

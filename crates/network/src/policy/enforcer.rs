@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use apimachinery::clock::Entropy;
 use client::{Backoff, Client, Event, Informer, Kind, ListParams};
+use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::DropGuard;
 
 use super::Config;
 use super::endpoints::Snapshot;
@@ -57,18 +58,19 @@ impl Enforcer {
         Handle(self.shared.clone())
     }
 
-    /// Runs until `shutdown`. The rules stay in force afterwards.
-    pub async fn run(self, shutdown: CancellationToken) {
-        let enforce = Box::pin(shutdown.run_until_cancelled(self.enforce()));
-        tokio::join!(self.shared.policies.run(shutdown.clone()), enforce);
+    /// The rules stay in force after shutdown, and during a restart. New pods wait then.
+    pub fn start(self, tasks: &Tasks) {
+        self.shared.policies.start(&tasks.named("network-policy"));
+        let enforcer = Arc::new(self);
+        tasks.restarting("network-policy/rules", move |tasks| enforcer.clone().enforce(tasks));
     }
 
-    async fn enforce(&self) {
+    async fn enforce(self: Arc<Self>, tasks: Tasks) {
         let shared = &*self.shared;
         let mut kernel = KernelTable::new(&shared.config.table, shared.config.checkpoint.clone());
         let mut reloads = kernel.watch_reloads();
         let mut peers = tokio::select! {
-            peers = self.first_lists() => peers,
+            peers = self.first_lists(&tasks) => peers,
             () = kernel.maintain_checkpoint(&mut reloads) => None,
         };
         let mut backoff = Backoff::reflector();
@@ -77,7 +79,7 @@ impl Enforcer {
             if shared.policies.store().is_empty() {
                 peers = None;
             } else if peers.is_none() {
-                peers = self.start_peer_informers().await;
+                peers = self.start_peer_informers(&tasks).await;
             }
             let begin = Instant::now();
             if begin >= next_check {
@@ -114,10 +116,10 @@ impl Enforcer {
         }
     }
 
-    async fn first_lists(&self) -> Option<PeerInformers> {
-        let (policies, never) = (&self.shared.policies, CancellationToken::new());
-        self.wait_for_lists("NetworkPolicies", policies.wait_for_sync(&never)).await;
-        if policies.store().is_empty() { None } else { self.start_peer_informers().await }
+    async fn first_lists(&self, tasks: &Tasks) -> Option<PeerInformers> {
+        let policies = &self.shared.policies;
+        self.wait_for_lists("NetworkPolicies", policies.wait_for_sync(tasks.shutdown())).await;
+        if policies.store().is_empty() { None } else { self.start_peer_informers(tasks).await }
     }
 
     /// Waits for `lists`, and reports it if that takes long.
@@ -135,7 +137,7 @@ impl Enforcer {
     }
 
     /// Returns when the informers have synced, or `None` when the last policy is deleted before that.
-    async fn start_peer_informers(&self) -> Option<PeerInformers> {
+    async fn start_peer_informers(&self, tasks: &Tasks) -> Option<PeerInformers> {
         let (SharedState { client, wake, policies, .. }, entropy) = (&*self.shared, &self.entropy);
         let pods = informer::<Pod>(client, entropy, wake, |old, new| {
             (&old.spec, &old.status, &old.metadata.labels, &old.metadata.deletion_timestamp)
@@ -147,11 +149,11 @@ impl Enforcer {
         let nodes = informer::<Node>(client, entropy, wake, |old, new| {
             old.spec == new.spec && old.metadata.labels == new.metadata.labels
         });
-        let stop = CancellationToken::new();
-        let peers = PeerInformers { pods, namespaces, nodes, _stop: stop.clone().drop_guard() };
+        let (tasks, stop) = tasks.scoped();
+        let peers = PeerInformers { pods, namespaces, nodes, _stop: stop };
         let lists = async {
             tokio::select! {
-                _ = async { tokio::join!(start(&peers.pods, &stop), start(&peers.namespaces, &stop), start(&peers.nodes, &stop)) } => true,
+                _ = async { tokio::join!(start(&peers.pods, &tasks), start(&peers.namespaces, &tasks), start(&peers.nodes, &tasks)) } => true,
                 () = async { while !policies.store().is_empty() { wake.notified().await } } => false,
             }
         };
@@ -235,9 +237,8 @@ fn informer<K: Kind>(
     informer
 }
 
-/// Runs an informer until `stop`, and waits for its first list.
-async fn start<K: Kind>(informer: &Informer<K>, stop: &CancellationToken) {
-    let (runner, until) = (informer.clone(), stop.clone());
-    tokio::spawn(async move { runner.run(until).await });
-    informer.wait_for_sync(stop).await;
+/// Runs an informer until shutdown, and waits for its first list.
+async fn start<K: Kind>(informer: &Informer<K>, tasks: &Tasks) {
+    informer.start(tasks);
+    informer.wait_for_sync(tasks.shutdown()).await;
 }

@@ -28,9 +28,9 @@ use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Informer, SharedInformers};
 use linux::netlink::{IpNet, IpNetExt as _, RouteWatch};
 use linux::nftables::Watch;
+use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use self::kernel::Kernel;
 pub(crate) use self::peers::Peer;
@@ -98,6 +98,7 @@ impl Config {
 }
 
 /// What WireGuard needs for its keys.
+#[derive(Clone)]
 pub struct KeyEnvironment {
     /// May patch this node's Node.
     pub client: Client,
@@ -110,13 +111,13 @@ pub async fn pod_mtu(config: &Config) -> linux::Result<u32> {
     Ok(plan::pod_mtu(config, Kernel::connect()?.narrowest_link(config).await?))
 }
 
-/// Maintains the routes and the tunnel until `shutdown`.
-pub async fn run(
+/// Maintains the routes and the tunnel until shutdown.
+pub fn start(
     config: Config,
     informers: SharedInformers,
     keys: KeyEnvironment,
     status: Status,
-    shutdown: CancellationToken,
+    tasks: &Tasks,
 ) {
     let nodes: Informer<Node> = informers.get();
     let changed = Arc::new(Notify::new());
@@ -131,8 +132,20 @@ pub async fn run(
             tell.notify_one();
         }
     });
-    informers.start(&shutdown);
-    if !nodes.wait_for_sync(&shutdown).await {
+    informers.start(tasks);
+    tasks.restarting("routes", move |tasks| {
+        maintain(config.clone(), keys.clone(), status.clone(), (nodes.clone(), changed.clone()), tasks)
+    });
+}
+
+async fn maintain(
+    config: Config,
+    keys: KeyEnvironment,
+    status: Status,
+    (nodes, changed): (Informer<Node>, Arc<Notify>),
+    tasks: Tasks,
+) {
+    if !nodes.wait_for_sync(tasks.shutdown()).await {
         return;
     }
     let mut controller = Controller {
@@ -146,19 +159,16 @@ pub async fn run(
     let filter = controller.vxlan.table.clone();
     let mut reloads =
         Watch::open(move |change| change.table == filter || change.affects_built_in_chain("filter"));
-    let work = async {
-        loop {
-            let (watch, pause) = controller.pass(&nodes.store().list()).await;
-            tokio::select! {
-                biased;
-                () = changed.notified() => {}
-                () = routes_changed(watch) => {}
-                () = reloads.changed(), if controller.has_tunnel => controller.firewall_checked = None,
-                () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
-            }
+    loop {
+        let (watch, pause) = controller.pass(&nodes.store().list()).await;
+        tokio::select! {
+            biased;
+            () = changed.notified() => {}
+            () = routes_changed(watch) => {}
+            () = reloads.changed(), if controller.has_tunnel => controller.firewall_checked = None,
+            () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
-    };
-    shutdown.run_until_cancelled(work).await;
+    }
 }
 
 async fn routes_changed(watch: Option<RouteWatch>) {

@@ -41,7 +41,7 @@ async fn server(resolvers: Vec<SocketAddr>, shutdown: &CancellationToken) -> Soc
     let config = Config { resolvers, ..Config::new(vec!["127.0.0.1:0".parse().unwrap()]) };
     let server = Server::build(config, &informers, entropy).await.unwrap();
     let address = server.addresses()[0];
-    tokio::spawn(server.run(shutdown.clone()));
+    tokio::spawn(server.run(tasks::Tasks::new(shutdown.clone())));
     address
 }
 
@@ -325,7 +325,7 @@ async fn the_next_server_has_the_port_and_the_names_until_the_api_answers() {
             Config { checkpoint: Some(file.clone()), ..Config::new(vec!["127.0.53.1:0".parse().unwrap()]) };
         let server = Server::build(config, &informers, entropy).await.unwrap();
         let shutdown = CancellationToken::new();
-        (server.addresses()[0], tokio::spawn(server.run(shutdown.clone())), shutdown)
+        (server.addresses()[0], tokio::spawn(server.run(tasks::Tasks::new(shutdown.clone()))), shutdown)
     };
     let web = |ip: &str| api.set("services", &*service("n", "web", json!({"clusterIP": ip})));
     let until = async |server, ip: &str| {
@@ -407,7 +407,7 @@ async fn names_for_tls_never_reach_the_nodes_resolver() {
         let mut server = Server::build(config, &informers, entropy).await.unwrap();
         server.follow_custom(&custom, Vec::new());
         let (address, stop) = (server.addresses()[0], shutdown.clone());
-        let run = async move { tokio::join!(custom.run(stop.clone()), server.run(stop)) };
+        let run = async move { tokio::join!(custom.run(stop.clone()), server.run(tasks::Tasks::new(stop))) };
         (address, tokio::spawn(run), shutdown)
     };
     let (without, _running, _shutdown) = start(&api, "first").await;

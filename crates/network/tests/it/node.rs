@@ -80,7 +80,7 @@ async fn start_proxy(api: &Api, config: proxy::Config) -> proxy::Handle {
     let informers = client::SharedInformers::new(api.client(), entropy.clone());
     let proxy = proxy::Proxy::build(config, &informers, entropy);
     let handle = proxy.handle();
-    tokio::spawn(proxy.run(CancellationToken::new()));
+    proxy.start(&tasks::Tasks::default());
     until("the first rules", async || handle.has_synced()).await;
     handle
 }
@@ -188,7 +188,7 @@ fn a_neighbour_reaches_only_published_ports_unless_it_is_a_node() {
         let informers =
             client::SharedInformers::new(api.client(), Arc::new(linux::time::SystemEntropy::new()));
         let (nodes, status) = (informers.get(), Status::default());
-        informers.start(&CancellationToken::new());
+        informers.start(&tasks::Tasks::default());
         let steps = async {
             until("the wider rule is gone", async || !listed().await.contains(former_rule)).await;
             assert_eq!(reached(), [true, false, false]);

@@ -45,7 +45,7 @@ fn start(api: &Api, change: impl FnOnce(&mut Config)) -> Node {
     let (status, stop) = (Status::default(), CancellationToken::new());
     let enforcer = Enforcer::build(config, api.client(), status.clone(), Arc::new(SystemEntropy::new()));
     let handle = enforcer.handle();
-    tokio::spawn(enforcer.run(stop.clone()));
+    enforcer.start(&tasks::Tasks::new(stop.clone()));
     Node { handle, status, _stop: stop.drop_guard() }
 }
 

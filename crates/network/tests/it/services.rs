@@ -47,6 +47,13 @@ fn all_answers(mut ask: impl FnMut() -> std::io::Result<String>) -> BTreeSet<Str
     (0..40).map(|_| ask().unwrap()).collect()
 }
 
+/// The returned task ends when the proxy has stopped.
+fn start(proxy: proxy::Proxy, shutdown: &CancellationToken) -> tokio::task::JoinHandle<()> {
+    let tasks = tasks::Tasks::new(shutdown.clone());
+    proxy.start(&tasks);
+    tokio::spawn(async move { tasks.wait().await })
+}
+
 #[test]
 fn services_reach_pods() {
     if !root_or_skip("Services on a real kernel") {
@@ -416,7 +423,7 @@ fn loopback_stays_shut_without_its_guard() {
         let refused = Config { table: "no table".into(), ..config(&world) };
         let proxy = proxy::Proxy::build(refused, &informers, entropy);
         let (handle, shutdown) = (proxy.handle(), CancellationToken::new());
-        let running = tokio::spawn(proxy.run(shutdown.clone()));
+        let running = start(proxy, &shutdown);
         let failed = async {
             while handle.metrics().contains("sync_failures_total 0\n") {
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -450,7 +457,7 @@ fn proxy_follows_the_api() {
         let handle = proxy.handle();
         assert!(!handle.health().healthy);
         let shutdown = CancellationToken::new();
-        let running = tokio::spawn(proxy.run(shutdown.clone()));
+        let running = start(proxy, &shutdown);
         let until = async |what: &str, ask: &dyn Fn() -> Option<String>, want: Option<&str>| {
             for _ in 0..50 {
                 if ask().as_deref() == want {
@@ -513,7 +520,7 @@ fn names_through_the_service() {
             let handle = proxy.handle();
             let shutdown = CancellationToken::new();
             let running =
-                [tokio::spawn(proxy.run(shutdown.clone())), tokio::spawn(server.run(shutdown.clone()))];
+                [start(proxy, &shutdown), tokio::spawn(server.run(tasks::Tasks::new(shutdown.clone())))];
             while !handle.has_synced() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }

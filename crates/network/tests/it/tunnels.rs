@@ -23,7 +23,9 @@ pub async fn run(config: Config, api: &Api, shutdown: CancellationToken) {
     let entropy = Arc::new(SystemEntropy::new());
     let informers = client::SharedInformers::new(api.client(), entropy.clone());
     let keys = KeyEnvironment { client: api.client(), clock: Arc::new(SystemClock), entropy };
-    routes::run(config, informers, keys, Status::default(), shutdown).await;
+    let tasks = tasks::Tasks::new(shutdown);
+    routes::start(config, informers, keys, Status::default(), &tasks);
+    tasks.wait().await;
 }
 
 fn sh(namespace: &Namespace, script: &str) -> String {

@@ -74,7 +74,11 @@ fn with_bench(config: Config, test: impl AsyncFnOnce(&mut Bench) + Send) {
     let mut protocols = vec![Protocol::Tcp, Protocol::Udp];
     protocols.extend(is_available("SCTP", world::has_sctp()).then_some(Protocol::Sctp));
     let world = World::new(&protocols);
-    let mut bench = Bench { world: world.clone(), protocols, dataplane: Dataplane::new(config) };
+    let mut bench = Bench {
+        world: world.clone(),
+        protocols,
+        dataplane: Dataplane::new(config, &tasks::Tasks::default()),
+    };
     let work = async move || {
         let _server = std::net::TcpListener::bind("[::]:8081").unwrap();
         test(&mut bench).await;
@@ -293,7 +297,7 @@ fn ipvs_schedulers() {
         for (scheduler, outcome) in [("sh", Outcome::Sticks), ("mh", all), ("wlc", all)] {
             let mut config = config(Mode::Ipvs);
             config.ipvs.scheduler = scheduler.to_owned();
-            bench.dataplane = Dataplane::new(config);
+            bench.dataplane = Dataplane::new(config, &tasks::Tasks::default());
             assert_eq!(bench.apply(&[Host::A, Host::B], |_| {}).await.is_ok(), has_ipvs);
             if has_ipvs {
                 assert!(
@@ -322,7 +326,7 @@ fn a_new_mode_removes_the_old_ones_rules() {
         ];
         let steps = steps.into_iter().filter(|(mode, _)| has_ipvs || *mode != Mode::Ipvs);
         for ((mode, traces), endpoints) in steps.zip([&[Host::A], &[Host::B]].into_iter().cycle()) {
-            bench.dataplane = Dataplane::new(config(mode));
+            bench.dataplane = Dataplane::new(config(mode), &tasks::Tasks::default());
             bench.apply(endpoints, |_| {}).await.unwrap();
             assert_eq!(bench.traces(), traces, "{mode:?}");
             bench.expect(endpoints).await;

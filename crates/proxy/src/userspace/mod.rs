@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use linux::Error;
 use linux::netlink::Netlink;
+use tasks::Tasks;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -33,12 +34,13 @@ pub struct Userspace {
     /// The address of the relays, by whether it is IPv4.
     addresses: BTreeMap<bool, IpAddr>,
     permits: Arc<Semaphore>,
+    tasks: Tasks,
 }
 
-impl Default for Userspace {
-    fn default() -> Userspace {
+impl Userspace {
+    pub fn new(tasks: Tasks) -> Userspace {
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        Userspace { relays: BTreeMap::new(), addresses: BTreeMap::new(), permits }
+        Userspace { relays: BTreeMap::new(), addresses: BTreeMap::new(), permits, tasks }
     }
 }
 
@@ -83,7 +85,7 @@ impl Userspace {
             self.addresses.insert(scope.ipv4, ip);
             let relay = match self.relays.remove(&key).filter(|relay| relay.address.ip() == ip) {
                 Some(relay) => relay,
-                None => Relay::open(route.port.protocol, ip, self.permits.clone())
+                None => Relay::open(route.port.protocol, ip, self.permits.clone(), &self.tasks)
                     .await
                     .map_err(|error| Error::new(format!("opening a port on {ip} for {}", key.1), error))?,
             };

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
+use tasks::Tasks;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
@@ -44,14 +45,22 @@ pub struct Relay {
 
 impl Relay {
     /// Listens on a free port. Each connection or flow takes one of `permits`.
-    pub async fn open(protocol: Protocol, ip: IpAddr, permits: Arc<Semaphore>) -> io::Result<Relay> {
+    pub async fn open(
+        protocol: Protocol,
+        ip: IpAddr,
+        permits: Arc<Semaphore>,
+        tasks: &Tasks,
+    ) -> io::Result<Relay> {
         let balancer = SharedBalancer::default();
         let (address, task) = if protocol == Protocol::Udp {
             let socket = UdpSocket::bind((ip, 0)).await?;
-            (socket.local_addr()?, tokio::spawn(serve_udp(Arc::new(socket), balancer.clone(), permits)))
+            (
+                socket.local_addr()?,
+                tasks.vital("relay", serve_udp(Arc::new(socket), balancer.clone(), permits)),
+            )
         } else {
             let listener = TcpListener::bind((ip, 0)).await?;
-            (listener.local_addr()?, tokio::spawn(serve_tcp(listener, balancer.clone(), permits)))
+            (listener.local_addr()?, tasks.vital("relay", serve_tcp(listener, balancer.clone(), permits)))
         };
         Ok(Relay { address, balancer, _task: AbortOnDropHandle::new(task) })
     }

@@ -96,7 +96,8 @@ pub async fn register(node: &Arc<Node>, session: Session) -> Result<String> {
     let listen = || async {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
-        node.spawn(accept(node.clone(), listener));
+        let (own, listener) = (node.clone(), Arc::new(listener));
+        node.tasks.restarting("streaming", move |_| accept(own.clone(), listener.clone()));
         std::io::Result::Ok(address)
     };
     let address =
@@ -119,7 +120,7 @@ pub async fn register(node: &Arc<Node>, session: Session) -> Result<String> {
     Ok(format!("http://{address}{path}"))
 }
 
-async fn accept(node: Arc<Node>, listener: TcpListener) {
+async fn accept(node: Arc<Node>, listener: Arc<TcpListener>) {
     loop {
         let Ok((socket, _)) = listener.accept().await else {
             tokio::time::sleep(Duration::from_millis(100)).await;

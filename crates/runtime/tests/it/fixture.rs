@@ -165,7 +165,7 @@ impl Fixture {
                 args: Vec::new(),
             },
         };
-        let runtime = runtime::Runtime::build(config.clone()).await.unwrap();
+        let runtime = runtime::Runtime::build(config.clone(), &tasks::Tasks::default()).await.unwrap();
         busybox().write_to(&path("busybox.tar")).unwrap();
         runtime.images().import(&path("busybox.tar")).await.unwrap();
         let cgroup = format!("/corten-test{}", dir.path().file_name().unwrap().display());
@@ -193,7 +193,7 @@ impl Fixture {
     }
 
     pub async fn start_runtime(&mut self) {
-        self.run(runtime::Runtime::build(self.config.clone()).await.unwrap());
+        self.run(runtime::Runtime::build(self.config.clone(), &tasks::Tasks::default()).await.unwrap());
     }
 
     /// Tears everything down, and checks that nothing is left.

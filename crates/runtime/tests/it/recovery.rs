@@ -19,7 +19,11 @@ async fn a_restart_of_the_runtime_loses_nothing() {
     let server = node.start(&pod, container("server", "exec sleep 600")).await;
     let waiting = node.create(&pod, container("waiting", "echo late")).await.unwrap();
     let before = node.client.container_status(&server).await.unwrap();
-    let second = runtime::Runtime::build(node.config.clone()).await.err().unwrap().to_string();
+    let second = runtime::Runtime::build(node.config.clone(), &tasks::Tasks::default())
+        .await
+        .err()
+        .unwrap()
+        .to_string();
     assert!(second.contains("another container runtime is running"), "{second}");
 
     node.stop_runtime().await;

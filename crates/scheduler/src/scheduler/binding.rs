@@ -119,7 +119,7 @@ impl SchedulerState {
         );
         if let Err(error) = self.handle.client.patch_status::<Pod>(pod.namespace(), pod.name(), &patch).await
         {
-            tracing::debug!(pod = %pod.key(), "failed to write the pod's nominated node: {error}");
+            tracing::debug!("failed to write the pod's nominated node: {error}");
         }
     }
 

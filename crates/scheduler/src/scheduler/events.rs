@@ -7,8 +7,8 @@ use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use api::dynamic_resources::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use client::{Event, Kind};
+use tasks::Tasks;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::{Core, SchedulerState};
 use crate::framework::{Action, Change, ClusterEvent, Rejection, Resource};
@@ -16,17 +16,16 @@ use crate::node::Node;
 use crate::pod::PodInfo;
 
 impl SchedulerState {
-    /// Starts all informers and waits until they have synced. Returns false if `shutdown` came first.
-    pub(super) async fn follow(self: &Arc<SchedulerState>, shutdown: &CancellationToken) -> bool {
+    /// Starts all informers and waits until they have synced. Returns false if shutdown came first.
+    pub(super) async fn follow(self: &Arc<SchedulerState>, tasks: &Tasks) -> bool {
         let (on_node, on_pod) = (self.clone(), self.clone());
         self.nodes.add_handler(move |event| on_node.node_event(event));
         self.pods.add_handler(move |event| on_pod.pod_event(event));
         self.follow_others();
-        let (nodes, pods) = (self.nodes.clone(), self.pods.clone());
-        let (until, also_until) = (shutdown.clone(), shutdown.clone());
-        tokio::spawn(async move { nodes.run(until).await });
-        tokio::spawn(async move { pods.run(also_until).await });
-        self.handle.informers.start(shutdown);
+        self.nodes.start(tasks);
+        self.pods.start(tasks);
+        self.handle.informers.start(tasks);
+        let shutdown = tasks.shutdown();
         self.nodes.wait_for_sync(shutdown).await
             && self.pods.wait_for_sync(shutdown).await
             && self.handle.informers.wait_for_sync(shutdown).await

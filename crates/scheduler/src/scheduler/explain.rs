@@ -82,7 +82,7 @@ impl SchedulerState {
         if let Err(error) = &patched
             && !error.is_not_found()
         {
-            tracing::warn!(pod = %pod.key(), "failed to write the pod's PodScheduled condition: {error}");
+            tracing::warn!("failed to write the pod's PodScheduled condition: {error}");
         }
         !patched.is_err_and(|error| is_retryable(&error))
     }

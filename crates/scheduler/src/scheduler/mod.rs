@@ -14,13 +14,16 @@ use std::time::Duration;
 
 use apimachinery::clock::{Backoff, Clock, Entropy};
 use apimachinery::field;
-use client::{Client, Gvr, Informer, Kind, ListParams, Recorder, SharedInformers, TransportError};
+use client::{
+    Client, EventWriter, Gvr, Informer, Kind, ListParams, Recorder, SharedInformers, TransportError,
+};
 use prometheus_client::registry::Registry;
+use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tracing::Instrument as _;
 
+use self::decide::Attempt;
 use crate::cluster::Cluster;
 use crate::config::{self, Config, ProfileError};
 use crate::cycle::Decider;
@@ -58,8 +61,7 @@ struct Core {
 /// A scheduler, ready to [`Scheduler::run`].
 pub struct Scheduler {
     shared: Arc<SchedulerState>,
-    /// Stops the event recorders.
-    recording: CancellationToken,
+    event_writers: Vec<EventWriter>,
 }
 
 struct SchedulerState {
@@ -97,7 +99,7 @@ impl View {
 }
 
 impl Scheduler {
-    /// Builds the scheduler. This needs a Tokio runtime, because it spawns a task that writes events.
+    /// Builds the scheduler, without contacting the API server.
     pub fn build(
         config: Config,
         client: Client,
@@ -120,13 +122,12 @@ impl Scheduler {
         if let Some(faults) = field::aggregate(&config.validate()) {
             return Err(Error::Invalid(faults));
         }
-        let recording = CancellationToken::new();
+
         let configs = config.completed();
         // The source of events is the profile's name.
-        let record = |profile: &config::Profile| {
-            Recorder::start(client.clone(), profile.name(), "", clock.clone(), recording.clone())
-        };
-        let recorders: Vec<Recorder> = configs.iter().map(record).collect();
+        let record =
+            |profile: &config::Profile| Recorder::new(client.clone(), profile.name(), "", clock.clone());
+        let (recorders, event_writers): (Vec<_>, Vec<_>) = configs.iter().map(record).unzip();
         let extenders = Extenders::new(&config.extenders, &informers)?;
         let recorder = recorders[0].clone();
         let waiting = WaitingPods::default();
@@ -182,7 +183,7 @@ impl Scheduler {
             pods,
             nodes,
         };
-        Ok(Scheduler { shared: Arc::new(shared), recording })
+        Ok(Scheduler { shared: Arc::new(shared), event_writers })
     }
 
     /// A view for the metrics endpoint.
@@ -190,19 +191,27 @@ impl Scheduler {
         View { shared: self.shared.clone() }
     }
 
-    /// Schedules until `shutdown`, then waits a little for bindings that are under way.
+    /// Schedules until shutdown, then waits a little for bindings that are under way.
     #[inline(never)]
-    pub fn run(self, shutdown: CancellationToken) -> futures::future::BoxFuture<'static, ()> {
-        Box::pin(self.schedule(shutdown))
+    pub fn run(self, tasks: Tasks) -> futures::future::BoxFuture<'static, ()> {
+        Box::pin(self.schedule(tasks))
     }
 
-    async fn schedule(self, shutdown: CancellationToken) {
-        let _recording = self.recording.drop_guard();
-        let shared = self.shared;
-        if !shared.follow(&shutdown).await {
+    async fn schedule(self, tasks: Tasks) {
+        // Events are written until the last binding has ended.
+        let recording = tasks.independent();
+        let _stop_recording = recording.shutdown().drop_guard_ref();
+        self.event_writers.into_iter().for_each(|writer| writer.start(&recording));
+        let (shared, shutdown) = (self.shared, tasks.shutdown());
+        if !shared.follow(&tasks).await {
             return;
         }
-        let bindings = TaskTracker::new();
+        // A binding that panics leaves its pod assumed, so the scheduler fails with it.
+        let bindings = tasks.independent();
+        let finish = |attempt: Attempt| {
+            let span = tracing::error_span!("schedule", pod = %attempt.pod.key());
+            bindings.job("binding", shared.clone().finish(attempt).instrument(span));
+        };
         while !shutdown.is_cancelled() {
             let wake = shared.wake.notified();
             loop {
@@ -210,12 +219,9 @@ impl Scheduler {
                 if attempts.is_empty() && asked.is_none() || shutdown.is_cancelled() {
                     break;
                 }
-                for attempt in attempts {
-                    bindings.spawn(shared.clone().finish(attempt));
-                }
+                attempts.into_iter().for_each(finish);
                 if let Some(next) = asked {
-                    let attempt = shared.consult(next).await;
-                    bindings.spawn(shared.clone().finish(attempt));
+                    finish(shared.consult(next).await);
                 }
                 // A long run of decisions must not starve the thread's other tasks.
                 tokio::task::yield_now().await;
@@ -229,7 +235,7 @@ impl Scheduler {
             }
         }
         shared.handle.waiting.close();
-        bindings.close();
+
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, bindings.wait()).await;
     }
 }

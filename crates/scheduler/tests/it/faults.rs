@@ -63,7 +63,7 @@ async fn a_write_that_hangs_does_not_keep_a_scheduler_from_ending() {
     let (api, shutdown) = (Api::default(), CancellationToken::new());
     put(&api, "p", "1", 0, "");
     api.delay_status(3600);
-    let running = tokio::spawn(scheduler(&api).run(shutdown.clone()));
+    let running = tokio::spawn(scheduler(&api).run(tasks::Tasks::new(shutdown.clone())));
     pass(1).await;
     shutdown.cancel();
     pass(15).await;

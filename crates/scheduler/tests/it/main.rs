@@ -44,7 +44,7 @@ fn scheduler(api: &Api) -> Scheduler {
 
 fn start(api: &Api) -> CancellationToken {
     let shutdown = CancellationToken::new();
-    tokio::spawn(scheduler(api).run(shutdown.clone()));
+    tokio::spawn(scheduler(api).run(tasks::Tasks::new(shutdown.clone())));
     shutdown
 }
 
@@ -93,7 +93,7 @@ async fn waiting_pods_are_bound() {
 async fn an_idle_scheduler_sleeps_however_old_it_is() {
     let api = Api::default();
     api.put("nodes", node("one", "1"));
-    let (mut run, mut polls) = (scheduler(&api).run(CancellationToken::new()), 0);
+    let (mut run, mut polls) = (scheduler(&api).run(tasks::Tasks::default()), 0);
     let counted = tokio::spawn(std::future::poll_fn(move |context| {
         polls += 1;
         // Otherwise virtual time would stand still, and the test would never end.

@@ -72,7 +72,7 @@ async fn arrived(name: &str) -> (Api, Arc<PermitPlugin>, DropGuard) {
         },
     );
     let shutdown = CancellationToken::new();
-    tokio::spawn(built.unwrap().run(shutdown.clone()));
+    tokio::spawn(built.unwrap().run(tasks::Tasks::new(shutdown.clone())));
     pass(1).await;
     (api, doorman, shutdown.drop_guard())
 }

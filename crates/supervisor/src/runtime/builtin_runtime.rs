@@ -3,19 +3,19 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context, Result};
-use components::parts::Parts;
 use image_store::Snapshotter;
 use machine::container_runtime::builtin::{base_config, check, snapshotter};
 use machine::container_runtime::config::given;
 use machine::container_runtime::registries;
 use machine::problems::{Problem, Problems};
 use machine::{Directory, Settings, preflight};
+use tasks::Tasks;
 
 /// Starts the runtime, and returns its client and its images.
 pub async fn start(
     directory: &Directory,
     settings: &Settings,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<(cri::Client, image_store::Store)> {
     let (node, mirrors) = (&settings.node, &settings.registry_mirrors);
     let mut problems = check(directory, node, mirrors)?;
@@ -36,7 +36,7 @@ pub async fn start(
     std::fs::create_dir_all(&root)
         .and_then(|()| std::fs::set_permissions(&root, std::fs::Permissions::from_mode(0o711)))
         .with_context(|| format!("creating {}", root.display()))?;
-    let runtime = runtime::Runtime::build(config).await.context("starting the container runtime")?;
+    let runtime = runtime::Runtime::build(config, tasks).await.context("starting the container runtime")?;
     let (client, images) = (runtime.client(), runtime.images());
     if is_automatic && images.snapshotter() == Snapshotter::Copy {
         problems.push(Problem::warning(
@@ -53,6 +53,6 @@ pub async fn start(
         ));
     }
     problems.iter().for_each(|problem| Problems::of(directory).report(problem));
-    parts.tracker.spawn(runtime.run(parts.shutdown.clone()));
+    tasks.graceful().vital("runtime", runtime.run(tasks.shutdown().clone()));
     Ok((client, images))
 }

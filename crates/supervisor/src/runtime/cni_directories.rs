@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use components::parts::Parts;
 use cri::RuntimeKind;
 use machine::problems::{Problem, Problems};
 use machine::{Directory, preflight};
+use tasks::Tasks;
 
 use super::{cni_file, remedies};
 
@@ -17,9 +17,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_BEFORE_REPORT: u32 = 12;
 
 /// Reports a problem while the runtime ignores the cluster's CNI configuration. Ends once its network is ready.
-pub fn check(directory: &Directory, client: &cri::Client, runtime: RuntimeKind, parts: &Parts) {
+pub fn check(directory: &Directory, client: &cri::Client, runtime: RuntimeKind, tasks: &Tasks) {
     let (source, problems, client) = (directory.cni(), Problems::of(directory), client.clone());
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(async move {
+    tasks.job("cni-directories", async move {
         let mut checks = 0;
         loop {
             match client.condition("NetworkReady").await {
@@ -34,7 +34,7 @@ pub fn check(directory: &Directory, client: &cri::Client, runtime: RuntimeKind, 
             }
             tokio::time::sleep(INTERVAL).await;
         }
-    }));
+    });
 }
 
 fn problem(runtime: RuntimeKind, why: &str, plugins: Option<&Path>) -> Problem {

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use components::parts::Parts;
 use linux::inotify::FileWatch;
 use machine::problems::{Problem, Problems};
 use machine::{Directory, preflight};
 use pki::file::write_file;
 use serde::{Deserialize, Serialize};
+use tasks::Tasks;
 
 /// For a runtime that does not report it: the default of containerd, CRI-O and cri-dockerd.
 pub const DEFAULT_CONF_DIR: &str = "/etc/cni/net.d";
@@ -61,7 +61,7 @@ pub fn plugin_directories(configuration: &tree::Value) -> Vec<PathBuf> {
 }
 
 /// Keeps the copy current until the shutdown. Conflicts are reported before this returns.
-pub fn maintain(directory: &Directory, configuration: &tree::Value, parts: &Parts) -> Result<()> {
+pub fn maintain(directory: &Directory, configuration: &tree::Value, tasks: &Tasks) -> Result<()> {
     let CniDirectories { conf_dir, bin_dirs } = CniDirectories::of(configuration);
     let source = directory.cni();
     for folder in [&source, &conf_dir] {
@@ -87,7 +87,7 @@ pub fn maintain(directory: &Directory, configuration: &tree::Value, parts: &Part
         }
     };
     reconcile();
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(async move {
+    tasks.vital("cni-configuration", async move {
         loop {
             match &watch {
                 Some(watch) => drop(tokio::time::timeout(RECHECK, configuration_changed(watch)).await),
@@ -95,7 +95,7 @@ pub fn maintain(directory: &Directory, configuration: &tree::Value, parts: &Part
             }
             reconcile();
         }
-    }));
+    });
     Ok(())
 }
 

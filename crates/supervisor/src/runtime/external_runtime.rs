@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
-use components::parts::Parts;
+use anyhow::{Context as _, Result, bail};
 use cri::RuntimeKind;
 use cri::containerd::Images;
 use machine::container_runtime::external::unused_settings;
 use machine::problems::Problems;
 use machine::{Directory, Settings};
+use tasks::{Finished, Tasks};
 
 use super::{archives, cni_directories, cni_file, trial_sandbox};
 
@@ -26,19 +26,19 @@ pub async fn prepare(
     directory: &Directory,
     settings: &Settings,
     client: &cri::Client,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<()> {
     if let Some(problem) = unused_settings(directory, settings) {
         Problems::of(directory).report(&problem);
     }
     let has_bridge = settings.has_own_pod_network();
     if let Ok(connected) = tokio::time::timeout(RESPONSE_TIMEOUT, connect(client)).await {
-        return set_up(directory, client, connected?, has_bridge, parts).await;
+        return set_up(directory, client, connected?, has_bridge, tasks).await;
     }
-    let (directory, client, later) = (directory.clone(), client.clone(), parts.clone());
-    parts.spawn_vital("preparing the container runtime", async move {
+    let (directory, client, later) = (directory.clone(), client.clone(), tasks.clone());
+    tasks.vital("external-runtime", async move {
         let work = async { set_up(&directory, &client, connect(&client).await?, has_bridge, &later).await };
-        later.shutdown.run_until_cancelled(work).await.unwrap_or(Ok(()))
+        work.await.context("preparing the container runtime").map(|()| Finished)
     });
     Ok(())
 }
@@ -71,16 +71,16 @@ async fn set_up(
     client: &cri::Client,
     (kind, configuration): (RuntimeKind, tree::Value),
     has_bridge: bool,
-    parts: &Parts,
+    tasks: &Tasks,
 ) -> Result<()> {
     match has_bridge {
-        true => cni_file::maintain(directory, &configuration, parts)?,
+        true => cni_file::maintain(directory, &configuration, tasks)?,
         false => cni_file::remove(directory)?,
     }
     if has_bridge && kind != RuntimeKind::Containerd {
-        cni_directories::check(directory, client, kind, parts);
+        cni_directories::check(directory, client, kind, tasks);
     }
     archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
-    trial_sandbox::check(directory, client, trial_sandbox::Backend::External(kind), parts).await;
+    trial_sandbox::check(directory, client, trial_sandbox::Backend::External(kind), tasks).await;
     Ok(())
 }

@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 
 use addons::runtime_classes;
 use anyhow::{Context, Result};
-use components::parts::Parts;
 use cri::containerd::{Containerd, Images};
 use machine::configs::network::cni_config;
 use machine::container_runtime::{PAUSE, config, external, handlers, registries};
@@ -24,6 +23,7 @@ use machine::problems::Problems;
 use machine::settings::options::ContainerRuntime;
 use machine::{Directory, Settings, preflight};
 use network::cni;
+use tasks::Tasks;
 
 pub use cni_directories::SUBJECT as CNI_DIRECTORIES;
 pub use cni_file::remove as remove_cni_file;
@@ -35,7 +35,7 @@ const OOM_SCORE: i32 = -999;
 pub struct Runtime {
     client: cri::Client,
     backend: Backend,
-    parts: Parts,
+    tasks: Tasks,
 }
 
 enum Backend {
@@ -68,10 +68,10 @@ pub fn lower_oom_score() -> bool {
 }
 
 /// Starts the runtime, unless an external one is given.
-pub async fn start(directory: &Directory, settings: &Settings, parts: &Parts) -> Result<Runtime> {
+pub async fn start(directory: &Directory, settings: &Settings, tasks: &Tasks) -> Result<Runtime> {
     cni::sweep(&cni_config(directory, settings));
     let can_lower_oom_score = lower_oom_score();
-    let runtime = |client, backend| Ok(Runtime { client, backend, parts: parts.clone() });
+    let runtime = |client, backend| Ok(Runtime { client, backend, tasks: tasks.clone() });
     let is_builtin = settings.own_runtime() == Some(ContainerRuntime::Builtin);
     if !is_builtin {
         switch::leave_builtin(directory, settings).await?;
@@ -84,7 +84,7 @@ pub async fn start(directory: &Directory, settings: &Settings, parts: &Parts) ->
     cni_file::remove(directory)?;
     ::runtime::share_netns_dir().context("preparing the directory of network namespaces")?;
     if is_builtin {
-        let (client, images) = builtin_runtime::start(directory, settings, parts).await?;
+        let (client, images) = builtin_runtime::start(directory, settings, tasks).await?;
         return runtime(client, Backend::Builtin(images));
     }
     let config::Plan { mut config, hosts, mut problems } =
@@ -101,8 +101,10 @@ pub async fn start(directory: &Directory, settings: &Settings, parts: &Parts) ->
     }
     let containerd = Containerd::build(config.clone()).context("preparing containerd")?;
     let handle = containerd.handle();
-    let shutdown = parts.shutdown.clone();
-    parts.spawn_vital("running containerd", async move { Ok(containerd.run(shutdown).await?) });
+    let shutdown = tasks.shutdown().clone();
+    tasks
+        .graceful()
+        .vital("containerd", async move { containerd.run(shutdown).await.context("running containerd") });
     runtime(handle.client(), Backend::Containerd(Box::new(handle), Box::new(config)))
 }
 
@@ -111,13 +113,13 @@ pub(crate) fn create_classes(
     settings: &Settings,
     nodes: &client::Informer<api::core::v1::Node>,
     admin: client::Client,
-    parts: &Parts,
+    tasks: &Tasks,
 ) {
     // containerd 1 does not report its handlers.
     let own = handlers::find(&settings.node)
         .ok()
         .filter(|_| settings.own_runtime() == Some(ContainerRuntime::Containerd));
-    runtime_classes::create_classes(own.unwrap_or_default().into_keys().collect(), nodes, admin, parts);
+    runtime_classes::create_classes(own.unwrap_or_default().into_keys().collect(), nodes, admin, tasks);
 }
 
 /// Links the reference plugins that `folder` lacks from where the distribution has them: containerd needs
@@ -142,13 +144,13 @@ pub(crate) async fn import_images(
     settings: &Settings,
     runtime: &Runtime,
 ) -> Result<()> {
-    let Runtime { client, backend, parts } = runtime;
+    let Runtime { client, backend, tasks } = runtime;
     // A running container shows that the machine can run them, and unusable cgroups show that it cannot.
     let needs_trial = !machine::cgroups::has_processes(settings)
         && !machine::cgroups::problems().iter().any(|problem| problem.blocks_pods);
     let (handle, config) = match backend {
         Backend::Containerd(handle, config) => (handle, &**config),
-        Backend::External => return external_runtime::prepare(directory, settings, client, parts).await,
+        Backend::External => return external_runtime::prepare(directory, settings, client, tasks).await,
         Backend::Builtin(store) => {
             switch::enter_builtin(directory, settings, store).await?;
             archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
@@ -158,7 +160,7 @@ pub(crate) async fn import_images(
                     directory,
                     client,
                     trial_sandbox::Backend::Builtin { systemd_cgroup },
-                    parts,
+                    tasks,
                 )
                 .await;
             }
@@ -184,7 +186,7 @@ pub(crate) async fn import_images(
         config.sandbox_image == PAUSE && config.snapshotter == "overlayfs" && config.drop_ins.is_empty();
     if needs_trial || !is_default {
         let backend = trial_sandbox::Backend::Containerd(Box::new(config.clone()));
-        trial_sandbox::check(directory, client, backend, parts).await;
+        trial_sandbox::check(directory, client, backend, tasks).await;
     }
     Ok(())
 }

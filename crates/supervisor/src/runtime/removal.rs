@@ -51,7 +51,7 @@ pub(crate) async fn remove_builtin_pods(
     let warn = |error: &dyn std::fmt::Display| {
         eprintln!("warning: a pod could not be stopped gracefully, and is killed: {error}");
     };
-    let removed = match ::runtime::Runtime::build(config.clone()).await {
+    let removed = match ::runtime::Runtime::build(config.clone(), &tasks::Tasks::default()).await {
         Ok(runtime) => {
             if let Err(error) = kubelet::stop_pods(&runtime.client(), |_| true, max_grace).await {
                 warn(&error);
@@ -81,8 +81,11 @@ pub async fn stop_pods(
         with_own_containerd(directory, settings, stop).await.context("stopping the pods")?;
     }
     if settings.own_runtime() == Some(ContainerRuntime::Builtin) {
-        let runtime =
-            ::runtime::Runtime::build(container_runtime::builtin::base_config(directory, settings)).await?;
+        let runtime = ::runtime::Runtime::build(
+            container_runtime::builtin::base_config(directory, settings),
+            &tasks::Tasks::default(),
+        )
+        .await?;
         kubelet::stop_pods(&runtime.client(), |_| true, max_grace).await.context("stopping the pods")?;
     }
     if let Some(client) = external_runtime(settings).await {

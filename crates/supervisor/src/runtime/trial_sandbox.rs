@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::Backoff;
-use components::parts::Parts;
 use cri::containerd::{Config, Images};
 use cri::{RuntimeKind, v1};
 use kubelet::config::CgroupDriver;
 use machine::Directory;
 use machine::problems::{Problem, Problems};
+use tasks::Tasks;
 use tokio::sync::oneshot;
 
 use super::remedies;
@@ -41,11 +41,11 @@ pub enum Backend {
 
 /// Returns with the first result reported. After a failure it goes on trying, and clears the problem once it
 /// works.
-pub async fn check(directory: &Directory, client: &cri::Client, backend: Backend, parts: &Parts) {
+pub async fn check(directory: &Directory, client: &cri::Client, backend: Backend, tasks: &Tasks) {
     let (directory, client) = (directory.clone(), client.clone());
     let problems = Problems::of(&directory);
     let (sender, first_result) = oneshot::channel::<()>();
-    parts.tracker.spawn(parts.shutdown.clone().run_until_cancelled_owned(async move {
+    tasks.job("trial-pod", async move {
         let (mut sender, mut backoff) = (Some(sender), BACKOFF);
         loop {
             let mut trial = std::pin::pin!(run(&directory, &client, &backend));
@@ -67,7 +67,7 @@ pub async fn check(directory: &Directory, client: &cri::Client, backend: Backend
             drop(sender.take());
             tokio::time::sleep(backoff.next_without_jitter()).await;
         }
-    }));
+    });
     // The sender is only ever dropped.
     let _ = first_result.await;
 }

@@ -210,7 +210,7 @@ impl World {
             let user = UserInfo::new(format!("system:serviceaccount:kube-system:{account}"), &groups);
             network.client(&format!("{name}/{account}"), user, &life, false)
         });
-        controllers.run(leading).await;
+        controllers.run(tasks::Tasks::new(leading)).await;
     }
 
     async fn schedule(&self, client: Client, leading: CancellationToken) {
@@ -218,7 +218,7 @@ impl World {
         let informers = SharedInformers::new(client.clone(), entropy.clone());
         let config = scheduler::Config::default();
         match Scheduler::build(config, client, self.clock.clone(), entropy, informers) {
-            Ok(scheduler) => scheduler.run(leading).await,
+            Ok(scheduler) => scheduler.run(tasks::Tasks::new(leading)).await,
             Err(error) => panic!("the default configuration: {error}"),
         }
     }

@@ -19,6 +19,7 @@ use arc_swap::ArcSwap;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures::future::{BoxFuture, Shared};
 use prost::Message;
+use tasks::{Finished, Tasks};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
@@ -103,6 +104,7 @@ impl Signer {
         endpoint: &str,
         time_limit: Duration,
         clock: Arc<dyn Clock>,
+        tasks: &Tasks,
     ) -> Result<Arc<Self>, String> {
         let socket = endpoint.strip_prefix('@').map_or_else(|| endpoint.into(), connection::abstract_socket);
         let keys = Arc::new(ArcSwap::from_pointee(KeySet::of_files(Vec::new())));
@@ -118,7 +120,7 @@ impl Signer {
             ));
         }
         let signer = Arc::new(Self { longest_seconds, program, fetching: SingleFlight::default() });
-        tokio::spawn(follow(Arc::downgrade(&signer), signer.pause()));
+        tasks.vital("signer-keys", follow(Arc::downgrade(&signer), signer.pause()));
         Ok(signer)
     }
 
@@ -185,10 +187,10 @@ impl Signer {
     }
 }
 
-async fn follow(signer: Weak<Signer>, mut pause: Duration) {
+async fn follow(signer: Weak<Signer>, mut pause: Duration) -> Finished {
     loop {
         sleep(pause).await;
-        let Some(signer) = signer.upgrade() else { return };
+        let Some(signer) = signer.upgrade() else { return Finished };
         pause = if signer.refresh().await { signer.pause() } else { REFETCH };
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cri::v1;
-use tokio_util::sync::CancellationToken;
+use tasks::Finished;
 
 use crate::context::Context;
 use crate::pod::labels;
@@ -14,20 +14,16 @@ use crate::pods::Pods;
 type AppliedCpusets = BTreeMap<String, String>;
 
 /// Runs until `stop`, if the policy is static.
-pub async fn run(context: Arc<Context>, pods: Pods, stop: CancellationToken) {
-    let Some(state) = &context.cpus.state else { return };
-    let rounds = async {
-        let mut applied = AppliedCpusets::new();
-        loop {
-            if let Err(error) = reconcile(&context, &pods, &mut applied).await {
-                tracing::debug!("listing containers to update their cpusets: {error}");
-            }
-            let _ =
-                tokio::time::timeout(context.config.cpu_manager.reconcile_period, state.changed.notified())
-                    .await;
+pub async fn run(context: Arc<Context>, pods: Pods) -> Finished {
+    let Some(state) = &context.cpus.state else { return Finished };
+    let mut applied = AppliedCpusets::new();
+    loop {
+        if let Err(error) = reconcile(&context, &pods, &mut applied).await {
+            tracing::debug!("listing containers to update their cpusets: {error}");
         }
-    };
-    stop.run_until_cancelled(rounds).await;
+        let _ =
+            tokio::time::timeout(context.config.cpu_manager.reconcile_period, state.changed.notified()).await;
+    }
 }
 
 async fn reconcile(context: &Context, pods: &Pods, applied: &mut AppliedCpusets) -> Result<(), cri::Error> {

@@ -130,10 +130,11 @@ async fn connect(context: &Arc<Context>, resource: &str, socket: PathBuf) -> Res
     let options =
         options.map_err(|e| format!("failed to get device plugin options from {}: {e}", socket.display()))?;
     tracing::info!(resource, "registered the device plugin at {}", socket.display());
-    let endpoint = Arc::new(Endpoint { client, options, socket, close: context.devices.stop.child_token() });
+    let endpoint =
+        Arc::new(Endpoint { client, options, socket, close: context.tasks.shutdown().child_token() });
     let replaced = lock(&context.devices.plugins.endpoints).insert(resource.to_owned(), endpoint.clone());
     replaced.inspect(|replaced| replaced.close.cancel());
-    tokio::spawn(follow(context.clone(), resource.to_owned(), endpoint));
+    context.tasks.job("device-plugin", follow(context.clone(), resource.to_owned(), endpoint));
     Ok(())
 }
 
@@ -147,7 +148,7 @@ async fn follow(context: Arc<Context>, resource: String, endpoint: Arc<Endpoint>
         Ok::<(), Status>(())
     };
     let ended = endpoint.close.run_until_cancelled(watch).await;
-    if context.devices.stop.is_cancelled() {
+    if context.tasks.shutdown().is_cancelled() {
         return;
     }
     if let Some(ended) = ended {

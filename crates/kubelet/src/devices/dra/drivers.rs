@@ -198,16 +198,16 @@ pub fn register(context: &Arc<Context>, plugin: &Plugin) -> Result<(), String> {
         return Err(format!("the DRA driver name {:?} is not a DNS subdomain", plugin.name));
     }
     let (devices, channel) = (&context.devices, unix_grpc::connect_lazy(&plugin.endpoint));
-    let stop = devices.stop.child_token();
+    let (tasks, stop) = context.tasks.scoped();
     let instance = Instance {
         socket: plugin.socket.clone(),
         client: DriverClient { channel: channel.clone(), is_beta: service == V1BETA1 },
         is_connected: true,
         health: HealthReports::default(),
-        _monitor: stop.clone().drop_guard(),
+        _monitor: stop,
     };
     devices.dra.drivers.change(&plugin.name, |instances| instances.push(instance));
-    tokio::spawn(stop.run_until_cancelled_owned(monitor(context.clone(), plugin.clone(), channel)));
+    tasks.job("dra-driver", monitor(context.clone(), plugin.clone(), channel));
     devices.retry_orphans.notify_one();
     devices.wake_workers();
     Ok(())

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::core::v1::{Pod, PodStatus};
+use tasks::Finished;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::origins::Origins;
 use crate::context::Context;
@@ -28,15 +28,16 @@ use plan::{UnusedImage, is_named};
 const PERIOD: Duration = Duration::from_secs(300);
 
 /// Runs until `shutdown`. It collects at once, so it must not be started before all pods are known.
-pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
+pub async fn run(context: Arc<Context>, pods: Pods) -> Finished {
     let policy = context.config.image_gc;
-    shutdown.run_until_cancelled(context.images.settle()).await;
+    context.images.settle().await;
     // This is how upstream disables image garbage collection.
     if policy.high_percent == 100 && policy.max_age.is_zero() {
-        return;
+        return Finished;
     }
     let mut has_failed = false;
-    while let Some(outcome) = shutdown.run_until_cancelled(once(&context, &pods)).await {
+    loop {
+        let outcome = once(&context, &pods).await;
         if let Err(error) = &outcome {
             tracing::warn!("image garbage collection failed: {error}");
             if has_failed {
@@ -44,9 +45,7 @@ pub async fn run(context: Arc<Context>, pods: Pods, shutdown: CancellationToken)
             }
         }
         has_failed = outcome.is_err();
-        if shutdown.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_none() {
-            return;
-        }
+        tokio::time::sleep(PERIOD).await;
     }
 }
 

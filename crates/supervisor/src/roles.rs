@@ -1,0 +1,46 @@
+//! What each role runs.
+
+use machine::Role::{self, Server, Witness, Worker};
+
+/// The parts in start order, with the roles that run them. `--disable` turns off features within a part.
+#[rustfmt::skip]
+const PARTS: [(Part, &[Role]); 9] = [
+    // containerd takes longest, so it begins first.
+    (Part::ContainerRuntime, &[Server, Worker         ]),
+    (Part::Certificates,     &[Server                 ]),
+    (Part::Store,            &[Server,         Witness]),
+    (Part::ApiServer,        &[Server                 ]),
+    (Part::StoreSocket,      &[Server,         Witness]),
+    (Part::Snapshots,        &[Server                 ]),
+    (Part::Controllers,      &[Server                 ]),
+    (Part::ServerConnection, &[        Worker         ]),
+    (Part::Node,             &[Server, Worker         ]),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// The built-in runtime, a containerd of our own, or the connection to the user's runtime.
+    ContainerRuntime,
+    /// The cluster's CAs and certificates, and the administrator's kubeconfigs.
+    Certificates,
+    /// The built-in store, alone or as a Raft member, or the mirror of an external etcd.
+    Store,
+    /// With the history, the renewal of certificates, and the admission of further servers.
+    ApiServer,
+    /// The etcd API for `corten etcdctl` and `corten snapshot`.
+    StoreSocket,
+    /// The scheduled snapshots.
+    Snapshots,
+    /// The controller manager, the scheduler, the add-ons and the approval of nodes.
+    Controllers,
+    /// Failover between the API servers, and the renewal of the node's certificates.
+    ServerConnection,
+    /// The kubelet, local volumes, the pod network, NetworkPolicy, the proxy and the DNS. On a server also the load
+    /// balancer and the Ingress; on a worker also its tunnels.
+    Node,
+}
+
+/// The parts of a role, in start order.
+pub fn parts(role: Role) -> impl Iterator<Item = Part> {
+    PARTS.into_iter().filter(move |(_, roles)| roles.contains(&role)).map(|(part, _)| part)
+}

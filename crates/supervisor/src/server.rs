@@ -1,0 +1,237 @@
+//! Starts the parts that only a server has: its certificates, its API server, its snapshots and its controllers.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use addons::storage_class;
+use anyhow::{Context, Result};
+use apiserver::authentication::request_header;
+use client::Client;
+use components::api_server::{self, ServerHandle};
+use components::apiserver::{Credentials, in_process as apiserver_args};
+use components::certificates::authority_files;
+use components::datastore::Datastore;
+use components::world::World;
+use controllers::{AuthorityFiles, RootCa};
+use machine::certificates::rotate::{self, Bundle, CertificateSpec, Identities};
+use machine::configs::{self, component_options};
+use machine::kubeconfigs::Kubeconfigs;
+use machine::resolve::validation;
+use machine::settings::options::Feature;
+use machine::snapshots::{self, Snapshots, State};
+use machine::{Directory, Settings, cluster_record, encryption_file};
+use membership::joined_nodes;
+use membership::replication::admission::Admission;
+use membership::replication::encryption_config::SharedConfig;
+use tasks::{Finished, Tasks};
+
+use crate::{add_ons, control_plane, leases, node, transport};
+
+/// The cluster's certificates, before anything renews them.
+pub struct Certificates {
+    pki: pki::store::Store,
+    spec: CertificateSpec,
+    bundle: Bundle,
+    kubeconfigs: Kubeconfigs,
+}
+
+/// A listening API server, with what its controllers need.
+pub struct Server {
+    pub handle: ServerHandle,
+    pub admin: Client,
+    pub bundle: Bundle,
+    signing: AuthorityFiles,
+    root_ca: RootCa,
+}
+
+/// Creates the certificates that are missing or due, and writes the kubeconfigs.
+pub fn prepare_certificates(
+    directory: &Directory,
+    settings: &Settings,
+    world: &World,
+) -> Result<Certificates> {
+    let mut pki = pki::store::Store::open(&directory.pki())?;
+    if let Some(seconds) = settings.certificate_validity {
+        pki = pki.with_validity(seconds);
+    }
+    let spec = certificate_spec(settings)?;
+    let bundle = rotate::ensure(&pki, &spec, world.clock.now())?;
+    let kubeconfigs = Kubeconfigs::start(directory, settings, &bundle)?;
+    Ok(Certificates { pki, spec, bundle, kubeconfigs })
+}
+
+pub async fn start_api_server(
+    directory: &Directory,
+    settings: &Settings,
+    certificates: Certificates,
+    opened: &Datastore,
+    world: &World,
+    tasks: &Tasks,
+) -> Result<Server> {
+    let Certificates { pki, spec, bundle, mut kubeconfigs } = certificates;
+    let identities = Identities::new(&bundle)?;
+    let of_kubelets = pki::identity::CaBundle::new(&bundle.authority.certificate)?;
+    let signing = authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
+    cluster_record::refuse_empty_etcd(directory, settings, &opened.store)?;
+    if settings.replication.is_some() {
+        let shared = SharedConfig::start(directory, settings, &opened.store, &bundle.authority.key).await?;
+        let own = tasks.clone();
+        tasks.job("shared-encryption", async move { own.fail("shared-encryption", shared.run().await) });
+    }
+    let admission = Admission::new(directory, settings, &opened.store, tasks.clone());
+    let credentials = Credentials {
+        client_authority: Some(bundle.authority.certificate.clone()),
+        request_header: Some(front_proxy(&bundle)?),
+        token_keys: api_server::TokenKeys::Own {
+            signing: bundle.service_account_key.clone(),
+            verifying: vec![bundle.service_account_public_key.clone()],
+        },
+        kubelets: api_server::Kubelets {
+            authority: Some(of_kubelets.clone()),
+            identity: Some(identities.api_server_kubelet_client.clone()),
+        },
+    };
+    let file = encryption_file::file(directory, settings);
+    let encryption =
+        api_server::encryption(file.as_deref(), true, settings.etcd.as_ref(), &opened.store, world).await?;
+    let history = crate::history::config(directory, settings)?;
+    let built = configs::configure(directory, &apiserver_args::COMPONENT, || {
+        let (arguments, identity) = (
+            apiserver_args::Arguments::parse(&component_options::api_server(settings))?,
+            identities.api_server.clone(),
+        );
+        arguments.build(credentials, identity, opened.store.clone(), world, tasks, |config| {
+            config.encryption = encryption;
+            config.history = history;
+            config.whole = true;
+            config.join_handler = Some(admission.handler());
+            config.node_tunnels = true;
+            config.metrics_api = settings.is_enabled(Feature::Metrics);
+            config.aggregator.identity = Some(identities.front_proxy_client.clone());
+        })
+    });
+    let apiserver_args::Server { server, certificates, agreement, auditor } = built?;
+    let root_ca = RootCa::new(&bundle.authority.certificate);
+    let (trusting, published) = (server.clone(), root_ca.clone());
+    let renewed = move |bundle: &Bundle| {
+        // The CAs are renewed too, and an expired one verifies nothing.
+        trusting.authenticator.trust_clients_of(bundle.authority.certificate.as_bytes())?;
+        trusting.authenticator.trust_proxies_of(bundle.front_proxy_authority.certificate.as_bytes())?;
+        of_kubelets.set(&bundle.authority.certificate)?;
+        published.set(&bundle.authority.certificate);
+        kubeconfigs.write(bundle)
+    };
+    tasks.vital(
+        "certificates",
+        rotate::rotate(pki, spec, identities.clone(), world.clock.clone(), renewed, tasks.shutdown().clone()),
+    );
+    let address = SocketAddr::new(settings.ranges.wildcard_address(), settings.secure_port);
+    let serving = api_server::start(server.clone(), address, certificates, &agreement, auditor, tasks);
+    let handle = opened.during(serving).await?;
+    crate::history::start(directory, &server, tasks)?;
+    let admin = transport::client(&server, "system:admin", &["system:masters"], "corten");
+    let _ = admission.admin.set(admin.clone());
+    Ok(Server { handle, admin, bundle, signing, root_ca })
+}
+
+/// Returns the clients for this server's node.
+pub async fn start_controllers(
+    directory: &Directory,
+    settings: &Settings,
+    server: &Server,
+    world: &World,
+    tasks: &Tasks,
+) -> Result<node::Clients> {
+    let authority = (&server.bundle, server.signing.clone(), server.root_ca.clone());
+    let (admin, server) = (&server.admin, &server.handle.server);
+    control_plane::start_controllers(directory, settings, server, authority, world, tasks)?;
+    let scheduler = control_plane::start_scheduler(directory, settings, server, world, tasks)?;
+    let node_user = format!("system:node:{}", settings.node_name);
+    let leads = leases::leadership(settings, admin, world, tasks);
+    storage_class::prepare(directory, settings, admin).await?;
+    add_ons::start(directory, settings, admin, leads.clone(), world, tasks).await?;
+    let own = (directory.clone(), settings.clone(), admin.clone(), world.clone());
+    tasks.restarting("node-approver", move |tasks| {
+        let (directory, settings, admin, world) = own.clone();
+        joined_nodes::run(directory, settings, admin, world, tasks.shutdown().clone())
+    });
+    Ok(node::Clients {
+        kubelet: transport::client(server, &node_user, &["system:nodes"], "kubelet"),
+        renewals: Default::default(),
+        proxy: transport::client(server, "system:kube-proxy", &[], "kube-proxy"),
+        // It provisions volumes as upstream's binder does with in-tree plugins, so it uses that account.
+        volumes: transport::client(
+            server,
+            "system:serviceaccount:kube-system:persistent-volume-binder",
+            &["system:serviceaccounts", "system:serviceaccounts:kube-system"],
+            "local-path-provisioner",
+        ),
+        admin: Some(control_plane::Admin { client: admin.clone(), leads, scheduler }),
+        servers: None,
+    })
+}
+
+pub fn start_snapshots(
+    directory: &Directory,
+    settings: &Settings,
+    store: &etcd::Store,
+    world: &World,
+    tasks: &Tasks,
+) -> Result<()> {
+    if Snapshots::new(directory, settings)?.is_none() {
+        return Ok(());
+    }
+    let own = (directory.clone(), settings.clone(), store.clone(), world.clock.clone());
+    tasks.graceful().restarting("snapshots", move |tasks| {
+        let (directory, settings, store, clock) = own.clone();
+        async move {
+            let state = snapshots::external_etcd(&settings)?.map_or(State::Here(store), State::Elsewhere);
+            if let Some(snapshots) = Snapshots::new(&directory, &settings)? {
+                snapshots.run(state, clock, tasks.shutdown().clone()).await;
+            }
+            anyhow::Ok(Finished)
+        }
+    });
+    Ok(())
+}
+
+/// The front proxy settings, with which this server names the user to aggregated API servers. They read them
+/// from `extension-apiserver-authentication`.
+fn front_proxy(bundle: &Bundle) -> Result<request_header::Verifier> {
+    let names = request_header::Names {
+        username: vec!["X-Remote-User".into()],
+        uid: vec!["X-Remote-Uid".into()],
+        group: vec!["X-Remote-Group".into()],
+        extra_prefix: vec!["X-Remote-Extra-".into()],
+    };
+    let authority = bundle.front_proxy_authority.certificate.as_bytes();
+    let verifier = request_header::Verifier::new(names, vec![rotate::FRONT_PROXY.into()], authority);
+    verifier.context("reading the front proxy CA")
+}
+
+fn certificate_spec(settings: &Settings) -> Result<CertificateSpec> {
+    let (more_names, more_addresses) =
+        validation::subject_alternative_names(&settings.control_plane.tls_san)?;
+    let mut addresses = vec![
+        IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(std::net::Ipv6Addr::LOCALHOST),
+        settings.ranges.api_server_address(),
+    ];
+    addresses.extend(settings.node_ips().iter());
+    addresses.extend(more_addresses);
+    addresses.extend(settings.node.node_external_ip);
+    addresses.extend(settings.control_plane.vip.map(IpAddr::V4));
+    addresses.sort();
+    addresses.dedup();
+    let mut names = vec!["localhost".to_owned(), settings.node_name.clone()];
+    names
+        .extend(["cluster.local", &settings.cluster_domain].into_iter().flat_map(pki::layout::service_names));
+    names.extend(more_names);
+    names.sort();
+    names.dedup();
+    Ok(CertificateSpec {
+        api_server_names: names,
+        api_server_addresses: addresses,
+        node_name: settings.node_name.clone(),
+        node_addresses: settings.node_ips().iter().chain([IpAddr::V4(Ipv4Addr::LOCALHOST)]).collect(),
+    })
+}
