@@ -10,7 +10,6 @@ use api::intstr::IntOrString;
 use api::meta::v1::{DeleteOptions, ObjectMeta, Preconditions};
 use client::{Client, Event, EventType, Informer, Kind, ListParams, Recorder};
 use components::world::World;
-use machine::Settings;
 use network::dns;
 use tasks::Tasks;
 
@@ -113,11 +112,11 @@ pub fn custom_informer(client: Client, world: &World) -> Informer<ConfigMap> {
 pub fn warn_of_unsupported(
     custom: &Informer<ConfigMap>,
     admin: Client,
-    settings: &Settings,
+    (domain, address): (&str, IpAddr),
     world: &World,
     tasks: &Tasks,
 ) {
-    let (domain, own) = (settings.cluster_domain.clone(), [settings.ranges.dns_address()]);
+    let (domain, own) = (domain.to_owned(), [address]);
     let (clock, tasks, mut recorder) = (world.clock.clone(), tasks.clone(), None);
     custom.add_handler(move |event| {
         let is_new = match event {

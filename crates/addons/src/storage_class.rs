@@ -7,9 +7,8 @@ use api::meta::v1::{DeleteOptions, ObjectMeta};
 use api::storage::v1::StorageClass;
 use client::Client;
 use kubelet::local_path::PROVISIONER;
+use machine::Directory;
 use machine::problems::{Problem, Problems};
-use machine::settings::options::Feature;
-use machine::{Directory, Settings};
 use pki::file::write_file;
 
 const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
@@ -85,8 +84,8 @@ fn same(one: &StorageClass, other: &StorageClass) -> bool {
 }
 
 /// Creates or deletes the default class on the control plane, before the node starts.
-pub async fn prepare(directory: &Directory, settings: &Settings, admin: &Client) -> Result<()> {
-    if !settings.is_enabled(Feature::LocalStorage) {
+pub async fn prepare(directory: &Directory, is_enabled: bool, admin: &Client) -> Result<()> {
+    if !is_enabled {
         return remove_class(directory, admin).await.context("deleting the default storage class");
     }
     ensure_class(directory, admin).await.context("creating the default storage class")

@@ -117,16 +117,21 @@ pub fn refuse_empty_etcd(directory: &Directory, settings: &Settings, store: &Sto
     Ok(())
 }
 
-/// Writes the record, and gives a cluster without an ID one. Returns the settings with it. A cluster must start
+/// Writes the record, and gives a cluster without an ID one. Returns the ID, if it is saved. A cluster must start
 /// on a full disk too, so a failure is left to the next start.
-pub async fn establish(directory: &Directory, settings: &Settings, store: &Store, ca: &str) -> Settings {
+pub async fn establish(
+    directory: &Directory,
+    settings: &Settings,
+    store: &Store,
+    ca: &str,
+) -> Option<String> {
     if settings.etcd.is_none()
         && let Err(error) = write(settings, store, ca).await
     {
         tracing::warn!("writing {KEY}: {error:#}");
     }
     if settings.cluster_id.is_some() {
-        return settings.clone();
+        return settings.cluster_id.clone();
     }
     // The servers of an upgraded cluster each arrive here, and their store's ID is random too.
     let id = match settings.replication {
@@ -136,7 +141,7 @@ pub async fn establish(directory: &Directory, settings: &Settings, store: &Store
     let id = format!("{id:016x}");
     let saved = directory.remember(Learned::ClusterId(id.clone()));
     let saved = saved.inspect_err(|error| tracing::warn!("saving the cluster's ID: {error:#}"));
-    Settings { cluster_id: saved.is_ok().then_some(id), ..settings.clone() }
+    saved.is_ok().then_some(id)
 }
 
 async fn write(settings: &Settings, store: &Store, ca: &str) -> Result<()> {
@@ -174,10 +179,11 @@ mod tests {
         let opened = datastore::open(&directory.store(), &World::real()).unwrap();
         for _ in 0..2 {
             directory.save(&settings()).unwrap();
-            let first = establish(&directory, &settings(), &opened.store, "PEM").await;
+            let cluster_id = establish(&directory, &settings(), &opened.store, "PEM").await;
+            let first = Settings { cluster_id, ..settings() };
             assert_eq!(directory.settings().unwrap().unwrap(), first);
             let revision = opened.store.revision();
-            assert_eq!(establish(&directory, &first, &opened.store, "PEM").await, first);
+            assert_eq!(establish(&directory, &first, &opened.store, "PEM").await, first.cluster_id);
             assert_eq!(opened.store.revision(), revision);
             ids.push(first.cluster_id.unwrap());
         }

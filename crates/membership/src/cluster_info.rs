@@ -7,16 +7,17 @@ use api::core::v1::ConfigMap;
 use apimachinery::version::GIT_VERSION;
 use client::{Client, Patch};
 use kubeadm::token::{KUBEADM_GROUP, NAMESPACE, NODE_GROUP};
+use machine::Directory;
+use machine::configs::membership::JoinedNodesConfig;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings, SETTINGS_KEY};
-use machine::{Directory, Settings};
 use tree::{Value, json};
 
 use crate::node_roles::grant;
 
 /// Applies the ConfigMaps and the permissions to read them. The client is an administrator's.
-pub async fn publish(directory: &Directory, settings: &Settings, client: &Client) -> Result<()> {
+pub async fn publish(directory: &Directory, config: &JoinedNodesConfig, client: &Client) -> Result<()> {
     let ca = components::text::read(&directory.authority())?;
-    for (namespace, name, key, text) in config_maps(settings, &ca)? {
+    for (namespace, name, key, text) in config_maps(config, &ca)? {
         let mut object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
         object["data"] = tree::to_value(std::collections::BTreeMap::from([(key, text)]))?;
         // kubeadm's ConfigMaps stay as they are if the user or kubeadm has written them.
@@ -57,13 +58,13 @@ pub async fn publish(directory: &Directory, settings: &Settings, client: &Client
 
 /// Each as namespace, name, key and value.
 fn config_maps(
-    settings: &Settings,
+    config: &JoinedNodesConfig,
     ca: &str,
 ) -> Result<[(&'static str, &'static str, &'static str, String); 4]> {
-    let (ranges, domain) = (settings.ranges, &settings.cluster_domain);
-    let pod_network = Some(settings.pod_network());
+    let (ranges, domain) = (config.ranges, &config.cluster_domain);
+    let pod_network = Some(config.pod_network);
     let own = serde_json::to_string(&NodeSettings { ranges, cluster_domain: domain.clone(), pod_network })?;
-    let server = settings.public_endpoint();
+    let server = config.public_endpoint;
     let kubeconfig = kubeadm::kubeconfig::cluster_info(&format!("https://{server}"), ca);
     let cluster = format!(
         "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: {}\n\

@@ -5,7 +5,8 @@ use anyhow::{Context, Result};
 use api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use client::{Client, Kind};
 use components::world::World;
-use machine::{Directory, Settings};
+use machine::Directory;
+use machine::configs::membership::JoinedNodesConfig;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
@@ -27,7 +28,7 @@ const TUNNEL_OPENERS: &str = "corten:node-tunnel";
 /// Runs until shutdown. The client is an administrator's.
 pub async fn run(
     directory: Directory,
-    settings: Settings,
+    config: JoinedNodesConfig,
     client: Client,
     world: World,
     shutdown: CancellationToken,
@@ -35,10 +36,10 @@ pub async fn run(
     if let Err(error) = grant_node_roles(&client).await {
         tracing::error!("granting permissions to joined nodes: {error:#}");
     }
-    if let Err(error) = cluster_info::publish(&directory, &settings, &client).await {
+    if let Err(error) = cluster_info::publish(&directory, &config, &client).await {
         tracing::error!("publishing cluster-info: {error:#}");
     }
-    node_approver::run(directory, settings, client, world, shutdown).await;
+    node_approver::run(directory, config, client, world, shutdown).await;
 }
 
 /// Lets nodes renew their client certificates and their copy of the CA, open tunnels, run the Service

@@ -41,7 +41,7 @@ pub async fn start(
         manifests::create_folder(&folder, &record);
         let (passed, first_pass) = tokio::sync::oneshot::channel();
         let (client, has_other_servers, mut passed) =
-            (client.clone(), settings.replication.is_some(), Some(passed));
+            (client.clone(), settings.is_replicated(), Some(passed));
         // It ends at once if it cannot read its record, and reports that itself.
         crate::leases::while_leading("manifests", leads, tasks, move |term| {
             Controller::new(

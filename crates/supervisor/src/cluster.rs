@@ -5,7 +5,7 @@ use client::Client;
 use components::api_server::ServerHandle;
 use components::datastore::{self, Datastore};
 use components::world::World;
-use machine::{Directory, Settings, cluster_record, pod_logs, snapshots};
+use machine::{Directory, Role, Settings, pod_logs, snapshots};
 use tasks::Tasks;
 
 use crate::progress::Progress;
@@ -25,7 +25,7 @@ pub struct Cluster {
 /// A start in progress. Each part leaves here what later ones need.
 struct Startup<'a> {
     directory: &'a Directory,
-    settings: Settings,
+    settings: &'a Settings,
     progress: &'a Progress,
     world: World,
     tasks: &'a Tasks,
@@ -51,7 +51,7 @@ pub async fn start(
     }
     let startup = Startup {
         directory,
-        settings: settings.clone(),
+        settings,
         progress,
         world: World::real(),
         tasks,
@@ -80,14 +80,14 @@ impl Startup<'_> {
         let Startup { directory, settings, progress, world, tasks, store, server, node_client, .. } = self;
         let cluster = Cluster { server: server.map(|server| server.handle), store, tasks: tasks.clone() };
         match node_client {
-            Some(client) => cluster.ready(client, directory, &settings, &world, progress, tasks).await,
+            Some(client) => cluster.ready(client, directory, settings, &world, progress, tasks).await,
             None => Ok(cluster),
         }
     }
 
     async fn start(&mut self, part: Part) -> Result<()> {
         let (directory, progress, tasks) = (self.directory, self.progress, self.tasks);
-        let (settings, world) = (&self.settings, &self.world);
+        let (settings, world) = (self.settings, &self.world);
         let too_early = || format!("{part:?} is listed before a part that it needs");
         let store = self.store.as_ref().with_context(too_early);
         match part {
@@ -101,13 +101,14 @@ impl Startup<'_> {
                 let server =
                     server::start_api_server(directory, settings, certificates, store, world, tasks).await?;
                 progress.say(&format!("API server on port {}", settings.secure_port));
-                let authority = &server.bundle.authority.certificate;
-                self.settings = cluster_record::establish(directory, settings, &store.store, authority).await;
                 self.server = Some(server);
             }
             Part::StoreSocket if snapshots::external_etcd(settings)?.is_some() => {}
             Part::StoreSocket => datastore::serve(&store?.store, &directory.etcd_socket(), tasks)?,
-            Part::Snapshots => server::start_snapshots(directory, settings, &store?.store, world, tasks)?,
+            Part::Snapshots => {
+                let server = self.server.as_ref().with_context(too_early)?;
+                server::start_snapshots(settings, server, &store?.store, world, tasks)?;
+            }
             Part::Controllers => {
                 let server = self.server.as_ref().with_context(too_early)?;
                 self.clients =
@@ -122,9 +123,11 @@ impl Startup<'_> {
                 self.node_client =
                     Some(self.server.as_ref().map_or(&clients.kubelet, |server| &server.admin).clone());
                 start_node(directory, settings, clients, runtime, world, tasks, progress).await?;
-                progress.say(&match &settings.server {
-                    Some(server) => format!("kubelet and proxy for {server}"),
-                    None => "controllers, scheduler, kubelet, proxy and DNS".to_owned(),
+                progress.say(&match settings.role() {
+                    Role::Worker => format!("kubelet and proxy for {}", settings.api_server_url()),
+                    Role::Server | Role::Witness => {
+                        "controllers, scheduler, kubelet, proxy and DNS".to_owned()
+                    }
                 });
             }
         }

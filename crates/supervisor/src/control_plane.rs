@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use kinds::jwt::SigningKey;
 use machine::certificates::rotate::Bundle;
 use machine::configs::{self, component_options};
+use machine::snapshots::Snapshots;
 use machine::{Directory, Settings};
 use scheduler::Scheduler;
 use tasks::Tasks;
@@ -99,5 +100,7 @@ pub struct Admin {
     pub client: Client,
     /// Whether this server is the one that does the work of which there must be one instance.
     pub leads: tokio::sync::watch::Receiver<bool>,
-    pub scheduler: crate::metrics::ActiveScheduler,
+    pub scheduler: ActiveScheduler,
+    /// For the metric of the next one.
+    pub snapshots: Option<Snapshots>,
 }

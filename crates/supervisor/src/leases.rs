@@ -21,7 +21,7 @@ fn config(name: &str, settings: &Settings) -> LeaderConfig {
     let identity = format!("{}_corten", settings.node_name);
     // A lone server renews rarely, since each renewal is a synced write. With several, a renewal must outlast a
     // Raft election, and no more.
-    let seconds = if settings.replication.is_some() { [5, 4, 1] } else { [30, 25, 10] };
+    let seconds = if settings.is_replicated() { [5, 4, 1] } else { [30, 25, 10] };
     let [lease_duration, renew_deadline, retry_period] = seconds.map(Duration::from_secs);
     LeaderConfig {
         lease_duration,
@@ -76,8 +76,8 @@ pub fn leadership(
             self.0.send_replace(false);
         }
     }
-    let (sender, receiver) = watch::channel(settings.replication.is_none());
-    if settings.replication.is_none() {
+    let (sender, receiver) = watch::channel(!settings.is_replicated());
+    if !settings.is_replicated() {
         // A dropped sender would read as the end of the term.
         std::mem::forget(sender);
         return receiver;

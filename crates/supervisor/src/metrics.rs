@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::Result;
 use arc_swap::ArcSwapOption;
 use components::world::World;
 use exposition::Samples;
 use futures::future::BoxFuture;
 use kubelet::MetricsSources;
+use machine::configs::membership::MemberConfig;
 use machine::problems::{Problem, Problems, Severity};
 use machine::snapshots::{self, Snapshots};
 use machine::{Directory, Settings};
@@ -60,10 +60,11 @@ pub fn add_server(
     directory: &Directory,
     settings: &Settings,
     scheduler: ActiveScheduler,
+    snapshots: Option<Snapshots>,
     world: &World,
-) -> Result<()> {
+) {
     sources.add(move || Box::pin(std::future::ready(scheduler.metrics())));
-    if let Some(Snapshots { schedule, directory, mark, .. }) = Snapshots::new(directory, settings)? {
+    if let Some(Snapshots { schedule, directory, mark, .. }) = snapshots {
         let (clock, started) = (world.clock.clone(), world.clock.now());
         add_blocking(sources, move |text| {
             let (names, zone) = (snapshots::list(&directory).unwrap_or_default(), linux::time::time_zone());
@@ -76,13 +77,12 @@ pub fn add_server(
     }
     // An external etcd has metrics of its own.
     if settings.etcd.is_none() {
-        let own = Arc::new((directory.clone(), settings.clone()));
+        let own = Arc::new((directory.clone(), settings.node_name.clone(), MemberConfig::of(settings)));
         sources.add(move || {
             let own = own.clone();
-            Box::pin(async move { render_members(&members(&own.0, &own.1).await) })
+            Box::pin(async move { render_members(&members(&own.0, &own.1, own.2.as_ref()).await) })
         });
     }
-    Ok(())
 }
 
 /// Adds a source that reads files.
@@ -122,9 +122,9 @@ fn write_disk(text: &mut String, root: &Path) {
 }
 
 /// The members of the store. A single server is its own leader.
-async fn members(directory: &Directory, settings: &Settings) -> Vec<Server> {
-    if settings.replication.is_none() {
-        let (name, peer_url) = (settings.node_name.clone(), String::new());
+async fn members(directory: &Directory, node_name: &str, member: Option<&MemberConfig>) -> Vec<Server> {
+    if member.is_none() {
+        let (name, peer_url) = (node_name.to_owned(), String::new());
         return vec![Server {
             id: 0,
             name,
@@ -135,7 +135,7 @@ async fn members(directory: &Directory, settings: &Settings) -> Vec<Server> {
             lag: Some(0),
         }];
     }
-    let found = survey::of_local_member(directory, settings).await;
+    let found = survey::of_local_member(directory, member).await;
     found.inspect_err(|error| tracing::warn!("reading the store's metrics: {error:#}")).unwrap_or_default()
 }
 

@@ -7,7 +7,7 @@ use client::{Client, SharedInformers};
 use components::proxy::health_check_ports;
 use components::world::World;
 use kubelet::Kubelet;
-use machine::configs::network::{cni_config, firewall_config, proxy_config, routes_config};
+use machine::configs::network::{PodNetworkConfig, cni_config, firewall_config, proxy_config, routes_config};
 use machine::settings::options::Feature;
 use machine::{Directory, Settings};
 use network::status::{Failure, Part};
@@ -101,8 +101,7 @@ pub async fn start(
     let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateways, metrics };
     traffic::start(directory, settings, node, world, tasks)?;
     let network = PodNetwork {
-        directory: directory.clone(),
-        settings: settings.clone(),
+        config: PodNetworkConfig::of(directory, settings),
         services,
         admin: admin.map(|admin| admin.client),
         sandboxes,

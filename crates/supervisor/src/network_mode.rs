@@ -6,11 +6,12 @@ use api::core::v1::ConfigMap;
 use client::{Client, Informer, ListParams};
 use components::world::World;
 use kubeadm::token::NAMESPACE;
+use machine::data_dir::learned::Learned;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings};
 use machine::problems::{Problem, Problems};
 use machine::resolve::network_mode::replaces_plugin;
 use machine::settings::options::PodNetworkMode;
-use machine::{Directory, Settings};
+use machine::{Directory, Role, Settings};
 use membership::replication::Restart;
 use tasks::Tasks;
 use tokio::sync::watch;
@@ -19,7 +20,7 @@ const SUBJECT: &str = "--pod-network";
 
 /// Follows the published mode until the shutdown. Call it after the start, which cannot be restarted.
 pub fn follow(directory: &Directory, settings: &Settings, client: Client, world: &World, tasks: &Tasks) {
-    if settings.server.is_none() && settings.replication.is_none() {
+    if settings.role() == Role::Server && !settings.is_replicated() {
         return;
     }
     let one = ListParams::fields(format!("metadata.name={NODE_SETTINGS}"));
@@ -27,15 +28,16 @@ pub fn follow(directory: &Directory, settings: &Settings, client: Client, world:
     let (sender, mut published) = watch::channel(None);
     informer.add_handler(move |event| {
         if let Ok(shared) = NodeSettings::read(event.object()) {
-            sender.send_replace(Some(shared.pod_network.unwrap_or(PodNetworkMode::Routes)));
+            sender.send_replace(shared.pod_network);
         }
     });
     informer.start(tasks);
-    let (directory, settings, own) = (directory.clone(), settings.clone(), tasks.clone());
+    let (directory, own) = (directory.clone(), tasks.clone());
+    let (role, in_use) = (settings.role(), settings.pod_network());
     tasks.vital("pod-network-mode", async move {
         while published.changed().await.is_ok() {
             let Some(mode) = *published.borrow_and_update() else { continue };
-            match adopt(&directory, &settings, mode).map_err(anyhow::Error::downcast::<Restart>) {
+            match adopt(&directory, role, in_use, mode).map_err(anyhow::Error::downcast::<Restart>) {
                 Ok(()) => {}
                 Err(Ok(restart)) => own.fail("pod-network-mode", restart),
                 Err(Err(error)) => return Err(error),
@@ -45,16 +47,14 @@ pub fn follow(directory: &Directory, settings: &Settings, client: Client, world:
     });
 }
 
-fn adopt(directory: &Directory, settings: &Settings, published: PodNetworkMode) -> Result<()> {
-    let (own, problems, flag) = (settings.pod_network(), Problems::of(directory), directory.as_flag());
-    let next_pod_network = (settings.server.is_some() && published != own).then_some(published);
-    if let Some(saved) = directory.settings()?.filter(|saved| saved.next_pod_network != next_pod_network) {
-        directory.save(&Settings { next_pod_network, ..saved })?;
-    }
+fn adopt(directory: &Directory, role: Role, own: PodNetworkMode, published: PodNetworkMode) -> Result<()> {
+    let (problems, flag) = (Problems::of(directory), directory.as_flag());
+    let next_pod_network = (role == Role::Worker && published != own).then_some(published);
+    directory.remember(Learned::NextPodNetwork(next_pod_network))?;
     let remedy = if published == own {
         problems.clear(SUBJECT);
         return Ok(());
-    } else if settings.server.is_none() {
+    } else if role != Role::Worker {
         "start all servers with the same --pod-network".to_owned()
     } else if replaces_plugin(own, published) {
         format!("run `corten down{flag}` here, which stops this node's pods, and start the node again")
@@ -85,7 +85,7 @@ mod tests {
             (&server, PodNetworkMode::None, false, 1, PodNetworkMode::Routes),
         ] {
             directory.save(settings).unwrap();
-            let result = adopt(&directory, settings, published);
+            let result = adopt(&directory, settings.role(), settings.pod_network(), published);
             assert_eq!(result.is_err_and(|error| error.is::<Restart>()), restarts, "{published}");
             assert_eq!(Problems::of(&directory).list().len(), problems, "{published}");
             let saved = directory.settings().unwrap().unwrap();

@@ -7,7 +7,7 @@ use components::kubelet::metrics::build_kubelet;
 use components::world::World;
 use machine::certificates::worker::{access_as_joined, own_certificates};
 use machine::data_dir::{invitation, reserve};
-use machine::{Directory, Settings};
+use machine::{Directory, Role, Settings};
 use membership::ca_refresh;
 use tasks::Tasks;
 
@@ -88,7 +88,7 @@ pub async fn start(
     let other_runtime =
         config.in_process_runtime.is_none().then(|| cri::Client::lazy(&endpoint)).transpose()?;
     machine::cgroups::configure(&mut config, settings).await?;
-    if settings.server.is_some() {
+    if settings.role() == Role::Worker {
         let [_, serving] = own_certificates(directory, settings, world);
         (config.tls_cert_file, config.tls_private_key_file) = (serving.current(), serving.current());
     }
@@ -100,7 +100,8 @@ pub async fn start(
     let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
     crate::metrics::add_node(&handles.1, directory);
     if let Some(admin) = &clients.admin {
-        crate::metrics::add_server(&handles.1, directory, settings, admin.scheduler.clone(), world)?;
+        let (scheduler, snapshots) = (admin.scheduler.clone(), admin.snapshots.clone());
+        crate::metrics::add_server(&handles.1, directory, settings, scheduler, snapshots, world);
     }
     let admin = clients.admin.as_ref().map(|admin| &admin.client);
     crate::network::guard_pods(directory, settings, &kubelet, other_runtime, tasks).await;

@@ -13,7 +13,7 @@ use components::component_args::last_value;
 use linux::netlink::IpNet;
 use machine::configs::kubelet::{is_allowed_for_kubelet, is_same_slot};
 use machine::problems::{Problem, Problems};
-use machine::{Directory, Settings};
+use machine::{Directory, Role, Settings};
 use serde::{Deserialize, Serialize};
 use tasks::Tasks;
 use tree::json;
@@ -222,7 +222,7 @@ pub async fn reconcile(
     let reconciler = Reconciler {
         client,
         name: settings.node_name.clone(),
-        is_admin: settings.server.is_none(),
+        is_admin: settings.role() == Role::Server,
         wanted: Record {
             version: RECORD_VERSION,
             labels: config.node_labels,

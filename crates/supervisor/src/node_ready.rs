@@ -9,7 +9,7 @@ use components::world::World;
 use jiff::Timestamp;
 use machine::check::pressures;
 use machine::problems::{Problem, Problems};
-use machine::{Directory, Settings};
+use machine::{Directory, Role, Settings};
 use tasks::Tasks;
 use tokio::sync::watch;
 
@@ -79,7 +79,7 @@ pub async fn wait(
     let (is_ready, timeout) = match waited {
         Ok(is_ready) => (is_ready?, None),
         // A server's API is of use without its node.
-        Err(error) if settings.server.is_none() => (false, Some(error)),
+        Err(error) if settings.role() == Role::Server => (false, Some(error)),
         Err(error) => return Err(error),
     };
     for pressure in nodes.store().list().iter().flat_map(|node| pressures(node)) {

@@ -9,9 +9,7 @@ use anyhow::{Context, Result};
 use api::core::v1::{ConfigMap, Node};
 use client::{Backoff, Client, Informer, SharedInformers};
 use components::world::World;
-use machine::configs::network::{HOST_RESOLV_CONF, cni_config, firewall_config, routes_config};
-use machine::settings::options::Feature;
-use machine::{Directory, Settings};
+use machine::configs::network::PodNetworkConfig;
 use network::status::{Failure, Part, Status};
 use network::{cni, dns, firewall, policy};
 use tasks::Tasks;
@@ -23,8 +21,7 @@ const PRIVATE_NETWORKS: [&str; 5] =
 const ADDRESS_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub struct PodNetwork {
-    pub directory: Directory,
-    pub settings: Settings,
+    pub config: PodNetworkConfig,
     pub services: proxy::Handle,
     pub sandboxes: kubelet::Sandboxes,
     /// `None` if NetworkPolicy is disabled.
@@ -49,7 +46,7 @@ impl PodNetwork {
             self.tasks.shutdown().run_until_cancelled(self.keep_bridge(addresses)).await.unwrap_or(Ok(()))
         };
         let dns = async {
-            if !self.settings.is_enabled(Feature::Dns) {
+            if !self.config.has_dns {
                 self.tasks.shutdown().run_until_cancelled(self.withdraw_dns()).await;
                 return Ok(());
             }
@@ -63,7 +60,8 @@ impl PodNetwork {
         let client = self.admin.as_ref().unwrap_or(self.informers.client());
         let custom = dns_objects::custom_informer(client.clone(), &self.world);
         if let Some(admin) = self.admin.clone() {
-            dns_objects::warn_of_unsupported(&custom, admin, &self.settings, &self.world, &self.tasks);
+            let own = (self.config.cluster_domain.as_str(), self.config.ranges.dns_address());
+            dns_objects::warn_of_unsupported(&custom, admin, own, &self.world, &self.tasks);
         }
         custom.start(&self.tasks);
         custom
@@ -71,7 +69,7 @@ impl PodNetwork {
 
     /// Maintains the bridge and the firewall, and sends the bridge's addresses to `gateway`.
     async fn keep_bridge(&self, gateway: watch::Sender<Vec<IpAddr>>) -> Result<()> {
-        let Some(routes) = routes_config(&self.directory, &self.settings) else {
+        let Some(routes) = &self.config.routes else {
             return self.go_without_bridge(gateway).await;
         };
         let nodes = self.informers.get::<Node>();
@@ -81,10 +79,9 @@ impl PodNetwork {
             unreachable_sender.send_replace(laid.cut_off);
             gateway.send_replace(laid.gateways);
         };
-        let mtu = Some(network::routes::pod_mtu(&routes).await?).filter(|mtu| *mtu < 1500);
-        let config = cni::Config { mtu, ..cni_config(&self.directory, &self.settings) };
-        let (name, passage) =
-            (&self.settings.node_name, firewall_config(&self.directory, self.settings.ranges));
+        let mtu = Some(network::routes::pod_mtu(routes).await?).filter(|mtu| *mtu < 1500);
+        let config = cni::Config { mtu, ..self.config.cni.clone() };
+        let (name, passage) = (&self.config.node_name, self.config.firewall.clone());
         tokio::select! {
             result = cni::reconcile_bridge(config.clone(), name, &nodes, &self.status, tell) => {
                 result.context("creating the pod bridge")
@@ -116,7 +113,7 @@ impl PodNetwork {
     async fn go_without_bridge(&self, gateway: watch::Sender<Vec<IpAddr>>) -> Result<()> {
         self.informers.start(&self.tasks);
         // Only their IP families matter.
-        let config = cni_config(&self.directory, &self.settings);
+        let config = self.config.cni.clone();
         let config = cni::Config { pod_cidrs: config.service_cidrs.clone(), ..config };
         for (part, failure) in cni::prepare_kernel(&config).await.context("enabling IP forwarding")?.failures
         {
@@ -124,7 +121,7 @@ impl PodNetwork {
             self.status.report(part, Some(Failure { is_error: false, ..failure }));
         }
         self.status.report(Part::Bridge, None);
-        let address = self.settings.advertise_address;
+        let address = self.config.node_ip;
         while linux::tcp::is_foreign(address) {
             let message = format!(
                 "with --pod-network none it listens on the node IP {address}, which no interface has"
@@ -141,7 +138,7 @@ impl PodNetwork {
 
     /// Only a joined node can run without its API server.
     fn dns_memory(&self) -> Option<PathBuf> {
-        self.admin.is_none().then(|| self.directory.dns_memory())
+        self.admin.is_none().then(|| self.config.dns_memory.clone())
     }
 
     /// Starts the DNS at the previous run's address if the bridge still exists, since its pods query it even
@@ -182,15 +179,15 @@ impl PodNetwork {
 
     /// Starts a DNS server on the bridge, on a port of its own.
     async fn dns(&self, gateway: IpAddr, custom: &Informer<ConfigMap>) -> Result<dns::Server> {
-        let ranges = &self.settings.ranges;
+        let ranges = &self.config.ranges;
         let mut config = dns::Config::new(vec![SocketAddr::new(gateway, 0)]);
-        config.domain = self.settings.cluster_domain.clone();
+        config.domain = self.config.cluster_domain.clone();
         let own = vec![gateway, ranges.dns_address()];
-        let path = self.settings.node.resolv_conf.clone().unwrap_or_else(|| HOST_RESOLV_CONF.into());
+        let path = self.config.resolv_conf.clone();
         config.resolv_conf = Some(dns::ResolvConf { path, own });
         config.reverse = ranges.networks();
         config.checkpoint = self.dns_memory();
-        if !self.settings.has_own_pod_network() {
+        if self.config.routes.is_none() {
             let private = PRIVATE_NETWORKS.iter().filter_map(|cidr| cidr.parse().ok());
             config.clients = private.chain(config.reverse.clone()).chain([gateway.into()]).collect();
         }
@@ -204,7 +201,7 @@ impl PodNetwork {
     /// Pods reach the DNS through its Service, which each Corten node routes to its own server. Nodes that
     /// run other software are routed to the server on the control plane's machine.
     async fn announce(&self, address: SocketAddr) {
-        let (service, slice) = dns::service_objects(self.settings.ranges.dns_address(), address);
+        let (service, slice) = dns::service_objects(self.config.ranges.dns_address(), address);
         self.services.override_slice(slice.clone());
         if let Some(policies) = &self.policies {
             policies.set_dns_port(address.port());
@@ -223,7 +220,7 @@ impl PodNetwork {
             let _ = std::fs::remove_file(file);
         }
         if let Some(admin) = &self.admin {
-            self.retry(|| dns_objects::withdraw(admin, self.settings.ranges.dns_address())).await;
+            self.retry(|| dns_objects::withdraw(admin, self.config.ranges.dns_address())).await;
         }
         self.status.report(Part::Dns, None);
     }

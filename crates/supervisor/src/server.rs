@@ -1,6 +1,6 @@
 //! Starts the parts that only a server has: its certificates, its API server, its snapshots and its controllers.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use addons::storage_class;
 use anyhow::{Context, Result};
@@ -13,9 +13,9 @@ use components::datastore::Datastore;
 use components::world::World;
 use controllers::{AuthorityFiles, RootCa};
 use machine::certificates::rotate::{self, Bundle, CertificateSpec, Identities};
+use machine::configs::membership::{AdmissionConfig, JoinedNodesConfig};
 use machine::configs::{self, component_options};
 use machine::kubeconfigs::Kubeconfigs;
-use machine::resolve::validation;
 use machine::settings::options::Feature;
 use machine::snapshots::{self, Snapshots, State};
 use machine::{Directory, Settings, cluster_record, encryption_file};
@@ -38,7 +38,9 @@ pub struct Certificates {
 pub struct Server {
     pub handle: ServerHandle,
     pub admin: Client,
-    pub bundle: Bundle,
+    /// `None` if none are scheduled.
+    pub snapshots: Option<Snapshots>,
+    bundle: Bundle,
     signing: AuthorityFiles,
     root_ca: RootCa,
 }
@@ -53,7 +55,7 @@ pub fn prepare_certificates(
     if let Some(seconds) = settings.certificate_validity {
         pki = pki.with_validity(seconds);
     }
-    let spec = certificate_spec(settings)?;
+    let spec = configs::certificates::spec(settings)?;
     let bundle = rotate::ensure(&pki, &spec, world.clock.now())?;
     let kubeconfigs = Kubeconfigs::start(directory, settings, &bundle)?;
     Ok(Certificates { pki, spec, bundle, kubeconfigs })
@@ -72,12 +74,14 @@ pub async fn start_api_server(
     let of_kubelets = pki::identity::CaBundle::new(&bundle.authority.certificate)?;
     let signing = authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
     cluster_record::refuse_empty_etcd(directory, settings, &opened.store)?;
-    if settings.replication.is_some() {
-        let shared = SharedConfig::start(directory, settings, &opened.store, &bundle.authority.key).await?;
+    if settings.is_replicated() {
+        let own_file = settings.encryption_provider_config.clone();
+        let shared = SharedConfig::start(directory, own_file, &opened.store, &bundle.authority.key).await?;
         let own = tasks.clone();
         tasks.job("shared-encryption", async move { own.fail("shared-encryption", shared.run().await) });
     }
-    let admission = Admission::new(directory, settings, &opened.store, tasks.clone());
+    let admission =
+        Admission::new(directory, AdmissionConfig::of(directory, settings)?, &opened.store, tasks.clone());
     let credentials = Credentials {
         client_authority: Some(bundle.authority.certificate.clone()),
         request_header: Some(front_proxy(&bundle)?),
@@ -129,8 +133,12 @@ pub async fn start_api_server(
     let handle = opened.during(serving).await?;
     crate::history::start(directory, &server, tasks)?;
     let admin = transport::client(&server, "system:admin", &["system:masters"], "corten");
+    let ca = &bundle.authority.certificate;
+    let cluster_id = cluster_record::establish(directory, settings, &opened.store, ca).await;
+    let (snapshots, mark) = configs::snapshots(directory, settings, cluster_id)?;
+    let _ = admission.snapshot_mark.set(mark);
     let _ = admission.admin.set(admin.clone());
-    Ok(Server { handle, admin, bundle, signing, root_ca })
+    Ok(Server { handle, admin, snapshots, bundle, signing, root_ca })
 }
 
 /// Returns the clients for this server's node.
@@ -142,17 +150,18 @@ pub async fn start_controllers(
     tasks: &Tasks,
 ) -> Result<node::Clients> {
     let authority = (&server.bundle, server.signing.clone(), server.root_ca.clone());
+    let snapshots = server.snapshots.clone();
     let (admin, server) = (&server.admin, &server.handle.server);
     control_plane::start_controllers(directory, settings, server, authority, world, tasks)?;
     let scheduler = control_plane::start_scheduler(directory, settings, server, world, tasks)?;
     let node_user = format!("system:node:{}", settings.node_name);
     let leads = leases::leadership(settings, admin, world, tasks);
-    storage_class::prepare(directory, settings, admin).await?;
+    storage_class::prepare(directory, settings.is_enabled(Feature::LocalStorage), admin).await?;
     add_ons::start(directory, settings, admin, leads.clone(), world, tasks).await?;
-    let own = (directory.clone(), settings.clone(), admin.clone(), world.clone());
+    let own = (directory.clone(), JoinedNodesConfig::of(settings), admin.clone(), world.clone());
     tasks.restarting("node-approver", move |tasks| {
-        let (directory, settings, admin, world) = own.clone();
-        joined_nodes::run(directory, settings, admin, world, tasks.shutdown().clone())
+        let (directory, config, admin, world) = own.clone();
+        joined_nodes::run(directory, config, admin, world, tasks.shutdown().clone())
     });
     Ok(node::Clients {
         kubelet: transport::client(server, &node_user, &["system:nodes"], "kubelet"),
@@ -165,29 +174,25 @@ pub async fn start_controllers(
             &["system:serviceaccounts", "system:serviceaccounts:kube-system"],
             "local-path-provisioner",
         ),
-        admin: Some(control_plane::Admin { client: admin.clone(), leads, scheduler }),
+        admin: Some(control_plane::Admin { client: admin.clone(), leads, scheduler, snapshots }),
         servers: None,
     })
 }
 
 pub fn start_snapshots(
-    directory: &Directory,
     settings: &Settings,
+    server: &Server,
     store: &etcd::Store,
     world: &World,
     tasks: &Tasks,
 ) -> Result<()> {
-    if Snapshots::new(directory, settings)?.is_none() {
-        return Ok(());
-    }
-    let own = (directory.clone(), settings.clone(), store.clone(), world.clock.clone());
+    let Some(snapshots) = server.snapshots.clone() else { return Ok(()) };
+    let own = (snapshots, snapshots::external_etcd(settings)?, store.clone(), world.clock.clone());
     tasks.graceful().restarting("snapshots", move |tasks| {
-        let (directory, settings, store, clock) = own.clone();
+        let (snapshots, etcd, store, clock) = own.clone();
         async move {
-            let state = snapshots::external_etcd(&settings)?.map_or(State::Here(store), State::Elsewhere);
-            if let Some(snapshots) = Snapshots::new(&directory, &settings)? {
-                snapshots.run(state, clock, tasks.shutdown().clone()).await;
-            }
+            let state = etcd.map_or(State::Here(store), State::Elsewhere);
+            snapshots.run(state, clock, tasks.shutdown().clone()).await;
             anyhow::Ok(Finished)
         }
     });
@@ -206,32 +211,4 @@ fn front_proxy(bundle: &Bundle) -> Result<request_header::Verifier> {
     let authority = bundle.front_proxy_authority.certificate.as_bytes();
     let verifier = request_header::Verifier::new(names, vec![rotate::FRONT_PROXY.into()], authority);
     verifier.context("reading the front proxy CA")
-}
-
-fn certificate_spec(settings: &Settings) -> Result<CertificateSpec> {
-    let (more_names, more_addresses) =
-        validation::subject_alternative_names(&settings.control_plane.tls_san)?;
-    let mut addresses = vec![
-        IpAddr::V4(Ipv4Addr::LOCALHOST),
-        IpAddr::V6(std::net::Ipv6Addr::LOCALHOST),
-        settings.ranges.api_server_address(),
-    ];
-    addresses.extend(settings.node_ips().iter());
-    addresses.extend(more_addresses);
-    addresses.extend(settings.node.node_external_ip);
-    addresses.extend(settings.control_plane.vip.map(IpAddr::V4));
-    addresses.sort();
-    addresses.dedup();
-    let mut names = vec!["localhost".to_owned(), settings.node_name.clone()];
-    names
-        .extend(["cluster.local", &settings.cluster_domain].into_iter().flat_map(pki::layout::service_names));
-    names.extend(more_names);
-    names.sort();
-    names.dedup();
-    Ok(CertificateSpec {
-        api_server_names: names,
-        api_server_addresses: addresses,
-        node_name: settings.node_name.clone(),
-        node_addresses: settings.node_ips().iter().chain([IpAddr::V4(Ipv4Addr::LOCALHOST)]).collect(),
-    })
 }

@@ -3,6 +3,7 @@
 use anyhow::{Result, bail};
 use components::datastore::Datastore;
 use components::world::World;
+use machine::configs::membership::MemberConfig;
 use machine::{Directory, Settings, cluster_store};
 use membership::replication::{member, members};
 use tasks::Tasks;
@@ -17,17 +18,18 @@ pub async fn open(
     progress: &Progress,
     tasks: &Tasks,
 ) -> Result<Datastore> {
-    let Some(replication) = &settings.replication else {
+    let Some(config) = MemberConfig::of(settings) else {
         return cluster_store::of_cluster(directory, settings, world)
             .await
             .inspect(|opened| opened.supervise(tasks));
     };
+    let replication = &config.replication;
     let peers = || format!("they are {}", replication.peers.join(", "));
     let opening = progress.wait_with_notices(
         "the other servers",
         peers,
         None,
-        member::open(directory, settings, replication, world, tasks),
+        member::open(directory, &config, world, tasks),
     );
     let Some(opened) = tasks.shutdown().run_until_cancelled(opening).await else {
         bail!("stopped before the store was open")

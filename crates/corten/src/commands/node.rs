@@ -9,6 +9,7 @@ use api::core::v1::Node;
 use clap::Subcommand;
 use client::{Client, HttpTransport};
 use etcd::proto::etcdserverpb::MemberRemoveRequest;
+use machine::configs::membership::MemberConfig;
 use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
@@ -53,7 +54,7 @@ pub fn run(Command::Remove { which, name }: Command) -> Result<ExitCode> {
 }
 
 async fn remove(directory: &Directory, settings: &Settings, name: &str) -> Result<()> {
-    let servers = survey::of_local_member(directory, settings).await?;
+    let servers = survey::of_local_member(directory, MemberConfig::of(settings).as_ref()).await?;
     let server = servers.iter().find(|server| server.name == name);
     if let Some(server) = server {
         check_removal(&servers, server.id).with_context(|| format!("{name} was not removed"))?;

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use components::world::World;
+use machine::configs::membership::MemberConfig;
 use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
@@ -28,16 +29,16 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.or_service()?.directory()?;
     let settings =
         directory.settings()?.with_context(|| format!("no cluster in {}", directory.root.display()))?;
-    if !settings.is_replicated() {
+    let Some(config) = MemberConfig::of(&settings) else {
         bail!("this machine is not one of several servers, so there is nothing to recover from");
-    }
+    };
     let Ok(claim) = pid_file::claim(&directory.pid_file())? else {
         bail!("Corten is running: stop it with corten stop{} first", directory.as_flag());
     };
     let folder = directory.snapshots(Some(&settings));
     let file = folder.join(snapshots::plan::name(World::real().clock.now(), &snapshots::mark(&settings)));
     member::read_stopped(&directory, |store| {
-        let tls = PeerTls::load(&directory, &settings)?.client();
+        let tls = PeerTls::load(&directory, &config)?.client();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut servers = runtime.block_on(survey::survey(&store.members(), &tls));
         let running: Vec<String> =

@@ -10,6 +10,7 @@ use clap::Args;
 use client::{Client, HttpTransport, ListParams};
 use components::world::World;
 use machine::certificates::worker;
+use machine::configs::membership::MemberConfig;
 use machine::data_dir::pid_file;
 use machine::data_dir::run_record::{Log, RunRecord};
 use machine::preflight::require_root;
@@ -132,7 +133,7 @@ fn observe(directory: &Directory) -> Result<Status> {
     });
     status.problems = Problems::of(directory).list_with(machine::check::host(directory, Some(&settings)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    match runtime.block_on(survey::of_local_member(directory, &settings)) {
+    match runtime.block_on(survey::of_local_member(directory, MemberConfig::of(&settings).as_ref())) {
         Ok(servers) => status.servers = servers,
         Err(error) => status.problems.push(Problem::error(
             "servers",

@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use client::{Client, HttpTransport, ListParams};
 use components::world::World;
 use kubeadm::token::{self, JoinToken, KUBEADM_GROUP, NAMESPACE, NODE_GROUP, SECRET_TYPE};
+use machine::configs::membership::JoinedNodesConfig;
 use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
@@ -142,7 +143,7 @@ async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
     let ttl = flags.ttl.unwrap_or(Duration::from_secs(24 * 3600));
     let expires = (!ttl.is_zero()).then(|| clock.now().checked_add(ttl)).transpose()?;
     // The server may have started only just now, or long enough ago for the CA to have been renewed.
-    cluster_info::publish(directory, settings, client).await?;
+    cluster_info::publish(directory, &JoinedNodesConfig::of(settings), client).await?;
     // The group tells the server that the node needs a kube-proxy pod.
     let group = if flags.kubeadm { KUBEADM_GROUP } else { NODE_GROUP };
     let secret = token.to_secret(group, expires, flags.description.as_deref().unwrap_or_default());

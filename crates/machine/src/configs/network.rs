@@ -1,5 +1,8 @@
 //! The configuration of the Service proxy, the firewall rules, the routes and the pod bridge.
 
+use std::net::IpAddr;
+use std::path::PathBuf;
+
 use network::status::{Failure, Part};
 use network::{cni, firewall, routes};
 
@@ -75,5 +78,38 @@ pub fn cni_config(directory: &Directory, settings: &Settings) -> cni::Config {
         conf_dir: directory.cni(),
         state_dir: directory.root.join("ipam"),
         mtu: None,
+    }
+}
+
+/// The pod bridge and the DNS server on it.
+pub struct PodNetworkConfig {
+    pub node_name: String,
+    pub node_ip: IpAddr,
+    pub ranges: Ranges,
+    pub cluster_domain: String,
+    pub resolv_conf: PathBuf,
+    pub has_dns: bool,
+    /// Where a worker saves the DNS records.
+    pub dns_memory: PathBuf,
+    /// `None` under `--pod-network none`.
+    pub routes: Option<routes::Config>,
+    pub cni: cni::Config,
+    pub firewall: firewall::Config,
+}
+
+impl PodNetworkConfig {
+    pub fn of(directory: &Directory, settings: &Settings) -> PodNetworkConfig {
+        PodNetworkConfig {
+            node_name: settings.node_name.clone(),
+            node_ip: settings.advertise_address,
+            ranges: settings.ranges,
+            cluster_domain: settings.cluster_domain.clone(),
+            resolv_conf: settings.node.resolv_conf.clone().unwrap_or_else(|| HOST_RESOLV_CONF.into()),
+            has_dns: settings.is_enabled(Feature::Dns),
+            dns_memory: directory.dns_memory(),
+            routes: routes_config(directory, settings),
+            cni: cni_config(directory, settings),
+            firewall: firewall_config(directory, settings.ranges),
+        }
     }
 }

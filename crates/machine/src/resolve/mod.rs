@@ -9,7 +9,7 @@ pub mod joining;
 mod migration_tests;
 pub mod network_mode;
 pub mod up_flags;
-pub mod validation;
+mod validation;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};

@@ -1,10 +1,8 @@
 //! Validates the settings that configure the Kubernetes components, before they are saved.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
-use apimachinery::names;
 use bytes::Bytes;
 use client::{Body, Client, SharedInformers, Transport, TransportError};
 use components::apiserver::in_process as apiserver_args;
@@ -16,6 +14,7 @@ use controllers::Controllers;
 use futures::future::BoxFuture;
 use scheduler::Scheduler;
 
+use crate::configs::certificates::subject_alternative_names;
 use crate::configs::component_options;
 use crate::data_dir::Directory;
 use crate::kubeconfigs;
@@ -96,29 +95,6 @@ impl Transport for NoServer {
     ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
         Box::pin(std::future::pending())
     }
-}
-
-/// The DNS names and the IP addresses among the values of `--tls-san`.
-pub fn subject_alternative_names(values: &[String]) -> Result<(Vec<String>, Vec<IpAddr>)> {
-    let (mut dns_names, mut addresses) = (Vec::new(), Vec::new());
-    for value in values.iter().map(|value| value.trim()).filter(|value| !value.is_empty()) {
-        let bare = value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(value);
-        if let Ok(address) = bare.parse() {
-            addresses.push(address);
-            continue;
-        }
-        let name = value.strip_suffix('.').unwrap_or(value).to_ascii_lowercase();
-        let domain = name.strip_prefix("*.").unwrap_or(&name);
-        let is_numeric = domain.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-        if is_numeric || !names::is_dns1123_subdomain_with_underscore(domain).is_empty() {
-            bail!(
-                "--tls-san {value:?}: give a host name, a wildcard such as *.example.com, or an IP address, without a \
-                 scheme or port"
-            );
-        }
-        dns_names.push(name);
-    }
-    Ok((dns_names, addresses))
 }
 
 #[cfg(test)]

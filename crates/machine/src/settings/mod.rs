@@ -210,10 +210,6 @@ impl Settings {
         NodeIps { primary: self.advertise_address, secondary: self.secondary_address }
     }
 
-    pub fn is_witness(&self) -> bool {
-        self.role() == Role::Witness
-    }
-
     /// Whether a feature runs in this cluster.
     pub fn is_enabled(&self, feature: Feature) -> bool {
         // The rules are those of Corten's own bridge.

@@ -69,6 +69,7 @@ fn retention(settings: &Settings, chosen: Option<usize>) -> usize {
 }
 
 /// The schedule, directory and retention of snapshots.
+#[derive(Clone)]
 pub struct Snapshots {
     pub schedule: Schedule,
     pub retention: usize,

@@ -14,6 +14,7 @@ use crate::settings::s3_options::S3Target;
 
 const SUBJECT: &str = "snapshots in S3";
 
+#[derive(Clone)]
 pub struct Uploader {
     target: S3Target,
     /// Always in the names, since a bucket may be shared.

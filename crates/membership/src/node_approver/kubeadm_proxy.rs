@@ -6,19 +6,19 @@ use api::apps::v1::DaemonSet;
 use api::core::v1::Node;
 use client::{Client, Patch};
 use kubeadm::token::NAMESPACE;
-use machine::Settings;
+use machine::configs::membership::JoinedNodesConfig;
 use tree::json;
 
 pub const LABEL: &str = "corten.dev/kube-proxy";
 
 /// An existing DaemonSet `kube-proxy` stays as it is: it may be the user's, or have their changes.
-pub async fn create(client: &Client, settings: &Settings) -> Result<()> {
+pub async fn create(client: &Client, config: &JoinedNodesConfig) -> Result<()> {
     match client.get::<DaemonSet>(NAMESPACE, "kube-proxy").await {
         Err(error) if error.is_not_found() => {}
         found => return found.map(drop).context("reading the DaemonSet kube-proxy"),
     }
-    let server = format!("https://{}", settings.public_endpoint());
-    kubeadm::create_proxy_for_label(client, &server, &settings.ranges.pods.to_string(), LABEL).await
+    let server = format!("https://{}", config.public_endpoint);
+    kubeadm::create_proxy_for_label(client, &server, &config.ranges.pods.to_string(), LABEL).await
 }
 
 pub async fn label(client: &Client, node: &str) -> Result<()> {

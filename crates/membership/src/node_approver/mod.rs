@@ -22,8 +22,8 @@ use api::meta::v1::ObjectMeta;
 use client::{Client, Event, Gvr, Informer, Kind as _, ListParams, PartialObject, WorkQueue};
 use components::world::World;
 use kubeadm::token::NAMESPACE;
-use machine::settings::options::Feature;
-use machine::{Directory, Settings};
+use machine::Directory;
+use machine::configs::membership::JoinedNodesConfig;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
@@ -35,7 +35,7 @@ const KEY: &str = "claims.v1";
 
 struct Approver {
     directory: Directory,
-    settings: Settings,
+    config: JoinedNodesConfig,
     client: Client,
     world: World,
     requests: Informer<CertificateSigningRequest>,
@@ -48,7 +48,7 @@ struct Approver {
 /// Runs until shutdown. The client is an administrator's.
 pub async fn run(
     directory: Directory,
-    settings: Settings,
+    config: JoinedNodesConfig,
     client: Client,
     world: World,
     shutdown: CancellationToken,
@@ -71,7 +71,7 @@ pub async fn run(
     queue.add(());
     let approver = Approver {
         directory,
-        settings,
+        config,
         client,
         world,
         requests,
@@ -138,12 +138,10 @@ impl Approver {
 
     /// A node whose label the user has set to another value keeps that.
     async fn add_proxies(&self, claims: &Claims) -> Result<()> {
-        let is_enabled = self.settings.is_enabled(Feature::KubeProxy);
+        let is_enabled = self.config.has_kube_proxy;
         for (name, _) in claims.0.iter().filter(|(_, claim)| claim.kubeadm && is_enabled) {
             let Some(node) = self.nodes.store().get("", name) else { continue };
-            self.kubeadm_proxy
-                .get_or_try_init(|| kubeadm_proxy::create(&self.client, &self.settings))
-                .await?;
+            self.kubeadm_proxy.get_or_try_init(|| kubeadm_proxy::create(&self.client, &self.config)).await?;
             if !node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(kubeadm_proxy::LABEL)) {
                 kubeadm_proxy::label(&self.client, name).await?;
             }
@@ -178,7 +176,7 @@ impl Approver {
         let own = own.with_context(|| format!("{} is not a certificate", file.display()))?;
         let claim =
             Claim { names: own.names, addresses: own.addresses, ..Claim::new(Origin::Server, self.now()) };
-        claims.set_server(&self.settings.node_name, claim);
+        claims.set_server(&self.config.node_name, claim);
         Ok(())
     }
 
@@ -208,7 +206,7 @@ impl Approver {
         let endpoints = slices.items.iter().flat_map(|slice| slice.endpoints.iter().flatten());
         let servers = endpoints.flat_map(|endpoint| &endpoint.addresses).filter_map(parse).collect();
 
-        let mut cidrs = Vec::from_iter(self.settings.ranges.networks().iter().map(ToString::to_string));
+        let mut cidrs = Vec::from_iter(self.config.ranges.networks().iter().map(ToString::to_string));
         let more = client.dynamic(&Gvr::new("networking.k8s.io", "v1", "servicecidrs"));
         for object in more.list("", &all).await.context("listing ServiceCIDRs")?.items {
             cidrs
@@ -216,8 +214,8 @@ impl Approver {
         }
         Ok(Observed {
             now: self.now(),
-            this_server: self.settings.node_name.clone(),
-            cluster_domain: self.settings.cluster_domain.clone(),
+            this_server: self.config.node_name.clone(),
+            cluster_domain: self.config.cluster_domain.clone(),
             nodes: nodes.collect(),
             servers,
             services,

@@ -10,10 +10,10 @@ use apiserver::server::JoinHandler;
 use client::Client;
 use components::world::World;
 use etcd::{Put, Store};
+use machine::configs::membership::AdmissionConfig;
 use machine::data_dir::learned::Learned;
-use machine::settings::peers::peer_address;
 use machine::settings::stored;
-use machine::{Directory, Settings, snapshots};
+use machine::{Directory, snapshots};
 use serde::{Deserialize, Serialize};
 use tasks::Tasks;
 use tokio::sync::Mutex;
@@ -63,10 +63,12 @@ pub struct JoinResponse {
 
 pub struct Admission {
     directory: Directory,
-    settings: Settings,
+    config: AdmissionConfig,
     store: Store,
     /// An administrator's client, which exists only after the API server that needs this handler.
     pub admin: OnceLock<Client>,
+    /// It contains the cluster's ID, which a first start learns as late. Set it before `admin`.
+    pub snapshot_mark: OnceLock<String>,
     tasks: Tasks,
     /// Whether the restart as a member has been requested.
     is_converting: Mutex<bool>,
@@ -76,12 +78,18 @@ type Refusal = (u16, String);
 
 impl Admission {
     /// `tasks` fail with a [`Restart`] when the store must become replicated.
-    pub fn new(directory: &Directory, settings: &Settings, store: &Store, tasks: Tasks) -> Arc<Admission> {
+    pub fn new(
+        directory: &Directory,
+        config: AdmissionConfig,
+        store: &Store,
+        tasks: Tasks,
+    ) -> Arc<Admission> {
         Arc::new(Admission {
             directory: directory.clone(),
-            settings: settings.clone(),
+            config,
             store: store.clone(),
             admin: OnceLock::new(),
+            snapshot_mark: OnceLock::new(),
             tasks,
             is_converting: Mutex::new(false),
         })
@@ -117,7 +125,7 @@ impl Admission {
             let written = self.store.put_if(put, stored.mod_revision).await.map_err(unavailable)?;
             written.map_err(|_| (TRY_AGAIN, "the token has changed meanwhile".to_owned()))?;
         }
-        if !self.settings.is_replicated() {
+        if !self.config.is_replicated {
             self.convert().await.map_err(failed)?;
             return Err((TRY_AGAIN, "the server is restarting to replicate its store".to_owned()));
         }
@@ -131,26 +139,26 @@ impl Admission {
         if request.settings_format < stored::FORMAT {
             return conflict("this machine's Corten is older than the server's: upgrade it first".to_owned());
         }
-        if self.settings.etcd.is_some() {
+        if self.config.has_external_etcd {
             return conflict(
                 "this cluster uses --etcd-servers; only one with the built-in store can grow".to_owned(),
             );
         }
-        if machine::node_address::is_unreachable(&self.settings) {
+        if self.config.is_unreachable {
             return conflict(format!(
                 "other machines cannot reach this server's node IP {}: restart it with --node-ip",
-                self.settings.advertise_address
+                self.config.peer_address.ip()
             ));
         }
-        let is_ipv4 = self.settings.ranges.is_primarily_ipv4();
-        if self.settings.ranges.has_ipv6() && address.is_ipv4() != is_ipv4 {
+        let is_ipv4 = self.config.ranges.is_primarily_ipv4();
+        if self.config.ranges.has_ipv6() && address.is_ipv4() != is_ipv4 {
             let family = machine::ip::dual_stack::family_name(is_ipv4);
             return conflict(format!(
                 "the servers reach each other over {family}: give --node-ip, with this machine's {family} address first"
             ));
         }
-        let url = format!("https://{}", SocketAddr::new(*address, peer_address(&self.settings).port()));
-        if *name == self.settings.node_name || *address == self.settings.advertise_address {
+        let url = format!("https://{}", SocketAddr::new(*address, self.config.peer_address.port()));
+        if *name == self.config.node_name || *address == self.config.peer_address.ip() {
             return conflict(format!(
                 "{name} at {address} has the name or address of this server: give --node-name or --node-ip"
             ));
@@ -184,17 +192,17 @@ impl Admission {
         if *is_converting {
             return Ok(());
         }
-        let address = peer_address(&self.settings);
+        let address = self.config.peer_address;
         linux::tcp::bind(address)
             .await
             .with_context(|| format!("the server cannot listen on {address}; restart it with --peer-port"))?;
         let (directory, store, now) = (self.directory.clone(), self.store.clone(), World::real().clock.now());
+        let mark = self.snapshot_mark.get().context("the server is starting")?;
+        let folder = self.config.snapshot_dir.clone();
+        let file = folder.join(snapshots::plan::name(now, mark));
         let prepare = move || {
-            // The saved settings have the cluster's ID, which a first start learns after this handler is built.
-            let settings = directory.settings()?.context("the settings are gone")?;
-            let folder = directory.snapshots(Some(&settings));
             std::fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
-            snapshots::save(&store, &folder.join(snapshots::plan::name(now, &snapshots::mark(&settings))))?;
+            snapshots::save(&store, &file)?;
             pki::store::Store::open(&directory.pki())?.authority(peer_tls::CA, peer_tls::CA, now)?;
             directory.remember(Learned::Peers(Vec::new()))
         };
@@ -212,7 +220,7 @@ impl Admission {
             cluster_id: self.store.status().cluster_id,
             members: self.store.members().into_iter().map(|member| (member.id, member.peer_urls)).collect(),
             files: names.iter().map(read).collect::<Result<_>>()?,
-            settings: serde_json::to_value(stored::encode(&self.settings))?,
+            settings: self.config.stored_settings.clone(),
         })?)
     }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use components::world::World;
 use etcd::{Put, Store};
+use machine::Directory;
 use machine::encryption_file::copy_path;
-use machine::{Directory, Settings};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::{Digest as _, Sha256};
 
@@ -33,11 +33,11 @@ impl SharedConfig {
     /// Publishes or fetches the file once. Call it before the API server starts.
     pub async fn start(
         directory: &Directory,
-        settings: &Settings,
+        own_file: Option<PathBuf>,
         store: &Store,
         ca_key: &str,
     ) -> Result<SharedConfig> {
-        let own = settings.encryption_provider_config.clone().map(|path| (path, None));
+        let own = own_file.map(|path| (path, None));
         let mut shared =
             SharedConfig { store: store.clone(), cipher: cipher(ca_key)?, own, copy: copy_path(directory) };
         shared.synchronize().await?;

@@ -1,6 +1,5 @@
 //! Opens the built-in store as a Raft member, and connects it to its peers.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +11,8 @@ use components::world::World;
 use etcd::disk::RealDisk;
 use etcd::raft::{ClientTls, Replica, Start, Wire, add_learner, probe, replace};
 use etcd::{Member, OpenError};
-use machine::settings::Replication;
-use machine::settings::peers::{peer_address, peer_url};
-use machine::{Directory, Settings};
+use machine::Directory;
+use machine::configs::membership::MemberConfig;
 use sha2::{Digest as _, Sha256};
 use tasks::Tasks;
 use tokio::sync::mpsc;
@@ -31,22 +29,21 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Without known peers, a lone store becomes the first member. With them, an empty or damaged store joins.
 pub async fn open(
     directory: &Directory,
-    settings: &Settings,
-    replication: &Replication,
+    config: &MemberConfig,
     world: &World,
     tasks: &Tasks,
 ) -> Result<(Datastore, ClientTls)> {
-    let (path, address, own_url) = (directory.store(), peer_address(settings), peer_url(settings));
-    let tls = PeerTls::load(directory, settings)?;
+    let (path, address, own_url) = (directory.store(), config.peer_address, config.peer_url.clone());
+    let (replication, api_server) = (&config.replication, config.api_server);
+    let tls = PeerTls::load(directory, config)?;
     let listener = linux::tcp::bind(address)
         .await
         .with_context(|| format!("listening for other servers on {address}"))?;
     datastore::make_directory(&path)?;
     let disk = Arc::new(RealDisk::new(&path));
-    let api_server = SocketAddr::new(settings.advertise_address, settings.secure_port);
     let own = Member {
         id: first_member_id(&own_url),
-        name: settings.node_name.clone(),
+        name: config.node_name.clone(),
         peer_urls: vec![own_url.clone()],
         // This is how the others know a witness.
         client_urls: Vec::from_iter((!replication.witness).then(|| format!("https://{api_server}"))),

@@ -7,8 +7,9 @@ use anyhow::{Context, Result, ensure};
 use arc_swap::ArcSwap;
 use components::world::World;
 use etcd::raft::ClientTls;
+use machine::Directory;
 use machine::certificates::rotate::look_every;
-use machine::{Directory, Settings};
+use machine::configs::membership::MemberConfig;
 use pki::identity::{Identity, authorities};
 use pki::issue::Subject;
 use rustls::{ClientConfig, ServerConfig};
@@ -27,9 +28,9 @@ pub struct PeerTls {
 
 impl PeerTls {
     /// Issues this member's certificate if it is missing or due.
-    pub fn load(directory: &Directory, settings: &Settings) -> Result<PeerTls> {
+    pub fn load(directory: &Directory, config: &MemberConfig) -> Result<PeerTls> {
         let mut pki = pki::store::Store::open(&directory.pki())?;
-        if let Some(seconds) = settings.certificate_validity {
+        if let Some(seconds) = config.certificate_validity {
             pki = pki.with_validity(seconds);
         }
         let file = pki.certificate_path(CA);
@@ -37,7 +38,7 @@ impl PeerTls {
         ensure!(file.exists(), "{} is missing: copy it and its key from another server", file.display());
         let subject = Subject {
             client: true,
-            ..Subject::server(&settings.node_name, Vec::new(), vec![settings.advertise_address])
+            ..Subject::server(&config.node_name, Vec::new(), vec![config.peer_address.ip()])
         };
         let current = Arc::new(ArcSwap::from_pointee(configs(&pki, &subject)?));
         Ok(PeerTls { pki, subject, current })

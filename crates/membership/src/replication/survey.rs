@@ -3,8 +3,9 @@
 use anyhow::{Result, anyhow};
 use etcd::Member;
 use etcd::raft::{ClientTls, PeerReport, probe};
+use machine::Directory;
+use machine::configs::membership::MemberConfig;
 use machine::problems::Problem;
-use machine::{Directory, Settings};
 use serde::Serialize;
 
 use super::peer_tls::PeerTls;
@@ -43,13 +44,10 @@ pub async fn survey(members: &[Member], tls: &ClientTls) -> Vec<Server> {
 }
 
 /// The members that this machine's running member knows; empty if the store is not replicated.
-pub async fn of_local_member(directory: &Directory, settings: &Settings) -> Result<Vec<Server>> {
-    if !settings.is_replicated() {
-        return Ok(Vec::new());
-    }
-    let (tls, url) =
-        (PeerTls::load(directory, settings)?.client(), machine::settings::peers::peer_url(settings));
-    let own = probe(&url, Some(&tls)).await.map_err(|error| anyhow!("asking the store at {url}: {error}"))?;
+pub async fn of_local_member(directory: &Directory, config: Option<&MemberConfig>) -> Result<Vec<Server>> {
+    let Some(config) = config else { return Ok(Vec::new()) };
+    let (tls, url) = (PeerTls::load(directory, config)?.client(), &config.peer_url);
+    let own = probe(url, Some(&tls)).await.map_err(|error| anyhow!("asking the store at {url}: {error}"))?;
     Ok(survey(&own.members, &tls).await)
 }
 
