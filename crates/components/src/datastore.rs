@@ -6,7 +6,7 @@
 
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,8 @@ const MAX_BATCH_DELAY: Duration = Duration::from_millis(2);
 
 /// An open store. [`Datastore::close`] flushes queued writes and stops its thread.
 pub struct Datastore {
+    /// Dropped first, so that a store that is closed does not count as a failed task.
+    supervision: OnceLock<DropGuard>,
     pub store: Store,
     /// `None` for a mirror.
     writer: Option<JoinHandle<()>>,
@@ -57,7 +59,13 @@ pub async fn connect(config: mirror::Config) -> Result<Datastore> {
             Err(error) => format!("following etcd: {error}"),
         }
     });
-    Ok(Datastore { store, writer: None, failure: failure.boxed().shared(), _peers: None })
+    Ok(Datastore {
+        supervision: OnceLock::new(),
+        store,
+        writer: None,
+        failure: failure.boxed().shared(),
+        _peers: None,
+    })
 }
 
 /// Whether the store belongs to a member of an etcd cluster.
@@ -124,7 +132,13 @@ fn start_thread(
         Ok(None) | Err(_) => "the store's thread has exited".to_owned(),
     });
     let writer = Some(thread.context("starting the store's thread")?);
-    Ok(Datastore { store, writer, failure: failure.boxed().shared(), _peers: None })
+    Ok(Datastore {
+        supervision: OnceLock::new(),
+        store,
+        writer,
+        failure: failure.boxed().shared(),
+        _peers: None,
+    })
 }
 
 /// Reads a store that no process has open. `None` if there is none, or if it is a member's.
@@ -185,9 +199,13 @@ pub fn serve(store: &Store, path: &Path, tasks: &Tasks) -> Result<()> {
 }
 
 impl Datastore {
-    /// Makes the store a vital task.
+    /// Makes the store a vital task, until it is closed.
     pub fn supervise(&self, tasks: &Tasks) {
-        tasks.vital("store", self.failure.clone().map(Err::<(), _>));
+        self.supervision.get_or_init(|| {
+            let (tasks, guard) = tasks.scoped();
+            tasks.vital("store", self.failure.clone().map(Err::<(), _>));
+            guard
+        });
     }
 
     /// Returns when the store has failed permanently.
@@ -214,6 +232,7 @@ impl Datastore {
     }
 
     pub fn close(self) {
+        drop(self.supervision);
         self.store.stop();
         if let Some(writer) = self.writer
             && writer.join().is_err()

@@ -75,7 +75,8 @@ pub async fn start(
 impl Startup<'_> {
     async fn run(mut self) -> Result<Cluster> {
         for part in roles::parts(self.settings.role()) {
-            self.start(part).await?;
+            // Before the parts are dropped: a task that ends with them would hide this error.
+            self.start(part).await.inspect_err(|_| self.tasks.shutdown().cancel())?;
         }
         let Startup { directory, settings, progress, world, tasks, store, server, node_client, .. } = self;
         let cluster = Cluster { server: server.map(|server| server.handle), store, tasks: tasks.clone() };

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::cluster::{BackgroundProcess, CORTEN, eventually, free_port, step, stop};
+use crate::cluster::{BackgroundProcess, CORTEN, CommandOutput, eventually, free_port, step, stop};
 use crate::lan::{Host, Lan};
 use crate::task_panics::{self, SOCKET_VARIABLE};
 
@@ -123,7 +123,7 @@ fn each_task_of_each_role_is_restarted_or_stops_the_process() {
     a.found(&[]);
     worker.join(&a.token(&[])).ok();
     witness.join(&a.token(&["--witness"])).ok();
-    a.kubectl(&["apply", "-f", "-"], WEB).ok();
+    eventually("the server is back", || a.kubectl(&["apply", "-f", "-"], WEB).done());
     let machines = [a, worker, witness].map(|host| {
         stop(&host.dir);
         Machine::start(host)
@@ -151,7 +151,7 @@ fn each_task_of_each_role_is_restarted_or_stops_the_process() {
 
     step("a task that keeps failing shows in the status, the health checks and the metrics");
     let server = &machines[0];
-    let shows = |text: &str, read: &dyn Fn() -> crate::cluster::CommandOutput| {
+    let shows = |text: &str, read: &dyn Fn() -> CommandOutput| {
         eventually(text, || {
             task_panics::inject(&server.socket, &["kubelet/log-rotation"]).unwrap();
             let output = read();
@@ -159,7 +159,9 @@ fn each_task_of_each_role_is_restarted_or_stops_the_process() {
         });
     };
     shows("error: task kubelet/log-rotation: it has failed", &|| a.corten(&["status"], &[]));
-    shows("[-]tasks failed", &|| get("/healthz"));
+    // Only a failure lists the checks.
+    shows("[+]ping ok", &|| get("/healthz"));
+    shows("restarting kubelet/log-rotation", &|| get("/healthz/tasks"));
     shows("[-]tasks failed: restarting kubelet/log-rotation", &|| get("/api/v1/nodes/a/proxy/healthz"));
     shows("corten_task_up{task=\"kubelet/log-rotation\"} 0", &|| get("/api/v1/nodes/a/proxy/metrics"));
     for path in ["/livez?verbose", "/readyz?verbose"] {
