@@ -39,6 +39,7 @@ mod operation;
 mod pod_network;
 mod ports;
 mod proxy_modes;
+mod quick_start;
 mod recovery;
 mod registry;
 mod runtime;

@@ -15,7 +15,7 @@ use super::cluster::{
 const UNIT: &str = "/etc/systemd/system/corten.service";
 
 /// Runs the unit's command, and notes each call.
-const SYSTEMCTL: &str = r#"#!/bin/sh
+pub const SYSTEMCTL: &str = r#"#!/bin/sh
 here=$(dirname "$0"); echo "$*" >> "$here/calls"
 case $1 in
 start)

@@ -1,0 +1,59 @@
+//! Runs the commands of `docs/quick-start.md` on an empty machine, up to the application's response over HTTPS.
+//!
+//! Three things are stand-ins: links to this build for the package, a script for `systemctl`, and busybox for nginx.
+
+use std::fs;
+
+use super::cluster::{eventually, find, step};
+use super::isolated_machine::Switch;
+use super::service::SYSTEMCTL;
+
+const PAGE: &str = include_str!("../../../../docs/quick-start.md");
+const IMAGE: &str = "docker.io/library/nginx:1.27";
+const WELCOME_PAGE: &str = "the stand-in's welcome page";
+
+/// The content of each `sh` code block, in order.
+fn shell_blocks(page: &str) -> impl Iterator<Item = &str> {
+    page.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0)
+}
+
+#[test]
+fn the_quick_start_ends_with_an_application_behind_https() {
+    let Some(switch) = Switch::new() else { return };
+    let machine = switch.boot(1);
+    oci::Image::new(IMAGE)
+        .busybox(&find("busybox").unwrap())
+        .unwrap()
+        .file("/index.html", WELCOME_PAGE, 0o644)
+        .command(&["/bin/httpd", "-f", "-p", "80", "-h", "/"])
+        .write_to(&machine.path("nginx.tar"))
+        .unwrap();
+    fs::write(machine.path("bin/systemctl"), SYSTEMCTL).unwrap();
+    let set_up = "chmod +x bin/systemctl
+        rm -rf /etc/corten /etc/systemd/system/corten.service
+        mkdir -p /run/systemd/system /etc/systemd/system /var/lib/corten/images
+        mv nginx.tar /var/lib/corten/images";
+    machine.sh(set_up).ok();
+    let sh = |script: &str| machine.sh(&format!("unset KUBECONFIG\n{script}"));
+
+    let mut blocks = shell_blocks(PAGE);
+    // A release build takes too long for this test. `cargo xtask test --vm` installs the packages.
+    assert_eq!(blocks.next(), Some("cargo xtask package\nsh target/packages/install.sh target/packages\n"));
+    let mut response = None;
+    for block in blocks {
+        step(block);
+        if block.starts_with("curl ") {
+            // A reader needs longer to type the request than the Ingress needs to start.
+            response = Some(eventually("the application responds", || sh(block).is(WELCOME_PAGE)));
+            assert!(block.contains("--cacert") && block.contains("https://"), "{block}");
+        } else {
+            sh(block).ok();
+        }
+    }
+    assert!(response.is_some(), "the page has no request");
+
+    step("plain HTTP is redirected, as the page says");
+    sh("curl --include --header 'Host: web.example.com' http://127.0.0.1/")
+        .ok()
+        .has(&["https://web.example.com/"]);
+}
