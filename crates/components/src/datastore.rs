@@ -42,9 +42,29 @@ pub struct Datastore {
     /// `None` for a mirror.
     writer: Option<JoinHandle<()>>,
     /// Says why the store has failed.
-    failure: Shared<BoxFuture<'static, String>>,
+    failure: Shared<BoxFuture<'static, StoreFailure>>,
     /// Stops a member's connections to its peers, which it needs until it has stopped.
     _peers: Option<DropGuard>,
+}
+
+/// Why a store has failed. Each waiter gets a copy.
+#[derive(Clone)]
+enum StoreFailure {
+    Store(etcd::Error),
+    Other(String),
+}
+
+impl StoreFailure {
+    fn into_error(self) -> anyhow::Error {
+        match self {
+            StoreFailure::Store(etcd::Error::Removed) => anyhow!(
+                "this server has been removed from the cluster: corten uninstall --purge stops its pods and \
+                 deletes its store, and corten join --control-plane with a new token adds it again"
+            ),
+            StoreFailure::Store(error) => error.into(),
+            StoreFailure::Other(message) => anyhow!(message),
+        }
+    }
 }
 
 /// Opens a mirror of an external etcd, and starts following it.
@@ -53,11 +73,11 @@ pub async fn connect(config: mirror::Config) -> Result<Datastore> {
     let (store, mirror) = Mirror::open(config).await.context("opening the store")?;
     tracing::info!(%endpoints, revision = store.revision(), "using an external etcd");
     let failure = tokio::spawn(mirror.run()).then(|ended| async move {
-        match ended {
+        StoreFailure::Other(match ended {
             Ok(Ok(())) => std::future::pending().await,
             Ok(Err(error)) => format!("following etcd: {:#}", anyhow::Error::new(error)),
             Err(error) => format!("following etcd: {error}"),
-        }
+        })
     });
     Ok(Datastore {
         supervision: OnceLock::new(),
@@ -123,13 +143,8 @@ fn start_thread(
     let (sender, ended) = oneshot::channel();
     let thread = std::thread::Builder::new().name("store".to_owned()).spawn(move || _ = sender.send(run()));
     let failure = ended.map(|ended| match ended {
-        Ok(Some(etcd::Error::Removed)) => {
-            "this server has been removed from the cluster: corten uninstall --purge stops its pods and \
-             deletes its store, and corten join --control-plane with a new token adds it again"
-                .to_owned()
-        }
-        Ok(Some(error)) => format!("{:#}", anyhow::Error::new(error)),
-        Ok(None) | Err(_) => "the store's thread has exited".to_owned(),
+        Ok(Some(error)) => StoreFailure::Store(error),
+        Ok(None) | Err(_) => StoreFailure::Other("the store's thread has exited".to_owned()),
     });
     let writer = Some(thread.context("starting the store's thread")?);
     Ok(Datastore {
@@ -203,14 +218,14 @@ impl Datastore {
     pub fn supervise(&self, tasks: &Tasks) {
         self.supervision.get_or_init(|| {
             let (tasks, guard) = tasks.scoped();
-            tasks.vital("store", self.failure.clone().map(Err::<(), _>));
+            tasks.vital("store", self.failure.clone().map(|failure| Err::<(), _>(failure.into_error())));
             guard
         });
     }
 
     /// Returns when the store has failed permanently.
     async fn failed(&self) -> anyhow::Error {
-        anyhow!(self.failure.clone().await)
+        self.failure.clone().await.into_error()
     }
 
     /// Runs `work`, which needs the store. If the store fails, its error is returned rather than the
