@@ -824,6 +824,11 @@ fn five_programs() {
     }
 
     step("every task that can be restarted panics");
+    let kubelet = m.programs.iter().find(|program| program.name == "kubelet").unwrap().socket();
+    eventually("the tasks of the deleted pods have ended", || {
+        let tasks = task_panics::inject(&kubelet, &[])?;
+        if tasks.contains_key("kubelet/pod-worker") { Err("a pod is left".to_owned()) } else { Ok(()) }
+    });
     std::thread::scope(|threads| {
         for socket in m.programs.iter().map(Program::socket) {
             threads.spawn(move || task_panics::each_is_restarted(&socket));
