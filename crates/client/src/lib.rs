@@ -19,7 +19,7 @@
 //! use client::{Body, Client, Key, SharedInformers, Transport, TransportError, WorkQueue, key_of};
 //! use futures::future::{self, BoxFuture, FutureExt as _};
 //! use http::{Request, Response};
-//! use tokio_util::sync::CancellationToken;
+//! use tasks::Tasks;
 //!
 //! struct OneConfigMap;
 //!
@@ -51,13 +51,13 @@
 //! let (config_maps, queue) = (informers.get::<ConfigMap>(), WorkQueue::<Key>::new());
 //! let keys = queue.clone();
 //! config_maps.add_handler(move |event| keys.add(key_of(&**event.object())));
-//! let shutdown = CancellationToken::new();
-//! informers.start(&shutdown);
+//! let tasks = Tasks::default();
+//! informers.start(&tasks);
 //!
 //! let key = queue.get().await.unwrap();
 //! assert_eq!(config_maps.store().get_key(&key).unwrap().data, theme.data);
 //! queue.done(&key);
-//! shutdown.cancel();
+//! tasks.shutdown().cancel();
 //! # Ok(())
 //! # }
 //! ```
