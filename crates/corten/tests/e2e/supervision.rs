@@ -59,8 +59,11 @@ spec:
 ---
 apiVersion: v1
 kind: Pod
-metadata: {name: no-image}
-spec: {nodeName: a, containers: [{name: a, image: "e2e.local/missing:1", imagePullPolicy: Never}]}
+metadata: {name: no-volume}
+spec:
+  nodeName: a
+  volumes: [{name: settings, configMap: {name: missing}}]
+  containers: [{name: a, image: "e2e.local/busybox:1", volumeMounts: [{name: settings, mountPath: /settings}]}]
 "#;
 
 /// A machine whose Corten runs in the foreground, where its exit status can be seen.
@@ -172,7 +175,7 @@ fn each_task_of_each_role_is_restarted_or_stops_the_process() {
     a.kubectl(&["apply", "-f", "-"], BROKEN).ok();
     server.until_logged(&["request{verb=get path=/healthz}", "a health check failed"]);
     server.until_logged(&["reconcile{controller=", " object=default/no-account}", "sync failed"]);
-    server.until_logged(&["sync{pod=no-image_default(", "e2e.local/missing:1"]);
+    server.until_logged(&["sync{pod=no-volume_default(", "MountVolume.SetUp failed"]);
 
     // The server goes last, since the others cannot start without it.
     for machine in machines.into_iter().rev() {
