@@ -8,8 +8,14 @@ use super::guest::{FILES, Guest};
 use super::service::{self, BASELINE};
 
 /// Directories that all container runtimes and kubelets of a machine share. They may stay, but nothing in them.
-const SHARED: &[&str] =
-    &["/run/containerd/s", "/var/lib/cni", "/var/lib/cni/results", "/var/log/containers", "/var/log/pods"];
+const SHARED: &[&str] = &[
+    "/run/containerd/s",
+    "/run/netns",
+    "/var/lib/cni",
+    "/var/lib/cni/results",
+    "/var/log/containers",
+    "/var/log/pods",
+];
 
 pub fn uninstall(Scenario { guest, .. }: &Scenario) -> Result<()> {
     cluster::ensure_running(guest)?;
