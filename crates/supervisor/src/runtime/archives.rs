@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use cri::containerd::Images;
+use cri::containerd::{Error, Images};
 use machine::Directory;
 use machine::problems::{Problem, Problems};
 
@@ -58,8 +58,44 @@ fn stamp(file: &Path, external: Option<&Path>) -> Result<String> {
 }
 
 async fn import_one(directory: &Directory, images: &Images, file: &Path) -> Result<()> {
-    let names = images.import(file).await?;
+    let names = retry_timeouts(|| images.import(file)).await?;
     tracing::info!(file = %file.display(), images = %names.join(" "), "imported");
     let root = directory.kubelet();
     linux::run_blocking(move || kubelet::note_import(&root, &names)).await.context("recording the import")
+}
+
+/// How often an import is tried while the runtime does not respond.
+const ATTEMPTS: usize = 6;
+
+/// A runtime that is starting on a slow machine responds late, which says nothing about the archive.
+async fn retry_timeouts<T, F>(mut import: impl FnMut() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    for _ in 1..ATTEMPTS {
+        match import().await {
+            Err(Error::Cri(cri::Error::Timeout { .. })) => {}
+            outcome => return outcome,
+        }
+    }
+    import().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_import_outlasts_a_slow_runtime_but_not_a_silent_one() {
+        for (timeouts, expected) in [(0, (true, 1)), (2, (true, 3)), (usize::MAX, (false, ATTEMPTS))] {
+            let mut calls = 0;
+            let outcome = retry_timeouts(|| {
+                calls += 1;
+                let timeout = cri::Error::Timeout { call: "Version", seconds: 10 };
+                std::future::ready(if calls > timeouts { Ok(()) } else { Err(timeout.into()) })
+            })
+            .await;
+            assert_eq!((outcome.is_ok(), calls), expected);
+        }
+    }
 }
