@@ -2,7 +2,6 @@
 //!
 //! Commands open a store without a supervisor, so its writer is started here. A process that serves the store calls
 //! [`Datastore::supervise`].
-#![allow(clippy::disallowed_methods)]
 
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -68,6 +67,7 @@ impl StoreFailure {
 }
 
 /// Opens a mirror of an external etcd, and starts following it.
+#[expect(clippy::disallowed_methods, reason = "`Datastore::supervise` watches this task")]
 pub async fn connect(config: mirror::Config) -> Result<Datastore> {
     let endpoints = config.client.endpoints.join(",");
     let (store, mirror) = Mirror::open(config).await.context("opening the store")?;
@@ -136,6 +136,7 @@ fn start(store: Store, writer: etcd::Writer) -> Result<Datastore> {
 }
 
 /// `run` returns the error that has stopped the store, if any.
+#[expect(clippy::disallowed_methods, reason = "`Datastore::supervise` watches this thread")]
 fn start_thread(
     store: Store,
     run: impl FnOnce() -> Option<etcd::Error> + Send + 'static,
