@@ -28,7 +28,7 @@ use tree::{Value, json};
 use crate::AGENT;
 use crate::acme::{self, Acme};
 use crate::data_plane::{self, Routing};
-use crate::model::ListenPort;
+use crate::model::{ListenPort, PortProtocol};
 use crate::translate::gateway::{self, objects::Objects};
 use crate::translate::{self, Changes, Ingress, Lookup, Planner, Warning};
 use classes::Classes;
@@ -269,7 +269,7 @@ impl Controller {
         ports.extend(self.planner.needs_https().then_some((https, true)));
         let port = |(number, is_tls)| ListenPort {
             number,
-            is_tls,
+            protocol: if is_tls { PortProtocol::Tls } else { PortProtocol::Http },
             has_ingresses: number == http || number == https,
         };
         ports.into_iter().map(port).collect()

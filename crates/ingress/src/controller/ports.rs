@@ -56,7 +56,7 @@ impl Ports {
                 self.listen(port)
             };
             if let Err(cause) = result {
-                let remedy = match (port.has_ingresses, port.is_tls) {
+                let remedy = match (port.has_ingresses, port.is_tls()) {
                     (false, _) => "give the listener another port",
                     (true, false) => "set --ingress-http-port",
                     (true, true) => "set --ingress-https-port",
@@ -82,8 +82,9 @@ impl Ports {
                     .map_err(|e| e.to_string())?,
             ),
         };
+        let socket = std::net::TcpListener::bind(SocketAddr::new(self.bind_address, port.number));
         let listener =
-            proxy.listen(port, SocketAddr::new(self.bind_address, port.number)).map_err(|e| e.to_string())?;
+            socket.and_then(|socket| proxy.listen(port, socket.into())).map_err(|e| e.to_string())?;
         self.open.push((port, listener));
         Ok(())
     }

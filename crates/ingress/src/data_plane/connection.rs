@@ -53,7 +53,7 @@ impl Connection {
         port: ListenPort,
         mut admission: Admission,
     ) -> Option<Arc<Connection>> {
-        let mut origin = Origin::new(peer, port.is_tls, port.number);
+        let mut origin = Origin::new(peer, port.is_tls(), port.number);
         if origin::contains(&state.config.front_proxies.proxy_protocol, peer) {
             let reading =
                 tokio::time::timeout(state.config.limits.client_timeout, origin.behind_balancer(stream));

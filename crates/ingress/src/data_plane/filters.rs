@@ -95,7 +95,7 @@ pub async fn apply(
                     return Some(respond(status));
                 }
             }
-            Filter::HttpOnly if connection.port.is_tls => return Some(respond(StatusCode::NOT_FOUND)),
+            Filter::HttpOnly if connection.port.is_tls() => return Some(respond(StatusCode::NOT_FOUND)),
             Filter::HttpOnly => {}
             Filter::RedirectToHttps(when) => {
                 if !origin.is_https && when.applies(host, request.headers()) {

@@ -25,7 +25,8 @@ mod tunnel;
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
@@ -33,7 +34,7 @@ use std::time::Duration;
 use apimachinery::clock::Clock;
 use rustls::sign::CertifiedKey;
 use tasks::Tasks;
-use tokio::net::TcpSocket;
+use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
@@ -45,7 +46,6 @@ pub use origin::FrontProxies;
 
 /// How long a stop waits for requests in progress.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-const BACKLOG: u32 = 1024;
 /// In an HTTP/1 request or response. hyper's default of 100 is too few for the cookies of some applications.
 const MAX_HEADERS: usize = 1000;
 
@@ -110,6 +110,9 @@ pub struct Routing {
 impl Routing {
     pub fn apply(&self, update: TableUpdate) {
         self.metrics.set_sources(&update.sources);
+        for (token, response) in &update.challenges {
+            self.set_challenge(token, response.as_deref());
+        }
         self.table.write().unwrap_or_else(PoisonError::into_inner).apply(update);
     }
 
@@ -164,7 +167,6 @@ pub struct DataPlane {
 
 /// An open port.
 pub struct Listener {
-    pub address: SocketAddr,
     task: JoinHandle<()>,
 }
 
@@ -214,19 +216,17 @@ impl DataPlane {
         Ok(DataPlane { state, default_certificate, runtime: Some(runtime), tasks })
     }
 
-    /// Serves the routes of `port` at `address`.
-    pub fn listen(&self, port: ListenPort, address: SocketAddr) -> io::Result<Listener> {
+    /// Serves the routes of `port` on a bound socket. Another process may serve it too, so the socket is only ever
+    /// closed, and never shut down.
+    pub fn listen(&self, port: ListenPort, socket: OwnedFd) -> io::Result<Listener> {
         let _context = self.runtime.as_ref().map(Runtime::enter);
         let config =
             || tls_front::server_config(self.state.routing.clone(), port, self.default_certificate.clone());
-        let tls = port.is_tls.then(config).transpose().map_err(io::Error::other)?;
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        let socket = socket.listen(BACKLOG)?;
-        let address = socket.local_addr()?;
-        let accept = connection::accept(self.state.clone(), socket, port, tls);
-        Ok(Listener { address, task: self.tasks.vital("listener", accept) })
+        let tls = port.is_tls().then(config).transpose().map_err(io::Error::other)?;
+        let socket = std::net::TcpListener::from(socket);
+        socket.set_nonblocking(true)?;
+        let accept = connection::accept(self.state.clone(), TcpListener::from_std(socket)?, port, tls);
+        Ok(Listener { task: self.tasks.vital("listener", accept) })
     }
 
     /// Closes the ports, and gives the requests in progress a moment to finish.

@@ -132,7 +132,7 @@ async fn route(exchange: &mut Exchange, mut request: Request<Incoming>, target: 
     let view = RequestView { path: &target.path, method, headers, query };
     let found = connection.state.routing.table().route(connection.port, &exchange.host, &view);
     let Some((host, route)) = &found else { return respond(StatusCode::NOT_FOUND) };
-    if connection.port.is_tls && host.passthrough.is_some() {
+    if connection.port.is_tls() && host.passthrough.is_some() {
         // The client has reused a connection to another host. This status makes it open a new one.
         return respond(StatusCode::MISDIRECTED_REQUEST);
     }

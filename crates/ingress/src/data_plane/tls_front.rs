@@ -34,7 +34,7 @@ impl std::fmt::Debug for CertificateResolver {
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let own = self.routing.table().certificate(self.port, &server_name(&hello));
-        Some(own.unwrap_or_else(|| self.default.clone()))
+        Some(own.map_or_else(|| self.default.clone(), |own| own.pair().clone()))
     }
 }
 

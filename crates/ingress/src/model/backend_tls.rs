@@ -5,21 +5,30 @@ use std::sync::{Arc, OnceLock};
 use ring::digest::{SHA256, digest};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName};
+use serde::{Deserialize, Serialize};
+use serde_with::As;
 
-#[derive(Debug)]
+use super::wire::Text;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct BackendTls {
     /// Sent as SNI. The certificate must be valid for it, unless there are `alternative_names`.
+    #[serde(with = "As::<Text>")]
     pub server_name: ServerName<'static>,
     /// `None` stands for the system's CAs.
+    #[serde(with = "As::<Option<Vec<Text>>>")]
     authorities: Option<Vec<CertificateDer<'static>>>,
     /// If there are any, the certificate must have one of them.
     pub alternative_names: Vec<AlternativeName>,
     /// A digest of the fields above. A connection is reused only under the settings that verified it.
     pub id: [u8; 32],
+    #[serde(skip)]
     verifier: OnceLock<Arc<dyn ServerCertVerifier>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum AlternativeName {
     Hostname(String),
     Uri(String),

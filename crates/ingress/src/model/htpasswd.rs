@@ -8,19 +8,25 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest as _, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
+use serde::{Deserialize, Serialize};
 
 /// Each step doubles the work that an unauthenticated client can cause.
 const MAX_BCRYPT_COST: u32 = 14;
 /// As in `htpasswd`. The work of the MD5 scheme grows with the length.
 const MAX_PASSWORD: usize = 255;
 
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct PasswordFile {
     users: HashMap<String, User>,
 }
 
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
 struct User {
     hash: String,
     /// A quick digest of the password, once a client has given it.
+    #[serde(skip)]
     verified: OnceLock<Vec<u8>>,
 }
 

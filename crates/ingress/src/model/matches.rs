@@ -3,6 +3,10 @@
 use http::{HeaderMap, HeaderName, Method};
 use percent_encoding::percent_decode_str;
 use regex::bytes::Regex;
+use serde::{Deserialize, Serialize};
+use serde_with::{As, Same};
+
+use super::wire::Text;
 
 /// What conditions see of a request.
 pub struct RequestView<'a> {
@@ -14,10 +18,13 @@ pub struct RequestView<'a> {
 }
 
 /// A request must satisfy all parts.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Match {
     pub path: PathMatch,
+    #[serde(with = "As::<Option<Text>>")]
     pub method: Option<Method>,
+    #[serde(with = "As::<Vec<(Text, Same)>>")]
     pub headers: Vec<(HeaderName, ValueMatch)>,
     pub query: Vec<(String, ValueMatch)>,
 }
@@ -53,10 +60,11 @@ impl Match {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum ValueMatch {
     Exact(String),
-    Regex(Regex),
+    Regex(#[serde(with = "As::<Text>")] Regex),
 }
 
 impl ValueMatch {
@@ -69,7 +77,8 @@ impl ValueMatch {
 }
 
 /// A condition on the request's decoded path. It is case-sensitive unless a regular expression says otherwise.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum PathMatch {
     Exact(String),
     /// Whole segments: `/a` matches `/a/b`, but not `/ab`. Stored without a trailing slash.
@@ -77,6 +86,7 @@ pub enum PathMatch {
     StringPrefix(String),
     /// `length` is that of the path as the user wrote it, which decides precedence.
     Regex {
+        #[serde(with = "As::<Text>")]
         pattern: Regex,
         length: usize,
     },

@@ -1,11 +1,17 @@
 //! The routing model. A request selects one [`VirtualHost`] of the [`Table`], then one [`Route`] by its
 //! matches, passes the route's filters in order, and goes to an endpoint of one of its backends.
+//!
+//! The table is sent to another process, which may be of another release. So every type is serialized, and refuses
+//! unknown fields: a route must not be served without a protection that it asks for.
 
 mod backend_tls;
+mod certificate;
 mod htpasswd;
 mod matches;
 mod table;
+mod wire;
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,29 +20,46 @@ use client::Key;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use ipnet::IpNet;
-use regex::bytes::Regex;
+use regex::bytes::{Regex, RegexBuilder};
+use serde::{Deserialize, Serialize};
+use serde_with::As;
 
 pub use backend_tls::{AlternativeName, BackendTls};
+pub use certificate::Certificate;
 pub use htpasswd::PasswordFile;
 pub use matches::{Match, PathMatch, RequestView, ValueMatch};
 pub use table::{
-    ANY_HOST, GatewayListener, GatewayPorts, ListenPort, Table, TableUpdate, VirtualHost, covers,
-    is_valid_for, wildcard_of,
+    ANY_HOST, GatewayListener, GatewayPorts, ListenPort, PortProtocol, Table, TableUpdate, VirtualHost,
+    covers, is_valid_for, wildcard_of,
 };
+use wire::Text;
+pub use wire::{DecodeError, EncodedChanges};
 
 /// Where an ACME server asks for the response to a challenge, over plain HTTP.
 pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
+/// The memory that one compiled regular expression may take, in bytes.
+const MAX_REGEX_SIZE: usize = 256 << 10;
+
+/// Matching takes linear time, so there is no look-around.
+pub fn compile_regex(pattern: &str) -> Result<Regex, regex::Error> {
+    let mut builder = RegexBuilder::new(pattern);
+    builder.unicode(false).dot_matches_new_line(true);
+    builder.size_limit(MAX_REGEX_SIZE).dfa_size_limit(MAX_REGEX_SIZE).build()
+}
+
 /// The object that a route comes from, for metrics and the access log.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Source {
-    pub kind: &'static str,
+    pub kind: Cow<'static, str>,
+    #[serde(with = "As::<Text>")]
     pub key: Key,
 }
 
 impl Source {
     pub fn ingress(key: Key) -> Source {
-        Source { kind: "Ingress", key }
+        Source { kind: "Ingress".into(), key }
     }
 }
 
@@ -46,21 +69,25 @@ impl std::fmt::Display for Source {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Route {
     pub source: Source,
-    /// A request needs to satisfy one of them.
+    /// A request needs to satisfy one of them. The proxy reads them from [`VirtualHost::routes`].
+    #[serde(skip)]
     pub matches: Vec<Match>,
     pub filters: Vec<Filter>,
     /// They share the requests by weight.
     pub backends: Vec<Backend>,
     /// The status without any backend, and for the share of an invalid one.
+    #[serde(with = "As::<Text>")]
     pub invalid_backend: StatusCode,
     pub timeouts: Timeouts,
     pub affinity: Option<CookieAffinity>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum Filter {
     /// Responds with 503: the route needs a protection that cannot be given.
     Unavailable,
@@ -68,10 +95,11 @@ pub enum Filter {
     HttpOnly,
     RedirectToHttps(HttpsRedirect),
     RedirectToHost(String),
-    AllowSources(Vec<IpNet>),
-    DenySources(Vec<IpNet>),
+    AllowSources(#[serde(with = "As::<Vec<Text>>")] Vec<IpNet>),
+    DenySources(#[serde(with = "As::<Vec<Text>>")] Vec<IpNet>),
     Cors(Arc<Cors>),
     BasicAuth {
+        #[serde(with = "As::<Text>")]
         challenge: HeaderValue,
         users: Arc<PasswordFile>,
     },
@@ -80,12 +108,14 @@ pub enum Filter {
     /// Replaces the whole path. `path` may refer to the groups of `pattern` as `${1}`, and so may `query`,
     /// which goes before the request's own.
     Rewrite {
+        #[serde(with = "As::<Text>")]
         pattern: Regex,
         path: String,
         query: Option<String>,
     },
     /// Gateway API's `URLRewrite`.
     RewriteUrl {
+        #[serde(with = "As::<Option<Text>>")]
         host: Option<Authority>,
         path: Option<PathChange>,
     },
@@ -94,7 +124,8 @@ pub enum Filter {
     ResponseHeaders(Arc<HeaderChanges>),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum PathChange {
     Full(String),
     /// Both are without a trailing slash.
@@ -105,7 +136,8 @@ pub enum PathChange {
 }
 
 /// Which requests in plain HTTP are redirected. Each variant includes those of the ones before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum HttpsRedirect {
     /// All, if [`VirtualHost::has_tls`].
     IfHostHasTls,
@@ -127,8 +159,10 @@ impl HttpsRedirect {
 }
 
 /// What is `None` is taken from the request, except that a scheme brings its own default port.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Redirect {
+    #[serde(with = "As::<Text>")]
     pub status: StatusCode,
     pub is_tls: Option<bool>,
     pub host: Option<String>,
@@ -136,10 +170,14 @@ pub struct Redirect {
     pub path: Option<PathChange>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct HeaderChanges {
+    #[serde(with = "As::<Vec<(Text, Text)>>")]
     pub set: Vec<(HeaderName, HeaderValue)>,
+    #[serde(with = "As::<Vec<(Text, Text)>>")]
     pub add: Vec<(HeaderName, HeaderValue)>,
+    #[serde(with = "As::<Vec<Text>>")]
     pub remove: Vec<HeaderName>,
 }
 
@@ -157,15 +195,18 @@ impl HeaderChanges {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Cors {
     /// Each is `*`, an origin, or an origin whose first label is `*`.
     pub origins: Vec<String>,
     /// Added to the responses for an allowed origin.
+    #[serde(with = "As::<wire::Headers>")]
     pub headers: HeaderMap,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Backend {
     /// `None` if the reference is invalid.
     pub target: Option<ServicePort>,
@@ -177,25 +218,30 @@ pub struct Backend {
 }
 
 /// The key of a set of endpoints.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ServicePort {
+    #[serde(with = "As::<Text>")]
     pub service: Key,
     pub port: Port,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum Port {
     Number(i32),
     Name(String),
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Protocol {
     pub http2: bool,
     pub tls: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Endpoint {
     pub address: SocketAddr,
     /// The value of an affinity cookie. It survives restarts.
@@ -204,7 +250,8 @@ pub struct Endpoint {
     pub protocol: Protocol,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Timeouts {
     pub connect: Duration,
     /// Between two pieces of the request's body.
@@ -221,7 +268,8 @@ impl Default for Timeouts {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct CookieAffinity {
     pub name: String,
     /// What follows the value in `Set-Cookie`, except `Secure` on TLS connections.

@@ -10,29 +10,48 @@ use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
 use rustls::server::ParsedCertificate;
-use rustls::sign::CertifiedKey;
+use serde::{Deserialize, Serialize};
+use serde_with::As;
 
-use super::{Endpoint, Match, RequestView, Route, ServicePort, Source};
+use super::{Certificate, Endpoint, Match, RequestView, Route, ServicePort, Source, wire};
 
 /// The name of the host that takes the requests for all hosts that are not in the table.
 pub const ANY_HOST: &str = "";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ListenPort {
     pub number: u16,
-    pub is_tls: bool,
+    pub protocol: PortProtocol,
     /// Whether Ingresses are served on it, beside any Gateways.
     pub has_ingresses: bool,
 }
 
-#[derive(Debug, Default)]
+impl ListenPort {
+    pub fn is_tls(self) -> bool {
+        self.protocol == PortProtocol::Tls
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum PortProtocol {
+    Http,
+    /// HTTPS, or any other protocol in TLS.
+    Tls,
+    Tcp,
+    Udp,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct VirtualHost {
     /// In the order in which they are tried.
+    #[serde(with = "As::<wire::SharedRoutes>")]
     pub routes: Vec<(Match, Arc<Route>)>,
     /// An Ingress asks for TLS for the host, even if its certificate is missing.
     pub has_tls: bool,
     /// The first that is valid for the name is served.
-    pub certificates: Vec<Arc<CertifiedKey>>,
+    pub certificates: Vec<Arc<Certificate>>,
     /// Takes the host's TLS connections undecrypted.
     pub passthrough: Option<Arc<Route>>,
     /// When its oldest object was created, in seconds since the epoch.
@@ -50,9 +69,10 @@ impl VirtualHost {
 }
 
 /// The listeners of all Gateways that have one port and host name.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct GatewayListener {
-    pub certificates: Vec<Arc<CertifiedKey>>,
+    pub certificates: Vec<Arc<Certificate>>,
     /// By the host names of its routes.
     pub hosts: HashMap<String, Arc<VirtualHost>>,
     pub created: i64,
@@ -66,10 +86,12 @@ pub type GatewayPorts = HashMap<u16, HashMap<String, GatewayListener>>;
 pub struct TableUpdate {
     pub hosts: Vec<(String, Option<Arc<VirtualHost>>)>,
     pub gateways: Option<GatewayPorts>,
-    pub default_certificate: Option<Option<Arc<CertifiedKey>>>,
+    pub default_certificate: Option<Option<Arc<Certificate>>>,
     pub endpoints: Vec<(ServicePort, Option<Arc<[Endpoint]>>)>,
     /// The sources of routes that have changed, and whether each still exists.
     pub sources: Vec<(Source, bool)>,
+    /// The responses to ACME's HTTP-01 challenges, by token.
+    pub challenges: Vec<(String, Option<String>)>,
 }
 
 #[derive(Debug, Default)]
@@ -78,7 +100,7 @@ pub struct Table {
     hosts: HashMap<String, Arc<VirtualHost>>,
     gateways: GatewayPorts,
     /// For Ingresses.
-    default_certificate: Option<Arc<CertifiedKey>>,
+    default_certificate: Option<Arc<Certificate>>,
     endpoints: HashMap<ServicePort, Arc<[Endpoint]>>,
 }
 
@@ -186,7 +208,7 @@ impl Table {
         }
     }
 
-    pub fn certificate(&self, port: ListenPort, name: &str) -> Option<Arc<CertifiedKey>> {
+    pub fn certificate(&self, port: ListenPort, name: &str) -> Option<Arc<Certificate>> {
         let default = self.default_certificate.as_ref().filter(|_| port.has_ingresses);
         let of_owner = self.owners(port, name).find_map(|owner| match owner {
             Owner::Ingress(own) => {
@@ -206,15 +228,15 @@ impl Table {
 
 /// The first that is valid for the name, or else the first.
 fn choose<'a>(
-    certificates: impl IntoIterator<Item = &'a Arc<CertifiedKey>>,
+    certificates: impl IntoIterator<Item = &'a Arc<Certificate>>,
     name: &str,
-) -> Option<Arc<CertifiedKey>> {
+) -> Option<Arc<Certificate>> {
     let all = Vec::from_iter(certificates);
     let valid = all.iter().find(|it| all.len() == 1 || is_valid_for(it, name));
     valid.or(all.first()).copied().cloned()
 }
 
-pub fn is_valid_for(certificate: &CertifiedKey, name: &str) -> bool {
+pub fn is_valid_for(certificate: &Certificate, name: &str) -> bool {
     let parsed = certificate.cert.first().and_then(|der| ParsedCertificate::try_from(der).ok());
     let pair = parsed.zip(ServerName::try_from(name).ok());
     pair.is_some_and(|(parsed, name)| rustls::client::verify_server_name(&parsed, &name).is_ok())

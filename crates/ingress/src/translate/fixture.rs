@@ -10,7 +10,7 @@ use tree::{Value, json};
 
 use super::gateway::objects::{GRPC_ROUTE, HTTP_ROUTE, Objects, TLS_POLICY};
 use super::{Changes, Config, Ingress, Planner, References, gateway};
-use crate::model::{Filter, ListenPort, RequestView, Route, Table, VirtualHost};
+use crate::model::{Filter, ListenPort, PortProtocol, RequestView, Route, Table, VirtualHost};
 
 #[derive(Default)]
 pub struct Cluster {
@@ -169,5 +169,6 @@ impl Cluster {
 }
 
 fn port(number: u16) -> ListenPort {
-    ListenPort { number, is_tls: number == 443, has_ingresses: [80, 443].contains(&number) }
+    let protocol = if number == 443 { PortProtocol::Tls } else { PortProtocol::Http };
+    ListenPort { number, protocol, has_ingresses: [80, 443].contains(&number) }
 }

@@ -4,11 +4,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use client::Key;
-use rustls::sign::CertifiedKey;
 
 use super::Warning;
 use super::routes::HostClaim;
-use crate::model::{ANY_HOST, Filter, Route, VirtualHost};
+use crate::model::{ANY_HOST, Certificate, Filter, Route, VirtualHost};
 
 /// `claims` are ordered from the oldest Ingress, which wins every conflict. A warning never names an object
 /// of another namespace.
@@ -22,7 +21,7 @@ pub fn merge(
         |key: &Key, reason, message: String| warnings.push((key.clone(), Warning::new(reason, message)));
     let name = if host == ANY_HOST { "any host" } else { host };
     let (mut routes, mut passthrough) = (Vec::<Arc<Route>>::new(), None::<Arc<Route>>);
-    let (mut certificates, mut unrequested) = (Vec::<Arc<CertifiedKey>>::new(), Vec::new());
+    let (mut certificates, mut unrequested) = (Vec::<Arc<Certificate>>::new(), Vec::new());
     let mut paths = HashMap::new();
     let owner = claims.first().map(|(key, _)| &key.namespace);
     let is_admitted = |key: &Key| is_shared || Some(&key.namespace) == owner;
@@ -59,7 +58,7 @@ pub fn merge(
             warn(key, "HostConflict", format!("an older Ingress takes TLS for {host} with ssl-passthrough"));
         }
         passthrough = passthrough.or(claim.passthrough.clone());
-        let is_served = |own: &Arc<CertifiedKey>| certificates.iter().any(|older| older.cert == own.cert);
+        let is_served = |own: &Arc<Certificate>| certificates.iter().any(|older| older.cert == own.cert);
         if !claim.has_tls {
             unrequested.extend(claim.certificates.iter().cloned());
         } else if certificates.is_empty() {

@@ -23,24 +23,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use client::Key;
-use regex::bytes::{Regex, RegexBuilder};
 
-use crate::model::{ANY_HOST, Port, ServicePort, Source, TableUpdate};
+use crate::model::{ANY_HOST, Port, ServicePort, Source, TableUpdate, compile_regex};
 use external_names::ExternalNames;
 pub use external_names::{ExternalNamePolicy, Lookup};
 pub use objects::{Ingress, IngressClass, References, service_of};
 use routes::Translation;
 pub use secrets::trim as trim_secret;
-
-/// The memory that one compiled regular expression may take, in bytes.
-const MAX_REGEX_SIZE: usize = 256 << 10;
-
-/// Matching takes linear time, so there is no look-around.
-fn compile_regex(pattern: &str) -> Result<Regex, regex::Error> {
-    let mut builder = RegexBuilder::new(pattern);
-    builder.unicode(false).dot_matches_new_line(true);
-    builder.size_limit(MAX_REGEX_SIZE).dfa_size_limit(MAX_REGEX_SIZE).build()
-}
 
 /// Whether several namespaces may use a host. `*` in `shared_hosts` stands for all.
 fn is_shared(host: &str, shared_hosts: &[String]) -> bool {

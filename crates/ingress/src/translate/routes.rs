@@ -7,14 +7,13 @@ use api::core::v1::Secret;
 use api::networking::v1::{HTTPIngressPath, IngressBackend, IngressTLS};
 use client::{Key, Store, key_of};
 use regex::bytes::Regex;
-use rustls::sign::CertifiedKey;
 
 use super::annotations::{BasicAuth, Options};
 use super::secrets::{certificate, password_file};
 use super::{Ingress, Warning};
 use crate::model::{
-    ACME_CHALLENGES, ANY_HOST, Backend, Filter, HttpsRedirect, PathMatch, Port, Route, ServicePort, Source,
-    is_valid_for, wildcard_of,
+    ACME_CHALLENGES, ANY_HOST, Backend, Certificate, Filter, HttpsRedirect, PathMatch, Port, Route,
+    ServicePort, Source, is_valid_for, wildcard_of,
 };
 
 #[derive(Default)]
@@ -35,7 +34,7 @@ pub struct HostClaim {
     /// A `tls` entry has the host, even if its certificate is missing.
     pub has_tls: bool,
     /// In the order of preference.
-    pub certificates: Vec<Arc<CertifiedKey>>,
+    pub certificates: Vec<Arc<Certificate>>,
     pub passthrough: Option<Arc<Route>>,
     /// It is only the other name of `from-to-www-redirect`, and yields to any rule for that host.
     pub is_alias: bool,

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use api::core::v1::Secret;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
 
-use crate::model::PasswordFile;
+use crate::model::{Certificate, PasswordFile};
 
 /// Longer than any supported password hash.
 const MAX_HASH: usize = 128;
@@ -36,10 +35,10 @@ pub fn password_file(secret: &Secret, is_map: bool) -> Result<PasswordFile, Stri
     PasswordFile::parse(&Vec::from_iter(lines).join("\n"))
 }
 
-pub fn certificate(secret: &Secret) -> Result<Arc<CertifiedKey>, String> {
+pub fn certificate(secret: &Secret) -> Result<Arc<Certificate>, String> {
     let chain = CertificateDer::pem_slice_iter(value(secret, "tls.crt")?).collect::<Result<Vec<_>, _>>();
     let chain =
         chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(|| "tls.crt is not PEM".to_owned())?;
     let key = PrivateKeyDer::from_pem_slice(value(secret, "tls.key")?);
-    tls::pair(chain, &key.map_err(|_| "tls.key is not a private key in PEM".to_owned())?).map(Arc::new)
+    Certificate::new(chain, key.map_err(|_| "tls.key is not a private key in PEM".to_owned())?).map(Arc::new)
 }

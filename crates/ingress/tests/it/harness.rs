@@ -17,7 +17,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use ingress::data_plane::{Config, DataPlane, Limits, Routing};
-use ingress::model::{Endpoint, ListenPort, Port, Protocol, ServicePort, TableUpdate};
+use ingress::model::{Endpoint, ListenPort, Port, PortProtocol, Protocol, ServicePort, TableUpdate};
 use ingress::translate::gateway::{self, objects};
 use ingress::translate::{Changes, Planner, References};
 use rustls::pki_types::ServerName;
@@ -67,9 +67,13 @@ impl Proxy {
         };
         change(&mut config);
         let running = DataPlane::start(config, routing.clone(), &tasks::Tasks::default()).unwrap();
-        let [http, https] = [(80, false), (443, true)].map(|(number, is_tls)| {
-            let port = ListenPort { number, is_tls, has_ingresses: true };
-            running.listen(port, ([127, 0, 0, 1], 0).into()).unwrap().address
+        let [http, https] = [(80, PortProtocol::Http), (443, PortProtocol::Tls)].map(|(number, protocol)| {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            let socket = socket.listen(1024).unwrap().into_std().unwrap();
+            let address = socket.local_addr().unwrap();
+            running.listen(ListenPort { number, protocol, has_ingresses: true }, socket.into()).unwrap();
+            address
         });
         Proxy {
             http,
@@ -119,10 +123,19 @@ impl Proxy {
         self.apply(Changes { secrets: [Key::new("n", name)].into(), ..Changes::default() });
     }
 
+    /// Serializes the update, as for another process.
+    pub fn publish(&self, update: TableUpdate) {
+        let changes = update.encode();
+        let (update, errors) =
+            TableUpdate::decode(changes.iter().map(|(key, value)| (&**key, value.as_deref())));
+        assert!(errors.is_empty(), "{errors:?}");
+        self.routing.apply(update);
+    }
+
     /// Leaves the endpoints as they are, since the translation would refuse those on loopback.
     fn apply(&mut self, changes: Changes) {
         let update = self.planner.plan(changes, &self.references).update;
-        self.routing.apply(TableUpdate { endpoints: Vec::new(), ..update });
+        self.publish(TableUpdate { endpoints: Vec::new(), ..update });
     }
 
     /// Serves an HTTPRoute with these rules, which may use the Services `web` and `other`.
@@ -176,7 +189,7 @@ impl Proxy {
             port_failures: &Default::default(),
             now: "",
         };
-        self.routing.apply(TableUpdate {
+        self.publish(TableUpdate {
             gateways: Some(gateway::plan(&objects, &context).table),
             ..Default::default()
         });
@@ -193,7 +206,7 @@ impl Proxy {
             id: address.port().to_string(),
             protocol,
         });
-        self.routing.apply(TableUpdate {
+        self.publish(TableUpdate {
             endpoints: vec![(target, Some(endpoints.collect()))],
             ..Default::default()
         });

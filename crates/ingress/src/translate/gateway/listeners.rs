@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use rustls::sign::CertifiedKey;
 use tree::{Value, json};
 
 use super::conditions::{Conditions, Problem, items, list};
 use super::objects::{GATEWAY, GROUP, GRPC_ROUTE, Gateway, HTTP_ROUTE, Kind, Listener, Reference};
 use super::{MergedListener, Planner};
-use crate::model::GatewayListener;
+use crate::model::{Certificate, GatewayListener};
 use crate::translate::{Warning, secrets};
 
 pub struct GatewayState<'a> {
@@ -114,11 +113,7 @@ impl<'a> Planner<'a> {
         state
     }
 
-    fn certificate(
-        &mut self,
-        gateway: &Gateway,
-        reference: &Reference,
-    ) -> Result<Arc<CertifiedKey>, Problem> {
+    fn certificate(&mut self, gateway: &Gateway, reference: &Reference) -> Result<Arc<Certificate>, Problem> {
         let (namespace, key) = (&gateway.metadata.namespace, reference.key(&gateway.metadata.namespace));
         let invalid = |cause: &str| Problem::new("InvalidCertificateRef", format!("{key}: {cause}"));
         if !reference.is("", "Secret") {
@@ -145,7 +140,7 @@ impl<'a> Planner<'a> {
         &mut self,
         gateway: &'a Gateway,
         listener: &Listener,
-        certificates: Vec<Arc<CertifiedKey>>,
+        certificates: Vec<Arc<Certificate>>,
     ) -> Result<(), Problem> {
         let (port, is_tls, metadata) = (listener.port, !certificates.is_empty(), &gateway.metadata);
         let of_ingresses =

@@ -125,7 +125,7 @@ impl<'a> Planner<'a> {
             }
             let backends = rules.routes.iter().flat_map(|route| &route.backends);
             self.plan.backends.extend(backends.filter_map(|backend| backend.target.clone()));
-            self.plan.sources.insert(Source { kind: kind.name, key: route.metadata.key() });
+            self.plan.sources.insert(Source { kind: kind.name.into(), key: route.metadata.key() });
         }
         result
     }

@@ -83,7 +83,7 @@ impl Planner<'_> {
                     Default::default()
                 }
             };
-            let source = Source { kind: kind.name, key: route.metadata.key() };
+            let source = Source { kind: kind.name.into(), key: route.metadata.key() };
             let route =
                 Route { source, matches, filters, backends, invalid_backend, timeouts, affinity: None };
             result.routes.push(Arc::new(route));
