@@ -43,10 +43,12 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             domain: flags.domain,
             reverse: flags.reverse,
             resolv_conf: Some(dns::ResolvConf { path: "/etc/resolv.conf".into(), own: vec![flags.address] }),
-            ..dns::Config::new(vec![SocketAddr::new(flags.address, flags.port)])
+            ..dns::Config::default()
         };
+        let address = SocketAddr::new(flags.address, flags.port);
+        let sockets = dns::bind(address, None).with_context(|| format!("listening for DNS on {address}"))?;
         let informers = SharedInformers::new(client, world.entropy.clone());
-        dns::Server::build(config, &informers, world.entropy.clone()).await?.run(tasks).await;
+        dns::Feed::new(config, &informers).serve(sockets, world.entropy.clone(), tasks).await;
         Ok(())
     })
 }

@@ -20,6 +20,8 @@ const PRIVATE_NETWORKS: [&str; 5] =
     ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
 const ADDRESS_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
+type Dns = (dns::Feed, (std::net::UdpSocket, std::net::TcpListener));
+
 pub struct PodNetwork {
     pub config: PodNetworkConfig,
     pub services: proxy::Handle,
@@ -143,9 +145,9 @@ impl PodNetwork {
 
     /// Starts the DNS at the previous run's address if the bridge still exists, since its pods query it even
     /// if the Node cannot be read.
-    async fn former_dns(&self, custom: &Informer<ConfigMap>) -> Option<dns::Server> {
+    async fn former_dns(&self, custom: &Informer<ConfigMap>) -> Option<Dns> {
         let file = self.dns_memory()?;
-        let server = self.dns(dns::Checkpoint::read(&file)?.addresses.pop()?.ip(), custom).await;
+        let server = self.dns(dns::former_address(&file)?.ip(), custom).await;
         // Those pods are gone, and new ones must not get stale records.
         server.inspect_err(|_| drop(std::fs::remove_file(file))).ok()
     }
@@ -158,7 +160,7 @@ impl PodNetwork {
     ) -> Result<()> {
         let mut server = self.former_dns(custom).await;
         loop {
-            let at = server.as_ref().and_then(|server| server.addresses().first().copied());
+            let at = server.as_ref().and_then(|(_, (udp, _))| udp.local_addr().ok());
             let over = self.tasks.shutdown().child_token();
             let moved = async {
                 let _over = over.drop_guard_ref();
@@ -167,9 +169,12 @@ impl PodNetwork {
                 other.await.ok().and_then(|now| now.first().copied())
             };
             let serve = async {
-                if let Some((server, at)) = server.zip(at) {
+                if let Some(((feed, sockets), at)) = server.zip(at) {
                     let tasks = self.tasks.named("dns").until(over.clone());
-                    tokio::join!(server.run(tasks), over.run_until_cancelled(self.announce(at)));
+                    tokio::join!(
+                        feed.serve(sockets, self.world.entropy.clone(), tasks),
+                        over.run_until_cancelled(self.announce(at))
+                    );
                 }
             };
             let (Some(next), ()) = tokio::join!(moved, serve) else { return Ok(()) };
@@ -178,24 +183,25 @@ impl PodNetwork {
     }
 
     /// Starts a DNS server on the bridge, on a port of its own.
-    async fn dns(&self, gateway: IpAddr, custom: &Informer<ConfigMap>) -> Result<dns::Server> {
+    async fn dns(&self, gateway: IpAddr, custom: &Informer<ConfigMap>) -> Result<Dns> {
         let ranges = &self.config.ranges;
-        let mut config = dns::Config::new(vec![SocketAddr::new(gateway, 0)]);
-        config.domain = self.config.cluster_domain.clone();
+        let mut config = dns::Config { domain: self.config.cluster_domain.clone(), ..dns::Config::default() };
         let own = vec![gateway, ranges.dns_address()];
         let path = self.config.resolv_conf.clone();
         config.resolv_conf = Some(dns::ResolvConf { path, own });
         config.reverse = ranges.networks();
-        config.checkpoint = self.dns_memory();
         if self.config.routes.is_none() {
             let private = PRIVATE_NETWORKS.iter().filter_map(|cidr| cidr.parse().ok());
             config.clients = private.chain(config.reverse.clone()).chain([gateway.into()]).collect();
         }
-        let mut server = dns::Server::build(config, &self.informers, self.world.entropy.clone()).await?;
-        server.follow_custom(custom, vec![ranges.dns_address()]);
+        let former = self.dns_memory().and_then(|file| dns::former_address(&file));
+        let sockets = dns::bind(SocketAddr::new(gateway, 0), former)
+            .with_context(|| format!("listening for DNS on {gateway}"))?;
+        let mut feed = dns::Feed::new(config, &self.informers);
+        feed.follow_custom(custom, vec![ranges.dns_address()]);
         // Started here, or they would stop with this server.
         self.informers.start(&self.tasks);
-        Ok(server)
+        Ok((feed, sockets))
     }
 
     /// Pods reach the DNS through its Service, which each Corten node routes to its own server. Nodes that

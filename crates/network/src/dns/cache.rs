@@ -1,4 +1,4 @@
-//! The responses of upstream servers, by [canonical query](super::wire_query::WireQuery::write_canonical). Equal
+//! Responses by [canonical query](super::wire_query::WireQuery::write_canonical). Equal
 //! queries that miss the cache together share one upstream query.
 
 use std::collections::{HashMap, VecDeque};
@@ -83,6 +83,15 @@ impl Cache {
         state.generation.0 += 1;
     }
 
+    /// Does nothing if the cache has been cleared since `generation`.
+    pub fn insert(&self, key: Key, response: Arc<CachedResponse>, generation: Generation) {
+        let (mut state, now) = (self.state(), Instant::now());
+        if state.generation == generation && response.is_fresh(now) {
+            state.entries.insert(key, response, now);
+            self.inserted.notify_one();
+        }
+    }
+
     /// The cached response, or that of an equal lookup in flight, or else that of `fetch`. If the caller that is
     /// fetching is dropped, another takes over.
     pub async fn get_or_fetch(
@@ -106,11 +115,7 @@ impl Cache {
         let _guard = FlightGuard(self, lookup);
         let fetch_and_insert = async {
             let response = Arc::new(fetch.await?);
-            let (mut state, now) = (self.state(), Instant::now());
-            if state.generation == lookup.generation && response.is_fresh(now) {
-                state.entries.insert(lookup.key.clone(), response.clone(), now);
-                self.inserted.notify_one();
-            }
+            self.insert(lookup.key.clone(), response.clone(), lookup.generation);
             Ok(response)
         };
         outcome.get_or_init(|| fetch_and_insert).await.clone()

@@ -1,4 +1,4 @@
-//! An upstream server's response in the wire format, and how long it may be used. Pure.
+//! A response in the wire format, and how long it may be used. Pure.
 
 use std::time::Duration;
 

@@ -48,6 +48,10 @@ impl ClientTasks {
         ClientTasks { capacity, tasks: Vec::new() }
     }
 
+    pub async fn wait(self) {
+        futures::future::join_all(self.tasks.into_iter().map(|(_, _, task)| task)).await;
+    }
+
     pub fn spawn<F>(&mut self, client: IpAddr, task: impl FnOnce(Activity) -> F)
     where
         F: Future<Output = ()> + Send + 'static,

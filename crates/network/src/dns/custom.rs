@@ -83,6 +83,12 @@ impl CustomConfig {
         }
         parser.config
     }
+
+    /// Whether a server for DNS over TLS has no CAs of its own.
+    pub(super) fn needs_system_cas(&self) -> bool {
+        let needs = |server: &NameServer| server.tls.as_ref().is_some_and(|tls| tls.authorities.is_none());
+        self.zones.values().any(|zone| matches!(zone, Upstream::Servers(all) if all.iter().any(needs)))
+    }
 }
 
 pub fn normalize(name: &str) -> String {

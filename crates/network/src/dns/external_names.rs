@@ -3,14 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
-use api::core::v1::Node;
 use apimachinery::clock::Entropy;
-use client::Store;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hickory_proto::rr::RecordType;
+use rustls::pki_types::CertificateDer;
 
 use super::custom::{CustomConfig, Upstream, normalize, zones_of};
+use super::entry::{CustomFiles, NodeResolvers};
 use super::forward::Resolvers;
 use super::zone::Question;
 
@@ -26,73 +27,60 @@ pub enum Source {
 }
 
 pub struct ExternalNames {
-    nodes: Store<Node>,
-    of_node: Arc<Resolvers>,
-    custom: RwLock<CustomZones>,
-    entropy: Arc<dyn Entropy>,
-}
-
-#[derive(Default)]
-struct CustomZones {
+    pub nodes: BTreeMap<String, BTreeSet<IpAddr>>,
     hosts: BTreeMap<String, BTreeSet<IpAddr>>,
     /// For the names that are not among the hosts.
     zones: BTreeMap<String, Source>,
-    /// What the others were parsed from; `None` while that is not known.
-    data: Option<BTreeMap<String, String>>,
+    entropy: Arc<dyn Entropy>,
+}
+
+/// The entries from which [`ExternalNames`] builds its rules.
+#[derive(Default)]
+pub struct RuleEntries {
+    pub resolvers: NodeResolvers,
+    pub custom: Option<CustomFiles>,
+    pub system_cas: Vec<String>,
 }
 
 impl ExternalNames {
-    pub fn new(nodes: Store<Node>, of_node: Resolvers, entropy: Arc<dyn Entropy>) -> ExternalNames {
-        ExternalNames { nodes, of_node: Arc::new(of_node), custom: RwLock::default(), entropy }
+    pub fn new(entropy: Arc<dyn Entropy>) -> ExternalNames {
+        ExternalNames { nodes: BTreeMap::new(), hosts: BTreeMap::new(), zones: BTreeMap::new(), entropy }
     }
 
-    /// `data` is that of the ConfigMap. While it is not known, no name is forwarded, because it may have a rule
-    /// that keeps the name from the node's servers. The other arguments are those of [`CustomConfig::parse`].
-    pub fn set_custom(&self, data: Option<BTreeMap<String, String>>, domain: &str, own: &[IpAddr]) {
-        let config = match &data {
-            Some(data) => CustomConfig::parse(data, domain, own),
+    /// `domain` is the cluster's.
+    pub fn set_rules(&mut self, entries: &RuleEntries, domain: &str) {
+        let mut config = match &entries.custom {
+            Some(CustomFiles { files, own }) => CustomConfig::parse(files, domain, own),
             None => {
                 CustomConfig { zones: [(String::new(), Upstream::Failure)].into(), ..CustomConfig::default() }
             }
         };
+        config.zones.entry(String::new()).or_insert(Upstream::Node);
+        let of_node = Arc::new(Resolvers::of_node(entries.resolvers.clone(), self.entropy.clone()));
+        let system_cas = entries.system_cas.iter().filter_map(|text| BASE64_STANDARD.decode(text).ok());
+        let system_cas = Vec::from_iter(system_cas.map(CertificateDer::from));
         let source = |upstream| match upstream {
-            Upstream::Node => Source::Servers(self.of_node.clone()),
+            Upstream::Node => Source::Servers(of_node.clone()),
             Upstream::None => Source::NoSuchName,
             Upstream::Failure => Source::Failure,
             Upstream::Servers(servers) => {
-                Source::Servers(Arc::new(Resolvers::of_rule(servers, self.entropy.clone())))
+                Source::Servers(Arc::new(Resolvers::of_rule(servers, &system_cas, self.entropy.clone())))
             }
         };
-        let zones = config.zones.into_iter().map(|(zone, upstream)| (zone, source(upstream))).collect();
-        *self.custom.write().unwrap_or_else(PoisonError::into_inner) =
-            CustomZones { hosts: config.hosts, zones, data };
-    }
-
-    pub fn custom_data(&self) -> Option<BTreeMap<String, String>> {
-        self.custom.read().unwrap_or_else(PoisonError::into_inner).data.clone()
+        self.zones = config.zones.into_iter().map(|(zone, upstream)| (zone, source(upstream))).collect();
+        self.hosts = config.hosts;
     }
 
     pub fn source(&self, question: &Question) -> Source {
         let name = normalize(&question.name.to_ascii());
-        let custom = self.custom.read().unwrap_or_else(PoisonError::into_inner);
-        let addresses = custom.hosts.get(&name).cloned().or_else(|| self.node_addresses(&name));
-        let zone = zones_of(&name).find_map(|zone| custom.zones.get(zone));
+        let addresses = self.hosts.get(&name).or_else(|| self.nodes.get(&name)).cloned();
+        let zone = zones_of(&name).find_map(|zone| self.zones.get(zone));
         // A host may have other records, such as MX, at its name server.
         let asks_address = matches!(question.kind, RecordType::A | RecordType::AAAA | RecordType::ANY);
         match (addresses, zone) {
             (Some(addresses), _) if asks_address => Source::Addresses(addresses),
             (Some(addresses), Some(Source::NoSuchName)) => Source::Addresses(addresses),
-            (_, Some(source)) => source.clone(),
-            (_, None) => Source::Servers(self.of_node.clone()),
+            (_, zone) => zone.cloned().unwrap_or(Source::Failure),
         }
-    }
-
-    /// By the object's name only: a kubelet can write any host name into its Node's status.
-    fn node_addresses(&self, name: &str) -> Option<BTreeSet<IpAddr>> {
-        let node = self.nodes.get("", name)?;
-        let addresses = node.status.as_ref()?.addresses.iter().flatten();
-        let internal = addresses.filter(|address| address.type_ == "InternalIP");
-        Some(internal.filter_map(|address| address.address.parse().ok()).collect::<BTreeSet<_>>())
-            .filter(|addresses| !addresses.is_empty())
     }
 }

@@ -1,16 +1,16 @@
 //! Forwards queries for external names to upstream resolvers.
 
+use super::entry::NodeResolvers;
 use super::forward_rule::NameServer;
 use super::over_tls::TlsConnections;
 use apimachinery::clock::Entropy;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use hickory_proto::op::{Header, Message, MessageType, ResponseCode};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
+use rustls::pki_types::CertificateDer;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -23,8 +23,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a server that failed is tried last.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
-/// How long the contents of a resolv.conf are cached.
-const RESOLV_CONF_TTL: Duration = Duration::from_secs(5);
 /// The shortest time between two log lines about failed queries.
 const WARNING_INTERVAL: Duration = Duration::from_secs(300);
 /// The largest datagram that we read. Some servers send more than a query allows.
@@ -34,22 +32,14 @@ const MAX_DATAGRAM: usize = 4096;
 /// queries waits for it. It is still tried when all others fail, because it may have been slow for one name
 /// only.
 pub struct Resolvers {
-    servers: Mutex<Arc<[Server]>>,
-    /// With the time at which it must be read again.
-    file: Option<(ResolvConf, Mutex<Instant>)>,
-    /// Whether the file names servers, of which none can be used.
-    has_only_unusable: AtomicBool,
+    servers: Vec<Server>,
+    /// Where the user sets the servers.
+    setting: &'static str,
+    /// As in [`NodeResolvers`].
+    unusable_file: Option<String>,
     /// When a failure was last logged.
     last_warning: Mutex<Option<Instant>>,
     entropy: Arc<dyn Entropy>,
-}
-
-/// The machine's resolv.conf. Its name servers change with the network, and there may be none at boot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ResolvConf {
-    pub path: PathBuf,
-    /// Addresses that lead back to this server.
-    pub own: Vec<IpAddr>,
 }
 
 struct Server {
@@ -68,91 +58,42 @@ pub enum ForwardError {
     AllFailed,
 }
 
-/// The `nameserver` lines of a resolv.conf (resolv.conf(5)), without those that lead back to this server.
-/// Lines that do not parse are skipped.
-pub fn parse_resolv_conf(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
-    let servers = text.trim_start_matches('\u{feff}').lines().filter_map(|line| {
-        let mut words = line.split_whitespace();
-        let address = (words.next()? == "nameserver").then(|| words.next())??;
-        // Servers with a zone index (fe80::1%eth0) are skipped: the address alone is ambiguous.
-        address.parse::<IpAddr>().ok()
-    });
-    servers.filter(|a| !own.contains(a)).map(|a| SocketAddr::new(a, 53)).collect()
-}
-
 impl Resolvers {
-    /// The name servers in `file` replace `servers`.
-    pub fn new(servers: Vec<SocketAddr>, file: Option<ResolvConf>, entropy: Arc<dyn Entropy>) -> Self {
-        let file = file.map(|file| (file, Mutex::new(Instant::now())));
-        let (has_only_unusable, last_warning) = Default::default();
-        let resolvers = Resolvers {
-            servers: Mutex::new(Vec::new().into()),
-            file,
-            has_only_unusable,
-            last_warning,
-            entropy,
-        };
-        resolvers.set(servers);
-        resolvers.refresh();
-        resolvers
+    pub fn of_node(resolvers: NodeResolvers, entropy: Arc<dyn Entropy>) -> Self {
+        let servers = resolvers.servers.into_iter().map(|address| NameServer { address, tls: None });
+        let rule = Resolvers::of_rule(servers.collect(), &[], entropy);
+        Resolvers { setting: "--resolv-conf", unusable_file: resolvers.unusable_file, ..rule }
     }
 
     /// The servers of a `forward` rule.
-    pub fn of_rule(servers: Vec<NameServer>, entropy: Arc<dyn Entropy>) -> Self {
+    pub fn of_rule(
+        servers: Vec<NameServer>,
+        system_cas: &[CertificateDer<'static>],
+        entropy: Arc<dyn Entropy>,
+    ) -> Self {
         let server = |NameServer { address, tls }| Server {
             address,
-            tls: tls.map(TlsConnections::new),
+            tls: tls.map(|tls| TlsConnections::new(tls, system_cas)),
             resting_until: Mutex::new(None),
         };
-        let servers = Mutex::new(servers.into_iter().map(server).collect());
-        Resolvers { servers, ..Resolvers::new(Vec::new(), None, entropy) }
-    }
-
-    /// Reads the file, unless it was read recently.
-    fn refresh(&self) {
-        let Some((file, due)) = &self.file else { return };
-        // Locked while reading, so that a concurrent query does not go to outdated servers.
-        let mut due = due.lock().unwrap_or_else(|e| e.into_inner());
-        let now = Instant::now();
-        if now >= *due {
-            *due = now + RESOLV_CONF_TTL;
-            let text = std::fs::read_to_string(&file.path).unwrap_or_default();
-            let servers = parse_resolv_conf(&text, &file.own);
-            let names_any = text.lines().any(|line| line.split_whitespace().next() == Some("nameserver"));
-            self.has_only_unusable.store(names_any && servers.is_empty(), Ordering::Relaxed);
-            self.set(servers);
+        Resolvers {
+            servers: servers.into_iter().map(server).collect(),
+            setting: "the ConfigMap coredns-custom",
+            unusable_file: None,
+            last_warning: Mutex::new(None),
+            entropy,
         }
-    }
-
-    /// Replaces the servers. An empty list is ignored: a resolv.conf is empty while it is being written, and
-    /// clients would cache a wrong NXDOMAIN.
-    fn set(&self, addresses: Vec<SocketAddr>) {
-        let mut servers = self.servers.lock().unwrap_or_else(|e| e.into_inner());
-        if !addresses.is_empty() && !servers.iter().map(|server| &server.address).eq(&addresses) {
-            *servers = addresses
-                .into_iter()
-                .map(|address| Server { address, tls: None, resting_until: Mutex::new(None) })
-                .collect();
-        }
-    }
-
-    fn servers(&self) -> Arc<[Server]> {
-        self.refresh();
-        self.servers.lock().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
     /// Tries the servers in turn, and a silent one again. A late response to an earlier attempt counts. The
     /// response has the ID of `query`.
     pub async fn ask(&self, query: &Message, tcp: bool) -> Result<Message, ForwardError> {
-        let servers = self.servers();
+        let servers = &self.servers;
         if servers.is_empty() {
-            let file = self.file.as_ref().filter(|_| self.has_only_unusable.load(Ordering::Relaxed));
-            let (file, _) = file.ok_or(ForwardError::NoServers)?;
+            let file = self.unusable_file.as_ref().ok_or(ForwardError::NoServers)?;
             let cause =
                 "they lead back to the cluster DNS, have a zone such as %eth0, or are not IP addresses";
-            return Err(
-                self.fail(|| format!("no name server in {} can be used: {cause}", file.path.display()))
-            );
+            return Err(self.fail(|| format!("no name server in {file} can be used: {cause}")));
         }
         let deadline = Instant::now() + QUERY_TIMEOUT;
         let (mut rejection, mut last_failure) = (None, String::new());
@@ -215,7 +156,7 @@ impl Resolvers {
         let mut last = self.last_warning.lock().unwrap_or_else(|e| e.into_inner());
         if last.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
             *last = Some(Instant::now());
-            let setting = if self.file.is_some() { "--resolv-conf" } else { "the ConfigMap coredns-custom" };
+            let setting = self.setting;
             tracing::warn!("queries for names outside the cluster get SERVFAIL: {}; see {setting}", cause());
         }
         ForwardError::AllFailed
@@ -351,9 +292,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_server_rests_and_is_tried_by_one() {
-        let resolvers = Resolvers::new(vec!["127.0.0.1:1".parse().unwrap()], None, Arc::new(Zeros));
-        let servers = resolvers.servers();
-        let server = &servers[0];
+        let resolvers = NodeResolvers { servers: vec!["127.0.0.1:1".parse().unwrap()], unusable_file: None };
+        let server = &Resolvers::of_node(resolvers, Arc::new(Zeros)).servers[0];
         assert!(server.may_be_asked() && server.may_be_asked());
         server.rest();
         assert!(!server.may_be_asked());
@@ -361,69 +301,17 @@ mod tests {
         assert!(server.may_be_asked() && !server.may_be_asked());
         server.recovered();
         assert!(server.may_be_asked() && server.may_be_asked());
-        let none = Resolvers::new(vec![], None, Arc::new(Zeros));
-        let query = Message::query();
-        assert_eq!(none.ask(&query, false).await.unwrap_err(), ForwardError::NoServers);
-    }
-
-    #[test]
-    fn other_servers_take_the_place_of_the_old_ones() {
-        let [a, b]: [SocketAddr; 2] = ["127.0.0.1:1", "127.0.0.1:2"].map(|a| a.parse().unwrap());
-        let resolvers = Resolvers::new(vec![], None, Arc::new(Zeros));
-        let check = |given: Vec<SocketAddr>, expect: SocketAddr, resting: bool| {
-            resolvers.set(given);
-            let servers = resolvers.servers();
-            assert_eq!((servers.len(), servers[0].address), (1, expect));
-            assert_eq!(servers[0].resting_until.lock().unwrap().is_some(), resting);
-            servers[0].rest();
-        };
-        check(vec![a], a, false);
-        check(vec![a], a, true);
-        check(vec![], a, true);
-        check(vec![b], b, false);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_file_is_read_again_when_it_is_needed_and_old() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("resolv.conf");
-        let file = ResolvConf { path: path.clone(), own: Vec::new() };
-        let resolvers = Resolvers::new(vec![], Some(file), Arc::new(Zeros));
-        for (text, after, expect) in [
-            ("nameserver 192.0.2.1", Duration::ZERO, None),
-            ("nameserver 192.0.2.1", RESOLV_CONF_TTL, Some("192.0.2.1:53")),
-            ("nameserver 192.0.2.2", RESOLV_CONF_TTL / 2, Some("192.0.2.1:53")),
-            ("nameserver 192.0.2.2", RESOLV_CONF_TTL / 2, Some("192.0.2.2:53")),
-            ("", RESOLV_CONF_TTL, Some("192.0.2.2:53")),
-        ] {
-            std::fs::write(&path, text).unwrap();
-            tokio::time::advance(after).await;
-            let first = resolvers.servers().first().map(|server| server.address.to_string());
-            assert_eq!(first.as_deref(), expect, "{text} {after:?}");
-        }
     }
 
     #[tokio::test]
     async fn servers_that_cannot_be_used_are_a_failure_and_having_none_is_not() {
-        let directory = tempfile::tempdir().unwrap();
-        let file =
-            ResolvConf { path: directory.path().join("resolv.conf"), own: vec![[10, 96, 0, 10].into()] };
-        for (text, expect) in [
-            ("search lan\n# nameserver 192.0.2.1", ForwardError::NoServers),
-            ("nameserver fe80::1%eth0\nnameserver 10.96.0.10", ForwardError::AllFailed),
-        ] {
-            std::fs::write(&file.path, text).unwrap();
-            let resolvers = Resolvers::new(vec![], Some(file.clone()), Arc::new(Zeros));
+        for (unusable_file, expect) in
+            [(None, ForwardError::NoServers), (Some("/etc/resolv.conf".to_owned()), ForwardError::AllFailed)]
+        {
+            let resolvers = NodeResolvers { servers: Vec::new(), unusable_file };
+            let resolvers = Resolvers::of_node(resolvers, Arc::new(Zeros));
             assert_eq!(resolvers.ask(&Message::query(), false).await.unwrap_err(), expect);
             assert_eq!(resolvers.last_warning.lock().unwrap().is_some(), expect == ForwardError::AllFailed);
         }
-    }
-
-    #[test]
-    fn resolv_conf() {
-        let text = "# x\nsearch a b\nnameserver 10.0.0.1\n nameserver  fd00::1 # y\nnameserver 10.244.0.1\nnameserver\nnameserver x\nnameserver fe80::1%eth0\noptions ndots:5\n";
-        let own = ["10.244.0.1".parse().unwrap()];
-        let want: Vec<SocketAddr> = ["10.0.0.1:53", "[fd00::1]:53"].map(|a| a.parse().unwrap()).to_vec();
-        assert_eq!(parse_resolv_conf(text, &own), want);
     }
 }

@@ -36,8 +36,8 @@ pub struct TlsConnections {
 }
 
 impl TlsConnections {
-    pub fn new(settings: TlsSettings) -> TlsConnections {
-        let verifier = tls::server_verifier(settings.authorities.unwrap_or_else(tls::system_roots));
+    pub fn new(settings: TlsSettings, system_cas: &[CertificateDer<'static>]) -> TlsConnections {
+        let verifier = tls::server_verifier(settings.authorities.unwrap_or_else(|| system_cas.to_vec()));
         let builder = ClientConfig::builder_with_provider(Arc::new(tls::provider()));
         let config = builder.with_safe_default_protocol_versions().map(|builder| {
             Arc::new(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())

@@ -1,35 +1,35 @@
 //! The cluster domain's DNS records, computed from Services and EndpointSlices.
 
-use super::Checkpoint;
-use crate::service_of;
-use api::core::v1::Service;
-use api::discovery::v1::{Endpoint, EndpointSlice};
-use api::meta::v1::ObjectMeta;
-use client::{SharedInformers, Store};
+use super::address_index::AddressIndex;
+use super::entry::{Host, Port, ServiceEntry, SliceEntry};
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use linux::netlink::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::str::FromStr;
-use std::sync::Arc;
 
-const BY_SERVICE: &str = "dns-service";
-const BY_ADDRESS: &str = "dns-address";
-const BY_CLUSTER_IP: &str = "dns-cluster-ip";
 /// The maximum number of address and port pairs in one answer: more than a message can hold.
 const MAX_TARGETS: usize = 4096;
 
-/// The cluster's names, read straight from the informers' stores.
-#[derive(Clone)]
+/// The cluster's names.
+#[derive(Default)]
 pub struct Zone {
     /// Labels of the cluster domain, lower case: `["cluster", "local"]`.
     domain: Vec<String>,
-    services: Store<Service>,
-    slices: Store<EndpointSlice>,
+    /// By `NAMESPACE/NAME`.
+    services: AddressIndex<ServiceEntry>,
+    /// By `NAMESPACE/SERVICE/NAME`.
+    slices: AddressIndex<SliceEntry>,
     /// The CIDRs for whose reverse names we are authoritative, even for unknown addresses.
     reverse: Vec<IpNet>,
     ttl: u32,
+}
+
+struct Service<'a> {
+    namespace: &'a str,
+    name: &'a str,
+    entry: &'a ServiceEntry,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,65 +61,21 @@ pub enum Resolution {
 impl Zone {
     /// `domain` is for example `cluster.local`. `ttl` is in seconds, and applies to all records and to
     /// NXDOMAIN.
-    pub fn new(
-        domain: &str,
-        ttl: u32,
-        reverse: Vec<IpNet>,
-        services: Store<Service>,
-        slices: Store<EndpointSlice>,
-    ) -> Self {
-        services
-            .add_index(BY_CLUSTER_IP, |s: &Service| cluster_ips(s).iter().map(ToString::to_string).collect());
-        slices.add_index(BY_SERVICE, |s: &EndpointSlice| service_of(s).into_iter().collect());
-        slices.add_index(BY_ADDRESS, |s: &EndpointSlice| {
-            let endpoints = s.endpoints.iter().flatten().filter(|e| is_ready(e));
-            let all: BTreeSet<String> = endpoints.flat_map(addresses).map(|a| a.to_string()).collect();
-            all.into_iter().collect()
-        });
-        let domain = domain.trim_matches('.').to_lowercase().split('.').map(str::to_owned).collect();
-        Zone { domain, services, slices, reverse, ttl }
+    pub(super) fn configure(&mut self, domain: &str, ttl: u32, reverse: Vec<IpNet>) {
+        self.domain = domain.trim_matches('.').to_lowercase().split('.').map(str::to_owned).collect();
+        (self.ttl, self.reverse) = (ttl, reverse);
     }
 
-    /// A zone over the shared informers' stores.
-    pub fn of(domain: &str, ttl: u32, reverse: Vec<IpNet>, informers: &SharedInformers) -> Self {
-        let (services, slices) = (informers.get::<Service>(), informers.get::<EndpointSlice>());
-        Zone::new(domain, ttl, reverse, services.store().clone(), slices.store().clone())
+    pub(super) fn set_service(&mut self, key: &str, service: Option<ServiceEntry>) {
+        self.services.set(key, service, |service| service.cluster_ips.clone());
     }
 
-    /// Whether a slice is checkpointed. Only those of headless Services are: the others change all the time,
-    /// and are rarely queried.
-    pub(super) fn is_checkpointed(&self, slice: &EndpointSlice) -> bool {
-        let key = service_of(slice).unwrap_or_default();
-        let service = key.split_once('/').and_then(|(namespace, name)| self.services.get(namespace, name));
-        service.is_some_and(|service| cluster_ips(&service).is_empty())
+    pub(super) fn set_slice(&mut self, key: &str, slice: Option<SliceEntry>) {
+        self.slices.set(key, slice, |slice| slice.hosts.iter().map(|host| host.address).collect());
     }
 
-    /// The checkpoint. It omits resource versions, annotations and status, which change without affecting any
-    /// record.
-    pub(super) fn checkpoint(&self, addresses: Vec<SocketAddr>) -> Checkpoint {
-        let brief = |all: &ObjectMeta| ObjectMeta {
-            namespace: all.namespace.clone(),
-            name: all.name.clone(),
-            labels: all.labels.clone(),
-            ..ObjectMeta::default()
-        };
-        let service =
-            |s: &Arc<Service>| Service { metadata: brief(&s.metadata), spec: s.spec.clone(), status: None };
-        let slice = |s: &Arc<EndpointSlice>| EndpointSlice { metadata: brief(&s.metadata), ..(**s).clone() };
-        Checkpoint {
-            addresses,
-            services: self.services.list().iter().map(service).collect(),
-            slices: self.slices.list().iter().filter(|s| self.is_checkpointed(s)).map(slice).collect(),
-            custom: None,
-        }
-    }
-
-    /// The same domain with the checkpoint's records.
-    pub(super) fn restore(&self, checkpoint: Checkpoint) -> Zone {
-        let (services, slices) = (Store::new(), Store::new());
-        checkpoint.services.into_iter().for_each(|service| drop(services.put(Arc::new(service))));
-        checkpoint.slices.into_iter().for_each(|slice| drop(slices.put(Arc::new(slice))));
-        Zone::new(&self.domain.join("."), self.ttl, self.reverse.clone(), services, slices)
+    fn service<'a>(&'a self, namespace: &'a str, name: &'a str) -> Option<Service<'a>> {
+        Some(Service { namespace, name, entry: self.services.get(&format!("{namespace}/{name}"))? })
     }
 
     fn name(&self, labels: &[&str]) -> Option<Name> {
@@ -166,8 +122,12 @@ impl Zone {
         }
     }
 
-    fn endpoints(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
-        self.slices.by_index(BY_SERVICE, &format!("{namespace}/{service}"))
+    fn endpoints(&self, service: &Service<'_>) -> impl Iterator<Item = &SliceEntry> + use<'_> {
+        self.slices.with_prefix(format!("{}/{}/", service.namespace, service.name))
+    }
+
+    fn hosts(&self, service: &Service<'_>) -> impl Iterator<Item = &Host> + use<'_> {
+        self.endpoints(service).flat_map(|slice| &slice.hosts)
     }
 
     /// The address records of the requested type.
@@ -197,7 +157,7 @@ impl Zone {
 pub fn resolve(zone: &Zone, question: &Question) -> Resolution {
     let labels: Vec<String> =
         question.name.iter().map(|l| String::from_utf8_lossy(l).to_lowercase()).collect();
-    if let Some(rest) = labels.strip_suffix_of(&zone.domain) {
+    if let Some(rest) = labels.strip_suffix(zone.domain.as_slice()) {
         let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
         return match rest.as_slice() {
             [] => apex(zone, question),
@@ -207,7 +167,9 @@ pub fn resolve(zone: &Zone, question: &Question) -> Resolution {
             }
             ["svc"] | ["pod"] | ["dns"] => zone.no_data(),
             ["ns", "dns"] => zone.no_data(),
-            [namespace, "svc" | "pod"] if !zone.services.list_namespace(namespace).is_empty() => {
+            [namespace, "svc" | "pod"]
+                if zone.services.with_prefix(format!("{namespace}/")).next().is_some() =>
+            {
                 zone.no_data()
             }
             [service, namespace, "svc"] => service_name(zone, question, namespace, service),
@@ -228,16 +190,6 @@ pub fn resolve(zone: &Zone, question: &Question) -> Resolution {
     }
 }
 
-trait StripSuffix {
-    fn strip_suffix_of(&self, suffix: &[String]) -> Option<&[String]>;
-}
-
-impl StripSuffix for Vec<String> {
-    fn strip_suffix_of(&self, suffix: &[String]) -> Option<&[String]> {
-        self.as_slice().strip_suffix(suffix)
-    }
-}
-
 fn apex(zone: &Zone, question: &Question) -> Resolution {
     match question.kind {
         RecordType::SOA => zone.records(vec![*zone.authority()]),
@@ -252,7 +204,7 @@ fn apex(zone: &Zone, question: &Question) -> Resolution {
 /// `SERVICE.NAMESPACE.svc`: the cluster IPs, or a headless Service's ready endpoints. Without any, the name
 /// does not exist (specification, 2.4.1).
 fn service_name(zone: &Zone, question: &Question, namespace: &str, name: &str) -> Resolution {
-    let Some(service) = zone.services.get(namespace, name) else { return zone.no_such_name() };
+    let Some(service) = zone.service(namespace, name) else { return zone.no_such_name() };
     if let Some(target) = external_name(&service) {
         let alias = zone.record(&question.name, RData::CNAME(CNAME(target.clone())));
         return match question.kind {
@@ -264,17 +216,16 @@ fn service_name(zone: &Zone, question: &Question, namespace: &str, name: &str) -
             _ => Resolution::Alias { record: Box::new(alias), target },
         };
     }
-    let mut ips = cluster_ips(&service);
+    let mut ips = service.entry.cluster_ips.clone();
     if ips.is_empty() {
-        let slices = zone.endpoints(namespace, name);
-        ips.extend(slices.iter().flat_map(|s| ready(s)).flat_map(addresses));
+        ips.extend(zone.hosts(&service).map(|host| host.address));
     }
     if ips.is_empty() {
         return zone.no_such_name();
     }
     // Not in the specification, but CoreDNS answers it, and the members of StatefulSets find one another by it.
     if question.kind == RecordType::SRV {
-        return srv_records(zone, question, &service, targets(zone, &service, |_, _| true));
+        return srv_records(zone, question, &service, targets(zone, &service, |_| true));
     }
     zone.records(zone.address_records(&question.name, ips, question.kind))
 }
@@ -283,20 +234,19 @@ fn service_name(zone: &Zone, question: &Question, namespace: &str, name: &str) -
 /// non-terminal `_PROTOCOL.SERVICE.…` names. NXDOMAIN for those would also deny the port names below them
 /// (RFC 8020).
 fn below_service(zone: &Zone, question: &Question, namespace: &str, name: &str, label: &str) -> Resolution {
-    let Some(service) = zone.services.get(namespace, name) else { return zone.no_such_name() };
+    let Some(service) = zone.service(namespace, name) else { return zone.no_such_name() };
     if external_name(&service).is_some() {
         return zone.no_such_name();
     }
-    let slices = zone.endpoints(namespace, name);
-    let named = slices.iter().flat_map(|s| hosts(s)).filter(|(own, _)| own == label);
-    let found: Vec<IpAddr> = named.map(|(_, address)| address).collect();
+    let named = zone.hosts(&service).filter(|host| host.label() == label);
+    let found: Vec<IpAddr> = named.map(|host| host.address).collect();
     if found.is_empty() {
         let protocol = label.strip_prefix('_').unwrap_or(label);
-        let has_ports = service_ports(&service).any(|p| protocol_of(p.protocol.as_deref()) == protocol);
+        let has_ports = service.entry.ports.iter().any(|port| port.protocol == protocol);
         return if has_ports { zone.no_data() } else { zone.no_such_name() };
     }
     if question.kind == RecordType::SRV {
-        let targets = endpoint_targets(zone, &service, Some(label), |_, _| true);
+        let targets = endpoint_targets(zone, &service, Some(label), |_| true);
         return srv_records(zone, question, &service, targets);
     }
     zone.records(zone.address_records(&question.name, found, question.kind))
@@ -314,8 +264,8 @@ fn port_name(
     port: &str,
 ) -> Resolution {
     let [protocol, port] = [protocol, port].map(|label| label.strip_prefix('_').unwrap_or(label));
-    let Some(service) = zone.services.get(namespace, name) else { return zone.no_such_name() };
-    let targets = targets(zone, &service, |n, p| n == Some(port) && protocol_of(p) == protocol);
+    let Some(service) = zone.service(namespace, name) else { return zone.no_such_name() };
+    let targets = targets(zone, &service, |it| it.name.as_deref() == Some(port) && it.protocol == protocol);
     if targets.is_empty() {
         return zone.no_such_name();
     }
@@ -332,38 +282,32 @@ fn port_name(
 /// Addresses by endpoint label (empty for the Service itself) and port.
 type Targets = BTreeMap<(String, u16), BTreeSet<IpAddr>>;
 
-/// The targets of the ports whose name and protocol match `predicate`.
-fn targets(
-    zone: &Zone,
-    service: &Service,
-    predicate: impl Fn(Option<&str>, Option<&str>) -> bool,
-) -> Targets {
+/// The targets of the ports that match `predicate`.
+fn targets(zone: &Zone, service: &Service<'_>, predicate: impl Fn(&Port) -> bool) -> Targets {
     if external_name(service).is_some() {
         return Targets::new();
     }
-    let ips = BTreeSet::from_iter(cluster_ips(service));
+    let ips = BTreeSet::from_iter(service.entry.cluster_ips.iter().copied());
     if ips.is_empty() {
         return endpoint_targets(zone, service, None, predicate);
     }
-    let ports = service_ports(service).filter(|p| predicate(p.name.as_deref(), p.protocol.as_deref()));
-    let numbers = ports.filter_map(|p| u16::try_from(p.port).ok()).take(MAX_TARGETS);
-    numbers.map(|number| ((String::new(), number), ips.clone())).collect()
+    let ports = service.entry.ports.iter().filter(|port| predicate(port)).take(MAX_TARGETS);
+    ports.map(|port| ((String::new(), port.number), ips.clone())).collect()
 }
 
 /// As [`targets`], for all ready endpoints, or only those with one label.
 fn endpoint_targets(
     zone: &Zone,
-    service: &Service,
+    service: &Service<'_>,
     only: Option<&str>,
-    predicate: impl Fn(Option<&str>, Option<&str>) -> bool,
+    predicate: impl Fn(&Port) -> bool,
 ) -> Targets {
-    let (namespace, name) = key_of(&service.metadata);
     let (mut targets, mut left) = (Targets::new(), MAX_TARGETS);
-    for slice in zone.endpoints(namespace, name) {
-        let ports =
-            slice.ports.iter().flatten().filter(|p| predicate(p.name.as_deref(), p.protocol.as_deref()));
-        let numbers: Vec<u16> = ports.filter_map(|p| u16::try_from(p.port?).ok()).collect();
-        for (label, address) in hosts(&slice).filter(|(label, _)| only.is_none_or(|only| only == label)) {
+    for slice in zone.endpoints(service) {
+        let numbers =
+            Vec::from_iter(slice.ports.iter().filter(|port| predicate(port)).map(|port| port.number));
+        let hosts = slice.hosts.iter().map(|host| (host.label(), host.address));
+        for (label, address) in hosts.filter(|(label, _)| only.is_none_or(|only| only == label)) {
             for number in numbers.iter().take(left) {
                 targets.entry((label.clone(), *number)).or_default().insert(address);
             }
@@ -373,16 +317,11 @@ fn endpoint_targets(
     targets
 }
 
-/// Each ready address, with its label.
-fn hosts(slice: &EndpointSlice) -> impl Iterator<Item = (String, IpAddr)> {
-    ready(slice).flat_map(|e| addresses(e).into_iter().map(move |address| (host_label(e, &address), address)))
-}
-
-fn srv_records(zone: &Zone, question: &Question, service: &Service, targets: Targets) -> Resolution {
+fn srv_records(zone: &Zone, question: &Question, service: &Service<'_>, targets: Targets) -> Resolution {
     if targets.is_empty() {
         return zone.no_data();
     }
-    let (namespace, name) = key_of(&service.metadata);
+    let Service { namespace, name, .. } = *service;
     // A target with several ports has its addresses listed once.
     let mut seen = BTreeSet::new();
     let weight = u16::try_from(100 / targets.len()).unwrap_or(1).max(1);
@@ -404,25 +343,19 @@ fn srv_records(zone: &Zone, question: &Question, service: &Service, targets: Tar
 /// The PTR records of a cluster IP or of a headless Service's endpoint; failing that, as in CoreDNS, of any
 /// other endpoint.
 fn reverse(zone: &Zone, question: &Question, address: IpAddr) -> Resolution {
-    let key = address.to_string();
     let (mut names, mut others) = (BTreeSet::<Name>::new(), BTreeSet::new());
-    for service in zone.services.by_index(BY_CLUSTER_IP, &key) {
-        let (namespace, name) = key_of(&service.metadata);
+    for (namespace, name) in zone.services.with_address(address).filter_map(|(key, _)| key.split_once('/')) {
         names.extend(zone.name(&[name, namespace, "svc"]));
     }
-    for slice in zone.slices.by_index(BY_ADDRESS, &key) {
-        let Some((namespace, name)) =
-            service_of(&slice).and_then(|k| k.split_once('/').map(|(ns, n)| (ns.to_owned(), n.to_owned())))
-        else {
+    for (key, slice) in zone.slices.with_address(address) {
+        let mut parts = key.split('/');
+        let Some((namespace, name)) = parts.next().zip(parts.next()) else { continue };
+        let Some(service) = zone.service(namespace, name).filter(|it| external_name(it).is_none()) else {
             continue;
         };
-        let Some(service) = zone.services.get(&namespace, &name).filter(|s| external_name(s).is_none())
-        else {
-            continue;
-        };
-        let into = if cluster_ips(&service).is_empty() { &mut names } else { &mut others };
-        for endpoint in ready(&slice).filter(|e| addresses(e).contains(&address)) {
-            into.extend(zone.name(&[&host_label(endpoint, &address), &name, &namespace, "svc"]));
+        let into = if service.entry.cluster_ips.is_empty() { &mut names } else { &mut others };
+        for host in slice.hosts.iter().filter(|host| host.address == address) {
+            into.extend(zone.name(&[&host.label(), name, namespace, "svc"]));
         }
     }
     let names = if names.is_empty() { others } else { names };
@@ -436,59 +369,10 @@ fn reverse(zone: &Zone, question: &Question, address: IpAddr) -> Resolution {
     zone.records(names.into_iter().map(|n| zone.record(&question.name, RData::PTR(PTR(n)))).collect())
 }
 
-fn key_of(metadata: &ObjectMeta) -> (&str, &str) {
-    (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default())
-}
-
-/// None for headless and ExternalName Services.
-fn cluster_ips(service: &Service) -> Vec<IpAddr> {
-    let Some(spec) = &service.spec else { return Vec::new() };
-    if spec.type_.as_deref() == Some("ExternalName") {
-        return Vec::new();
-    }
-    let listed = spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip);
-    let unique: BTreeSet<IpAddr> = listed.filter_map(|ip| ip.parse().ok()).collect();
-    unique.into_iter().collect()
-}
-
-fn external_name(service: &Service) -> Option<Name> {
-    let spec = service.spec.as_ref()?;
-    if spec.type_.as_deref() != Some("ExternalName") {
-        return None;
-    }
-    let mut name = Name::from_str(spec.external_name.as_deref()?).ok()?;
+fn external_name(service: &Service<'_>) -> Option<Name> {
+    let mut name = Name::from_str(service.entry.external_name.as_deref()?).ok()?;
     name.set_fqdn(true);
     Some(name)
-}
-
-fn service_ports(service: &Service) -> impl Iterator<Item = &api::core::v1::ServicePort> {
-    service.spec.iter().flat_map(|s| s.ports.iter().flatten())
-}
-
-fn protocol_of(name: Option<&str>) -> String {
-    name.unwrap_or("TCP").to_lowercase()
-}
-
-/// An unset `ready` means ready. For Services with `publishNotReadyAddresses`, the controller marks all
-/// endpoints ready.
-fn is_ready(endpoint: &Endpoint) -> bool {
-    endpoint.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true)
-}
-
-fn ready(slice: &EndpointSlice) -> impl Iterator<Item = &Endpoint> {
-    slice.endpoints.iter().flatten().filter(|e| is_ready(e))
-}
-
-fn addresses(endpoint: &Endpoint) -> Vec<IpAddr> {
-    endpoint.addresses.iter().filter_map(|a| a.parse().ok()).collect()
-}
-
-/// An endpoint's own label: its host name, else its address with dashes.
-fn host_label(endpoint: &Endpoint, address: &IpAddr) -> String {
-    match endpoint.hostname.as_deref().filter(|h| !h.is_empty()) {
-        Some(hostname) => hostname.to_lowercase(),
-        None => address.to_string().replace(['.', ':'], "-"),
-    }
 }
 
 /// `10-244-0-5` and `fd00--5`.

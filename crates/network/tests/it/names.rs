@@ -6,13 +6,15 @@ use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode}
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use linux::time::SystemEntropy;
-use network::dns::{Config, Server};
+use network::dns::{Batch, Changes, Config, Feed, Server, bind};
 use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
+use tasks::Tasks;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tree::json;
 
@@ -36,13 +38,40 @@ async fn server(resolvers: Vec<SocketAddr>, shutdown: &CancellationToken) -> Soc
     );
     let addresses: Vec<String> = (0..MANY).map(|i| format!("10.244.0.{}", i + 2)).collect();
     api.set("endpointslices", &*slice("n", "many", &addresses));
+    serve(feed(&api, None, resolvers, shutdown), shutdown)
+}
+
+/// `custom` is the API server that has `coredns-custom`.
+fn feed(api: &Api, custom: Option<&Api>, resolvers: Vec<SocketAddr>, shutdown: &CancellationToken) -> Feed {
     let entropy = Arc::new(SystemEntropy::new());
     let informers = SharedInformers::new(api.client(), entropy.clone());
-    let config = Config { resolvers, ..Config::new(vec!["127.0.0.1:0".parse().unwrap()]) };
-    let server = Server::build(config, &informers, entropy).await.unwrap();
-    let address = server.addresses()[0];
-    tokio::spawn(server.run(tasks::Tasks::new(shutdown.clone())));
+    let mut feed = Feed::new(Config { resolvers, ..Config::default() }, &informers);
+    if let Some(api) = custom {
+        let custom = Informer::new(api.client(), "kube-system", ListParams::default(), entropy);
+        custom.start(&Tasks::new(shutdown.clone()));
+        feed.follow_custom(&custom, Vec::new());
+    }
+    feed
+}
+
+fn serve(feed: Feed, shutdown: &CancellationToken) -> SocketAddr {
+    let sockets = bind("127.0.0.1:0".parse().unwrap(), None).unwrap();
+    let address = sockets.0.local_addr().unwrap();
+    tokio::spawn(feed.serve(sockets, Arc::new(SystemEntropy::new()), Tasks::new(shutdown.clone())));
     address
+}
+
+fn batches(feed: Feed, shutdown: &CancellationToken) -> mpsc::UnboundedReceiver<Batch> {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    tokio::spawn(feed.run(Tasks::new(shutdown.clone()), move |batch| drop(sender.send(batch))));
+    receiver
+}
+
+/// The next batch's keys. A removed one has a minus.
+async fn next_keys(batches: &mut mpsc::UnboundedReceiver<Batch>) -> (bool, String) {
+    let batch = tokio::time::timeout(Duration::from_secs(60), batches.recv()).await.unwrap().unwrap();
+    let keys = batch.changes.into_iter().map(|(key, it)| if it.is_some() { key } else { format!("-{key}") });
+    (batch.is_complete, Vec::from_iter(keys).join(" "))
 }
 
 fn question(name: &str, kind: RecordType) -> Message {
@@ -428,16 +457,8 @@ async fn a_cached_response_is_truncated_for_udp_only() {
 
 #[tokio::test]
 async fn new_nodes_and_custom_names_replace_cached_responses() {
-    let (api, entropy, shutdown) = (Api::default(), Arc::new(SystemEntropy::new()), CancellationToken::new());
-    let informers = SharedInformers::new(api.client(), entropy.clone());
-    let custom = Informer::new(api.client(), "kube-system", ListParams::default(), entropy.clone());
-    let resolvers = vec![counting_resolver().await];
-    let config = Config { resolvers, ..Config::new(vec!["127.0.0.1:0".parse().unwrap()]) };
-    let mut server = Server::build(config, &informers, entropy).await.unwrap();
-    server.follow_custom(&custom, Vec::new());
-    let (address, tasks) = (server.addresses()[0], tasks::Tasks::new(shutdown.clone()));
-    custom.start(&tasks);
-    tokio::spawn(server.run(tasks));
+    let (api, shutdown) = (Api::default(), CancellationToken::new());
+    let address = serve(feed(&api, Some(&api), vec![counting_resolver().await], &shutdown), &shutdown);
     // Shorter than the TTL, or expiry could pass for clearing.
     let until = async |name: &str, expect: &str| {
         let wait = async { while ask(address, name).await != [format!("{name} {expect}")] {} };
@@ -491,46 +512,119 @@ async fn a_resolver_that_knows_no_edns() {
 }
 
 #[tokio::test]
-async fn the_next_server_has_the_port_and_the_names_until_the_api_responds() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("dns.json");
-    std::fs::write(&file, "{damaged").unwrap();
-    let api = Api::default();
-    let start = async || {
-        let entropy = Arc::new(SystemEntropy::new());
-        let informers = SharedInformers::new(api.client(), entropy.clone());
-        // An address on which no other test can take the port in the meantime.
-        let config =
-            Config { checkpoint: Some(file.clone()), ..Config::new(vec!["127.0.53.1:0".parse().unwrap()]) };
-        let server = Server::build(config, &informers, entropy).await.unwrap();
-        let shutdown = CancellationToken::new();
-        (server.addresses()[0], tokio::spawn(server.run(tasks::Tasks::new(shutdown.clone()))), shutdown)
+async fn the_feed_publishes_what_it_knows_and_then_only_what_changes() {
+    let (api, custom_api, shutdown) = (Api::default(), Api::default(), CancellationToken::new());
+    let db = |port: u16, affinity: &str| {
+        let spec = json!({"clusterIP": "None", "ports": [{"port": port}], "sessionAffinity": affinity});
+        api.set("services", &*service("n", "db", spec));
     };
-    let web = |ip: &str| api.set("services", &*service("n", "web", json!({"clusterIP": ip})));
-    let until = async |server, ip: &str| {
-        let wait = async { while !ask(server, "web.n.svc.cluster.local.").await[0].ends_with(ip) {} };
-        tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+    db(80, "None");
+    let (away, custom_away) = (api.away().await, custom_api.away().await);
+    let resolvers = vec!["127.0.0.1:1".parse().unwrap()];
+    let mut batches = batches(feed(&api, Some(&custom_api), resolvers, &shutdown), &shutdown);
+    let mut expect = async |is_complete: bool, keys: &str| {
+        assert_eq!(next_keys(&mut batches).await, (is_complete, keys.to_owned()));
     };
-    api.set("services", &*service("n", "db", json!({"clusterIP": "None"})));
-    api.set("endpointslices", &*slice("n", "db", &["10.244.0.2".to_owned()]));
-    let (first, running, shutdown) = start().await;
-    for ip in ["10.96.0.7", "10.96.0.8"] {
-        web(ip);
-        until(first, ip).await;
+    expect(false, "resolvers").await;
+    drop(away);
+    expect(false, "service/n/db settings").await;
+    drop(custom_away);
+    expect(true, "custom resolvers service/n/db settings").await;
+
+    db(80, "ClientIP");
+    api.set("services", &*service("n", "web", json!({"clusterIP": "10.96.0.9"})));
+    expect(false, "service/n/web").await;
+    db(81, "ClientIP");
+    expect(false, "service/n/db").await;
+    let one = slice("n", "db", &["10.244.0.2".to_owned()]);
+    let key = format!("endpointslice/n/db/{}", one.metadata.name.as_ref().unwrap());
+    api.set("endpointslices", &*one);
+    expect(false, &key).await;
+    api.set("endpointslices", &*slice("n", "db", &[]));
+    expect(false, &format!("-{key}")).await;
+    for (server, keys) in
+        [("tls://127.0.0.1", "ca-certificates custom"), ("127.0.0.1", "-ca-certificates custom")]
+    {
+        let metadata = json!({"namespace": "kube-system", "name": "coredns-custom"});
+        let rule = format!("forward corp {server}");
+        custom_api.set("configmaps", &json!({"metadata": metadata, "data": {"a.override": rule}}));
+        expect(false, keys).await;
     }
     shutdown.cancel();
-    running.await.unwrap();
+}
 
-    web("10.96.0.9");
-    let away = api.away().await;
-    let (second, _running, shutdown) = start().await;
-    assert_eq!(second, first);
-    assert_eq!(ask(second, "web.n.svc.cluster.local.").await, ["web.n.svc.cluster.local. 10.96.0.8"]);
-    assert_eq!(ask(second, "db.n.svc.cluster.local.").await, ["db.n.svc.cluster.local. 10.244.0.2"]);
-    assert_ne!(start().await.0, first, "a port that is taken");
-    drop(away);
-    until(second, "10.96.0.9").await;
-    shutdown.cancel();
+/// A server with entries as they are stored, and `resolver` for external names.
+fn stored_server(resolver: SocketAddr) -> Server {
+    let stored = serde_json::json!([
+        ["ca-certificates", {"systemCas": []}],
+        ["custom", {"custom": {"files": {"a.override": "hosts {\n192.0.2.7 nas\n}"}, "own": ["10.96.0.10"]}}],
+        ["endpointslice/n/db/db-1", {"slice": {"ports": [], "hosts": [{"address": "10.244.0.2", "hostname": "db-0"}]}}],
+        ["node/one", {"node": ["192.0.2.8"]}],
+        ["resolvers", {"resolvers": {"servers": [resolver], "unusableFile": null}}],
+        ["service/n/db", {"service": {
+            "clusterIps": [], "externalName": null, "ports": [{"name": "sql", "protocol": "tcp", "number": 5432}],
+        }}],
+        ["settings", {"settings": {"domain": "cluster.local", "ttl": 30, "clients": [], "reverse": ["10.244.0.0/16"]}}],
+    ]);
+    let server = Server::new(Arc::new(SystemEntropy::new()));
+    server.apply(serde_json::from_value::<Changes>(stored).unwrap());
+    server
+}
+
+#[tokio::test]
+async fn stored_entries_are_served_from_the_cache_until_they_change() {
+    let (server, tasks) = (stored_server(counting_resolver().await), Tasks::default());
+    let (socket, listener) = bind("127.0.0.1:0".parse().unwrap(), None).unwrap();
+    let address = socket.local_addr().unwrap();
+    tokio::spawn(server.serve(socket, listener, &tasks));
+    let db = "db-0.db.n.svc.cluster.local.";
+    let names = [(db, "10.244.0.2"), ("nas.", "192.0.2.7"), ("one.", "192.0.2.8"), ("out.", "192.0.2.1")];
+    for (name, ip) in names.repeat(2) {
+        assert_eq!(ask(address, name).await, [format!("{name} {ip}")]);
+    }
+    assert!(server.metrics().contains("corten_dns_cache_hits_total 4\n"));
+    server.apply(vec![("endpointslice/n/db/db-1".to_owned(), None)]);
+    assert_eq!(ask(address, db).await, ["NXDomain"]);
+    let reverse = question("2.0.244.10.in-addr.arpa.", RecordType::PTR).to_vec().unwrap();
+    assert_eq!(show(&udp(address, &reverse).await), ["NXDomain"]);
+    assert_eq!(ask(address, "out.").await, ["out. 192.0.2.1"]);
+    tasks.shutdown().cancel();
+}
+
+#[tokio::test]
+async fn a_server_that_stops_completes_its_queries_and_leaves_later_ones_to_the_next() {
+    let upstream = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let (server, tasks) = (stored_server(upstream.local_addr().unwrap()), Tasks::default());
+    let (socket, listener) = bind("127.0.0.1:0".parse().unwrap(), None).unwrap();
+    let address = socket.local_addr().unwrap();
+    let old = tokio::spawn(server.serve(socket.try_clone().unwrap(), listener.try_clone().unwrap(), &tasks));
+    let mut idle = TcpStream::connect(address).await.unwrap();
+    tcp(&mut idle, &question("nas.", RecordType::A)).await;
+    let (slow, mut buffer) = (tokio::spawn(ask(address, "slow.")), vec![0; 512]);
+    let (length, from) = upstream.recv_from(&mut buffer).await.unwrap();
+
+    tasks.shutdown().cancel();
+    let later = tokio::spawn(ask(address, "nas."));
+    assert!(idle.read_u8().await.is_err() && !old.is_finished());
+    let response = with_address(Message::from_vec(&buffer[..length]).unwrap(), A::new(192, 0, 2, 1));
+    upstream.send_to(&response.to_vec().unwrap(), from).await.unwrap();
+    assert_eq!(slow.await.unwrap(), ["slow. 192.0.2.1"]);
+    old.await.unwrap();
+    assert!(!later.is_finished());
+    tokio::spawn(server.serve(socket, listener, &Tasks::default()));
+    assert_eq!(later.await.unwrap(), ["nas. 192.0.2.7"]);
+}
+
+#[test]
+fn the_port_of_an_old_checkpoint_is_used_again_if_it_is_free() {
+    // An address on which no other test can take the port in the meantime.
+    let port = |former| bind("127.0.53.1:0".parse().unwrap(), former).unwrap().0;
+    let (first, file) = (port(None).local_addr().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    assert_eq!(network::dns::former_address(file.path()), None);
+    std::fs::write(&file, format!(r#"{{"addresses":["{first}"],"services":[],"slices":[]}}"#)).unwrap();
+    let second = port(network::dns::former_address(file.path()));
+    assert_eq!(second.local_addr().unwrap(), first);
+    assert_ne!(port(Some(first)).local_addr().unwrap(), first);
 }
 
 fn with_address(query: Message, address: A) -> Message {
@@ -571,25 +665,10 @@ async fn tls_resolver() -> (SocketAddr, String) {
 
 #[tokio::test]
 async fn names_for_tls_never_reach_the_nodes_resolver() {
-    let (dir, api) = (tempfile::tempdir().unwrap(), Api::default());
+    let (api, shutdown) = (Api::default(), CancellationToken::new());
     let plain = resolver(|query| with_address(query, A::new(192, 0, 2, 99))).await;
-    let start = async |custom_api: &Api, file: &str| {
-        let (entropy, shutdown) = (Arc::new(SystemEntropy::new()), CancellationToken::new());
-        let informers = SharedInformers::new(api.client(), entropy.clone());
-        let custom =
-            Informer::new(custom_api.client(), "kube-system", ListParams::default(), entropy.clone());
-        let config = Config {
-            resolvers: vec![plain],
-            checkpoint: Some(dir.path().join(file)),
-            ..Config::new(vec!["127.0.53.2:0".parse().unwrap()])
-        };
-        let mut server = Server::build(config, &informers, entropy).await.unwrap();
-        server.follow_custom(&custom, Vec::new());
-        let (address, stop) = (server.addresses()[0], shutdown.clone());
-        let run = async move { tokio::join!(custom.run(stop.clone()), server.run(tasks::Tasks::new(stop))) };
-        (address, tokio::spawn(run), shutdown)
-    };
-    let (without, _running, _shutdown) = start(&api, "first").await;
+    let start = |custom_api: &Api| serve(feed(&api, Some(custom_api), vec![plain], &shutdown), &shutdown);
+    let without = start(&api);
     assert_eq!(ask(without, "a.good.").await, ["a.good. 192.0.2.99"]);
 
     let ((secure, pem), custom_api) = (tls_resolver().await, Api::default());
@@ -601,7 +680,7 @@ async fn names_for_tls_never_reach_the_nodes_resolver() {
     );
     let metadata = json!({"namespace": "kube-system", "name": "coredns-custom"});
     custom_api.set("configmaps", &json!({"metadata": metadata, "data": {"a.override": rules, "ca": pem}}));
-    let (server, running, shutdown) = start(&custom_api, "second").await;
+    let server = start(&custom_api);
     // The last number counts the queries of a connection.
     for (name, last) in [("a.good.", 1), ("b.good.", 2), ("c.good.", 1)] {
         assert_eq!(ask(server, name).await, [format!("{name} 192.0.2.{last}")]);
@@ -610,12 +689,8 @@ async fn names_for_tls_never_reach_the_nodes_resolver() {
         assert_eq!(ask(server, name).await, ["ServFail"]);
     }
     assert_eq!(ask(server, "a.other.").await, ["a.other. 192.0.2.99"]);
-    shutdown.cancel();
-    running.await.unwrap();
 
     let _away = custom_api.away().await;
-    for (file, expect) in [("second", "a.good. 192.0.2.1"), ("third", "ServFail")] {
-        let (server, _running, _shutdown) = start(&custom_api, file).await;
-        assert_eq!(ask(server, "a.good.").await, [expect]);
-    }
+    assert_eq!(ask(start(&custom_api), "a.good.").await, ["ServFail"]);
+    shutdown.cancel();
 }

@@ -510,17 +510,17 @@ fn names_through_the_service() {
             let api = world::Api::default();
             let entropy = Arc::new(linux::time::SystemEntropy::new());
             let informers = client::SharedInformers::new(api.client(), entropy.clone());
-            let listen = network::dns::Config::new(vec!["10.244.3.1:0".parse().unwrap()]);
-            let server = network::dns::Server::build(listen, &informers, entropy.clone()).await.unwrap();
+            let sockets = network::dns::bind("10.244.3.1:0".parse().unwrap(), None).unwrap();
+            let feed = network::dns::Feed::new(network::dns::Config::default(), &informers);
             let cluster_ip = "10.96.0.10".parse().unwrap();
-            let (service, slice) = network::dns::service_objects(cluster_ip, server.addresses()[0]);
+            let (service, slice) = network::dns::service_objects(cluster_ip, sockets.0.local_addr().unwrap());
             api.set("services", &service);
             api.set("endpointslices", &slice);
-            let proxy = proxy::Proxy::build(config(&world), &informers, entropy);
+            let proxy = proxy::Proxy::build(config(&world), &informers, entropy.clone());
             let handle = proxy.handle();
             let shutdown = CancellationToken::new();
-            let running =
-                [start(proxy, &shutdown), tokio::spawn(server.run(tasks::Tasks::new(shutdown.clone())))];
+            let dns = feed.serve(sockets, entropy, tasks::Tasks::new(shutdown.clone()));
+            let running = [start(proxy, &shutdown), tokio::spawn(dns)];
             while !handle.has_synced() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }

@@ -1,9 +1,10 @@
 use super::*;
+use crate::dns::entry::{self, Entry};
 use crate::testing::{service, slice};
-use tree::{Value, json};
+use tree::json;
 
 fn zone() -> Zone {
-    let (services, slices) = (Store::new(), Store::new());
+    let (mut services, mut slices) = (Vec::new(), Vec::new());
     for (namespace, name, spec) in [
         (
             "default",
@@ -32,7 +33,7 @@ fn zone() -> Zone {
             json!({"type": "ExternalName", "externalName": "kubernetes.default.svc.cluster.local."}),
         ),
     ] {
-        services.put(service(namespace, name, spec));
+        services.push(service(namespace, name, spec));
     }
     let ports = json!([{"name": "http", "port": 8080, "protocol": "TCP"}]);
     let endpoints = json!([
@@ -40,18 +41,39 @@ fn zone() -> Zone {
         {"addresses": ["10.244.0.6"], "conditions": {}},
         {"addresses": ["10.244.0.7"], "hostname": "web-2", "conditions": {"ready": false}},
     ]);
-    slices.put(slice("n", "headless", "IPv4", ports.clone(), endpoints.clone()));
-    slices.put(slice(
+    slices.push(slice("n", "headless", "IPv4", ports.clone(), endpoints.clone()));
+    slices.push(slice(
         "n",
         "nobody",
         "IPv4",
         ports.clone(),
         json!([{"addresses": ["10.244.0.7"], "conditions": {"ready": false}}]),
     ));
-    slices.put(slice("default", "kubernetes", "IPv4", ports.clone(), json!([{"addresses": ["10.244.0.8"]}])));
-    slices.put(slice("n", "dual", "IPv4", ports, endpoints));
-    let reverse = ["10.244.0.0/16", "10.96.0.0/16"].map(|r| r.parse().unwrap()).to_vec();
-    Zone::new("cluster.local", 5, reverse, services, slices)
+    slices.push(slice(
+        "default",
+        "kubernetes",
+        "IPv4",
+        ports.clone(),
+        json!([{"addresses": ["10.244.0.8"]}]),
+    ));
+    slices.push(slice("n", "dual", "IPv4", ports, endpoints));
+    let mut zone = Zone::default();
+    zone.configure(
+        "cluster.local",
+        5,
+        ["10.244.0.0/16", "10.96.0.0/16"].map(|r| r.parse().unwrap()).to_vec(),
+    );
+    services.iter().for_each(|service| put(&mut zone, entry::of_service(service)));
+    slices.iter().for_each(|slice| put(&mut zone, entry::of_slice(slice)));
+    zone
+}
+
+fn put(zone: &mut Zone, entry: Option<(String, Entry)>) {
+    match entry {
+        Some((key, Entry::Service(service))) => zone.set_service(&key[entry::SERVICE.len()..], Some(service)),
+        Some((key, Entry::Slice(slice))) => zone.set_slice(&key[entry::SLICE.len()..], Some(slice)),
+        _ => {}
+    }
 }
 
 fn check(name: &str, kind: RecordType, want: &[&str]) {
@@ -227,13 +249,14 @@ fn the_tree_around_them() {
     }
 }
 
-/// Answers follow the stores; there is nothing to refresh.
 #[test]
-fn changes_show_at_once() {
-    let zone = zone();
-    let name = Name::from_str("headless.n.svc.cluster.local.").unwrap();
-    let question = Question { name, kind: RecordType::A };
-    let none: Value = json!([]);
-    zone.slices.put(slice("n", "headless", "IPv4", json!([]), none));
-    assert!(matches!(resolve(&zone, &question), Resolution::NoSuchName(_)));
+fn a_changed_slice_replaces_its_addresses() {
+    let mut zone = zone();
+    let endpoints = json!([{"addresses": ["10.244.0.9"]}]);
+    put(&mut zone, entry::of_slice(&slice("default", "kubernetes", "IPv4", json!([]), endpoints)));
+    let exists = |name: &str| {
+        let question = Question { name: Name::from_str(name).unwrap(), kind: RecordType::PTR };
+        matches!(resolve(&zone, &question), Resolution::Records { .. })
+    };
+    assert!(exists("9.0.244.10.in-addr.arpa.") && !exists("8.0.244.10.in-addr.arpa."));
 }

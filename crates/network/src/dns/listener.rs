@@ -1,0 +1,211 @@
+//! The DNS server's sockets: it reads queries over UDP and TCP, and sends the responses.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hickory_proto::op::{Edns, Message, MessageType, OpCode};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::client_tasks::{Activity, ClientTasks};
+use super::server::{Core, Reply};
+use super::wire_query::udp_limit;
+
+/// The limit on the UDP queries that wait for upstream servers, and on TCP connections.
+const LIMIT: usize = 512;
+const TCP_IDLE: Duration = Duration::from_secs(10);
+/// How long after the shutdown a TCP connection may still send a query: it may have been accepted just before.
+const TCP_GRACE: Duration = Duration::from_secs(1);
+/// The attempts to pick a port: one that is free for TCP may be taken for UDP.
+const BIND_ATTEMPTS: usize = 8;
+/// The maximum numbers of questions, answers, authorities and additional records in a query, as in CoreDNS.
+const MAX_RECORDS: [u8; 4] = [1, 1, 1, 2];
+
+/// Binds UDP and TCP on one port. For port 0, `former` is tried first.
+pub fn bind(
+    address: SocketAddr,
+    former: Option<SocketAddr>,
+) -> io::Result<(std::net::UdpSocket, std::net::TcpListener)> {
+    let both = |at: SocketAddr| {
+        let tcp = std::net::TcpListener::bind(at)?;
+        Ok((std::net::UdpSocket::bind(tcp.local_addr()?)?, tcp))
+    };
+    let former = former.filter(|former| former.ip() == address.ip());
+    let attempts = former.into_iter().chain([address; BIND_ATTEMPTS - 1]).filter(|_| address.port() == 0);
+    attempts.map(both).find(Result::is_ok).unwrap_or_else(|| both(address))
+}
+
+/// The address in the checkpoint file of Corten 0.2, to which the proxy's rules still point after an upgrade.
+pub fn former_address(checkpoint: &Path) -> Option<SocketAddr> {
+    #[derive(serde::Deserialize)]
+    struct Checkpoint {
+        addresses: Vec<SocketAddr>,
+    }
+    serde_json::from_slice::<Checkpoint>(&std::fs::read(checkpoint).ok()?).ok()?.addresses.pop()
+}
+
+pub(super) async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown: CancellationToken) {
+    let (mut buffer, mut cached) = (vec![0; 4096], Vec::new());
+    let mut waiting = ClientTasks::new(LIMIT);
+    let mut stopped = pin!(shutdown.cancelled());
+    loop {
+        let received = tokio::select! {
+            biased;
+            () = &mut stopped => return waiting.wait().await,
+            received = socket.recv_from(&mut buffer) => received,
+        };
+        // An error here refers to an earlier response that could not be delivered.
+        let Ok((length, from)) = received else { continue };
+        if !core.serves(from) {
+            continue;
+        }
+        let bytes = &buffer[..length];
+        if core.reply_from_cache(bytes, false, &mut cached) {
+            send_datagram(&socket, from, &cached).await;
+            continue;
+        }
+        let Ok(query) = parse(bytes) else { continue };
+        match core.local(bytes, &query) {
+            Reply::Done(reply) => send(&socket, from, &query, &reply).await,
+            Reply::Ask(forwarding) => {
+                let (core, socket) = (core.clone(), socket.clone());
+                waiting.spawn(from.ip(), |_| async move {
+                    let reply = core.complete(&query, *forwarding, false).await;
+                    send(&socket, from, &query, &reply).await;
+                });
+            }
+        }
+    }
+}
+
+async fn send(socket: &UdpSocket, to: SocketAddr, query: &Message, reply: &Message) {
+    if let Some(bytes) = fit(query, reply) {
+        send_datagram(socket, to, &bytes).await;
+    }
+}
+
+async fn send_datagram(socket: &UdpSocket, to: SocketAddr, bytes: &[u8]) {
+    if let Err(error) = socket.send_to(bytes, to).await {
+        tracing::debug!(%to, %error, "failed to send a DNS response");
+    }
+}
+
+/// Encodes a UDP response. One that is too long is truncated and flagged, so that the client retries over
+/// TCP.
+fn fit(query: &Message, reply: &Message) -> Option<Vec<u8>> {
+    let limit = udp_limit(query.edns.as_ref().map(Edns::max_payload));
+    let bytes = reply.to_vec().ok()?;
+    if bytes.len() <= limit {
+        return Some(bytes);
+    }
+    // The additional records are optional; the response may fit without them.
+    let mut shorter = reply.clone();
+    shorter.additionals.clear();
+    let fitting = |message: &Message| message.to_vec().ok().filter(|bytes| bytes.len() <= limit);
+    if let Some(bytes) = fitting(&shorter) {
+        return Some(bytes);
+    }
+    // Include as many answers as fit, for clients that never retry over TCP (musl before 1.2.4). A record has
+    // at least twelve bytes.
+    let first = |count: usize| {
+        let mut cut = reply.truncate();
+        cut.add_answers(reply.answers.iter().take(count).cloned());
+        fitting(&cut)
+    };
+    let counts: Vec<usize> = (1..=limit / 12).collect();
+    first(counts.partition_point(|count| first(*count).is_some()))
+}
+
+pub(super) async fn serve_tcp(core: Arc<Core>, listener: Arc<TcpListener>, shutdown: CancellationToken) {
+    let mut connections = ClientTasks::new(LIMIT);
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = shutdown.cancelled() => return connections.wait().await,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((_, from)) if !core.serves(from) => {}
+            Ok((stream, from)) => {
+                connections.spawn(from.ip(), |activity| {
+                    serve_connection(core.clone(), stream, activity, shutdown.clone())
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "accepting a DNS connection failed");
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+/// Serves queries in sequence, until the client closes or the idle timeout passes.
+async fn serve_connection(
+    core: Arc<Core>,
+    mut stream: TcpStream,
+    activity: Activity,
+    shutdown: CancellationToken,
+) {
+    let mut closing = pin!(async {
+        shutdown.cancelled().await;
+        sleep(TCP_GRACE).await;
+    });
+    loop {
+        let read = timeout(TCP_IDLE, async {
+            let length = stream.read_u16().await?;
+            let mut buffer = vec![0; usize::from(length)];
+            stream.read_exact(&mut buffer).await?;
+            Ok::<_, io::Error>(buffer)
+        });
+        let buffer = tokio::select! {
+            biased;
+            () = &mut closing => return,
+            read = read => if let Ok(Ok(buffer)) = read { buffer } else { return },
+        };
+        let Some(bytes) = activity.busy_with(reply_over_tcp(&core, &buffer)).await else { return };
+        let Ok(length) = u16::try_from(bytes.len()) else { return };
+        let whole = [&length.to_be_bytes(), bytes.as_slice()].concat();
+        if !matches!(timeout(TCP_IDLE, stream.write_all(&whole)).await, Ok(Ok(()))) {
+            return;
+        }
+    }
+}
+
+async fn reply_over_tcp(core: &Core, bytes: &[u8]) -> Option<Vec<u8>> {
+    let mut cached = Vec::new();
+    if core.reply_from_cache(bytes, true, &mut cached) {
+        return Some(cached);
+    }
+    let query = parse(bytes).ok()?;
+    let reply = match core.local(bytes, &query) {
+        Reply::Done(reply) => reply,
+        // Boxed, or every idle connection would need the memory of a forwarded query.
+        Reply::Ask(forwarding) => Box::pin(core.complete(&query, *forwarding, true)).await,
+    };
+    reply.to_vec().ok()
+}
+
+/// Parses a query. A malformed one that can still get a response becomes an empty query, which gets FORMERR.
+fn parse(bytes: &[u8]) -> Result<Message, ()> {
+    let Some(&[a, b, flags, _, ref counts @ ..]) = bytes.first_chunk::<12>() else { return Err(()) };
+    // Replying to a response could loop for ever.
+    let is_response = flags & 0x80 != 0;
+    if is_response {
+        return Err(());
+    }
+    // Check before parsing: a two-byte name can expand to a long one through thousands of compression
+    // pointers.
+    let is_small =
+        counts.chunks(2).zip(MAX_RECORDS).all(|(count, most)| matches!(*count, [0, n] if n <= most));
+    if is_small && let Ok(message) = Message::from_vec(bytes) {
+        return Ok(message);
+    }
+    // A query without a question gets FORMERR.
+    Ok(Message::new(u16::from_be_bytes([a, b]), MessageType::Query, OpCode::Query))
+}
