@@ -12,7 +12,7 @@ use components::world::World;
 use ingress::controller;
 use ingress::data_plane::{self, AccessLog, Limits};
 use kubelet::MetricsSources;
-use machine::configs::traffic::{acme_config, front_proxies, pool, ports, translation};
+use machine::configs::traffic::{acme_config, front_proxies, pool, ports, reserved_ports, translation};
 use machine::problems::{Problem, Problems};
 use machine::settings::options::Feature;
 use machine::{Directory, Settings};
@@ -144,6 +144,7 @@ fn ingress_config(
         leads,
         bind_address: settings.ranges.wildcard_address(),
         http_port,
+        reserved_ports: reserved_ports(settings),
         translation: translation(settings)?,
         acme: acme_config(settings)?,
         proxy: data_plane::Config {

@@ -84,6 +84,23 @@ metadata: {name: r}
 spec: {parentRefs: [{name: g}], rules: [{backendRefs: [{name: web, port: 80}]}]}
 "#;
 
+const TCP_GATEWAY: &str = r#"
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: tcp}
+spec:
+  gatewayClassName: corten
+  listeners:
+  - {name: tcp, port: PORT, protocol: TCP}
+  - {name: udp, port: PORT, protocol: UDP}
+  - {name: tunnel, port: 51820, protocol: UDP}
+---
+apiVersion: gateway.networking.k8s.io/v1alpha2
+kind: TCPRoute
+metadata: {name: r}
+spec: {parentRefs: [{name: tcp}], rules: [{backendRefs: [{name: web, port: 80}]}]}
+"#;
+
 const TLS_POLICY: &str = r#"
 apiVersion: gateway.networking.k8s.io/v1
 kind: BackendTLSPolicy
@@ -214,6 +231,19 @@ fn ingresses_and_gateways_reach_pods_on_two_nodes() {
     c.kubectl(&["wait", "gateway/g", "--for=condition=Programmed", "--timeout=60s"]).ok();
     c.until_field("default", "httproute/r", "{.status.parents[0].conditions[*].status}", "True True");
     eventually("the route is served", || get(other, "any.example.com").done());
+
+    step("a TCPRoute is served in the version that its CRD has, and the tunnel's port is refused");
+    let crd = CRD.replace("KIND", "TCPRoute").replace("PLURAL", "tcproutes").replace("SCOPE", "Namespaced");
+    c.apply(&crd.replace("name: v1,", "name: v1alpha2,"));
+    let tcp = free_port();
+    let gateway = TCP_GATEWAY.replace("PORT", &tcp.to_string());
+    eventually("the CRD is served", || c.kubectl_with(&["apply", "-f", "-"], &gateway).done());
+    let reasons = "{.status.listeners[*].conditions[0].reason}";
+    c.until_field("default", "gateway/tcp", reasons, "Accepted Accepted PortUnavailable");
+    c.until_field("default", "tcproute/r", "{.status.parents[0].conditions[*].status}", "True True");
+    eventually("the route is served", || get(tcp, "any.example.com").done());
+    c.kubectl(&["delete", "gateway/tcp"]).ok();
+    expect_closed(tcp);
 
     step("a backend with a BackendTLSPolicy gets no plain text");
     eventually("the CRD is served", || c.kubectl_with(&["apply", "-f", "-"], TLS_POLICY).done());

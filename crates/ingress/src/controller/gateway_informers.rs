@@ -2,21 +2,61 @@
 
 use api::core::v1::ConfigMap;
 use client::{Gvr, Informer, Key, Kind as _, ListParams};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use tasks::Tasks;
 use tokio_util::sync::DropGuard;
-use tree::Value;
 
 use super::observer::Watcher;
 use crate::translate::gateway::objects::{
-    ALPHA_TLS_POLICY, CA_KEY, CLASS, ClassSpec, GATEWAY, GRANT, GROUP, GRPC_ROUTE, GatewaySpec, GrantSpec,
-    HTTP_ROUTE, Kind, MetadataOnly, Object, Objects, RouteSpec, TLS_POLICY, TlsPolicySpec,
+    CA_KEY, CLASS, ClassSpec, GATEWAY, GRANT, GROUP, GRPC_ROUTE, GatewaySpec, GrantSpec, HTTP_ROUTE, Kind,
+    MetadataOnly, Object, Objects, RouteSpec, TCP_ROUTE, TLS_POLICY, TLS_ROUTE, TlsPolicySpec, UDP_ROUTE,
+    VERSIONS,
 };
 
 /// An informer that runs until this is dropped.
 type Running<S> = Option<(Informer<Object<S>>, DropGuard)>;
 type Shared<'a> = (&'a Watcher, &'a Tasks, &'a Informer<MetadataOnly>);
+
+/// What is cached of a CRD.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct CrdSpec {
+    versions: Vec<CrdVersion>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct CrdVersion {
+    name: String,
+    served: bool,
+}
+
+/// Follows a kind in the best version that its CRD serves.
+#[derive(Default)]
+struct VersionedInformer<S: Default + DeserializeOwned + Send + Sync + 'static> {
+    crd: Running<CrdSpec>,
+    objects: Running<S>,
+}
+
+impl<S: Default + DeserializeOwned + Send + Sync + 'static> VersionedInformer<S> {
+    /// `None` while an informer has not synced.
+    fn list(&mut self, kind: Kind, shared: Shared<'_>) -> Option<Vec<(Kind, Arc<Object<S>>)>> {
+        let one = ListParams::fields(format!("metadata.name={}", crd_name(kind)));
+        let crds = list_selected(&mut self.crd, kind, (crds_gvr(), one), shared)?;
+        let versions = || crds.iter().flat_map(|crd| &crd.spec.versions);
+        let is_served = |name: &&str| versions().any(|it| it.name == *name && it.served);
+        // A BackendTLSPolicy of v1alpha2 has other fields.
+        let is_readable = |name: &&str| !kind.is(TLS_POLICY) || *name != "v1alpha2";
+        let Some(version) = VERSIONS.into_iter().filter(is_readable).find(is_served) else {
+            self.objects = None;
+            return Some(Vec::new());
+        };
+        let kind = Kind { version, ..kind };
+        Some(list(&mut self.objects, kind, shared)?.into_iter().map(|object| (kind, object)).collect())
+    }
+}
 
 pub struct GatewayInformers {
     watcher: Watcher,
@@ -27,10 +67,8 @@ pub struct GatewayInformers {
     http_routes: Running<RouteSpec>,
     grpc_routes: Running<RouteSpec>,
     grants: Running<GrantSpec>,
-    /// The CRD of BackendTLSPolicy, for its versions.
-    tls_policy_crd: Running<Value>,
-    /// In the version that `tls_policy_crd` serves.
-    tls_policies: Running<TlsPolicySpec>,
+    stream_routes: [(Kind, VersionedInformer<RouteSpec>); 3],
+    tls_policies: VersionedInformer<TlsPolicySpec>,
     /// For the CAs of BackendTLSPolicies. It runs from the first reference to one on.
     config_maps: Option<Informer<ConfigMap>>,
     /// For `allowedRoutes`. It runs from the first Gateway on.
@@ -105,8 +143,8 @@ impl GatewayInformers {
             http_routes: None,
             grpc_routes: None,
             grants: None,
-            tls_policy_crd: None,
-            tls_policies: None,
+            stream_routes: [TLS_ROUTE, TCP_ROUTE, UDP_ROUTE].map(|kind| (kind, VersionedInformer::default())),
+            tls_policies: VersionedInformer::default(),
             config_maps: None,
             namespaces: None,
         }
@@ -119,6 +157,7 @@ impl GatewayInformers {
             (list(&mut self.classes, CLASS, shared), list(&mut self.gateways, GATEWAY, shared));
         let http = list(&mut self.http_routes, HTTP_ROUTE, shared);
         let grpc = list(&mut self.grpc_routes, GRPC_ROUTE, shared);
+        let streams = self.stream_routes.each_mut().map(|(kind, informer)| informer.list(*kind, shared));
         let grants = list(&mut self.grants, GRANT, shared)?;
         let (gateways, mut namespaces) = (gateways?, Vec::new());
         if !gateways.is_empty() {
@@ -132,6 +171,9 @@ impl GatewayInformers {
         let routes = routes.flat_map(|(kind, all)| all.into_iter().map(move |route| (kind, route))).collect();
         let mut objects =
             Objects { classes: classes?, gateways, routes, grants, namespaces, ..Objects::default() };
+        for routes in streams {
+            objects.routes.extend(routes?);
+        }
         self.add_tls_policies(&mut objects)?;
         Some(objects)
     }
@@ -139,15 +181,7 @@ impl GatewayInformers {
     /// `None` until the policies and their CAs are known, because a route must not be served without them.
     fn add_tls_policies(&mut self, objects: &mut Objects) -> Option<()> {
         let shared = (&self.watcher, &self.tasks, &self.crds);
-        let one = ListParams::fields(format!("metadata.name={}", crd_name(TLS_POLICY)));
-        let crds = list_selected(&mut self.tls_policy_crd, TLS_POLICY, (crds_gvr(), one), shared)?;
-        let versions = || crds.iter().filter_map(|crd| crd.spec["versions"].as_array()).flatten();
-        let is_served = |kind: &Kind| versions().any(|it| it["name"] == kind.version && it["served"] == true);
-        let Some(kind) = [TLS_POLICY, ALPHA_TLS_POLICY].into_iter().find(is_served) else {
-            self.tls_policies = None;
-            return Some(());
-        };
-        for policy in list(&mut self.tls_policies, kind, shared)? {
+        for (kind, policy) in self.tls_policies.list(TLS_POLICY, shared)? {
             for reference in &policy.spec.validation.ca_certificate_refs {
                 let maps = self.config_maps.get_or_insert_with(|| ca_bundles(&self.watcher, &self.tasks));
                 let key = Key::new(&policy.metadata.namespace, &reference.name);

@@ -6,6 +6,8 @@ use api::core::v1::{self, ContainerPort};
 use api::meta::v1::ObjectMeta;
 use serde::Deserialize;
 
+use crate::model::TransportPort;
+
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Pod {
@@ -44,14 +46,13 @@ impl Pod {
         !self.spec.containers.is_empty()
     }
 
-    /// The TCP ports that it takes of these addresses.
-    pub fn host_ports(&self, addresses: &[IpAddr]) -> impl Iterator<Item = u16> {
+    /// The ports that it takes of these addresses.
+    pub fn host_ports(&self, addresses: &[IpAddr]) -> impl Iterator<Item = TransportPort> {
         let is_taken = move |port: &&ContainerPort| {
             let address = port.host_ip.as_deref().and_then(|text| text.parse::<IpAddr>().ok());
-            port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")
-                && address.is_none_or(|address| address.is_unspecified() || addresses.contains(&address))
+            address.is_none_or(|address| address.is_unspecified() || addresses.contains(&address))
         };
         let ports = self.spec.containers.iter().flat_map(|container| &container.ports).filter(is_taken);
-        ports.filter_map(|port| u16::try_from(port.host_port?).ok())
+        ports.filter_map(|port| TransportPort::of_api(port.protocol.as_deref(), port.host_port?))
     }
 }

@@ -28,7 +28,7 @@ use tree::{Value, json};
 use crate::AGENT;
 use crate::acme::{self, Acme};
 use crate::data_plane::{self, Routing};
-use crate::model::{ListenPort, PortProtocol};
+use crate::model::{ListenPort, PortProtocol, TransportPort};
 use crate::translate::gateway::{self, objects::Objects};
 use crate::translate::{self, Changes, Ingress, Lookup, Planner, Warning};
 use classes::Classes;
@@ -68,6 +68,8 @@ pub struct Config {
     pub bind_address: IpAddr,
     /// The HTTPS port is in `proxy`.
     pub http_port: u16,
+    /// The ports that the machine needs although they may be free for the moment, each with what needs it.
+    pub reserved_ports: BTreeMap<TransportPort, &'static str>,
     pub translation: translate::Config,
     pub acme: Option<acme::Config>,
     pub proxy: data_plane::Config,
@@ -180,11 +182,9 @@ impl Controller {
         }
         let mut affected = self.plan(changes, &dirty, objects.as_ref());
         affected.append(&mut dirty.ingresses);
-        if self
-            .ports
-            .reconcile(self.desired_ports(), self.observer.diverted_ports(&self.config.addresses))
-            .await
-        {
+        let mut taken = self.observer.diverted_ports(&self.config.addresses);
+        taken.extend(&self.config.reserved_ports);
+        if self.ports.reconcile(self.desired_ports(), taken).await {
             affected.extend(self.planner.keys().cloned());
             self.observer.replan_gateways();
         }
@@ -263,14 +263,14 @@ impl Controller {
     }
 
     fn desired_ports(&self) -> Vec<ListenPort> {
-        let (http, https) = (self.config.http_port, self.config.proxy.https_port);
+        let [http, https] = [self.config.http_port, self.config.proxy.https_port].map(TransportPort::Tcp);
         let mut ports = self.gateways.ports.clone();
-        ports.extend(self.planner.needs_http().then_some((http, false)));
-        ports.extend(self.planner.needs_https().then_some((https, true)));
-        let port = |(number, is_tls)| ListenPort {
-            number,
-            protocol: if is_tls { PortProtocol::Tls } else { PortProtocol::Http },
-            has_ingresses: number == http || number == https,
+        ports.extend(self.planner.needs_http().then_some((http, PortProtocol::Http)));
+        ports.extend(self.planner.needs_https().then_some((https, PortProtocol::Tls)));
+        let port = |(port, protocol): (TransportPort, _)| ListenPort {
+            number: port.number(),
+            protocol,
+            has_ingresses: port == http || port == https,
         };
         ports.into_iter().map(port).collect()
     }
@@ -283,10 +283,11 @@ impl Controller {
         };
         let is_served = self.planner.ingress(key).is_some();
         let (mut warnings, failures) = (self.planner.warnings(key), self.ports.failures());
-        let http_failure = failures.get(&self.config.http_port);
+        let http_failure = failures.get(&TransportPort::Tcp(self.config.http_port));
         if is_served {
-            let https_failure =
-                failures.get(&self.config.proxy.https_port).filter(|_| self.planner.uses_https(key));
+            let https_failure = failures
+                .get(&TransportPort::Tcp(self.config.proxy.https_port))
+                .filter(|_| self.planner.uses_https(key));
             warnings.extend(
                 http_failure.into_iter().chain(https_failure).map(|it| Warning::new("PortUnavailable", it)),
             );

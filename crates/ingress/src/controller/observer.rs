@@ -15,6 +15,7 @@ use super::Mode;
 use super::gateway_informers::GatewayInformers;
 use super::host_ports::Pod;
 use crate::lock;
+use crate::model::TransportPort;
 use crate::translate::gateway::{self, objects::Objects};
 use crate::translate::{Ingress, IngressClass, References, service_of, trim_secret};
 
@@ -94,8 +95,8 @@ pub struct Observer {
     has_references: bool,
     /// Whether the Gateways must be planned, once their informers have synced.
     needs_gateway_plan: bool,
-    /// By Service, the addresses and TCP ports that it has as a load balancer.
-    balanced_ports: BTreeMap<Key, Vec<(IpAddr, u16)>>,
+    /// By Service, the addresses and ports that it has as a load balancer. A node port has every address.
+    balanced_ports: BTreeMap<Key, Vec<(Option<IpAddr>, TransportPort)>>,
     /// The server's own, for their host ports. It starts with the `references`.
     pods: Option<Informer<Pod>>,
     watcher: Watcher,
@@ -222,20 +223,31 @@ impl Observer {
         let Some(service) = self.services.store().get_key(key) else { return };
         let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
         let entries = status.into_iter().flat_map(|status| status.ingress.iter().flatten());
-        for address in entries.filter_map(|entry| entry.ip.as_deref()?.parse().ok()) {
-            let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-            let ports =
-                ports.filter(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP"));
-            let pairs = ports.filter_map(|port| Some((address, u16::try_from(port.port).ok()?)));
-            self.balanced_ports.entry(key.clone()).or_default().extend(pairs);
+        let addresses = Vec::from_iter(entries.filter_map(|entry| entry.ip.as_deref()?.parse().ok()));
+        let mut taken = Vec::new();
+        for port in service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()) {
+            let with_number = |number| TransportPort::of_api(port.protocol.as_deref(), number);
+            taken.extend(
+                addresses.iter().filter_map(|address| Some((Some(*address), with_number(port.port)?))),
+            );
+            taken.extend(port.node_port.and_then(with_number).map(|port| (None, port)));
+        }
+        if !taken.is_empty() {
+            self.balanced_ports.insert(key.clone(), taken);
         }
     }
 
     /// The ports of these addresses that can be bound but get no connection, each with what takes those.
-    pub fn diverted_ports(&self, addresses: &[IpAddr]) -> BTreeMap<u16, &'static str> {
-        let balanced = self.balanced_ports.values().flatten().filter(|(own, _)| addresses.contains(own));
+    pub fn diverted_ports(&self, addresses: &[IpAddr]) -> BTreeMap<TransportPort, &'static str> {
         let mut ports =
-            BTreeMap::from_iter(balanced.map(|(_, port)| (*port, "a Service of type LoadBalancer")));
+            BTreeMap::from_iter(self.balanced_ports.values().flatten().filter_map(|(address, port)| {
+                match address {
+                    Some(address) => {
+                        addresses.contains(address).then_some((*port, "a Service of type LoadBalancer"))
+                    }
+                    None => Some((*port, "a Service's nodePort")),
+                }
+            }));
         for pod in self.pods.iter().flat_map(|pods| pods.store().by_index(WITH_HOST_PORTS, "")) {
             ports.extend(pod.host_ports(addresses).map(|port| (port, "a pod's hostPort")));
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tasks::Tasks;
 
 use crate::data_plane::{Config, DataPlane, Listener, Routing};
-use crate::model::ListenPort;
+use crate::model::{ListenPort, PortProtocol, TransportPort};
 
 pub struct Ports {
     config: Config,
@@ -16,7 +16,7 @@ pub struct Ports {
     tasks: Tasks,
     proxy: Option<DataPlane>,
     open: Vec<(ListenPort, Listener)>,
-    failures: BTreeMap<u16, String>,
+    failures: BTreeMap<TransportPort, String>,
 }
 
 impl Ports {
@@ -33,14 +33,18 @@ impl Ports {
     }
 
     /// Why desired ports are not open.
-    pub fn failures(&self) -> &BTreeMap<u16, String> {
+    pub fn failures(&self) -> &BTreeMap<TransportPort, String> {
         &self.failures
     }
 
     /// `diverted` are taken, each by what it says, although they can be bound. Returns whether the failures have changed.
-    pub async fn reconcile(&mut self, desired: Vec<ListenPort>, diverted: BTreeMap<u16, &str>) -> bool {
+    pub async fn reconcile(
+        &mut self,
+        desired: Vec<ListenPort>,
+        diverted: BTreeMap<TransportPort, &str>,
+    ) -> bool {
         let is_obsolete = |(port, _): &mut (ListenPort, Listener)| {
-            !desired.contains(port) || diverted.contains_key(&port.number)
+            !desired.contains(port) || diverted.contains_key(&port.transport_port())
         };
         for (_, listener) in Vec::from_iter(self.open.extract_if(.., is_obsolete)) {
             listener.close().await;
@@ -50,7 +54,7 @@ impl Ports {
         }
         let mut failures = BTreeMap::new();
         for port in desired {
-            let result = if let Some(owner) = diverted.get(&port.number) {
+            let result = if let Some(owner) = diverted.get(&port.transport_port()) {
                 Err(format!("{owner} has it"))
             } else {
                 self.listen(port)
@@ -63,9 +67,9 @@ impl Ports {
                 };
                 let message = format!(
                     "port {} of the server cannot be opened: {cause}; free it, or {remedy}",
-                    port.number
+                    port.transport_port()
                 );
-                failures.insert(port.number, message);
+                failures.insert(port.transport_port(), message);
             }
         }
         std::mem::replace(&mut self.failures, failures) != self.failures
@@ -82,9 +86,13 @@ impl Ports {
                     .map_err(|e| e.to_string())?,
             ),
         };
-        let socket = std::net::TcpListener::bind(SocketAddr::new(self.bind_address, port.number));
-        let listener =
-            socket.and_then(|socket| proxy.listen(port, socket.into())).map_err(|e| e.to_string())?;
+        let address = SocketAddr::new(self.bind_address, port.number);
+        let socket = match port.protocol {
+            // Without SO_REUSEADDR, with which it would share the port with another program.
+            PortProtocol::Udp => std::net::UdpSocket::bind(address).map(Into::into),
+            _ => std::net::TcpListener::bind(address).map(Into::into),
+        };
+        let listener = socket.and_then(|socket| proxy.listen(port, socket)).map_err(|e| e.to_string())?;
         self.open.push((port, listener));
         Ok(())
     }

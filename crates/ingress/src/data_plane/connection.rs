@@ -18,9 +18,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::client_stream::ClientStream;
 use super::clients::{Admission, Usage};
 use super::origin::{self, Origin};
-use super::{State, request, tls_front};
+use super::{State, request, tcp, tls_front};
 use crate::lock;
-use crate::model::ListenPort;
+use crate::model::{ListenPort, PortProtocol};
 
 /// Of a request's line and headers, in bytes.
 const MAX_HEADER_SIZE: u32 = 64 << 10;
@@ -137,6 +137,9 @@ pub async fn accept(
 
 async fn serve(connection: Arc<Connection>, stream: TcpStream, tls: Option<Arc<ServerConfig>>) {
     let _ = stream.set_nodelay(true);
+    if connection.port.protocol == PortProtocol::Tcp {
+        return Box::pin(tcp::serve(&connection, stream)).await;
+    }
     let stream: Box<dyn Wire> = if let Some(tls) = tls {
         let Some(stream) = Box::pin(tls_front::accept(&connection, stream, tls)).await else { return };
         Box::new(stream)

@@ -35,8 +35,13 @@ fn draw(state: &State) -> u64 {
 
 /// A backend by weight. `None` if there is none, or the choice falls on an invalid one.
 pub fn choose_backend<'a>(state: &State, route: &'a Route) -> Option<(&'a ServicePort, &'a Backend)> {
+    backend_at(route, draw(state))
+}
+
+/// The same, for a number that the caller has drawn.
+pub fn backend_at(route: &Route, number: u64) -> Option<(&ServicePort, &Backend)> {
     let mut rest =
-        draw(state).checked_rem(route.backends.iter().map(|backend| u64::from(backend.weight)).sum())?;
+        number.checked_rem(route.backends.iter().map(|backend| u64::from(backend.weight)).sum())?;
     for backend in &route.backends {
         match rest.checked_sub(backend.weight.into()) {
             Some(left) => rest = left,

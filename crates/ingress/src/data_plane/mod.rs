@@ -3,6 +3,7 @@
 //!
 //! A connection goes through `connection`, and each of its requests through `request`, `filters` and
 //! `forward`. Every request reads the table anew, so an update needs no connection to be closed.
+//! Other protocols than HTTP go through `tcp` or `udp`.
 
 mod activity;
 mod backend_tls;
@@ -20,12 +21,14 @@ mod origin;
 mod pool;
 mod request;
 mod request_id;
+mod tcp;
 mod tls_front;
 mod tunnel;
+mod udp;
 
 use std::collections::HashMap;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
@@ -41,7 +44,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::lock;
-use crate::model::{ListenPort, Table, TableUpdate};
+use crate::model::{ListenPort, PortProtocol, Table, TableUpdate};
 pub use origin::FrontProxies;
 
 /// How long a stop waits for requests in progress.
@@ -71,17 +74,24 @@ pub struct Config {
     pub clock: Arc<dyn Clock>,
 }
 
+impl Config {
+    fn source_address(&self, backend: SocketAddr) -> Option<IpAddr> {
+        self.source_addresses.borrow().iter().copied().find(|source| source.is_ipv4() == backend.is_ipv4())
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Of clients; at the limit, the largest client loses some. It also limits the requests in progress, and
-    /// the idle connections to backends to half as many.
+    /// the idle connections to backends and the UDP sessions to half as many each.
     pub connections: usize,
     /// How long a client may take for its handshake and a request's headers, or be idle between requests.
+    /// A UDP session lasts twice as long.
     pub client_timeout: Duration,
 }
 
 impl Limits {
-    /// Leaves more than a third of the process's file descriptors to the rest of it.
+    /// Leaves a quarter of the process's file descriptors to the rest of it.
     pub fn for_open_files(open_files: u64) -> Limits {
         Limits {
             connections: (open_files / 4).clamp(1, 4096) as usize,
@@ -147,6 +157,7 @@ struct State {
     health: health::EndpointHealth,
     clients: Arc<clients::Clients>,
     requests: Arc<Semaphore>,
+    udp: Mutex<udp::Sessions>,
     /// One password is hashed at a time.
     hashing: Arc<Semaphore>,
     /// Seeds the choice of endpoints.
@@ -194,6 +205,7 @@ impl DataPlane {
             health: health::EndpointHealth::default(),
             clients: Arc::new(clients::Clients::new(config.limits.connections)),
             requests: Arc::new(Semaphore::new(config.limits.connections)),
+            udp: Mutex::new(udp::Sessions::new(config.limits.connections.div_ceil(2))),
             hashing: Arc::new(Semaphore::new(1)),
             turn: AtomicUsize::new(0),
             request_ids: request_id::RequestIds::default(),
@@ -220,6 +232,10 @@ impl DataPlane {
     /// closed, and never shut down.
     pub fn listen(&self, port: ListenPort, socket: OwnedFd) -> io::Result<Listener> {
         let _context = self.runtime.as_ref().map(Runtime::enter);
+        if port.protocol == PortProtocol::Udp {
+            let relay = udp::serve(self.state.clone(), udp::PortSocket::new(socket)?, port.number);
+            return Ok(Listener { task: self.tasks.vital("listener", relay) });
+        }
         let config =
             || tls_front::server_config(self.state.routing.clone(), port, self.default_certificate.clone());
         let tls = port.is_tls().then(config).transpose().map_err(io::Error::other)?;
@@ -232,6 +248,7 @@ impl DataPlane {
     /// Closes the ports, and gives the requests in progress a moment to finish.
     pub async fn stop(self) {
         self.state.stop.cancel();
+        udp::drain(&self.state).await;
         let all = u32::try_from(self.state.config.limits.connections).unwrap_or(u32::MAX);
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.state.clients.permits.acquire_many(all)).await;
     }

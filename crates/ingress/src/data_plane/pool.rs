@@ -1,7 +1,7 @@
 //! Opens connections to endpoints, and keeps them for later requests.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -172,9 +172,7 @@ pub async fn connect_socket(state: &State, address: SocketAddr) -> io::Result<Tc
     if let Some(mark) = state.config.mark {
         setsockopt(&socket, sockopt::Mark, &mark)?;
     }
-    let is_same_family = |source: &IpAddr| source.is_ipv4() == address.is_ipv4();
-    let source = state.config.source_addresses.borrow().iter().copied().find(is_same_family);
-    if let Some(source) = source {
+    if let Some(source) = state.config.source_address(address) {
         // Otherwise each connection would take a port from all destinations. Not every kernel has the option.
         let _ = setsockopt(&socket, sockopt::IpBindAddressNoPort, &true);
         socket.bind(SocketAddr::new(source, 0))?;

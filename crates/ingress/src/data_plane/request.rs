@@ -18,7 +18,7 @@ use super::connection::Connection;
 use super::origin::Origin;
 use super::{filters, forward};
 use crate::lock;
-use crate::model::{ACME_CHALLENGES, RequestView, Route};
+use crate::model::{ACME_CHALLENGES, RequestView, Route, TlsAction};
 
 /// nginx's status for a client that left before its response.
 const CLIENT_CLOSED: u16 = 499;
@@ -131,11 +131,17 @@ async fn route(exchange: &mut Exchange, mut request: Request<Incoming>, target: 
         (request.method(), request.headers(), request.uri().query().unwrap_or_default());
     let view = RequestView { path: &target.path, method, headers, query };
     let found = connection.state.routing.table().route(connection.port, &exchange.host, &view);
-    let Some((host, route)) = &found else { return respond(StatusCode::NOT_FOUND) };
-    if connection.port.is_tls() && host.passthrough.is_some() {
+    let is_for_stream = || {
+        let action = connection.state.routing.table().tls_action(connection.port, &exchange.host);
+        matches!(action, TlsAction::PassThrough(_) | TlsAction::Terminate(_))
+    };
+    if connection.port.is_tls()
+        && found.as_ref().map_or_else(is_for_stream, |(host, _)| host.passthrough.is_some())
+    {
         // The client has reused a connection to another host. This status makes it open a new one.
         return respond(StatusCode::MISDIRECTED_REQUEST);
     }
+    let Some((host, route)) = &found else { return respond(StatusCode::NOT_FOUND) };
     exchange.route = Some(route.clone());
     let timeouts = route.timeouts;
     connection

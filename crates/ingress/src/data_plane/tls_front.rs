@@ -1,21 +1,21 @@
-//! The HTTPS port: reads the ClientHello, then either terminates TLS with the host's certificate or passes
+//! A port with TLS: reads the ClientHello, then either terminates TLS with the host's certificate or passes
 //! the connection through.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::server::{Accepted, Acceptor, ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
+use super::Routing;
 use super::connection::Connection;
-use super::{Routing, filters, forward, pool, tunnel};
-use crate::model::{ANY_HOST, ListenPort, Route};
+use super::tcp::{self, ClientSide};
+use crate::model::{ANY_HOST, ListenPort, TlsAction};
 
 const MAX_HELLO_SIZE: usize = 64 << 10;
 
@@ -63,7 +63,7 @@ pub fn server_config(
     Ok(Arc::new(config))
 }
 
-/// `None` if the handshake has failed, or if the connection was passed through and has ended.
+/// `None` if the handshake has failed, or if the connection was not for HTTPS and has ended.
 pub async fn accept(
     connection: &Connection,
     mut stream: TcpStream,
@@ -72,13 +72,24 @@ pub async fn accept(
     let state = &connection.state;
     let deadline = Instant::now() + state.config.limits.client_timeout;
     let (hello, bytes) = timeout_at(deadline, read_hello(&mut stream)).await.ok()??;
-    let passthrough = state.routing.table().passthrough(connection.port, &server_name(&hello.client_hello()));
-    if let Some(route) = passthrough {
-        pass_through(connection, &route, stream, &bytes).await;
-        return None;
+    let action = state.routing.table().tls_action(connection.port, &server_name(&hello.client_hello()));
+    let handshake =
+        |hello, stream, tls| timeout_at(deadline, StartHandshake::from_parts(hello, stream).into_stream(tls));
+    match action {
+        TlsAction::ServeHttps => return handshake(hello, stream, tls).await.ok()?.ok(),
+        TlsAction::PassThrough(route) => {
+            tcp::relay(connection, &route, ClientSide::Passthrough(stream, bytes)).await;
+        }
+        TlsAction::Terminate(route) => {
+            // Which protocol the backend speaks is unknown, so none is agreed on.
+            let mut config = ServerConfig::clone(&tls);
+            config.alpn_protocols.clear();
+            let stream = Box::new(handshake(hello, stream, Arc::new(config)).await.ok()?.ok()?);
+            tcp::relay(connection, &route, ClientSide::Terminated(stream)).await;
+        }
+        TlsAction::Close => {}
     }
-    let handshake = StartHandshake::from_parts(hello, stream).into_stream(tls);
-    timeout_at(deadline, handshake).await.ok()?.ok()
+    None
 }
 
 /// Also returns all bytes that were read.
@@ -97,23 +108,4 @@ async fn read_hello(stream: &mut TcpStream) -> Option<(Accepted, Vec<u8>)> {
         }
     }
     None
-}
-
-async fn pass_through(connection: &Connection, route: &Route, client: TcpStream, hello: &[u8]) {
-    if route.filters.iter().any(|filter| filters::refusal(filter, connection.origin.client).is_some()) {
-        return;
-    }
-    let Some((target, _)) = forward::choose_backend(&connection.state, route) else { return };
-    connection.usage().is_tunnel.store(true, Relaxed);
-    let mut tried = Vec::new();
-    while let Some(endpoint) = forward::choose_endpoint(&connection.state, target, None, &tried) {
-        tried.push(endpoint.address);
-        let dial = pool::dial(&connection.state, &endpoint, route.timeouts.connect);
-        let Ok(mut backend) = dial.await else { continue };
-        connection.state.health.record_success(&endpoint);
-        if backend.write_all(hello).await.is_ok() {
-            return tunnel::run(connection.usage(), Box::new(client), Box::new(backend), route.timeouts)
-                .await;
-        }
-    }
 }

@@ -1,4 +1,4 @@
-//! Copies bytes in both directions, for WebSocket and for TLS passthrough.
+//! Copies bytes in both directions, for WebSocket, TCP and TLS.
 
 use std::io;
 

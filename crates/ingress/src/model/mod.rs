@@ -6,6 +6,7 @@
 
 mod backend_tls;
 mod certificate;
+mod gateways;
 mod htpasswd;
 mod matches;
 mod table;
@@ -26,11 +27,12 @@ use serde_with::As;
 
 pub use backend_tls::{AlternativeName, BackendTls};
 pub use certificate::Certificate;
+pub use gateways::{GatewayPorts, TlsAction, TlsListener, TlsRoute, TransportPort};
 pub use htpasswd::PasswordFile;
 pub use matches::{Match, PathMatch, RequestView, ValueMatch};
 pub use table::{
-    ANY_HOST, GatewayListener, GatewayPorts, ListenPort, PortProtocol, Table, TableUpdate, VirtualHost,
-    covers, is_valid_for, wildcard_of,
+    ANY_HOST, GatewayListener, ListenPort, PortProtocol, Table, TableUpdate, VirtualHost, covers,
+    is_valid_for, wildcard_of,
 };
 use wire::Text;
 pub use wire::{DecodeError, EncodedChanges};
@@ -231,6 +233,8 @@ pub struct ServicePort {
 pub enum Port {
     Number(i32),
     Name(String),
+    /// The others are ports for TCP.
+    Udp(i32),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -3,6 +3,8 @@
 //!
 //! Ingresses and Gateways can both have a host. The one that names it more specifically gets all its requests,
 //! or else the older one. Only rules without any host are tried one after the other.
+//!
+//! Listeners for HTTPS and for TLS can share a port. The one with the more specific host name gets a connection.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -13,7 +15,10 @@ use rustls::server::ParsedCertificate;
 use serde::{Deserialize, Serialize};
 use serde_with::As;
 
-use super::{Certificate, Endpoint, Match, RequestView, Route, ServicePort, Source, wire};
+use super::{
+    Certificate, Endpoint, GatewayPorts, Match, RequestView, Route, ServicePort, Source, TlsAction, TlsRoute,
+    TransportPort, wire,
+};
 
 /// The name of the host that takes the requests for all hosts that are not in the table.
 pub const ANY_HOST: &str = "";
@@ -30,6 +35,13 @@ pub struct ListenPort {
 impl ListenPort {
     pub fn is_tls(self) -> bool {
         self.protocol == PortProtocol::Tls
+    }
+
+    pub fn transport_port(self) -> TransportPort {
+        match self.protocol {
+            PortProtocol::Udp => TransportPort::Udp(self.number),
+            _ => TransportPort::Tcp(self.number),
+        }
     }
 }
 
@@ -77,9 +89,6 @@ pub struct GatewayListener {
     pub hosts: HashMap<String, Arc<VirtualHost>>,
     pub created: i64,
 }
-
-/// By port, and then by host name.
-pub type GatewayPorts = HashMap<u16, HashMap<String, GatewayListener>>;
 
 /// Takes effect as a whole. `None` in a list removes an entry.
 #[derive(Debug, Default)]
@@ -135,6 +144,8 @@ fn claim(name: &str, created: i64) -> Claim {
 enum Owner<'a> {
     Ingress(&'a Arc<VirtualHost>),
     Gateway(&'a GatewayListener),
+    /// A listener with the protocol TLS, and its route for the name.
+    Tls(Option<&'a TlsRoute>),
 }
 
 impl Table {
@@ -171,17 +182,35 @@ impl Table {
     fn owners(&self, port: ListenPort, name: &str) -> impl Iterator<Item = Owner<'_>> {
         let ingress = port.has_ingresses.then(|| self.ingress_hosts(name).next()).flatten();
         let ingress = ingress.map(|(name, host)| (claim(name, host.created), Owner::Ingress(host)));
-        let listener = self.gateways.get(&port.number).and_then(|listeners| covering(listeners, name).next());
-        let gateway = listener.map(|(own, listener)| {
-            let of_route =
-                covering(&listener.hosts, name).next().map(|(name, host)| claim(name, host.created));
-            let of_listener = claim(own, listener.created);
-            (of_route.map_or(of_listener, |it| it.max(of_listener)), Owner::Gateway(listener))
-        });
-        let mut both = [ingress, gateway];
+        let mut both = [ingress, self.gateway_owner(port.number, name)];
         both.sort_by_key(|owner| Reverse(owner.as_ref().map(|(claim, _)| *claim)));
         let is_named = both[0].as_ref().is_some_and(|((specificity, _), _)| *specificity > 0);
         both.into_iter().flatten().take(if is_named { 1 } else { 2 }).map(|(_, owner)| owner)
+    }
+
+    /// Of an HTTPS and a TLS listener with the same host name, the one that has a route for `name` counts.
+    fn gateway_owner(&self, port: u16, name: &str) -> Option<(Claim, Owner<'_>)> {
+        let rank = |own: &str, created: i64, of_route: Option<Claim>| {
+            let of_listener = claim(own, created);
+            let best = of_route.map_or(of_listener, |it| it.max(of_listener));
+            (of_listener.0, own.len(), of_route.is_some(), best)
+        };
+        let http = self.gateways.http.get(&port).and_then(|listeners| covering(listeners, name).next());
+        let http = http.map(|(own, listener)| {
+            let of_route = covering(&listener.hosts, name).next().map(|(name, it)| claim(name, it.created));
+            (rank(own, listener.created, of_route), Owner::Gateway(listener))
+        });
+        let tls = self.gateways.tls.get(&port).and_then(|listeners| covering(listeners, name).next());
+        let tls = tls.map(|(own, listener)| {
+            let found = covering(&listener.hosts, name).next();
+            let rank = match found {
+                // It has no use for the connection, so it yields to any other owner.
+                None if own == ANY_HOST => rank(own, i64::MAX, None),
+                _ => rank(own, listener.created, found.map(|(name, it)| claim(name, it.created))),
+            };
+            (rank, Owner::Tls(found.map(|(_, route)| route)))
+        });
+        tls.into_iter().chain(http).max_by_key(|(rank, _)| *rank).map(|((.., claim), owner)| (claim, owner))
     }
 
     /// `name` is the lower-case host name.
@@ -198,14 +227,38 @@ impl Table {
         self.owners(port, name).find_map(|owner| match owner {
             Owner::Ingress(host) => of_host(host),
             Owner::Gateway(listener) => covering(&listener.hosts, name).find_map(|(_, host)| of_host(host)),
+            Owner::Tls(_) => None,
         })
     }
 
-    pub fn passthrough(&self, port: ListenPort, name: &str) -> Option<Arc<Route>> {
-        match self.owners(port, name).next()? {
-            Owner::Ingress(host) => host.passthrough.clone(),
-            Owner::Gateway(_) => None,
+    /// `name` is the lower-case server name.
+    pub fn tls_action(&self, port: ListenPort, name: &str) -> TlsAction {
+        match self.owners(port, name).next() {
+            Some(Owner::Ingress(host)) => {
+                host.passthrough.clone().map_or(TlsAction::ServeHttps, TlsAction::PassThrough)
+            }
+            Some(Owner::Tls(Some(it))) if it.certificates.is_empty() => {
+                TlsAction::PassThrough(it.route.clone())
+            }
+            Some(Owner::Tls(Some(it))) => TlsAction::Terminate(it.route.clone()),
+            Some(Owner::Tls(None)) => TlsAction::Close,
+            None if !self.serves_https(port) => TlsAction::Close,
+            Some(Owner::Gateway(_)) | None => TlsAction::ServeHttps,
         }
+    }
+
+    fn serves_https(&self, port: ListenPort) -> bool {
+        !self.gateways.tls.contains_key(&port.number)
+            || self.gateways.http.contains_key(&port.number)
+            || (port.has_ingresses && !self.hosts.is_empty())
+    }
+
+    pub fn tcp_route(&self, port: u16) -> Option<Arc<Route>> {
+        self.gateways.tcp.get(&port).cloned()
+    }
+
+    pub fn udp_route(&self, port: u16) -> Option<Arc<Route>> {
+        self.gateways.udp.get(&port).cloned()
     }
 
     pub fn certificate(&self, port: ListenPort, name: &str) -> Option<Arc<Certificate>> {
@@ -217,6 +270,7 @@ impl Table {
                 choose(own.certificates.iter().chain(default).chain(wider), name)
             }
             Owner::Gateway(listener) => choose(&listener.certificates, name),
+            Owner::Tls(route) => choose(&route?.certificates, name),
         });
         of_owner.or_else(|| default.cloned())
     }

@@ -45,22 +45,24 @@ pub fn external_name(service: &Service) -> Option<&str> {
 
 fn no_such_port(target: &ServicePort) -> String {
     let port = match &target.port {
-        Port::Number(number) => number.to_string(),
-        Port::Name(name) => name.clone(),
+        Port::Number(number) => format!("TCP port {number}"),
+        Port::Name(name) => format!("TCP port {name}"),
+        Port::Udp(number) => format!("UDP port {number}"),
     };
-    format!("the Service {} has no TCP port {port}", target.service.name)
+    format!("the Service {} has no {port}", target.service.name)
 }
 
-fn tcp_ports(service: &Service) -> impl Iterator<Item = &v1::ServicePort> {
+fn ports<'a>(service: &'a Service, protocol: &'static str) -> impl Iterator<Item = &'a v1::ServicePort> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    ports.filter(|port| port.protocol.as_deref().is_none_or(|it| it == "TCP"))
+    ports.filter(move |port| port.protocol.as_deref().unwrap_or("TCP") == protocol)
 }
 
 fn own_port<'a>(service: &'a Service, port: &Port) -> Option<&'a v1::ServicePort> {
-    tcp_ports(service).find(|it| match port {
-        Port::Number(number) => it.port == *number,
-        Port::Name(name) => it.name.as_ref() == Some(name),
-    })
+    match port {
+        Port::Number(number) => ports(service, "TCP").find(|it| it.port == *number),
+        Port::Name(name) => ports(service, "TCP").find(|it| it.name.as_ref() == Some(name)),
+        Port::Udp(number) => ports(service, "UDP").find(|it| it.port == *number),
+    }
 }
 
 /// As in ingress-nginx, an Ingress may also name a `targetPort`.
@@ -68,8 +70,10 @@ fn ingress_port<'a>(service: &'a Service, port: &Port) -> Option<&'a v1::Service
     let target = match port {
         Port::Number(number) => IntOrString::Int(*number),
         Port::Name(name) => IntOrString::String(name.clone()),
+        Port::Udp(_) => return own_port(service, port),
     };
-    own_port(service, port).or_else(|| tcp_ports(service).find(|it| it.target_port.as_ref() == Some(&target)))
+    own_port(service, port)
+        .or_else(|| ports(service, "TCP").find(|it| it.target_port.as_ref() == Some(&target)))
 }
 
 /// An ExternalName Service need not list its ports.
@@ -78,7 +82,7 @@ fn external_port(listed: Option<&v1::ServicePort>, port: &Port) -> Option<u16> {
         (Some(v1::ServicePort { target_port: Some(IntOrString::Int(number @ 1..)), .. }), _) => *number,
         (Some(listed), _) => listed.port,
         (None, Port::Number(number)) => *number,
-        (None, Port::Name(_)) => return None,
+        (None, Port::Name(_) | Port::Udp(_)) => return None,
     };
     u16::try_from(number).ok()
 }

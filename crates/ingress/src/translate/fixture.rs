@@ -8,9 +8,11 @@ use client::{Store, key_of};
 use http::{HeaderMap, HeaderName};
 use tree::{Value, json};
 
-use super::gateway::objects::{GRPC_ROUTE, HTTP_ROUTE, Objects, TLS_POLICY};
+use super::gateway::objects::{
+    GRPC_ROUTE, HTTP_ROUTE, Kind, Objects, TCP_ROUTE, TLS_POLICY, TLS_ROUTE, UDP_ROUTE,
+};
 use super::{Changes, Config, Ingress, Planner, References, gateway};
-use crate::model::{Filter, ListenPort, PortProtocol, RequestView, Route, Table, VirtualHost};
+use crate::model::{Filter, ListenPort, PortProtocol, RequestView, Route, Table, TransportPort, VirtualHost};
 
 #[derive(Default)]
 pub struct Cluster {
@@ -20,7 +22,7 @@ pub struct Cluster {
     pub objects: Objects,
     pub gateways: gateway::Plan,
     pub shared_hosts: Vec<String>,
-    pub port_failures: BTreeMap<u16, String>,
+    pub port_failures: BTreeMap<TransportPort, String>,
     /// The age of the next object.
     seconds: u8,
 }
@@ -77,6 +79,11 @@ impl Cluster {
             "ReferenceGrant" => self.objects.grants.push(read(&object)),
             "HTTPRoute" => self.objects.routes.push((HTTP_ROUTE, read(&object))),
             "GRPCRoute" => self.objects.routes.push((GRPC_ROUTE, read(&object))),
+            "TLSRoute" => self.objects.routes.push((TLS_ROUTE, read(&object))),
+            "TCPRoute" => self.objects.routes.push((TCP_ROUTE, read(&object))),
+            "UDPRoute" => {
+                self.objects.routes.push((Kind { version: "v1alpha2", ..UDP_ROUTE }, read(&object)))
+            }
             "BackendTLSPolicy" => self.objects.tls_policies.push((TLS_POLICY, read(&object))),
             "ConfigMap" => {
                 drop(self.objects.config_maps.insert(client::Key::new(namespace, name), read(&object)))
@@ -168,7 +175,7 @@ impl Cluster {
     }
 }
 
-fn port(number: u16) -> ListenPort {
+pub fn port(number: u16) -> ListenPort {
     let protocol = if number == 443 { PortProtocol::Tls } else { PortProtocol::Http };
     ListenPort { number, protocol, has_ingresses: [80, 443].contains(&number) }
 }

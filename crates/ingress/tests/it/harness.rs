@@ -38,10 +38,10 @@ pub struct Proxy {
     pub has_tls: bool,
     planner: Planner,
     references: References,
-    _running: DataPlane,
+    pub running: DataPlane,
 }
 
-fn read<T: api::Read>(yaml: &str) -> Arc<T> {
+pub fn read<T: api::Read>(yaml: &str) -> Arc<T> {
     let (value, _) = apimachinery::codec::yaml::parse(format!("{{{yaml}}}").as_bytes()).unwrap();
     Arc::new(T::read(&value.to_string()).unwrap())
 }
@@ -83,7 +83,7 @@ impl Proxy {
             has_tls: false,
             planner: Planner::default(),
             references: References::default(),
-            _running: running,
+            running,
         }
     }
 
@@ -227,13 +227,17 @@ impl Proxy {
     }
 
     pub async fn start_tls(stream: TcpStream, protocol: &str) -> TlsStream<TcpStream> {
+        Proxy::try_tls(stream, protocol).await.unwrap()
+    }
+
+    pub async fn try_tls(stream: TcpStream, protocol: &str) -> std::io::Result<TlsStream<TcpStream>> {
         let builder = rustls::ClientConfig::builder_with_provider(Arc::new(tls::provider()));
         let verifier = Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() });
         let builder = builder.with_safe_default_protocol_versions().unwrap().dangerous();
         let mut config = builder.with_custom_certificate_verifier(verifier).with_no_client_auth();
         config.alpn_protocols = vec![protocol.into()];
         let name = ServerName::try_from(HOST).unwrap();
-        tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap()
+        tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
 }
 

@@ -7,3 +7,5 @@ mod front_proxies;
 mod harness;
 mod protocols;
 mod robustness;
+mod streams;
+mod udp;

@@ -1,13 +1,16 @@
 //! The configuration of the load balancer, the virtual IP and the Ingress.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use apimachinery::names::{is_dns1123_label, is_dns1123_subdomain};
 use ingress::data_plane::FrontProxies;
+use ingress::model::TransportPort::{self, Tcp, Udp};
 use ingress::{acme, translate};
 use ipnet::IpNet;
 use network::load_balancer::Pool;
+use network::routes::Mode;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -69,6 +72,25 @@ pub fn ports(settings: &Settings) -> Result<[u16; 2]> {
         "--ingress-http-port and --ingress-https-port must be two ports from 1 to 65535"
     );
     Ok([http, https])
+}
+
+/// The ports that no Gateway may take, not even while their owner restarts or has not started.
+pub fn reserved_ports(settings: &Settings) -> BTreeMap<TransportPort, &'static str> {
+    let resolv_conf = std::fs::read_to_string(super::network::HOST_RESOLV_CONF).unwrap_or_default();
+    let mut ports = BTreeMap::from([
+        (Tcp(22), "the machine's SSH server"),
+        (Udp(68), "the machine's DHCP client"),
+        (Udp(546), "the machine's DHCP client"),
+        (Tcp(settings.secure_port), "the API server"),
+        (Tcp(settings.kubelet_port), "the kubelet"),
+        (Tcp(crate::settings::peers::peer_address(settings).port()), "the store"),
+    ]);
+    let tunnels = [Mode::Vxlan, Mode::WireGuard].into_iter().filter_map(Mode::port);
+    ports.extend(tunnels.map(|port| (Udp(port), "the pod network's tunnel")));
+    if network::dns::parse_resolv_conf(&resolv_conf, &[]).iter().any(|server| server.ip().is_loopback()) {
+        ports.extend([Tcp(53), Udp(53)].map(|port| (port, "the machine's resolver")));
+    }
+    ports
 }
 
 pub fn translation(settings: &Settings) -> Result<translate::Config> {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use tree::{Value, json};
 
 use super::conditions::{Conditions, Problem, items, list};
-use super::objects::{GATEWAY, GROUP, GRPC_ROUTE, Gateway, HTTP_ROUTE, Kind, Listener, Reference};
-use super::{MergedListener, Planner};
-use crate::model::{Certificate, GatewayListener};
+use super::objects::{GATEWAY, GROUP, Gateway, Kind, Listener, Reference, TLS_ROUTE};
+use super::{MergedListener, Planner, streams};
+use crate::model::{ANY_HOST, Certificate, GatewayListener, PortProtocol, TlsListener, TransportPort};
 use crate::translate::{Warning, secrets};
 
 pub struct GatewayState<'a> {
@@ -22,6 +22,7 @@ pub struct ListenerState<'a> {
     /// The kinds of routes that it takes.
     pub kinds: Vec<Kind>,
     pub attached_routes: usize,
+    pub certificates: Vec<Arc<Certificate>>,
     /// Whether it is in the table.
     pub is_served: bool,
     not_accepted: Option<Problem>,
@@ -69,23 +70,26 @@ impl<'a> Planner<'a> {
             listener,
             kinds: Vec::new(),
             attached_routes: 0,
+            certificates: Vec::new(),
             is_served: false,
             not_accepted: None,
             unresolved: None,
         };
-        let is_tls = listener.protocol == "HTTPS";
-        if !is_tls && listener.protocol != "HTTP" {
-            state.not_accepted =
-                Some(Problem::new("UnsupportedProtocol", "only HTTP and HTTPS are supported"));
+        let Some(protocol) = listener.port_protocol() else {
+            let message = "only HTTP, HTTPS, TLS, TCP and UDP are supported";
+            state.not_accepted = Some(Problem::new("UnsupportedProtocol", message));
             return state;
-        }
-        let (supported, requested) = ([HTTP_ROUTE, GRPC_ROUTE], &listener.allowed_routes.kinds);
+        };
+        state.not_accepted = streams::conflict(gateway, listener);
+        let is_tls = listener.terminates_tls();
+        let (supported, requested) = (listener.route_kinds(), &listener.allowed_routes.kinds);
         let is_allowed =
             |kind: &Kind| requested.is_empty() || requested.iter().any(|it| it.is(GROUP, kind.name));
-        state.kinds = supported.into_iter().filter(is_allowed).collect();
+        state.kinds = supported.iter().copied().filter(is_allowed).collect();
         if requested.iter().any(|it| !supported.iter().any(|kind| it.is(GROUP, kind.name))) {
-            state.unresolved =
-                Some(Problem::new("InvalidRouteKinds", "only HTTPRoute and GRPCRoute are supported"));
+            let names = Vec::from_iter(supported.iter().map(|kind| kind.name)).join(" and ");
+            let message = format!("the protocol {} takes only {names}", listener.protocol);
+            state.unresolved = Some(Problem::new("InvalidRouteKinds", message));
         }
         let references = listener.tls.certificate_refs.iter().filter(|_| is_tls);
         let certificates =
@@ -98,14 +102,16 @@ impl<'a> Planner<'a> {
         // Served without them, it would let in clients that they keep out.
         let verifies_clients =
             !gateway.spec.tls["frontend"].is_null() || !listener.tls.frontend_validation.is_null();
-        if is_tls && (verifies_clients || !listener.tls.options.is_empty()) {
+        if (is_tls && verifies_clients) || (protocol == PortProtocol::Tls && !listener.tls.options.is_empty())
+        {
             let message = "TLS options and the validation of client certificates are not supported";
             state.not_accepted = Some(Problem::new("UnsupportedValue", message));
         }
         match certificates {
             Err(problem) => state.unresolved = Some(problem),
             Ok(certificates) if may_serve && state.not_accepted.is_none() => {
-                state.not_accepted = self.serve(gateway, listener, certificates).err();
+                state.not_accepted = self.serve(gateway, listener, protocol, &certificates).err();
+                state.certificates = certificates;
                 state.is_served = state.not_accepted.is_none();
             }
             Ok(_) => {}
@@ -140,26 +146,57 @@ impl<'a> Planner<'a> {
         &mut self,
         gateway: &'a Gateway,
         listener: &Listener,
-        certificates: Vec<Arc<Certificate>>,
+        protocol: PortProtocol,
+        certificates: &[Arc<Certificate>],
     ) -> Result<(), Problem> {
-        let (port, is_tls, metadata) = (listener.port, !certificates.is_empty(), &gateway.metadata);
-        let of_ingresses =
-            self.context.ingress_ports.iter().position(|it| *it == port).map(|index| index == 1);
-        if of_ingresses.or(self.plan.ports.get(&port).copied()).is_some_and(|has_tls| has_tls != is_tls) {
-            let other = if is_tls { "HTTP" } else { "HTTPS" };
-            return Err(Problem::new("ProtocolConflict", format!("port {port} is used for {other}")));
-        }
-        self.claim_host(port, &listener.hostname, &metadata.namespace, GATEWAY.reference(metadata))?;
-        self.plan.ports.insert(port, is_tls);
+        let (port, metadata, created) =
+            (listener.transport_port(), &gateway.metadata, gateway.metadata.created());
+        self.check_sharing(listener, protocol)?;
+        self.claim_host(listener.port, &listener.hostname, &metadata.namespace, GATEWAY.reference(metadata))?;
+        self.plan.ports.insert(port, protocol);
         if let Some(failure) = self.context.port_failures.get(&port) {
             self.plan.warnings.push((GATEWAY.reference(metadata), Warning::new("PortUnavailable", failure)));
             return Err(Problem::new("PortUnavailable", failure));
         }
-        let merged = self.merged.entry((port, listener.hostname.clone())).or_insert_with(|| MergedListener {
-            listener: GatewayListener { created: metadata.created(), ..GatewayListener::default() },
-            ..MergedListener::default()
-        });
-        merged.listener.certificates.extend(certificates);
+        let (number, host) = (listener.port, listener.hostname.clone());
+        if listener.route_kinds() == [TLS_ROUTE] {
+            let listeners = self.plan.table.tls.entry(number).or_default();
+            listeners.entry(host).or_insert_with(|| TlsListener { created, ..TlsListener::default() });
+        } else if matches!(protocol, PortProtocol::Http | PortProtocol::Tls) {
+            let merged = self.merged.entry((number, host)).or_insert_with(|| MergedListener {
+                listener: GatewayListener { created, ..GatewayListener::default() },
+                ..MergedListener::default()
+            });
+            merged.listener.certificates.extend_from_slice(certificates);
+        }
+        Ok(())
+    }
+
+    /// Whether a listener can share its port with the Ingresses and with older Gateways.
+    fn check_sharing(&self, listener: &Listener, protocol: PortProtocol) -> Result<(), Problem> {
+        let (port, host) = (listener.transport_port(), &listener.hostname);
+        let mut of_ingresses =
+            self.context.ingress_ports.into_iter().zip([PortProtocol::Http, PortProtocol::Tls]);
+        let of_ingresses =
+            of_ingresses.find(|(number, _)| TransportPort::Tcp(*number) == port).map(|(_, it)| it);
+        let user = match of_ingresses.or(self.plan.ports.get(&port).copied()) {
+            Some(PortProtocol::Tcp | PortProtocol::Udp) => Some("by an older Gateway"),
+            Some(PortProtocol::Http) if protocol != PortProtocol::Http => Some("for HTTP"),
+            Some(PortProtocol::Tls) if protocol != PortProtocol::Tls => Some("for HTTPS or TLS"),
+            _ => None,
+        };
+        if let Some(user) = user {
+            return Err(Problem::new("ProtocolConflict", format!("port {port} is used {user}")));
+        }
+        // Without a host name, their routes' host names keep an HTTPS and a TLS listener apart.
+        let has_other_protocol = match listener.route_kinds() {
+            [TLS_ROUTE] => self.merged.contains_key(&(listener.port, host.clone())),
+            _ => self.plan.table.tls.get(&listener.port).is_some_and(|all| all.contains_key(host)),
+        };
+        if has_other_protocol && host != ANY_HOST {
+            let message = format!("an older Gateway has {host} on port {port} with another protocol");
+            return Err(Problem::new("HostnameConflict", message));
+        }
         Ok(())
     }
 

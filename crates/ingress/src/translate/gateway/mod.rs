@@ -10,6 +10,9 @@ pub mod objects;
 mod routes;
 mod rules;
 #[cfg(test)]
+mod stream_tests;
+mod streams;
+#[cfg(test)]
 mod tests;
 mod tls_policies;
 
@@ -22,7 +25,10 @@ use client::Key;
 use tree::{Value, json};
 
 use super::{References, Warning, is_shared};
-use crate::model::{ANY_HOST, GatewayListener, GatewayPorts, Route, ServicePort, Source, VirtualHost};
+use crate::model::{
+    ANY_HOST, GatewayListener, GatewayPorts, PortProtocol, Route, ServicePort, Source, TransportPort,
+    VirtualHost,
+};
 use conditions::{Conditions, Problem, list};
 use objects::{CLASS, Kind, Metadata, Objects};
 use tls_policies::TlsPolicies;
@@ -31,7 +37,7 @@ use tls_policies::TlsPolicies;
 pub const CONTROLLER: &str = "corten.dev/gateway-controller";
 
 /// Gateway API's names for what works, sorted as it requires.
-const FEATURES: [&str; 21] = [
+const FEATURES: [&str; 26] = [
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
     "GRPCRoute",
@@ -53,6 +59,11 @@ const FEATURES: [&str; 21] = [
     "HTTPRouteResponseHeaderModification",
     "HTTPRouteSchemeRedirect",
     "ReferenceGrant",
+    "TCPRoute",
+    "TLSRoute",
+    "TLSRouteModeMixed",
+    "TLSRouteModeTerminate",
+    "UDPRoute",
 ];
 
 pub struct Context<'a> {
@@ -63,7 +74,7 @@ pub struct Context<'a> {
     pub ingress_ports: [u16; 2],
     pub shared_hosts: &'a [String],
     /// Why ports could not be opened.
-    pub port_failures: &'a BTreeMap<u16, String>,
+    pub port_failures: &'a BTreeMap<TransportPort, String>,
     /// In RFC 3339.
     pub now: &'a str,
 }
@@ -80,8 +91,8 @@ pub struct StatusChange {
 #[derive(Default)]
 pub struct Plan {
     pub table: GatewayPorts,
-    /// The ports to open, and whether each has TLS.
-    pub ports: BTreeMap<u16, bool>,
+    /// The ports to open.
+    pub ports: BTreeMap<TransportPort, PortProtocol>,
     pub backends: BTreeSet<ServicePort>,
     /// The Secrets and Services that it has looked for, found or not.
     pub secrets: BTreeSet<Key>,
@@ -137,7 +148,7 @@ pub fn plan(objects: &Objects, context: &Context<'_>) -> Plan {
         Some((gateway.metadata.key(), planner.gateway(gateway, problem.clone())))
     }));
     let mut routes = Vec::from_iter(&objects.routes);
-    routes.sort_by_key(|(_, route)| route.metadata.created());
+    routes.sort_by_cached_key(|(_, route)| (route.metadata.created(), route.metadata.key().to_string()));
     for (kind, route) in routes {
         planner.route(*kind, route, &mut gateways);
     }
@@ -150,7 +161,7 @@ pub fn plan(objects: &Objects, context: &Context<'_>) -> Plan {
         for (name, (created, routes)) in routes {
             listener.hosts.insert(name, Arc::new(VirtualHost { created, ..VirtualHost::new(&routes) }));
         }
-        plan.table.entry(port).or_default().insert(name, listener);
+        plan.table.http.entry(port).or_default().insert(name, listener);
     }
     plan
 }

@@ -11,6 +11,8 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tree::Value;
 
+use crate::model::{PortProtocol, TransportPort};
+
 pub const GROUP: &str = "gateway.networking.k8s.io";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,16 +26,29 @@ pub const CLASS: Kind = Kind { name: "GatewayClass", plural: "gatewayclasses", v
 pub const GATEWAY: Kind = Kind { name: "Gateway", plural: "gateways", version: "v1" };
 pub const HTTP_ROUTE: Kind = Kind { name: "HTTPRoute", plural: "httproutes", version: "v1" };
 pub const GRPC_ROUTE: Kind = Kind { name: "GRPCRoute", plural: "grpcroutes", version: "v1" };
+pub const TLS_ROUTE: Kind = Kind { name: "TLSRoute", plural: "tlsroutes", version: "v1" };
+pub const TCP_ROUTE: Kind = Kind { name: "TCPRoute", plural: "tcproutes", version: "v1" };
+pub const UDP_ROUTE: Kind = Kind { name: "UDPRoute", plural: "udproutes", version: "v1" };
 /// Older releases of the CRDs lack `v1`.
 pub const GRANT: Kind = Kind { name: "ReferenceGrant", plural: "referencegrants", version: "v1beta1" };
 pub const TLS_POLICY: Kind = Kind { name: "BackendTLSPolicy", plural: "backendtlspolicies", version: "v1" };
-/// The same in the experimental CRDs before v1.4.
-pub const ALPHA_TLS_POLICY: Kind = Kind { version: "v1alpha3", ..TLS_POLICY };
+/// The versions that are read of the kinds that were experimental, in the order of preference.
+pub const VERSIONS: [&str; 3] = ["v1", "v1alpha3", "v1alpha2"];
 
 /// The key of a ConfigMap that has a BackendTLSPolicy's CAs.
 pub const CA_KEY: &str = "ca.crt";
 
 impl Kind {
+    /// Whether it is the same in any version.
+    pub fn is(self, other: Kind) -> bool {
+        self.name == other.name
+    }
+
+    /// Whether it is a route for connections or datagrams, and not for requests.
+    pub fn is_stream_route(self) -> bool {
+        [TLS_ROUTE, TCP_ROUTE, UDP_ROUTE].into_iter().any(|kind| self.is(kind))
+    }
+
     pub fn gvr(self) -> Gvr {
         Gvr::new(GROUP, self.version, self.plural)
     }
@@ -149,9 +164,41 @@ pub struct Listener {
     pub allowed_routes: AllowedRoutes,
 }
 
+impl Listener {
+    /// `None` if its protocol is not supported.
+    pub fn port_protocol(&self) -> Option<PortProtocol> {
+        Some(match self.protocol.as_str() {
+            "HTTP" => PortProtocol::Http,
+            "HTTPS" | "TLS" => PortProtocol::Tls,
+            "TCP" => PortProtocol::Tcp,
+            "UDP" => PortProtocol::Udp,
+            _ => return None,
+        })
+    }
+
+    pub fn transport_port(&self) -> TransportPort {
+        if self.protocol == "UDP" { TransportPort::Udp(self.port) } else { TransportPort::Tcp(self.port) }
+    }
+
+    pub fn route_kinds(&self) -> &'static [Kind] {
+        match self.protocol.as_str() {
+            "HTTP" | "HTTPS" => &[HTTP_ROUTE, GRPC_ROUTE],
+            "TLS" => &[TLS_ROUTE],
+            "TCP" => &[TCP_ROUTE],
+            "UDP" => &[UDP_ROUTE],
+            _ => &[],
+        }
+    }
+
+    pub fn terminates_tls(&self) -> bool {
+        self.protocol == "HTTPS" || (self.protocol == "TLS" && self.tls.mode != "Passthrough")
+    }
+}
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ListenerTls {
+    pub mode: String,
     pub certificate_refs: Vec<Reference>,
     pub options: BTreeMap<String, String>,
     /// Where the experimental CRDs before v1.4 ask for client certificates.
@@ -193,7 +240,7 @@ impl Reference {
     }
 }
 
-/// Of an HTTPRoute or a GRPCRoute.
+/// Of any kind of route.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RouteSpec {

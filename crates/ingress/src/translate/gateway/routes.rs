@@ -8,7 +8,7 @@ use tree::{Value, json};
 
 use super::conditions::{Conditions, Problem, items, list};
 use super::listeners::GatewayState;
-use super::objects::{GATEWAY, GROUP, Kind, Listener, Object, Reference, RouteSpec};
+use super::objects::{GATEWAY, GROUP, Kind, Listener, Object, Reference, RouteSpec, UDP_ROUTE};
 use super::rules::Rules;
 use super::{CONTROLLER, Planner};
 use crate::model::{Source, covers};
@@ -82,8 +82,9 @@ impl<'a> Planner<'a> {
             ));
         }
         let namespace = &route.metadata.namespace;
-        listeners
-            .retain(|it| it.kinds.contains(&kind) && self.admits(it.listener, &gateway.namespace, namespace));
+        listeners.retain(|it| {
+            it.kinds.iter().any(|own| own.is(kind)) && self.admits(it.listener, &gateway.namespace, namespace)
+        });
         if listeners.is_empty() {
             return Err(Problem::new(
                 "NotAllowedByListeners",
@@ -112,16 +113,24 @@ impl<'a> Planner<'a> {
             if !attached.insert((gateway.key(), &listener.name)) {
                 continue;
             }
-            for service in &rules.services {
+            for service in rules.services.iter().filter(|_| !kind.is(UDP_ROUTE)) {
                 self.tls_policies.add_gateway(service, &gateway.key());
             }
             state.attached_routes += usize::from(rules.has_valid_rule);
-            let merged = self.merged.get_mut(&(listener.port, listener.hostname.clone()));
-            let Some(merged) = merged.filter(|_| state.is_served) else { continue };
-            for host in hosts {
-                let (_, routes) =
-                    merged.routes.entry(host.to_owned()).or_insert((route.metadata.created(), Vec::new()));
-                routes.extend(rules.routes.iter().cloned());
+            if !state.is_served {
+                continue;
+            }
+            if kind.is_stream_route() {
+                let Some(first) = rules.routes.first() else { continue };
+                self.add_stream_route(kind, &route.metadata, first, state, hosts);
+            } else if let Some(merged) = self.merged.get_mut(&(listener.port, listener.hostname.clone())) {
+                for host in hosts {
+                    let (_, routes) = merged
+                        .routes
+                        .entry(host.to_owned())
+                        .or_insert((route.metadata.created(), Vec::new()));
+                    routes.extend(rules.routes.iter().cloned());
+                }
             }
             let backends = rules.routes.iter().flat_map(|route| &route.backends);
             self.plan.backends.extend(backends.filter_map(|backend| backend.target.clone()));

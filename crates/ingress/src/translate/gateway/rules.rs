@@ -1,4 +1,4 @@
-//! Translates the rules of an HTTPRoute or a GRPCRoute.
+//! Translates the rules of a route.
 //!
 //! A rule that asks for something unsupported fails its requests. If it were left out, a shorter path would
 //! take them, without the filters that may have protected them.
@@ -15,7 +15,7 @@ use tree::Value;
 
 use super::Planner;
 use super::conditions::{Problem, items};
-use super::objects::{GRPC_ROUTE, Kind, Object, Reference, RouteSpec, Rule};
+use super::objects::{GRPC_ROUTE, Kind, Object, Reference, RouteSpec, Rule, UDP_ROUTE};
 use super::tls_policies::Requirement;
 use crate::model::{
     Backend, Filter, HeaderChanges, Match, PathChange, PathMatch, Port, Protocol, Redirect, Route,
@@ -50,6 +50,13 @@ impl Planner<'_> {
             StatusCode::INTERNAL_SERVER_ERROR
         };
         for (index, rule) in route.spec.rules.iter().enumerate() {
+            // Only the alpha versions allow several.
+            if kind.is_stream_route() && index > 0 {
+                let message =
+                    format!("Dropped Rule {index}: the first rule of a {} gets all traffic", kind.name);
+                result.unsupported.get_or_insert(Problem::new("UnsupportedValue", message));
+                break;
+            }
             let (mut matches, mut backends, mut error) = (Vec::new(), Vec::new(), None);
             for condition in rule.matches.iter().chain(rule.matches.is_empty().then_some(&Value::Null)) {
                 match read_match(kind, condition) {
@@ -70,7 +77,7 @@ impl Planner<'_> {
                     }
                 });
             }
-            let (filters, timeouts) = match error.map_or_else(|| read_options(rule, &matches), Err) {
+            let (filters, mut timeouts) = match error.map_or_else(|| read_options(rule, &matches), Err) {
                 Ok(options) => {
                     result.has_valid_rule = true;
                     options
@@ -83,6 +90,9 @@ impl Planner<'_> {
                     Default::default()
                 }
             };
+            if kind.is_stream_route() {
+                (timeouts.send, timeouts.read) = (NO_TIMEOUT, NO_TIMEOUT);
+            }
             let source = Source { kind: kind.name.into(), key: route.metadata.key() };
             let route =
                 Route { source, matches, filters, backends, invalid_backend, timeouts, affinity: None };
@@ -106,12 +116,15 @@ impl Planner<'_> {
             ));
         }
         self.plan.services.insert(service.clone());
-        let target = ServicePort { service, port: Port::Number(reference.port.unwrap_or_default()) };
+        let number = reference.port.unwrap_or_default();
+        let port = if kind.is(UDP_ROUTE) { Port::Udp(number) } else { Port::Number(number) };
+        let target = ServicePort { service, port };
         let (service, port) = endpoints::find_port(&target, self.context.references)
             .map_err(|message| Problem::new("BackendNotFound", message))?;
         let named = endpoints::app_protocol(&port);
         // The policy's status tells why a backend is unavailable.
         let (target, tls) = match self.tls_policies.requirement(&service, port.name.as_deref()) {
+            _ if kind.is(UDP_ROUTE) => (Some(target), None),
             Requirement::None => (Some(target), None),
             Requirement::Tls(settings) => (Some(target), Some(settings)),
             Requirement::Unavailable => (None, None),

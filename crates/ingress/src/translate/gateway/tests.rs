@@ -7,7 +7,7 @@ const HTTP: &str = "name: http, port: 80, protocol: HTTP";
 const FROM_ALL: &str = "allowedRoutes: {namespaces: {from: All}}";
 
 /// With our class, and the Services `a`, `b` and `c` in the namespaces `n` and `other`.
-fn cluster() -> Cluster {
+pub(super) fn cluster() -> Cluster {
     let mut cluster = Cluster::default();
     cluster.add("GatewayClass", "corten", &format!("spec: {{controllerName: {CONTROLLER}}}"));
     for key in ["n/a", "n/b", "n/c", "other/a"] {
@@ -16,7 +16,7 @@ fn cluster() -> Cluster {
     cluster
 }
 
-fn gateway(cluster: &mut Cluster, key: &str, listeners: &[&str]) {
+pub(super) fn gateway(cluster: &mut Cluster, key: &str, listeners: &[&str]) {
     let listeners = Vec::from_iter(listeners.iter().map(|listener| format!("{{{listener}}}"))).join(", ");
     cluster.add("Gateway", key, &format!("spec: {{gatewayClassName: corten, listeners: [{listeners}]}}"));
 }
@@ -34,17 +34,17 @@ fn route(cluster: &mut Cluster, key: &str, parent: &str, hostnames: &str, rules:
     cluster.add("HTTPRoute", key, &spec);
 }
 
-fn status<'a>(cluster: &'a Cluster, name: &str) -> &'a Value {
+pub(super) fn status<'a>(cluster: &'a Cluster, name: &str) -> &'a Value {
     &cluster.gateways.statuses.iter().find(|change| change.key.name == name).unwrap().status
 }
 
 /// The reasons of the conditions that differ from a healthy object's.
-fn problems(holder: &Value) -> String {
+pub(super) fn problems(holder: &Value) -> String {
     let unusual = items(&holder["conditions"]).filter(|it| it["type"] != it["reason"]);
     Vec::from_iter(unusual.map(|it| it["reason"].as_str().unwrap())).join(" ")
 }
 
-fn route_problems(cluster: &Cluster, name: &str) -> String {
+pub(super) fn route_problems(cluster: &Cluster, name: &str) -> String {
     problems(&status(cluster, name)["parents"][0])
 }
 
@@ -82,7 +82,7 @@ fn matches_have_the_specified_precedence() {
         ("x.test/n12x", "a"),
         ("x.test:8080/", "404"),
     ]);
-    assert_eq!(cluster.gateways.ports, [(80, false)].into());
+    assert_eq!(cluster.gateways.ports, [(TransportPort::Tcp(80), PortProtocol::Http)].into());
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn a_listener_says_why_it_is_not_served() {
             "ListenersNotValid Invalid",
         ),
         (
-            "name: l, port: 53, protocol: UDP".into(),
+            "name: l, port: 53, protocol: SCTP".into(),
             "UnsupportedProtocol Invalid",
             "ListenersNotValid Invalid",
         ),
@@ -206,7 +206,7 @@ fn a_listener_says_why_it_is_not_served() {
         (format!("{HTTP}, allowedRoutes: {{kinds: [{{kind: TCPRoute}}]}}"), "InvalidRouteKinds", ""),
     ] {
         let mut cluster = cluster();
-        cluster.port_failures.insert(22, "taken".into());
+        cluster.port_failures.insert(TransportPort::Tcp(22), "taken".into());
         let certificate = cluster.add_certificate("n/tls", "x.test");
         cluster.add_certificate("other/tls", "x.test");
         gateway(&mut cluster, "n/g", &[&listener]);
