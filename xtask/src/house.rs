@@ -46,6 +46,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("runtime", "apimachinery cri image-store linux oci streaming systemd tasks tree unix-grpc"),
     ("network", "api apimachinery client exposition go-compat linux tasks tls tree"),
     ("ingress", "api apimachinery client exposition go-compat http-plumbing tasks tls tree"),
+    ("traffic", "clock go-compat ingress linux network tasks tls"),
     ("proxy", "api apimachinery client exposition linux network tasks tree"),
     (
         "apiserver",

@@ -149,8 +149,12 @@ impl RequestInfo {
     pub fn is_long_running(&self) -> bool {
         matches!(self.verb.as_str(), "watch" | "proxy")
             || matches!(self.subresource.as_str(), "attach" | "exec" | "proxy" | "log" | "portforward")
+            || self.path == NODE_FEED_PATH
     }
 }
+
+/// See `proxy::node_feed`.
+pub(crate) const NODE_FEED_PATH: &str = "/corten/v1/routes";
 
 /// The path's parts between slashes; leading and trailing slashes do not count, inner empty parts do.
 fn split_path(path: &str) -> impl Iterator<Item = &str> {

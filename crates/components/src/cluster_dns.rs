@@ -46,7 +46,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             ..dns::Config::default()
         };
         let address = SocketAddr::new(flags.address, flags.port);
-        let sockets = dns::bind(address, None).with_context(|| format!("listening for DNS on {address}"))?;
+        let sockets = dns::bind(address).with_context(|| format!("listening for DNS on {address}"))?;
         let informers = SharedInformers::new(client, world.entropy.clone());
         dns::Feed::new(config, &informers).serve(sockets, world.entropy.clone(), tasks).await;
         Ok(())

@@ -10,7 +10,7 @@ use tasks::Tasks;
 
 use crate::progress::Progress;
 use crate::roles::{self, Part};
-use crate::{network, network_status, node, node_metadata, node_ready, runtime, server, store};
+use crate::{edge, network, network_status, node, node_metadata, node_ready, runtime, server, store};
 
 /// A running cluster. [`Cluster::run`] waits for shutdown, and stops its parts in order.
 pub struct Cluster {
@@ -30,6 +30,7 @@ struct Startup<'a> {
     world: World,
     tasks: &'a Tasks,
     runtime: Option<runtime::Runtime>,
+    edge: Option<edge::Edge>,
     certificates: Option<server::Certificates>,
     store: Option<Datastore>,
     server: Option<server::Server>,
@@ -56,6 +57,7 @@ pub async fn start(
         world: World::real(),
         tasks,
         runtime: None,
+        edge: None,
         certificates: None,
         store: None,
         server: None,
@@ -91,16 +93,20 @@ impl Startup<'_> {
         let (settings, world) = (self.settings, &self.world);
         let too_early = || format!("{part:?} is listed before a part that it needs");
         let store = self.store.as_ref().with_context(too_early);
+        let edge = self.edge.as_ref().with_context(too_early);
         match part {
             Part::ContainerRuntime => self.runtime = Some(runtime::start(directory, settings, tasks).await?),
+            Part::Traffic => self.edge = Some(edge::Edge::start(directory, tasks).await),
             Part::Certificates => {
                 self.certificates = Some(server::prepare_certificates(directory, settings, world)?)
             }
             Part::Store => self.store = Some(store::open(directory, settings, world, progress, tasks).await?),
             Part::ApiServer => {
                 let (store, certificates) = (store?, self.certificates.take().with_context(too_early)?);
+                let feed = edge?.route_feed();
                 let server =
-                    server::start_api_server(directory, settings, certificates, store, world, tasks).await?;
+                    server::start_api_server(directory, settings, certificates, store, feed, world, tasks)
+                        .await?;
                 progress.report(&format!("API server on port {}", settings.secure_port));
                 self.server = Some(server);
             }
@@ -123,7 +129,8 @@ impl Startup<'_> {
                     self.clients.take().zip(self.runtime.take()).with_context(too_early)?;
                 self.node_client =
                     Some(self.server.as_ref().map_or(&clients.kubelet, |server| &server.admin).clone());
-                start_node(directory, settings, clients, runtime, world, tasks, progress).await?;
+                start_node(directory, settings, clients, (runtime, edge?.clone()), world, tasks, progress)
+                    .await?;
                 progress.report(&match settings.role() {
                     Role::Worker => format!("kubelet and proxy for {}", settings.api_server_url()),
                     Role::Server | Role::Witness => {
@@ -140,7 +147,7 @@ async fn start_node(
     directory: &Directory,
     settings: &Settings,
     clients: node::Clients,
-    runtime: runtime::Runtime,
+    parts: (runtime::Runtime, edge::Edge),
     world: &World,
     tasks: &Tasks,
     progress: &Progress,
@@ -153,7 +160,7 @@ async fn start_node(
             .await?;
         machine::kubelet_root::prepare(directory);
         pod_logs::prepare(directory, tasks);
-        let node = node::start(directory, settings, clients, runtime, world, tasks);
+        let node = node::start(directory, settings, clients, parts, world, tasks);
         let log = || match &settings.container_runtime_endpoint {
             Some(endpoint) => format!("see the log of the runtime at {endpoint}"),
             None if settings.own_runtime() == Some(machine::settings::options::ContainerRuntime::Builtin) => {

@@ -15,9 +15,9 @@ use network::{cni, firewall, policy, routes};
 use tasks::Tasks;
 
 use crate::control_plane::Admin;
+use crate::edge;
 use crate::network_status::status;
 use crate::pod_network::PodNetwork;
-use crate::traffic;
 
 /// Adds the firewall rules for pod traffic. [`start`] maintains them.
 pub async fn open_firewall(directory: &Directory, settings: &Settings) {
@@ -68,7 +68,12 @@ pub async fn start(
     settings: &Settings,
     client: Client,
     admin: Option<Admin>,
-    (sandboxes, metrics, policies): (kubelet::Sandboxes, kubelet::MetricsSources, Option<policy::Handle>),
+    (sandboxes, metrics, policies, edge): (
+        kubelet::Sandboxes,
+        kubelet::MetricsSources,
+        Option<policy::Handle>,
+        edge::Edge,
+    ),
     world: &World,
     tasks: &Tasks,
 ) -> Result<()> {
@@ -97,12 +102,12 @@ pub async fn start(
     if let Some(admin) = &admin {
         crate::runtime::create_classes(settings, &informers.get(), admin.client.clone(), tasks);
     }
-    let (gateway_sender, gateways) = tokio::sync::watch::channel(Vec::new());
-    let node = traffic::Node { informers: &informers, admin: admin.as_ref(), gateways, metrics };
-    traffic::start(directory, settings, node, world, tasks)?;
+    let node = edge::Node { informers: &informers, admin: admin.as_ref(), metrics };
+    edge.start_controllers(directory, settings, node, world, tasks)?;
     let network = PodNetwork {
         config: PodNetworkConfig::of(directory, settings),
         services,
+        traffic: edge.traffic,
         admin: admin.map(|admin| admin.client),
         sandboxes,
         policies,
@@ -111,7 +116,7 @@ pub async fn start(
         world: world.clone(),
         tasks: tasks.clone(),
     };
-    let running = async move { network.run(gateway_sender).await.context("setting up the pod network") };
+    let running = async move { network.run().await.context("setting up the pod network") };
     tasks.graceful().vital("pod-network", running);
     Ok(())
 }

@@ -76,7 +76,7 @@ pub async fn start(
     directory: &Directory,
     settings: &Settings,
     clients: Clients,
-    runtime: Runtime,
+    (runtime, edge): (Runtime, crate::edge::Edge),
     world: &World,
     tasks: &Tasks,
 ) -> Result<()> {
@@ -107,7 +107,7 @@ pub async fn start(
     crate::network::guard_pods(directory, settings, &kubelet, other_runtime, tasks).await;
     let policies =
         crate::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, tasks);
-    let handles = (handles.0, handles.1, policies);
+    let handles = (handles.0, handles.1, policies, edge);
     tasks.graceful().vital("kubelet", kubelet.run(tasks.shutdown().clone()));
     if let Some(servers) = clients.servers {
         crate::tunnel::start(directory, servers, address, tasks);

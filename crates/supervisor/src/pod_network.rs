@@ -1,8 +1,7 @@
-//! Maintains the pod bridge and the DNS server on it, for the Node's current pod CIDR.
+//! Maintains the pod bridge, and the DNS's port and records on it, for the Node's current pod CIDR.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 
 use addons::dns_objects;
 use anyhow::{Context, Result};
@@ -14,17 +13,17 @@ use network::status::{Failure, Part, Status};
 use network::{cni, dns, firewall, policy};
 use tasks::Tasks;
 use tokio::sync::watch;
+use traffic::{SOURCE_ADDRESSES, Section, Traffic, entry};
 
 /// The node IP may be public, and must not become an open resolver. A CNI plugin may use any of these for pods.
 const PRIVATE_NETWORKS: [&str; 5] =
     ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
 const ADDRESS_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
-type Dns = (dns::Feed, (std::net::UdpSocket, std::net::TcpListener));
-
 pub struct PodNetwork {
     pub config: PodNetworkConfig,
     pub services: proxy::Handle,
+    pub traffic: Traffic,
     pub sandboxes: kubelet::Sandboxes,
     /// `None` if NetworkPolicy is disabled.
     pub policies: Option<policy::Handle>,
@@ -37,24 +36,30 @@ pub struct PodNetwork {
 }
 
 impl PodNetwork {
-    /// Runs until the shutdown. `addresses` gets the bridge's addresses, that of the primary family first.
+    /// Runs until the shutdown.
     ///
     /// # Errors
     /// If the first pod CIDR cannot be set up, or the DNS cannot listen.
-    pub async fn run(self, addresses: watch::Sender<Vec<IpAddr>>) -> Result<()> {
-        // The DNS stops when the sender is dropped.
-        let gateway = addresses.subscribe();
-        let bridge = async {
-            self.tasks.shutdown().run_until_cancelled(self.keep_bridge(addresses)).await.unwrap_or(Ok(()))
-        };
+    pub async fn run(self) -> Result<()> {
+        // The bridge's addresses, that of the primary family first.
+        let (addresses, gateways) = watch::channel(Vec::new());
         let dns = async {
-            if !self.config.has_dns {
-                self.tasks.shutdown().run_until_cancelled(self.withdraw_dns()).await;
-                return Ok(());
+            if self.config.has_dns {
+                return self.keep_dns(gateways.clone(), &self.follow_custom()).await;
             }
-            self.keep_dns(gateway, &self.follow_custom()).await
+            self.withdraw_dns().await;
+            Ok(())
         };
-        tokio::try_join!(bridge, dns).map(drop)
+        let sources = async {
+            let mut gateways = gateways.clone();
+            while gateways.changed().await.is_ok() {
+                let addresses = entry(SOURCE_ADDRESSES, Some(&*gateways.borrow_and_update()));
+                self.traffic.publish(Section::Node, true, vec![addresses]);
+            }
+            Ok(())
+        };
+        let all = async { tokio::try_join!(self.keep_bridge(addresses), dns, sources).map(drop) };
+        self.tasks.shutdown().run_until_cancelled(all).await.unwrap_or(Ok(()))
     }
 
     /// Follows the ConfigMap `coredns-custom` until the shutdown.
@@ -138,52 +143,43 @@ impl PodNetwork {
         std::future::pending().await
     }
 
-    /// Only a joined node can run without its API server.
-    fn dns_memory(&self) -> Option<PathBuf> {
-        self.admin.is_none().then(|| self.config.dns_memory.clone())
-    }
-
-    /// Starts the DNS at the previous run's address if the bridge still exists, since its pods query it even
-    /// if the Node cannot be read.
-    async fn former_dns(&self, custom: &Informer<ConfigMap>) -> Option<Dns> {
-        let file = self.dns_memory()?;
-        let server = self.dns(dns::former_address(&file)?.ip(), custom).await;
-        // Those pods are gone, and new ones must not get stale records.
-        server.inspect_err(|_| drop(std::fs::remove_file(file))).ok()
-    }
-
-    /// Runs a DNS server at the bridge's address, and replaces it when that changes.
+    /// Keeps the DNS at the bridge's address. It begins at its earlier one, which running pods query even if the
+    /// Node cannot be read.
     async fn keep_dns(
         &self,
-        mut gateway: watch::Receiver<Vec<IpAddr>>,
+        mut gateways: watch::Receiver<Vec<IpAddr>>,
         custom: &Informer<ConfigMap>,
     ) -> Result<()> {
-        let mut server = self.former_dns(custom).await;
+        let mut address = self.traffic.dns_address();
         loop {
-            let at = server.as_ref().and_then(|(_, (udp, _))| udp.local_addr().ok());
-            let over = self.tasks.shutdown().child_token();
             let moved = async {
-                let _over = over.drop_guard_ref();
-                let other =
-                    gateway.wait_for(|now| now.first().is_some_and(|now| Some(*now) != at.map(|at| at.ip())));
-                other.await.ok().and_then(|now| now.first().copied())
+                let is_other = |now: &IpAddr| Some(*now) != address.map(|address| address.ip());
+                let now = gateways.wait_for(|now| now.first().is_some_and(is_other)).await;
+                now.ok().and_then(|now| now.first().copied())
             };
             let serve = async {
-                if let Some(((feed, sockets), at)) = server.zip(at) {
-                    let tasks = self.tasks.named("dns").until(over.clone());
-                    tokio::join!(
-                        feed.serve(sockets, self.world.entropy.clone(), tasks),
-                        over.run_until_cancelled(self.announce(at))
-                    );
+                if let Some(address) = address {
+                    let (traffic, (tasks, _stop)) = (self.traffic.clone(), self.tasks.named("dns").scoped());
+                    let feed = self.dns_feed(address.ip(), custom).run(tasks, move |batch| {
+                        let changes = batch.changes.into_iter().map(|(key, value)| entry(key, value));
+                        traffic.publish(Section::Dns, batch.is_complete, changes.collect());
+                    });
+                    tokio::join!(feed, self.announce(address));
                 }
+                std::future::pending().await
             };
-            let (Some(next), ()) = tokio::join!(moved, serve) else { return Ok(()) };
-            server = Some(self.dns(next, custom).await?);
+            let next = tokio::select! {
+                next = moved => next,
+                never = serve => never,
+            };
+            let Some(next) = next else { return Ok(()) };
+            address = Some(
+                self.traffic.listen_for_dns(next).with_context(|| format!("listening for DNS on {next}"))?,
+            );
         }
     }
 
-    /// Starts a DNS server on the bridge, on a port of its own.
-    async fn dns(&self, gateway: IpAddr, custom: &Informer<ConfigMap>) -> Result<Dns> {
+    fn dns_feed(&self, gateway: IpAddr, custom: &Informer<ConfigMap>) -> dns::Feed {
         let ranges = &self.config.ranges;
         let mut config = dns::Config { domain: self.config.cluster_domain.clone(), ..dns::Config::default() };
         let own = vec![gateway, ranges.dns_address()];
@@ -194,14 +190,11 @@ impl PodNetwork {
             let private = PRIVATE_NETWORKS.iter().filter_map(|cidr| cidr.parse().ok());
             config.clients = private.chain(config.reverse.clone()).chain([gateway.into()]).collect();
         }
-        let former = self.dns_memory().and_then(|file| dns::former_address(&file));
-        let sockets = dns::bind(SocketAddr::new(gateway, 0), former)
-            .with_context(|| format!("listening for DNS on {gateway}"))?;
         let mut feed = dns::Feed::new(config, &self.informers);
         feed.follow_custom(custom, vec![ranges.dns_address()]);
-        // Started here, or they would stop with this server.
+        // Started here, or they would stop with this feed.
         self.informers.start(&self.tasks);
-        Ok((feed, sockets))
+        feed
     }
 
     /// Pods reach the DNS through its Service, which each Corten node routes to its own server. Nodes that
@@ -221,10 +214,8 @@ impl PodNetwork {
 
     /// Under `--disable dns`: removes what earlier starts have left.
     async fn withdraw_dns(&self) {
-        if let Some(file) = self.dns_memory() {
-            // Usually there is none.
-            let _ = std::fs::remove_file(file);
-        }
+        self.traffic.close_dns();
+        self.traffic.publish(Section::Dns, true, Vec::new());
         if let Some(admin) = &self.admin {
             self.retry(|| dns_objects::withdraw(admin, self.config.ranges.dns_address())).await;
         }

@@ -4,9 +4,10 @@ use machine::Role::{self, Server, Witness, Worker};
 
 /// The parts in start order, with the roles that run them. `--disable` turns off features within a part.
 #[rustfmt::skip]
-const PARTS: [(Part, &[Role]); 9] = [
+const PARTS: [(Part, &[Role]); 10] = [
     // containerd takes longest, so it begins first.
     (Part::ContainerRuntime, &[Server, Worker         ]),
+    (Part::Traffic,          &[Server, Worker         ]),
     (Part::Certificates,     &[Server                 ]),
     (Part::Store,            &[Server,         Witness]),
     (Part::ApiServer,        &[Server                 ]),
@@ -21,6 +22,8 @@ const PARTS: [(Part, &[Role]); 9] = [
 pub enum Part {
     /// The built-in runtime, a containerd of our own, or the connection to the user's runtime.
     ContainerRuntime,
+    /// The process that serves the DNS and the Ingress, at first from their saved configuration.
+    Traffic,
     /// The cluster's CAs and certificates, and the administrator's kubeconfigs.
     Certificates,
     /// The built-in store, alone or as a Raft member, or the mirror of an external etcd.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use addons::storage_class;
 use anyhow::{Context, Result};
 use apiserver::authentication::request_header;
+use apiserver::proxy::node_feed::NodeFeed;
 use client::Client;
 use components::api_server::{self, ServerHandle};
 use components::apiserver::{Credentials, in_process as apiserver_args};
@@ -66,6 +67,7 @@ pub async fn start_api_server(
     settings: &Settings,
     certificates: Certificates,
     opened: &Datastore,
+    route_feed: NodeFeed,
     world: &World,
     tasks: &Tasks,
 ) -> Result<Server> {
@@ -109,6 +111,7 @@ pub async fn start_api_server(
             config.whole = true;
             config.join_handler = Some(admission.handler());
             config.node_tunnels = true;
+            config.node_feed = Some(route_feed);
             config.metrics_api = settings.is_enabled(Feature::Metrics);
             config.aggregator.identity = Some(identities.front_proxy_client.clone());
         })

@@ -30,6 +30,8 @@ pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<D
             removed.with_context(|| format!("removing the cluster's pods at {}", client.path().display()))?;
         remove_sandbox_files(client.path(), removed.iter());
     }
+    // After the pods, which may need it while they stop.
+    crate::traffic_process::stop(directory).await?;
     runtime::remove_cni_file(directory)?;
     crate::network::remove(directory, settings).await?;
     unmount_volumes(directory).context("unmounting the pods' volumes")?;

@@ -10,6 +10,7 @@
 pub mod backend;
 pub mod location;
 pub mod log_options;
+pub mod node_feed;
 pub mod node_tunnel;
 pub mod rewrite;
 pub mod service;

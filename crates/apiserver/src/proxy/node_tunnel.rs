@@ -121,14 +121,19 @@ impl Tunnels {
     }
 }
 
+/// The node that has sent a request itself, without impersonation.
+pub(super) fn calling_node<'a>(user: &'a UserInfo, headers: &HeaderMap) -> Option<&'a str> {
+    let is_impersonated = headers.keys().any(|name| name.as_str().starts_with("impersonate-"));
+    crate::authorization::node::identity(user).filter(|name| !name.is_empty() && !is_impersonated)
+}
+
 /// The node whose tunnel this request opens. Its name comes from the credentials alone.
 fn registering_node<'a>(
     user: &'a UserInfo,
     headers: &HeaderMap,
     own: Option<SocketAddr>,
 ) -> Result<&'a str, Status> {
-    let is_impersonated = headers.keys().any(|name| name.as_str().starts_with("impersonate-"));
-    let node = crate::authorization::node::identity(user).filter(|name| !name.is_empty() && !is_impersonated);
+    let node = calling_node(user, headers);
     let node =
         node.ok_or_else(|| Status::failure(403, "Forbidden", "only a node itself can open its tunnel"))?;
     if !super::backend::is_upgrade(headers)

@@ -117,6 +117,8 @@ pub struct Config {
     pub whole: bool,
     /// Admits further servers to a cluster of `corten up`.
     pub join_handler: Option<JoinHandler>,
+    /// Serves the Ingress's routes to workers.
+    pub node_feed: Option<crate::proxy::node_feed::NodeFeed>,
     /// Accept tunnels from nodes, unless [`Config::egress`] names a proxy for the cluster.
     pub node_tunnels: bool,
     /// `--audit-policy-file` and the audit backends.
@@ -172,6 +174,7 @@ impl Config {
             egress: Egress::default(),
             whole: false,
             join_handler: None,
+            node_feed: None,
             node_tunnels: false,
             auditor: None,
             encryption: None,
@@ -277,6 +280,7 @@ impl ApiServer {
                 whole: config.whole,
                 checks_tasks: config.tasks.is_some(),
                 join_handler: config.join_handler,
+                node_feed: config.node_feed,
                 flags: config.flags,
             },
         });

@@ -14,7 +14,7 @@ use super::{metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metric
 use crate::authentication::{self, AuthenticationResult, Remark};
 use crate::body::Body;
 use crate::network_peer::{self, PeerView};
-use crate::proxy::{backend, node_tunnel};
+use crate::proxy::{backend, node_feed, node_tunnel};
 use crate::request::{Peer, Query, RequestInfo, UserInfo};
 use crate::state::{ApiServer, JoinHandler};
 use crate::{
@@ -214,6 +214,9 @@ impl ApiServer {
         {
             let caller = history::Caller::new(user, &self.authorizer);
             return boxed_future(|| history.serve(caller, &self.catalog, query)).await;
+        }
+        if let Some(feed) = self.settings.node_feed.as_ref().filter(|_| info.path == node_feed::PATH) {
+            return feed.serve(user, request.headers(), self.storage.store().clone(), self.shutdown.clone());
         }
         let attributes = authorization::Attributes::from(info);
         let mut decision = self.authorizer.ask(user, &attributes).await;

@@ -143,6 +143,7 @@ pub struct Settings {
     /// Whether `/healthz` has the check `tasks`.
     pub checks_tasks: bool,
     pub join_handler: Option<JoinHandler>,
+    pub node_feed: Option<crate::proxy::node_feed::NodeFeed>,
     pub flags: BTreeMap<String, String>,
 }
 

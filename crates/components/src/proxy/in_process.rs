@@ -77,12 +77,6 @@ pub fn setup(options: &Options, mut config: Config) -> Result<ProxySetup> {
     }
     let merged = flags.over(file)?;
     super::apply(&merged, &mut config)?;
-    if 1 << config.masquerade_bit == network::policy::INGRESS_MARK {
-        bail!(
-            "the masquerade bit {} marks the built-in Ingress's connections: choose another",
-            config.masquerade_bit
-        );
-    }
     Ok(ProxySetup { config, conntrack: merged.conntrack, health: merged.healthz, metrics: merged.metrics })
 }
 
@@ -117,7 +111,6 @@ mod tests {
         assert_eq!(given.metrics, Some(([0, 0, 0, 0], 10249).into()));
         assert_eq!(given.config, Config { masquerade_all: true, ..default });
         assert_eq!(setup_with(words("proxy-mode=ipvs")).unwrap().config.mode, proxy::Mode::Ipvs);
-        assert!(setup_with(words("iptables-masquerade-bit=12")).is_err());
     }
 
     #[test]

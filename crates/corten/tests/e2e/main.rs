@@ -54,6 +54,7 @@ mod streaming;
 mod supervision;
 mod task_panics;
 mod third_party_network;
+mod traffic;
 mod tunnel;
 mod undo;
 mod volumes;

@@ -163,16 +163,16 @@ fn policies_are_enforced_on_two_nodes() {
     assert!(!has_table());
 }
 
-/// Connects to a pod's port 8080 with the Ingress's source address and mark.
+/// Connects to a pod's port 8080 with the Ingress's source address, user and priority.
 fn connect_as_ingress(gateway: std::net::IpAddr, pod: &str) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let socket = tokio::net::TcpSocket::new_v4()?;
-        nix::sys::socket::setsockopt(
-            &socket,
-            nix::sys::socket::sockopt::Mark,
-            &network::policy::INGRESS_MARK,
-        )?;
+        // For this thread alone.
+        let former = nix::unistd::setfsuid(network::policy::TRAFFIC_USER.into());
+        let socket = tokio::net::TcpSocket::new_v4();
+        nix::unistd::setfsuid(former);
+        let (socket, priority) = (socket?, network::policy::INGRESS_PRIORITY);
+        nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::Priority, &priority)?;
         socket.bind((gateway, 0).into())?;
         let connection = socket.connect(format!("{pod}:8080").parse().unwrap());
         tokio::time::timeout(std::time::Duration::from_secs(2), connection).await?.map(drop)

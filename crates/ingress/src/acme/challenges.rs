@@ -9,14 +9,14 @@ use client::{Client, Key, WorkQueue};
 use tokio::sync::Mutex;
 
 use super::record::{StoreError, StoredRecord};
-use crate::data_plane::Routing;
+use crate::model::{TableUpdate, UpdateSink};
 
 /// The time that the other servers get to see a record's change.
 pub const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 
 pub struct Challenges {
     client: Client,
-    routing: Arc<Routing>,
+    routing: UpdateSink,
     propagation_delay: Duration,
     /// By record, the responses that the proxy has, by token. It stays locked while a record is read, so that
     /// an older state cannot replace a newer one.
@@ -24,7 +24,7 @@ pub struct Challenges {
 }
 
 impl Challenges {
-    pub fn new(client: Client, routing: Arc<Routing>, propagation_delay: Duration) -> Challenges {
+    pub fn new(client: Client, routing: UpdateSink, propagation_delay: Duration) -> Challenges {
         Challenges { client, routing, propagation_delay, served: Mutex::default() }
     }
 
@@ -53,14 +53,17 @@ impl Challenges {
         let mut served = self.served.lock().await;
         let order = StoredRecord::read(&self.client, key).await?.and_then(|stored| stored.record.order);
         let old = served.remove(key).unwrap_or_default();
+        let mut challenges = Vec::new();
         if let Some(order) = order {
-            order.challenges.iter().for_each(|(token, text)| self.routing.set_challenge(token, Some(text)));
+            challenges
+                .extend(order.challenges.iter().map(|(token, text)| (token.clone(), Some(text.clone()))));
             served.insert(key.clone(), order.challenges);
         }
         // Orders that have a host in common can share its challenge.
         for token in old.keys().filter(|token| !served.values().any(|all| all.contains_key(*token))) {
-            self.routing.set_challenge(token, None);
+            challenges.push((token.clone(), None));
         }
+        (self.routing)(TableUpdate { challenges, ..TableUpdate::default() });
         Ok(())
     }
 }

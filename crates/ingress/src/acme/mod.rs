@@ -27,8 +27,8 @@ use apimachinery::clock::Clock;
 use client::{Client, Key, Recorder, WorkQueue};
 use tasks::Tasks;
 
-use crate::data_plane::Routing;
 use crate::lock;
+use crate::model::UpdateSink;
 use challenges::{Challenges, PROPAGATION_DELAY};
 pub use plan::{Request, requests};
 use record::StoreError;
@@ -69,7 +69,7 @@ impl Acme {
     pub fn start(
         config: Config,
         client: Client,
-        routing: Arc<Routing>,
+        routing: UpdateSink,
         recorder: Recorder,
         clock: Arc<dyn Clock>,
         tasks: &Tasks,

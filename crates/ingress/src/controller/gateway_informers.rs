@@ -152,6 +152,7 @@ impl GatewayInformers {
 
     /// Starts and stops informers as the CRDs require. `None` until all have synced.
     pub fn objects(&mut self) -> Option<Objects> {
+        self.crds.has_synced().then_some(())?;
         let shared = (&self.watcher, &self.tasks, &self.crds);
         let (classes, gateways) =
             (list(&mut self.classes, CLASS, shared), list(&mut self.gateways, GATEWAY, shared));

@@ -1,6 +1,6 @@
 //! The loop that keeps the routing table, the ports and the statuses in line with the cluster.
 //!
-//! **Invariant:** until an Ingress or a Gateway is ours, there is no port, no thread and no cache of Secrets.
+//! **Invariant:** until an Ingress or a Gateway is ours, there is no port and no cache of Secrets.
 
 mod classes;
 mod events;
@@ -9,7 +9,7 @@ mod host_ports;
 mod name_resolver;
 mod observer;
 mod ownership;
-mod ports;
+mod proxy;
 mod status_writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,14 +21,13 @@ use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Key, Kind as _, Recorder, SharedInformers, reference};
 use tasks::Tasks;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
 use crate::AGENT;
 use crate::acme::{self, Acme};
-use crate::data_plane::{self, Routing};
-use crate::model::{ListenPort, PortProtocol, TransportPort};
+use crate::model::{ListenPort, PortProtocol, TransportPort, UpdateSink};
 use crate::translate::gateway::{self, objects::Objects};
 use crate::translate::{self, Changes, Ingress, Lookup, Planner, Warning};
 use classes::Classes;
@@ -36,7 +35,8 @@ use events::Events;
 use name_resolver::NameResolver;
 use observer::{Dirty, Observer};
 use ownership::Ownership;
-use ports::Ports;
+use proxy::Proxy;
+pub use proxy::{PORTS_KEY, ProxyLink};
 use status_writer::StatusWriter;
 
 /// The name of the built-in IngressClass and GatewayClass.
@@ -48,6 +48,8 @@ pub const CONTROLLER: &str = "corten.dev/ingress-controller";
 const PAUSE: Duration = Duration::from_millis(10);
 /// How soon a taken port or a failed request is tried again.
 const RETRY: Duration = Duration::from_secs(3);
+/// How long the first table waits for Gateway API's objects, which a broken CRD can withhold for good.
+const GATEWAYS_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
@@ -60,26 +62,27 @@ pub struct Config {
     pub mode: Mode,
     /// The name of the server's Node.
     pub node_name: String,
-    /// The server's addresses, or the virtual IP, which statuses name.
+    /// The server's addresses, or the virtual IP.
     pub addresses: Vec<IpAddr>,
+    /// Where clients reach the nodes that serve, which statuses name.
+    pub public_addresses: watch::Receiver<Vec<IpAddr>>,
     /// Every server serves requests. Only the one that leads writes statuses and events, and orders certificates.
     pub leads: watch::Receiver<bool>,
-    /// The address that ports are bound to.
-    pub bind_address: IpAddr,
-    /// The HTTPS port is in `proxy`.
     pub http_port: u16,
+    pub https_port: u16,
     /// The ports that the machine needs although they may be free for the moment, each with what needs it.
     pub reserved_ports: BTreeMap<TransportPort, &'static str>,
     pub translation: translate::Config,
     pub acme: Option<acme::Config>,
-    pub proxy: data_plane::Config,
+    pub proxy: ProxyLink,
+    pub clock: Arc<dyn Clock>,
 }
 
 pub struct Controller {
     config: Config,
     client: Client,
     clock: Arc<dyn Clock>,
-    routing: Arc<Routing>,
+    routing: UpdateSink,
     observer: Observer,
     classes: Classes,
     planner: Planner,
@@ -88,12 +91,16 @@ pub struct Controller {
     lookups: Vec<(String, Lookup)>,
     /// The last plan, without its table and statuses.
     gateways: gateway::Plan,
-    ports: Ports,
+    proxy: Proxy,
+    first_pass: Option<Instant>,
+    /// The names that were looked up before the first table was sent.
+    resolved: BTreeSet<String>,
     statuses: StatusWriter,
     events: Events,
     acme: Option<Acme>,
     /// The Ingresses whose owner could not be found out.
     undecided: BTreeSet<Key>,
+    unreported: BTreeMap<Key, Ownership>,
 }
 
 impl Controller {
@@ -106,10 +113,11 @@ impl Controller {
         entropy: Arc<dyn Entropy>,
         tasks: &Tasks,
     ) -> Controller {
-        let (client, clock) = (client.with_user_agent(AGENT), config.proxy.clock.clone());
+        let (client, clock) = (client.with_user_agent(AGENT), config.clock.clone());
         let recorder = Recorder::start(client.clone(), AGENT, "", clock.clone(), tasks);
-        let routing = Arc::<Routing>::default();
-        let ports = [config.http_port, config.proxy.https_port];
+        let proxy = Proxy::new(config.proxy.clone());
+        let routing = proxy.sink();
+        let ports = [config.http_port, config.https_port];
         let own =
             config.addresses.iter().flat_map(|address| ports.map(|port| SocketAddr::new(*address, port)));
         let own = Vec::from_iter(own);
@@ -122,11 +130,14 @@ impl Controller {
             resolver: NameResolver::new(),
             lookups: Vec::new(),
             gateways: gateway::Plan::default(),
-            ports: Ports::new(config.proxy.clone(), config.bind_address, routing.clone(), tasks.clone()),
+            proxy,
+            first_pass: None,
+            resolved: BTreeSet::new(),
             statuses: StatusWriter::start(client.clone(), tasks),
             acme: config.acme.clone().filter(|_| config.mode == Mode::Enabled).map(start_acme),
             events: Events::new(recorder),
             undecided: BTreeSet::new(),
+            unreported: BTreeMap::new(),
             config,
             client,
             clock,
@@ -134,12 +145,7 @@ impl Controller {
         }
     }
 
-    /// For the metrics.
-    pub fn routing(&self) -> Arc<Routing> {
-        self.routing.clone()
-    }
-
-    /// Runs until `shutdown`, and then gives the requests in progress a moment to finish.
+    /// Runs until `shutdown`. The proxy goes on.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let work = async {
             self.observer.wait_for_sync().await;
@@ -152,11 +158,11 @@ impl Controller {
                     () = self.events.repeat() => {}
                     Some(lookup) = self.resolver.next_lookup() => self.lookups.push(lookup),
                     Ok(()) = self.config.leads.changed() => self.observer.mark_all_changed(),
+                    Ok(()) = self.config.public_addresses.changed() => self.observer.mark_all_changed(),
                 }
             }
         };
         shutdown.run_until_cancelled(Box::pin(work)).await;
-        self.ports.stop().await;
     }
 
     fn leads(&self) -> bool {
@@ -182,9 +188,15 @@ impl Controller {
         }
         let mut affected = self.plan(changes, &dirty, objects.as_ref());
         affected.append(&mut dirty.ingresses);
-        let mut taken = self.observer.diverted_ports(&self.config.addresses);
-        taken.extend(&self.config.reserved_ports);
-        if self.ports.reconcile(self.desired_ports(), taken).await {
+        if !self.proxy.has_table() && !self.is_table_whole() {
+            // Their owners are reported with the first table.
+            self.unreported.append(&mut owners);
+            return true;
+        }
+        affected.extend(self.unreported.keys().cloned());
+        owners = std::mem::take(&mut self.unreported).into_iter().chain(owners).collect();
+        let diverted = self.observer.diverted_ports(&self.config.addresses);
+        if self.proxy.set_ports(&self.desired_ports(), [&self.config.reserved_ports, &diverted]) {
             affected.extend(self.planner.keys().cloned());
             self.observer.replan_gateways();
         }
@@ -192,7 +204,19 @@ impl Controller {
             self.report(&key, owners.get(&key).copied());
         }
         self.report_gateways();
-        !has_classes || !self.undecided.is_empty() || !self.ports.failures().is_empty()
+        !has_classes || !self.undecided.is_empty() || !self.proxy.failures().is_empty()
+    }
+
+    /// Whether the table has all that a proxy of an earlier run may be serving.
+    fn is_table_whole(&mut self) -> bool {
+        let waited = self.first_pass.get_or_insert_with(Instant::now).elapsed();
+        let has_names = self.planner.external_names().iter().all(|name| self.resolved.contains(*name));
+        (self.observer.has_gateways() || waited > GATEWAYS_TIMEOUT)
+            && ((has_names && self.undecided.is_empty()) || waited > RETRY)
+    }
+
+    fn public_addresses(&self) -> Vec<IpAddr> {
+        self.config.public_addresses.borrow().clone()
     }
 
     /// Finds out whose a changed Ingress is, and whether it must be translated again.
@@ -226,10 +250,10 @@ impl Controller {
         if let Some(objects) = objects {
             let context = gateway::Context {
                 references: self.observer.references(),
-                addresses: &self.config.addresses,
-                ingress_ports: [self.config.http_port, self.config.proxy.https_port],
+                addresses: &self.public_addresses(),
+                ingress_ports: [self.config.http_port, self.config.https_port],
                 shared_hosts: &self.config.translation.shared_hosts,
-                port_failures: self.ports.failures(),
+                port_failures: self.proxy.failures(),
                 now: &self.clock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
             };
             let old = std::mem::replace(&mut self.gateways, gateway::plan(objects, &context));
@@ -249,12 +273,15 @@ impl Controller {
         }
         changes.secrets.clone_from(&dirty.secrets);
         changes.services = &dirty.services | &dirty.endpoints;
+        if !self.proxy.has_table() {
+            self.resolved.extend(self.lookups.iter().map(|(name, _)| name.clone()));
+        }
         changes.lookups = std::mem::take(&mut self.lookups);
         let mut plan = self.planner.plan(changes, self.observer.references());
         self.resolver.set_names(&self.planner.external_names());
         plan.update.gateways = table;
         plan.update.sources.extend(sources);
-        self.routing.apply(plan.update);
+        (self.routing)(plan.update);
         if let Some(acme) = &self.acme {
             dirty.secrets.iter().for_each(|secret| acme.secret_changed(secret));
         }
@@ -263,7 +290,7 @@ impl Controller {
     }
 
     fn desired_ports(&self) -> Vec<ListenPort> {
-        let [http, https] = [self.config.http_port, self.config.proxy.https_port].map(TransportPort::Tcp);
+        let [http, https] = [self.config.http_port, self.config.https_port].map(TransportPort::Tcp);
         let mut ports = self.gateways.ports.clone();
         ports.extend(self.planner.needs_http().then_some((http, PortProtocol::Http)));
         ports.extend(self.planner.needs_https().then_some((https, PortProtocol::Tls)));
@@ -282,11 +309,11 @@ impl Controller {
             return self.events.forget_ingress(key);
         };
         let is_served = self.planner.ingress(key).is_some();
-        let (mut warnings, failures) = (self.planner.warnings(key), self.ports.failures());
+        let (mut warnings, failures) = (self.planner.warnings(key), self.proxy.failures());
         let http_failure = failures.get(&TransportPort::Tcp(self.config.http_port));
         if is_served {
             let https_failure = failures
-                .get(&TransportPort::Tcp(self.config.proxy.https_port))
+                .get(&TransportPort::Tcp(self.config.https_port))
                 .filter(|_| self.planner.uses_https(key));
             warnings.extend(
                 http_failure.into_iter().chain(https_failure).map(|it| Warning::new("PortUnavailable", it)),
@@ -308,8 +335,9 @@ impl Controller {
         }
         self.events.set_for_ingress(key, reference(&*ingress), warnings);
 
-        let addresses = if is_served && http_failure.is_none() { &self.config.addresses[..] } else { &[] };
-        let is_known = ownership::is_empty_or(&ingress, &self.config.addresses);
+        let public = self.public_addresses();
+        let addresses = if is_served && http_failure.is_none() { &public[..] } else { &[] };
+        let is_known = ownership::is_empty_or(&ingress, &public);
         let may_write = match ownership {
             Some(Ownership::Ours { has_foreign_status }) => !has_foreign_status,
             Some(Ownership::Former) => true,

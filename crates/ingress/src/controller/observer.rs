@@ -127,7 +127,7 @@ impl Observer {
             slices: shared.get(),
             references: References::default(),
             has_references: false,
-            needs_gateway_plan: false,
+            needs_gateway_plan: mode != Mode::Disabled,
             balanced_ports: BTreeMap::new(),
             pods: None,
             watcher,
@@ -201,6 +201,11 @@ impl Observer {
     pub fn mark_all_changed(&mut self) {
         lock(&self.watcher.dirty).classes = true;
         self.replan_gateways();
+    }
+
+    /// Whether the Gateways have been planned as they are, or are switched off.
+    pub fn has_gateways(&self) -> bool {
+        self.gateways.is_none() || !self.needs_gateway_plan
     }
 
     pub fn replan_gateways(&mut self) {

@@ -71,10 +71,10 @@ pub async fn find(
         // Our class does not exist yet, or is switched off. Only a class that exists can be the default.
         None => name == Some(CLASS_NAME) || (name.is_none() && config.mode != Mode::Enabled),
     };
-    let is_certain =
-        is_named && is_ours && config.mode == Mode::Enabled && has_only(ingress, &config.addresses);
+    let has_our_addresses = has_only(ingress, &config.public_addresses.borrow());
+    let is_certain = is_named && is_ours && config.mode == Mode::Enabled && has_our_addresses;
     // Behind a LoadBalancer Service, another controller has the same address as we do.
-    let may_be_ours = is_ours || has_only(ingress, &config.addresses);
+    let may_be_ours = is_ours || has_our_addresses || has_only(ingress, &config.addresses);
     let has_our_status =
         has_status && (is_certain || (may_be_ours && is_status_ours(client, ingress).await?));
     let has_foreign_status = has_status && !has_our_status;

@@ -3,11 +3,12 @@
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::Wire;
+use http::{HeaderValue, StatusCode, Version, header};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -30,6 +31,9 @@ const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 512 << 10;
 /// How long a stalled connection has to take its last response or GOAWAY.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a connection stays open in a drain. Closing it at once would fail a request that is on its way. Within
+/// this time, a busy HTTP/1 client gets a response that says `Connection: close`.
+const DRAIN_GRACE: Duration = Duration::from_secs(5);
 /// The pause after a failed accept, such as for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -160,21 +164,38 @@ async fn serve(connection: Arc<Connection>, stream: TcpStream, tls: Option<Arc<S
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
     let shared = connection.clone();
-    let service = service_fn(move |request| {
-        let response = request::handle(shared.clone(), request);
-        async move { Ok::<_, Infallible>(response.await) }
+    let service = service_fn(move |request: http::Request<_>| {
+        let (connection, is_http1) = (shared.clone(), request.version() < Version::HTTP_2);
+        async move {
+            let mut response = request::handle(connection.clone(), request).await;
+            let is_last = is_http1 && connection.state.is_draining.load(Ordering::Relaxed);
+            if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
+        }
     });
     let stream = TokioIo::new(ClientStream::new(stream, connection.clone()));
     let mut serving = pin!(builder.serve_connection_with_upgrades(stream, service));
     // A token of its own, since all that wait on one token share its lock.
     let stop = connection.state.stop.child_token();
+    let drain = async {
+        stop.cancelled().await;
+        tokio::time::sleep(DRAIN_GRACE).await;
+    };
     let is_stalled = tokio::select! {
         biased;
         _ = &mut serving => return,
         () = connection.stalled() => true,
-        () = stop.cancelled() => false,
+        () = drain => false,
     };
     serving.as_mut().graceful_shutdown();
-    let _ =
-        tokio::time::timeout(if is_stalled { CLOSE_TIMEOUT } else { super::DRAIN_TIMEOUT }, serving).await;
+    if is_stalled {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, serving).await;
+        return;
+    }
+    tokio::select! {
+        _ = serving => {}
+        () = connection.stalled() => {}
+    }
 }

@@ -1,5 +1,4 @@
-//! The reverse proxy. It faces the internet from inside the control plane's process, so it has a runtime of
-//! its own, and [`Limits`] on what clients can hold.
+//! The reverse proxy. It faces the internet, so it has threads of its own, and [`Limits`] on what clients can hold.
 //!
 //! A connection goes through `connection`, and each of its requests through `request`, `filters` and
 //! `forward`. Every request reads the table anew, so an update needs no connection to be closed.
@@ -30,7 +29,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -40,15 +39,12 @@ use tasks::Tasks;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::lock;
 use crate::model::{ListenPort, PortProtocol, Table, TableUpdate};
 pub use origin::FrontProxies;
 
-/// How long a stop waits for requests in progress.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// In an HTTP/1 request or response. hyper's default of 100 is too few for the cookies of some applications.
 const MAX_HEADERS: usize = 1000;
 
@@ -66,8 +62,8 @@ pub struct Config {
     pub front_proxies: FrontProxies,
     /// Whether responses for hosts with TLS get `Strict-Transport-Security`.
     pub hsts: bool,
-    /// The socket mark of connections to backends. Setting one needs `CAP_NET_ADMIN`.
-    pub mark: Option<u32>,
+    /// The socket priority of connections to backends, by which NetworkPolicy knows them.
+    pub priority: Option<i32>,
     /// Their source address, for each IP family.
     pub source_addresses: watch::Receiver<Vec<IpAddr>>,
     pub access_log: Option<AccessLog>,
@@ -108,7 +104,7 @@ pub enum Error {
     Tls(String),
 }
 
-/// What the controller writes and the proxy reads. It outlives the proxy, which runs only while a port is open.
+/// What the controller's updates change, and the proxy reads.
 #[derive(Default)]
 pub struct Routing {
     table: RwLock<Table>,
@@ -121,17 +117,12 @@ impl Routing {
     pub fn apply(&self, update: TableUpdate) {
         self.metrics.set_sources(&update.sources);
         for (token, response) in &update.challenges {
-            self.set_challenge(token, response.as_deref());
+            match response {
+                Some(response) => lock(&self.challenges).insert(token.clone(), response.clone()),
+                None => lock(&self.challenges).remove(token),
+            };
         }
         self.table.write().unwrap_or_else(PoisonError::into_inner).apply(update);
-    }
-
-    /// `None` withdraws the response.
-    pub fn set_challenge(&self, token: &str, response: Option<&str>) {
-        match response {
-            Some(response) => lock(&self.challenges).insert(token.to_owned(), response.to_owned()),
-            None => lock(&self.challenges).remove(token),
-        };
     }
 
     #[cfg(test)]
@@ -163,7 +154,12 @@ struct State {
     /// Seeds the choice of endpoints.
     turn: AtomicUsize,
     request_ids: request_id::RequestIds,
+    /// Cancelled when the drain begins.
     stop: CancellationToken,
+    /// The same, without a lock.
+    is_draining: AtomicBool,
+    /// Every connection holds the state, so this is dropped when the last one has ended.
+    _drained: DropGuard,
 }
 
 /// The running proxy. Dropping it ends its threads and closes all its sockets.
@@ -171,21 +167,19 @@ pub struct DataPlane {
     state: Arc<State>,
     /// Self-signed, for hosts that have no certificate.
     default_certificate: Arc<CertifiedKey>,
-    /// `None` only while it is dropped.
-    runtime: Option<Runtime>,
+    threads: Threads,
+    drained: CancellationToken,
     tasks: Tasks,
 }
 
-/// An open port.
-pub struct Listener {
-    task: JoinHandle<()>,
-}
+/// `None` only while it is dropped.
+struct Threads(Option<Runtime>);
 
-impl Listener {
-    /// Returns when the port is free. Its connections stay open.
-    pub async fn close(self) {
-        self.task.abort();
-        let _ = self.task.await;
+impl Drop for Threads {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
@@ -199,6 +193,7 @@ impl DataPlane {
             .thread_name("ingress")
             .enable_all()
             .build()?;
+        let drained = CancellationToken::new();
         let state = Arc::new(State {
             routing,
             pool,
@@ -210,6 +205,8 @@ impl DataPlane {
             turn: AtomicUsize::new(0),
             request_ids: request_id::RequestIds::default(),
             stop: CancellationToken::new(),
+            is_draining: AtomicBool::new(false),
+            _drained: drained.clone().drop_guard(),
             config,
         });
         state
@@ -225,16 +222,20 @@ impl DataPlane {
                 sweeper.health.remove_old_records();
             }
         });
-        Ok(DataPlane { state, default_certificate, runtime: Some(runtime), tasks })
+        Ok(DataPlane { state, default_certificate, threads: Threads(Some(runtime)), drained, tasks })
     }
 
-    /// Serves the routes of `port` on a bound socket. Another process may serve it too, so the socket is only ever
-    /// closed, and never shut down.
-    pub fn listen(&self, port: ListenPort, socket: OwnedFd) -> io::Result<Listener> {
-        let _context = self.runtime.as_ref().map(Runtime::enter);
+    /// Serves the routes of `port` on a bound socket, until the guard is dropped; its connections stay open then.
+    /// Another process may serve the socket too, so it is only ever closed, and never shut down.
+    pub fn listen(&self, port: ListenPort, socket: OwnedFd) -> io::Result<DropGuard> {
+        let _context = self.threads.0.as_ref().map(Runtime::enter);
+        let (tasks, guard) = self.tasks.scoped();
         if port.protocol == PortProtocol::Udp {
-            let relay = udp::serve(self.state.clone(), udp::PortSocket::new(socket)?, port.number);
-            return Ok(Listener { task: self.tasks.vital("listener", relay) });
+            tasks.vital(
+                "listener",
+                udp::serve(self.state.clone(), udp::PortSocket::new(socket)?, port.number),
+            );
+            return Ok(guard);
         }
         let config =
             || tls_front::server_config(self.state.routing.clone(), port, self.default_certificate.clone());
@@ -242,23 +243,27 @@ impl DataPlane {
         let socket = std::net::TcpListener::from(socket);
         socket.set_nonblocking(true)?;
         let accept = connection::accept(self.state.clone(), TcpListener::from_std(socket)?, port, tls);
-        Ok(Listener { task: self.tasks.vital("listener", accept) })
+        tasks.vital("listener", accept);
+        Ok(guard)
     }
 
-    /// Closes the ports, and gives the requests in progress a moment to finish.
-    pub async fn stop(self) {
-        self.state.stop.cancel();
-        udp::drain(&self.state).await;
-        let all = u32::try_from(self.state.config.limits.connections).unwrap_or(u32::MAX);
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.state.clients.permits.acquire_many(all)).await;
+    /// Returns when one of the proxy's threads has run a task.
+    pub fn ping(&self) -> impl Future<Output = ()> + use<> {
+        let _context = self.threads.0.as_ref().map(Runtime::enter);
+        let task = tokio::spawn(async {});
+        async move { drop(task.await) }
     }
-}
 
-impl Drop for DataPlane {
-    fn drop(&mut self) {
-        self.state.routing.metrics.set_connections(None);
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
+    /// Closes the ports, and asks clients to connect anew. The future ends when all connections have.
+    pub fn drain(self) -> impl Future<Output = ()> {
+        let DataPlane { state, threads, drained, .. } = self;
+        state.is_draining.store(true, Ordering::Relaxed);
+        state.stop.cancel();
+        async move {
+            udp::drain(&state).await;
+            drop(state);
+            drained.cancelled().await;
+            drop(threads);
         }
     }
 }

@@ -7,18 +7,24 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 use proxy_header::{ParseConfig, ProxyHeader};
+use serde::{Deserialize, Serialize};
+use serde_with::As;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
 use super::headers::items;
+use crate::model::Text;
 
 /// The proxies that stand in front of this one.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct FrontProxies {
     /// Their `X-Forwarded-*` headers are trusted.
+    #[serde(with = "As::<Vec<Text>>")]
     pub forwarded_headers: Vec<IpNet>,
     /// Their connections must begin with a header of the PROXY protocol. If it were optional, a client could
     /// send its own through a balancer that adds none.
+    #[serde(with = "As::<Vec<Text>>")]
     pub proxy_protocol: Vec<IpNet>,
 }
 

@@ -166,11 +166,11 @@ impl Drop for Lease {
     }
 }
 
-/// Connects with the source address and mark by which NetworkPolicy knows the Ingress.
+/// Connects with the source address and priority by which NetworkPolicy knows the Ingress.
 pub async fn connect_socket(state: &State, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    if let Some(mark) = state.config.mark {
-        setsockopt(&socket, sockopt::Mark, &mark)?;
+    if let Some(priority) = state.config.priority {
+        setsockopt(&socket, sockopt::Priority, &priority)?;
     }
     if let Some(source) = state.config.source_address(address) {
         // Otherwise each connection would take a port from all destinations. Not every kernel has the option.

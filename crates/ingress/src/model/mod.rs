@@ -34,7 +34,7 @@ pub use table::{
     ANY_HOST, GatewayListener, ListenPort, PortProtocol, Table, TableUpdate, VirtualHost, covers,
     is_valid_for, wildcard_of,
 };
-use wire::Text;
+pub(crate) use wire::Text;
 pub use wire::{DecodeError, EncodedChanges};
 
 /// Where an ACME server asks for the response to a challenge, over plain HTTP.
@@ -49,6 +49,9 @@ pub fn compile_regex(pattern: &str) -> Result<Regex, regex::Error> {
     builder.unicode(false).dot_matches_new_line(true);
     builder.size_limit(MAX_REGEX_SIZE).dfa_size_limit(MAX_REGEX_SIZE).build()
 }
+
+/// Passes an update on to the proxies.
+pub type UpdateSink = Arc<dyn Fn(TableUpdate) + Send + Sync>;
 
 /// The object that a route comes from, for metrics and the access log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

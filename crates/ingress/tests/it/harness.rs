@@ -60,7 +60,7 @@ impl Proxy {
             https_port: 443,
             front_proxies: Default::default(),
             hsts: false,
-            mark: None,
+            priority: None,
             source_addresses: tokio::sync::watch::channel(Vec::new()).1,
             access_log: Some(Arc::new(move |line| lines.lock().unwrap().push_str(line))),
             clock: Arc::new(linux::time::SystemClock),
@@ -72,7 +72,10 @@ impl Proxy {
             socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
             let socket = socket.listen(1024).unwrap().into_std().unwrap();
             let address = socket.local_addr().unwrap();
-            running.listen(ListenPort { number, protocol, has_ingresses: true }, socket.into()).unwrap();
+            running
+                .listen(ListenPort { number, protocol, has_ingresses: true }, socket.into())
+                .unwrap()
+                .disarm();
             address
         });
         Proxy {

@@ -41,7 +41,10 @@ async fn a_new_certificate_drops_no_connection() {
         &["200 OK", "> x-forwarded-proto: https", "> x-forwarded-port: 443"],
     );
 
-    proxy.routing.set_challenge("token", Some("token.key"));
+    proxy.publish(ingress::model::TableUpdate {
+        challenges: vec![("token".into(), Some("token.key".into()))],
+        ..Default::default()
+    });
     assert_has(
         &proxy.send("GET /.well-known/acme-challenge/token", "").await,
         &["200 OK", "\r\n\r\ntoken.key"],

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use client::Key;
-use ingress::data_plane::{Limits, Listener};
+use ingress::data_plane::Limits;
 use ingress::model::{ListenPort, PortProtocol, TableUpdate};
 use ingress::translate::References;
 use ingress::translate::gateway::{self, objects};
@@ -15,6 +15,7 @@ use rustls::pki_types::PrivateKeyDer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 use crate::harness::{Backend, HOST, LIMITS, Proxy, assert_has, exchange, read, read_until};
 
@@ -78,9 +79,13 @@ pub fn set_gateway(
     });
 }
 
-/// Serves port 5000 on a socket.
-pub fn listen(proxy: &Proxy, protocol: PortProtocol, socket: impl Into<OwnedFd>) -> Listener {
-    proxy.running.listen(ListenPort { number: 5000, protocol, has_ingresses: false }, socket.into()).unwrap()
+/// Serves port 5000 on a socket, until the token is cancelled.
+pub fn listen(proxy: &Proxy, protocol: PortProtocol, socket: impl Into<OwnedFd>) -> CancellationToken {
+    proxy
+        .running
+        .listen(ListenPort { number: 5000, protocol, has_ingresses: false }, socket.into())
+        .unwrap()
+        .disarm()
 }
 
 /// With a TCPRoute to `web`. Also returns its address.

@@ -5,12 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use client::Key;
-use ingress::data_plane::{Limits, Listener};
+use ingress::data_plane::Limits;
 use ingress::model::{Endpoint, Port, PortProtocol, Protocol, ServicePort, TableUpdate};
 use ingress::translate::gateway::objects::UDP_ROUTE;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use crate::harness::{LIMITS, Proxy};
 use crate::streams::{WEB, listen, set_gateway};
@@ -19,7 +20,7 @@ const LISTENER: &str = "port: 5000, protocol: UDP";
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// With a UDPRoute to `web`. Also returns its port on 127.0.0.1.
-fn udp_proxy(limits: Limits, bind_address: IpAddr) -> (Proxy, SocketAddr, Listener) {
+fn udp_proxy(limits: Limits, bind_address: IpAddr) -> (Proxy, SocketAddr, CancellationToken) {
     let (proxy, socket) = (Proxy::start(limits), std::net::UdpSocket::bind((bind_address, 0)).unwrap());
     let address = SocketAddr::new(LOCALHOST, socket.local_addr().unwrap().port());
     let listener = listen(&proxy, PortProtocol::Udp, socket);
@@ -160,7 +161,7 @@ async fn a_closed_port_is_free_despite_its_sessions() {
         udp_proxy(Limits { client_timeout: Duration::from_secs(9999), ..LIMITS }, LOCALHOST);
     set_endpoints(&proxy, "web", &[backend("a").await]);
     ask(&client(1, address).await).await;
-    listener.close().await;
+    listener.cancel();
     until_free(address).await;
 }
 

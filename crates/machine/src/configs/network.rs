@@ -90,7 +90,6 @@ pub struct PodNetworkConfig {
     pub resolv_conf: PathBuf,
     pub has_dns: bool,
     /// Where a worker saves the DNS records.
-    pub dns_memory: PathBuf,
     /// `None` under `--pod-network none`.
     pub routes: Option<routes::Config>,
     pub cni: cni::Config,
@@ -106,7 +105,6 @@ impl PodNetworkConfig {
             cluster_domain: settings.cluster_domain.clone(),
             resolv_conf: settings.node.resolv_conf.clone().unwrap_or_else(|| HOST_RESOLV_CONF.into()),
             has_dns: settings.is_enabled(Feature::Dns),
-            dns_memory: directory.dns_memory(),
             routes: routes_config(directory, settings),
             cni: cni_config(directory, settings),
             firewall: firewall_config(directory, settings.ranges),

@@ -268,9 +268,9 @@ impl Directory {
     pub fn cni(&self) -> PathBuf {
         self.root.join("cni")
     }
-    /// The DNS records that a joined node last knew.
-    pub fn dns_memory(&self) -> PathBuf {
-        self.root.join("dns.json")
+    /// What the DNS and the Ingress last served.
+    pub fn traffic_configuration(&self) -> PathBuf {
+        self.state().join("traffic.json")
     }
     /// The persistent volumes that are directories of this node.
     pub fn volumes(&self) -> PathBuf {

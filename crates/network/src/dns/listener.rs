@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,27 +26,14 @@ const BIND_ATTEMPTS: usize = 8;
 /// The maximum numbers of questions, answers, authorities and additional records in a query, as in CoreDNS.
 const MAX_RECORDS: [u8; 4] = [1, 1, 1, 2];
 
-/// Binds UDP and TCP on one port. For port 0, `former` is tried first.
-pub fn bind(
-    address: SocketAddr,
-    former: Option<SocketAddr>,
-) -> io::Result<(std::net::UdpSocket, std::net::TcpListener)> {
+/// Binds UDP and TCP on one port.
+pub fn bind(address: SocketAddr) -> io::Result<(std::net::UdpSocket, std::net::TcpListener)> {
     let both = |at: SocketAddr| {
         let tcp = std::net::TcpListener::bind(at)?;
         Ok((std::net::UdpSocket::bind(tcp.local_addr()?)?, tcp))
     };
-    let former = former.filter(|former| former.ip() == address.ip());
-    let attempts = former.into_iter().chain([address; BIND_ATTEMPTS - 1]).filter(|_| address.port() == 0);
+    let attempts = [address; BIND_ATTEMPTS - 1].into_iter().filter(|_| address.port() == 0);
     attempts.map(both).find(Result::is_ok).unwrap_or_else(|| both(address))
-}
-
-/// The address in the checkpoint file of Corten 0.2, to which the proxy's rules still point after an upgrade.
-pub fn former_address(checkpoint: &Path) -> Option<SocketAddr> {
-    #[derive(serde::Deserialize)]
-    struct Checkpoint {
-        addresses: Vec<SocketAddr>,
-    }
-    serde_json::from_slice::<Checkpoint>(&std::fs::read(checkpoint).ok()?).ok()?.addresses.pop()
 }
 
 pub(super) async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown: CancellationToken) {

@@ -44,7 +44,7 @@ pub use custom::{CUSTOM_NAME, CUSTOM_NAMESPACE, CustomConfig, Upstream, custom_f
 pub use entry::{Batch, Changes, Entry};
 pub use feed::{Config, Feed};
 pub use forward_rule::NameServer;
-pub use listener::{bind, former_address};
+pub use listener::bind;
 pub use objects::service_objects;
 pub use over_tls::TlsSettings;
 pub use probe::look_up;

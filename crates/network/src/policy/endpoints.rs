@@ -12,7 +12,6 @@ use super::objects::{Labels, Namespace, NetworkPolicy, Node, Pod};
 use crate::Protocol;
 
 const SYSTEM_NAMESPACE: &str = "kube-system";
-const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 pub const DNS_PORT: u16 = 53;
 
 static DNS_LABELS: LazyLock<Labels> = LazyLock::new(|| [("k8s-app".into(), "kube-dns".into())].into());
@@ -77,8 +76,7 @@ impl<'a> Endpoints<'a> {
             Endpoint { address, namespace: SYSTEM_NAMESPACE, labels: Some(labels), named_ports, is_local }
         };
         let nodes = || snapshot.nodes.iter().map(Arc::as_ref);
-        let servers = nodes()
-            .filter(|node| node.metadata.labels.as_ref().is_some_and(|it| it.contains_key(CONTROL_PLANE)));
+        let servers = nodes().filter(|node| node.metadata.labels.as_ref().is_some_and(super::serves_ingress));
         let own = nodes().find(|node| node.name() == config.node_name);
         // The names are those of CoreDNS's container ports.
         let dns_ports = vec![("dns", Protocol::Udp, DNS_PORT), ("dns-tcp", Protocol::Tcp, DNS_PORT)];

@@ -26,7 +26,7 @@ use super::endpoints::{DNS_PORT, Endpoint, Endpoints, Snapshot};
 use super::objects::NetworkPolicy;
 use super::rules::{Direction, Range, Rule};
 use super::table::{Chain, Set, Table};
-use super::{Config, INGRESS_MARK};
+use super::{Config, INGRESS_PRIORITY, TRAFFIC_USER};
 use crate::Protocol;
 use crate::ip_family::IpFamily;
 
@@ -196,11 +196,12 @@ impl<'a> Planner<'a> {
     /// The Ingress's connections are the only ones from the node that policies apply to.
     fn built_in_ingress(&mut self) {
         let (config, endpoints) = (self.config, self.endpoints);
-        let (bridge, mark) = (&config.bridge, format!("meta mark & {INGRESS_MARK:#x}"));
+        let bridge = &config.bridge;
+        let socket = format!("meta skuid {TRAFFIC_USER} meta priority 0:{INGRESS_PRIORITY}");
         let (mut to_pods, mut egress, mut masquerade) = (Vec::new(), Vec::new(), Vec::new());
         for &gateway in &endpoints.gateways {
             let (family, ip) = (IpFamily::of(gateway), IpFamily::of(gateway).keyword());
-            let from_ingress = format!("{ip} saddr {gateway} {mark} != 0");
+            let from_ingress = format!("{ip} saddr {gateway} {socket}");
             to_pods.push(format!("{from_ingress} oifname \"{bridge}\" jump ingress"));
             let Some(ingress) = endpoints.ingresses.iter().find(|it| it.is_local) else { continue };
             let verdict = self.verdict(Direction::Egress, ingress);
@@ -210,9 +211,8 @@ impl<'a> Planner<'a> {
             if let Some(pods) = config.cluster_cidrs.iter().find(|cidr| family.has(cidr.addr())) {
                 let to_other_nodes =
                     format!("{ip} daddr {} oifname != \"{bridge}\" oifname != \"lo\"", pods.trunc());
-                masquerade.push(format!(
-                    "{ip} saddr {gateway} {mark} == 0 {to_other_nodes} masquerade fully-random"
-                ));
+                masquerade.push(format!("{from_ingress} return"));
+                masquerade.push(format!("{ip} saddr {gateway} {to_other_nodes} masquerade fully-random"));
             }
         }
         for (name, hook, rules) in [

@@ -55,7 +55,7 @@ fn feed(api: &Api, custom: Option<&Api>, resolvers: Vec<SocketAddr>, shutdown: &
 }
 
 fn serve(feed: Feed, shutdown: &CancellationToken) -> SocketAddr {
-    let sockets = bind("127.0.0.1:0".parse().unwrap(), None).unwrap();
+    let sockets = bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = sockets.0.local_addr().unwrap();
     tokio::spawn(feed.serve(sockets, Arc::new(SystemEntropy::new()), Tasks::new(shutdown.clone())));
     address
@@ -574,7 +574,7 @@ fn stored_server(resolver: SocketAddr) -> Server {
 #[tokio::test]
 async fn stored_entries_are_served_from_the_cache_until_they_change() {
     let (server, tasks) = (stored_server(counting_resolver().await), Tasks::default());
-    let (socket, listener) = bind("127.0.0.1:0".parse().unwrap(), None).unwrap();
+    let (socket, listener) = bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = socket.local_addr().unwrap();
     tokio::spawn(server.serve(socket, listener, &tasks));
     let db = "db-0.db.n.svc.cluster.local.";
@@ -595,7 +595,7 @@ async fn stored_entries_are_served_from_the_cache_until_they_change() {
 async fn a_server_that_stops_completes_its_queries_and_leaves_later_ones_to_the_next() {
     let upstream = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let (server, tasks) = (stored_server(upstream.local_addr().unwrap()), Tasks::default());
-    let (socket, listener) = bind("127.0.0.1:0".parse().unwrap(), None).unwrap();
+    let (socket, listener) = bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = socket.local_addr().unwrap();
     let old = tokio::spawn(server.serve(socket.try_clone().unwrap(), listener.try_clone().unwrap(), &tasks));
     let mut idle = TcpStream::connect(address).await.unwrap();
@@ -613,18 +613,6 @@ async fn a_server_that_stops_completes_its_queries_and_leaves_later_ones_to_the_
     assert!(!later.is_finished());
     tokio::spawn(server.serve(socket, listener, &Tasks::default()));
     assert_eq!(later.await.unwrap(), ["nas. 192.0.2.7"]);
-}
-
-#[test]
-fn the_port_of_an_old_checkpoint_is_used_again_if_it_is_free() {
-    // An address on which no other test can take the port in the meantime.
-    let port = |former| bind("127.0.53.1:0".parse().unwrap(), former).unwrap().0;
-    let (first, file) = (port(None).local_addr().unwrap(), tempfile::NamedTempFile::new().unwrap());
-    assert_eq!(network::dns::former_address(file.path()), None);
-    std::fs::write(&file, format!(r#"{{"addresses":["{first}"],"services":[],"slices":[]}}"#)).unwrap();
-    let second = port(network::dns::former_address(file.path()));
-    assert_eq!(second.local_addr().unwrap(), first);
-    assert_ne!(port(Some(first)).local_addr().unwrap(), first);
 }
 
 fn with_address(query: Message, address: A) -> Message {

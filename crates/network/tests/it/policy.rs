@@ -227,12 +227,25 @@ fn egress_is_filtered_to_pods_the_node_and_the_dns() {
 #[test]
 fn the_ingress_is_a_pod_of_kube_system() {
     with_world(1, async |world, api| {
-        let ingress = udp_socket(&world.host, "10.244.3.1:0", UDP);
-        setsockopt(&ingress, sockopt::Mark, &policy::INGRESS_MARK).unwrap();
+        let of_traffic_user = || {
+            let bind = || {
+                // For this thread alone.
+                let former = nix::unistd::setfsuid(policy::TRAFFIC_USER.into());
+                let socket = UdpSocket::bind("10.244.3.1:0").unwrap();
+                nix::unistd::setfsuid(former);
+                socket
+            };
+            let socket = world.host.run(bind).unwrap();
+            socket.connect(UDP).unwrap();
+            socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+            socket
+        };
+        let (ingress, dns) = (of_traffic_user(), of_traffic_user());
+        setsockopt(&ingress, sockopt::Priority, &policy::INGRESS_PRIORITY).unwrap();
         let _node = start(&api, |_| {});
         shut(&api, "pod0");
         until_chain("ingress/n/shut", true).await;
-        assert!(!gets_reply(&ingress) && ask_udp(&world.host, UDP).is_ok());
+        assert!(!gets_reply(&ingress) && gets_reply(&dns) && ask_udp(&world.host, UDP).is_ok());
         let peer = json!({"namespaceSelector": {"matchLabels": {"name": "kube-system"}},
             "podSelector": {"matchLabels": {"app.kubernetes.io/name": "corten-ingress"}}});
         set_policy(&api, "n", "open", json!({"podSelector": {}, "ingress": [{"from": [peer]}]}));

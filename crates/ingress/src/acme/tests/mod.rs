@@ -16,6 +16,7 @@ use tokio::process::Command;
 use self::api::FakeApi;
 use super::certificate::Certificate;
 use super::*;
+use crate::data_plane::Routing;
 use ca::{FakeCa, PROXIED_HOST};
 
 const HOUR: i64 = 3600;
@@ -71,7 +72,7 @@ impl Fixture {
     }
 
     fn worker(&self) -> Worker {
-        let challenges = Arc::new(Challenges::new(self.client(), self.routing.clone(), Duration::ZERO));
+        let challenges = Arc::new(Challenges::new(self.client(), sink(self.routing.clone()), Duration::ZERO));
         let (config, recorder) = (self.config.clone(), Recorder::idle(self.clock.clone()));
         Worker { config, client: self.client(), challenges, recorder, clock: self.clock.clone() }
     }
@@ -304,7 +305,7 @@ async fn a_server_that_does_not_lead_responds_to_the_challenge() {
     let (f, tasks, other) = (Fixture::new().await, Tasks::default(), Arc::<Routing>::default());
     let [leader, follower] = [f.routing.clone(), other.clone()].map(|routing| {
         let recorder = Recorder::idle(f.clock.clone());
-        Acme::start(f.config.clone(), f.client(), routing, recorder, f.clock.clone(), &tasks)
+        Acme::start(f.config.clone(), f.client(), sink(routing), recorder, f.clock.clone(), &tasks)
     });
     f.api().watchers = vec![leader.clone(), follower];
     f.ca().routing = other.clone();
@@ -430,4 +431,8 @@ async fn pebble_hands_the_next_leader_the_certificate_of_an_order() {
     f.settle().await.unwrap();
     Certificate { chain: f.chain().await.unwrap(), key: order.key }.check(&f.spec.hosts).unwrap();
     pebble.kill().await.unwrap();
+}
+
+fn sink(routing: Arc<Routing>) -> UpdateSink {
+    Arc::new(move |update| routing.apply(update))
 }

@@ -212,13 +212,13 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Connects with the source address and mark by which NetworkPolicy knows the Ingress.
+/// Connects with the source address and priority by which NetworkPolicy knows the Ingress.
 fn connect(state: &State, target: &ServicePort, endpoint: SocketAddr) -> io::Result<Upstream> {
     let any =
         if endpoint.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = std::net::UdpSocket::bind((state.config.source_address(endpoint).unwrap_or(any), 0))?;
-    if let Some(mark) = state.config.mark {
-        setsockopt(&socket, sockopt::Mark, &mark)?;
+    if let Some(priority) = state.config.priority {
+        setsockopt(&socket, sockopt::Priority, &priority)?;
     }
     socket.connect(endpoint)?;
     socket.set_nonblocking(true)?;

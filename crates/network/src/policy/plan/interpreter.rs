@@ -17,7 +17,7 @@ pub struct Packet {
     pub port: u16,
     pub input: &'static str,
     pub output: &'static str,
-    pub has_mark: bool,
+    pub is_of_ingress: bool,
 }
 
 /// `Err` for a packet that is dropped, with the counters that it has incremented.
@@ -91,8 +91,6 @@ fn action<'a>(table: &'a Table, mut rule: &'a str, packet: &Packet) -> Option<&'
                 (number(first)..=number(last)).contains(&number(&key))
             };
             (list.split(", ").any(is_within), after)
-        } else if let Some(after) = rest.strip_prefix("!= 0 ") {
-            (key != "0", after)
         } else {
             let (operand, after) = rest.split_once(' ').unwrap();
             match operand.strip_prefix('@') {
@@ -107,9 +105,10 @@ fn action<'a>(table: &'a Table, mut rule: &'a str, packet: &Packet) -> Option<&'
 
 /// The value of the field that `text` begins with, and the rest of `text`.
 fn field<'a>(text: &'a str, packet: &Packet) -> Option<(String, &'a str)> {
-    let (mark, family) = (u8::from(packet.has_mark), IpFamily::of(packet.source));
+    let (user, priority) = if packet.is_of_ingress { (61000, "0:4") } else { (0, "none") };
+    let family = IpFamily::of(packet.source);
     let ip = family.keyword();
-    let fields: [(&str, &dyn ToString); 9] = [
+    let fields: [(&str, &dyn ToString); 10] = [
         (&format!("{ip} saddr "), &packet.source),
         (&format!("{ip} daddr "), &packet.destination),
         (&format!("ct original {ip} daddr "), &packet.original_destination),
@@ -118,7 +117,8 @@ fn field<'a>(text: &'a str, packet: &Packet) -> Option<(String, &'a str)> {
         ("th dport ", &packet.port),
         ("iifname ", &packet.input),
         ("oifname ", &packet.output),
-        ("meta mark & 0x1000 ", &mark),
+        ("meta skuid ", &user),
+        ("meta priority ", &priority),
     ];
     fields.into_iter().find_map(|(name, value)| text.strip_prefix(name).map(|rest| (value.to_string(), rest)))
 }

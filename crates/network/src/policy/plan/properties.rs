@@ -227,11 +227,11 @@ fn send(tables: &[Table; 2], source: Ipv4Addr, destination: Ipv4Addr, protocol: 
             port,
             input,
             output,
-            has_mark: false,
+            is_of_ingress: false,
         };
         let mut hook = "forward";
         if from == Some(node) && is_gateway(source) {
-            (hook, packet.input, packet.has_mark) = ("output", "", true);
+            (hook, packet.input, packet.is_of_ingress) = ("output", "", true);
         } else if to == Some(node) && is_gateway(destination) {
             (hook, packet.output, packet.original_destination, packet.port) = ("input", "", DNS, 40_000);
         }

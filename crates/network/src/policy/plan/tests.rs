@@ -58,7 +58,7 @@ fn packet(from: u8, to: u8) -> Packet {
         port: 80,
         input,
         output,
-        has_mark: false,
+        is_of_ingress: false,
     }
 }
 
@@ -95,7 +95,7 @@ fn an_address_has_the_identity_of_its_current_owner() {
 fn the_node_reaches_its_pods_unless_it_acts_as_the_ingress() {
     let table = plan(&config("node0"), &snapshot(&[], &[pod("server", "server", 2)], &[policy("p")])).table;
     assert_eq!(filter(&table, "output", &packet(1, 2)), Ok(()));
-    let marked = Packet { has_mark: true, ..packet(1, 2) };
+    let marked = Packet { is_of_ingress: true, ..packet(1, 2) };
     assert_eq!(filter(&table, "output", &marked), Err(["ingress/x/p".to_owned()].into()));
 }
 

@@ -1,0 +1,88 @@
+//! Sends the routing table to the proxy, and has its ports opened.
+//!
+//! The proxy may be serving the table of an earlier run. Nothing is sent until the whole table is known, because
+//! the first batch replaces that one.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use crate::lock;
+use crate::model::{EncodedChanges, ListenPort, TableUpdate, TransportPort, UpdateSink};
+
+/// The key of the list of [`ListenPort`]s, for the nodes that copy the table.
+pub const PORTS_KEY: &str = "ports";
+
+pub type TakenPorts = BTreeMap<TransportPort, &'static str>;
+pub type Publish = Arc<dyn Fn(bool, EncodedChanges) + Send + Sync>;
+pub type OpenPorts = Arc<dyn Fn(&[ListenPort]) -> Vec<(ListenPort, io::Error)> + Send + Sync>;
+
+/// The way to the process that serves.
+#[derive(Clone)]
+pub struct ProxyLink {
+    /// Takes changes, after a flag that says whether they are the whole table.
+    pub publish: Publish,
+    /// Opens these ports and closes all others. Returns those that cannot be opened.
+    pub open_ports: OpenPorts,
+}
+
+pub struct Proxy {
+    link: ProxyLink,
+    /// `None` once the first batch has been sent.
+    held: Arc<Mutex<Option<EncodedChanges>>>,
+    failures: BTreeMap<TransportPort, String>,
+}
+
+impl Proxy {
+    pub fn new(link: ProxyLink) -> Proxy {
+        Proxy { link, held: Arc::new(Mutex::new(Some(Vec::new()))), failures: BTreeMap::new() }
+    }
+
+    pub fn sink(&self) -> UpdateSink {
+        let (held, publish) = (self.held.clone(), self.link.publish.clone());
+        Arc::new(move |update: TableUpdate| match &mut *lock(&held) {
+            Some(held) => held.extend(update.encode()),
+            None => publish(false, update.encode()),
+        })
+    }
+
+    pub fn has_table(&self) -> bool {
+        lock(&self.held).is_none()
+    }
+
+    /// Why desired ports are not open.
+    pub fn failures(&self) -> &BTreeMap<TransportPort, String> {
+        &self.failures
+    }
+
+    /// Call it only when the table is whole. The ports in `reserved` are taken on every node, and those in `diverted` on
+    /// this one, each by what it says, although they can be bound. Returns whether the failures have changed.
+    pub fn set_ports(&mut self, desired: &[ListenPort], [reserved, diverted]: [&TakenPorts; 2]) -> bool {
+        let allowed =
+            Vec::from_iter(desired.iter().filter(|port| !reserved.contains_key(&port.transport_port())));
+        {
+            let mut held = lock(&self.held);
+            let (is_first, mut changes) = (held.is_some(), held.take().unwrap_or_default());
+            changes.push((PORTS_KEY.to_owned(), serde_json::value::to_raw_value(&allowed).ok()));
+            (self.link.publish)(is_first, changes);
+        }
+        let owner = |port: &ListenPort| {
+            [reserved, diverted].into_iter().find_map(|it| it.get(&port.transport_port()))
+        };
+        let free = Vec::from_iter(desired.iter().copied().filter(|port| owner(port).is_none()));
+        let taken = desired.iter().filter_map(|port| Some((*port, format!("{} has it", owner(port)?))));
+        let failed = (self.link.open_ports)(&free).into_iter().map(|(port, error)| (port, error.to_string()));
+        let failures =
+            taken.chain(failed).map(|(port, cause)| (port.transport_port(), port_failure(port, &cause)));
+        std::mem::replace(&mut self.failures, failures.collect()) != self.failures
+    }
+}
+
+fn port_failure(port: ListenPort, cause: &str) -> String {
+    let remedy = match (port.has_ingresses, port.is_tls()) {
+        (false, _) => "give the listener another port",
+        (true, false) => "set --ingress-http-port",
+        (true, true) => "set --ingress-https-port",
+    };
+    format!("port {} of the server cannot be opened: {cause}; free it, or {remedy}", port.transport_port())
+}

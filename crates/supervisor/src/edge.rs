@@ -1,0 +1,243 @@
+//! Starts what lets traffic in: the load balancer, the virtual IP, and the controller for Ingress and Gateway API.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use anyhow::Result;
+use apiserver::proxy::node_feed::NodeFeed;
+use client::SharedInformers;
+use components::world::World;
+use ingress::controller::{self, ProxyLink};
+use kubelet::MetricsSources;
+use machine::configs::traffic::{acme_config, front_proxies, pool, ports, reserved_ports, translation};
+use machine::problems::{Problem, Problems};
+use machine::settings::options::Feature;
+use machine::{Directory, Settings};
+use network::load_balancer;
+use tasks::Tasks;
+use tokio::sync::watch;
+use traffic::{INGRESS_SETTINGS, IngressSettings, Section, Traffic, entry};
+
+use crate::control_plane::Admin;
+use crate::ingress_nodes::{self, IngressNodes};
+use crate::network_status::status;
+use crate::{route_feed, traffic_process};
+
+/// What exists before the API server does. Cheap to clone.
+#[derive(Clone)]
+pub struct Edge {
+    pub traffic: Traffic,
+    /// Empty until the Nodes are known.
+    nodes: Arc<watch::Sender<IngressNodes>>,
+}
+
+/// What the node's other parts provide.
+pub struct Node<'a> {
+    /// The caller starts them.
+    pub informers: &'a SharedInformers,
+    /// Only on the machine of the control plane.
+    pub admin: Option<&'a Admin>,
+    pub metrics: MetricsSources,
+}
+
+impl Edge {
+    pub async fn start(directory: &Directory, tasks: &Tasks) -> Edge {
+        Edge { traffic: traffic_process::start(directory, tasks).await, nodes: Arc::default() }
+    }
+
+    pub fn route_feed(&self) -> NodeFeed {
+        route_feed::serve(self.traffic.clone(), self.nodes.subscribe())
+    }
+
+    pub fn start_controllers(
+        &self,
+        directory: &Directory,
+        settings: &Settings,
+        node: Node<'_>,
+        world: &World,
+        tasks: &Tasks,
+    ) -> Result<()> {
+        start_load_balancer(directory, settings, &node, world, tasks)?;
+        let traffic = self.traffic.clone();
+        node.metrics.add(move || {
+            let traffic = traffic.clone();
+            Box::pin(async move { traffic.metrics().await })
+        });
+        let nodes = node.informers.get::<api::core::v1::Node>();
+        ingress_nodes::follow(&nodes, self.nodes.clone());
+        let (traffic, shutdown) = (self.traffic.clone(), tasks.shutdown().clone());
+        let has_nodes = move || {
+            let (nodes, traffic, shutdown) = (nodes.clone(), traffic.clone(), shutdown.clone());
+            async move {
+                if !nodes.wait_for_sync(&shutdown).await {
+                    std::future::pending::<()>().await;
+                }
+                traffic.mark_connected();
+            }
+        };
+        let listed = self.nodes.subscribe();
+        let Some(Admin { client: admin, leads, .. }) = node.admin else {
+            let follower = route_feed::Follower {
+                traffic: self.traffic.clone(),
+                client: node.informers.client().with_user_agent("corten-ingress"),
+                node_name: settings.node_name.clone(),
+                bind_address: settings.ranges.wildcard_address(),
+                problems: Problems::of(directory),
+                entropy: world.entropy.clone(),
+            };
+            tasks.restarting("ingress-routes", move |_| {
+                let (has_nodes, follower, listed) = (has_nodes(), follower.clone(), listed.clone());
+                async move {
+                    has_nodes.await;
+                    follower.run(listed).await;
+                }
+            });
+            return Ok(());
+        };
+
+        hold_virtual_ip(directory, settings, leads, tasks);
+        let (sender, public_addresses) = watch::channel(Vec::new());
+        let config = ingress_config(settings, &self.traffic, public_addresses, leads.clone(), world)?;
+        let (admin, informers, entropy) = (admin.clone(), node.informers.clone(), world.entropy.clone());
+        let has_vip = settings.control_plane.vip.is_some();
+        tasks.restarting("ingress", move |tasks| {
+            let (has_nodes, sender, mut listed) = (has_nodes(), sender.clone(), listed.clone());
+            let own = config.addresses.clone();
+            let ingress =
+                controller::Controller::build(config.clone(), &admin, &informers, entropy.clone(), &tasks);
+            async move {
+                has_nodes.await;
+                let follow = async {
+                    loop {
+                        let all = ingress_nodes::addresses(&listed.borrow_and_update());
+                        let new = if has_vip || all.is_empty() { own.clone() } else { all };
+                        sender.send_if_modified(|old| std::mem::replace(old, new) != *old);
+                        if listed.changed().await.is_err() {
+                            return;
+                        }
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = follow => {}
+                    () = ingress.run(tasks.shutdown().clone()) => {}
+                }
+            }
+        });
+        warn_of_idle_settings(directory, settings);
+        Ok(())
+    }
+}
+
+fn start_load_balancer(
+    directory: &Directory,
+    settings: &Settings,
+    node: &Node<'_>,
+    world: &World,
+    tasks: &Tasks,
+) -> Result<()> {
+    let (name, address) = (settings.node_name.clone(), settings.advertise_address);
+    // Whatever this node's settings are: the server decides which node announces an address.
+    let (client, status) =
+        (node.admin.map_or(node.informers.client(), |admin| &admin.client), status(directory));
+    let (informers, client, entropy) = (node.informers.clone(), client.clone(), world.entropy.clone());
+    tasks.restarting("address-announcer", move |tasks| {
+        let shutdown = tasks.shutdown().clone();
+        load_balancer::speak(name.clone(), address, &informers, &client, status.clone(), &entropy, shutdown)
+    });
+    let Some(Admin { client: admin, leads, .. }) = node.admin else { return Ok(()) };
+
+    let mode = match settings.is_enabled(Feature::LoadBalancer) {
+        true => load_balancer::Mode::Enabled,
+        false => load_balancer::Mode::Disabled,
+    };
+    let (pool, client) = (pool(settings)?, admin.with_user_agent("corten-load-balancer"));
+    let (informers, World { clock, entropy }) = (node.informers.clone(), world.clone());
+    crate::leases::while_leading("load-balancer", leads.clone(), tasks, move |term| {
+        let config = load_balancer::Config { mode, pool: pool.clone() };
+        load_balancer::Controller::build(config, client.clone(), &informers, clock.clone(), entropy.clone())
+            .run(term)
+    });
+    Ok(())
+}
+
+fn hold_virtual_ip(directory: &Directory, settings: &Settings, leads: &watch::Receiver<bool>, tasks: &Tasks) {
+    const SUBJECT: &str = "--vip";
+    let Some(address) = settings.control_plane.vip else { return };
+    let (node_address, problems) = (settings.advertise_address, Problems::of(directory));
+    crate::leases::while_leading("virtual-ip", leads.clone(), tasks, move |term| {
+        let problems = problems.clone();
+        network::virtual_ip::hold(address, node_address, term.shutdown().clone(), move |error| match error {
+            Some(error) => problems.report(&Problem::error(
+                SUBJECT,
+                error.chain(),
+                "give an address on the network of an Ethernet interface",
+            )),
+            None => problems.clear(SUBJECT),
+        })
+    });
+}
+
+fn warn_of_idle_settings(directory: &Directory, settings: &Settings) {
+    let options = &settings.control_plane;
+    for (flag, is_set, feature, name) in [
+        (
+            "--load-balancer-pool",
+            !options.load_balancer_pool.is_empty(),
+            Feature::LoadBalancer,
+            "load-balancer",
+        ),
+        ("--acme-email", options.acme_email.is_some(), Feature::Ingress, "ingress"),
+    ] {
+        if is_set && !settings.is_enabled(feature) {
+            let message = format!("{flag} has no effect, because the feature is off");
+            Problems::of(directory).report(&Problem::warning(
+                name,
+                message,
+                format!("start with --enable {name}"),
+            ));
+        }
+    }
+}
+
+fn ingress_config(
+    settings: &Settings,
+    traffic: &Traffic,
+    public_addresses: watch::Receiver<Vec<IpAddr>>,
+    leads: watch::Receiver<bool>,
+    world: &World,
+) -> Result<controller::Config> {
+    let (options, [http_port, https_port]) = (&settings.control_plane, ports(settings)?);
+    let of_proxy = IngressSettings {
+        https_port,
+        front_proxies: front_proxies(settings)?,
+        hsts: options.ingress_hsts == Some(true),
+        has_access_log: options.ingress_access_log == Some(true),
+    };
+    let (of_routes, of_ports, bind_address) =
+        (traffic.clone(), traffic.clone(), settings.ranges.wildcard_address());
+    Ok(controller::Config {
+        mode: match settings.is_enabled(Feature::Ingress) {
+            true => controller::Mode::Enabled,
+            false => controller::Mode::Disabled,
+        },
+        addresses: options.vip.map_or_else(|| settings.node_ips().iter().collect(), |vip| vec![vip.into()]),
+        public_addresses,
+        node_name: settings.node_name.clone(),
+        leads,
+        http_port,
+        https_port,
+        reserved_ports: reserved_ports(settings),
+        translation: translation(settings)?,
+        acme: acme_config(settings)?,
+        proxy: ProxyLink {
+            publish: Arc::new(move |is_complete, changes| {
+                let settings = is_complete.then(|| entry(INGRESS_SETTINGS, Some(&of_proxy)));
+                let changes = changes.into_iter().map(|(key, value)| (key, value.map(Arc::from)));
+                of_routes.publish(Section::Ingress, is_complete, changes.chain(settings).collect());
+            }),
+            open_ports: Arc::new(move |ports| of_ports.set_ingress_ports(bind_address, ports)),
+        },
+        clock: world.clock.clone(),
+    })
+}

@@ -1,0 +1,283 @@
+//! The root process's side: the configuration, the sockets, and the file that keeps the configuration.
+
+mod peer;
+mod saved;
+mod sockets;
+mod state;
+mod succession;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ingress::data_plane::AccessLog;
+use ingress::model::ListenPort;
+use tasks::Tasks;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::lock;
+use crate::protocol::{Changes, Command, Listener, Section, SocketName};
+use peer::Peer;
+use state::State;
+
+/// The least time between two writes of the file, and so the most that a power cut loses. It limits flash wear.
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Config {
+    /// With `arguments`, the command that calls [`crate::process::main`].
+    pub program: PathBuf,
+    pub arguments: Vec<OsString>,
+    /// Has a socket for each process. It must be in memory, so that a stalled disk delays no restart.
+    pub run_directory: PathBuf,
+    /// A process that is alone exits when this is deleted.
+    pub data_directory: PathBuf,
+    /// The file with the last configuration.
+    pub saved: PathBuf,
+    /// It must not block.
+    pub access_log: AccessLog,
+    /// Gets the reason while no process can be kept running, and `None` when one serves.
+    pub report: Box<dyn Fn(Option<String>) + Send + Sync>,
+}
+
+/// The configuration and the sockets of this node's traffic process. Cheap to clone.
+#[derive(Clone)]
+pub struct Traffic(Arc<Shared>);
+
+struct Shared {
+    config: Config,
+    state: Mutex<State>,
+    /// Those of the listeners. It is locked before `state`.
+    sockets: Mutex<BTreeMap<SocketName, Arc<OwnedFd>>>,
+    /// Counts the changes of the configuration. It is also sent, unchanged, when a section becomes live.
+    revision: watch::Sender<u64>,
+    /// Cancelled once the API server has been reached.
+    connected: CancellationToken,
+    current: Mutex<Option<Arc<Peer>>>,
+}
+
+impl Traffic {
+    /// Takes over from the processes that run, or else serves the saved configuration. A process outlives the
+    /// shutdown of `tasks`; [`stop`] ends it.
+    pub async fn start(config: Config, tasks: &Tasks) -> Traffic {
+        let mut saved = saved::read(&config.saved).unwrap_or_else(|error| {
+            tracing::warn!(%error, "DNS and the Ingress wait for a server: {} is unusable", config.saved.display());
+            Default::default()
+        });
+        let (predecessors, inherited) = succession::inherit(&config, tasks).await;
+        let listeners = std::mem::take(&mut saved.listeners);
+        let traffic = Traffic(Arc::new(Shared {
+            config,
+            state: Mutex::new(State::new(saved)),
+            sockets: Mutex::new(inherited),
+            revision: watch::Sender::new(0),
+            connected: CancellationToken::new(),
+            current: Mutex::default(),
+        }));
+        for (listener, error) in traffic.set_listeners(|_| false, listeners) {
+            tracing::warn!(%error, "failed to open the saved listener {listener:?}");
+        }
+        tasks.vital("process", succession::keep(traffic.clone(), predecessors, tasks.clone()));
+        tasks.graceful().vital("save", traffic.clone().save_changes(tasks.shutdown().clone()));
+        traffic
+    }
+
+    /// A complete batch replaces the section, including what was saved of it.
+    pub fn publish(&self, section: Section, is_complete: bool, changes: Changes) {
+        let has_changed = lock(&self.0.state).publish(section, is_complete, changes);
+        if has_changed || is_complete {
+            self.0.revision.send_modify(|revision| *revision += u64::from(has_changed));
+        }
+    }
+
+    /// Says that the API server responds, so that a process of an earlier start is outdated from now on.
+    pub fn mark_connected(&self) {
+        self.0.connected.cancel();
+    }
+
+    /// Where the DNS listens: from the start on, if it did so before.
+    pub fn dns_address(&self) -> Option<SocketAddr> {
+        lock(&self.0.state).configuration.listeners.iter().find_map(|listener| match listener {
+            Listener::Dns(address) => Some(*address),
+            Listener::Ingress(..) => None,
+        })
+    }
+
+    /// Moves the DNS to a free port of `address`, and returns that.
+    pub fn listen_for_dns(&self, address: IpAddr) -> io::Result<SocketAddr> {
+        let (udp, tcp) = network::dns::bind(SocketAddr::new(address, 0))?;
+        let address = tcp.local_addr()?;
+        let sockets = [(SocketName::Udp(address), udp.into()), (SocketName::Tcp(address), tcp.into())];
+        lock(&self.0.sockets).extend(sockets.map(|(name, socket)| (name, Arc::new(socket))));
+        let failure = self.set_listeners(is_dns, [Listener::Dns(address)].into()).pop();
+        failure.map_or(Ok(address), |(_, error)| Err(error))
+    }
+
+    pub fn close_dns(&self) {
+        self.set_listeners(is_dns, BTreeSet::new());
+    }
+
+    /// Opens these ports for the Ingress, and closes its others. Returns those that cannot be opened.
+    pub fn set_ingress_ports(&self, address: IpAddr, ports: &[ListenPort]) -> Vec<(ListenPort, io::Error)> {
+        let listeners =
+            ports.iter().map(|port| Listener::Ingress(SocketAddr::new(address, port.number), *port));
+        let failures = self.set_listeners(|listener| !is_dns(listener), listeners.collect());
+        let of_port = |(listener, error)| match listener {
+            Listener::Ingress(_, port) => Some((port, error)),
+            Listener::Dns(_) => None,
+        };
+        failures.into_iter().filter_map(of_port).collect()
+    }
+
+    fn set_listeners(
+        &self,
+        is_replaced: fn(&Listener) -> bool,
+        new: BTreeSet<Listener>,
+    ) -> Vec<(Listener, io::Error)> {
+        let (mut sockets, mut failures) = (lock(&self.0.sockets), Vec::new());
+        let old = lock(&self.0.state).configuration.listeners.clone();
+        let mut listeners = BTreeSet::from_iter(old.iter().copied().filter(|it| !is_replaced(it)));
+        for listener in new {
+            let open = |name| {
+                if let std::collections::btree_map::Entry::Vacant(slot) = sockets.entry(name) {
+                    slot.insert(Arc::new(sockets::bind(name)?));
+                }
+                Ok(())
+            };
+            match listener.sockets().into_iter().try_for_each(open) {
+                Ok(()) => _ = listeners.insert(listener),
+                Err(error) => failures.push((listener, error)),
+            }
+        }
+        let names = |all: &BTreeSet<Listener>| BTreeSet::from_iter(all.iter().flat_map(|it| it.sockets()));
+        for name in names(&old).difference(&names(&listeners)) {
+            sockets.remove(name);
+        }
+        if listeners != old {
+            lock(&self.0.state).configuration.listeners = listeners;
+            self.0.revision.send_modify(|revision| *revision += 1);
+        }
+        failures
+    }
+
+    /// The listeners, and their sockets in the same order.
+    fn listeners(&self) -> (Vec<Listener>, Vec<Arc<OwnedFd>>) {
+        let sockets = lock(&self.0.sockets);
+        let listeners = Vec::from_iter(lock(&self.0.state).configuration.listeners.iter().copied());
+        let own = listeners.iter().flat_map(|it| it.sockets()).filter_map(|name| sockets.get(&name).cloned());
+        let own = own.collect();
+        (listeners, own)
+    }
+
+    /// Closes the inherited sockets that no listener has claimed. The file may be older than the process that had
+    /// them, so they are kept until it is replaced.
+    fn close_unused_sockets(&self) {
+        let mut sockets = lock(&self.0.sockets);
+        let state = lock(&self.0.state);
+        let used = BTreeSet::from_iter(state.configuration.listeners.iter().flat_map(|it| it.sockets()));
+        sockets.retain(|name, _| used.contains(name));
+    }
+
+    /// Returns when the state satisfies `condition`.
+    async fn until(&self, condition: impl Fn(&State) -> bool) {
+        let mut revision = self.0.revision.subscribe();
+        while !condition(&lock(&self.0.state)) && revision.changed().await.is_ok() {}
+    }
+
+    /// Follows a section from the moment when it has been published whole.
+    pub async fn subscribe(&self, section: Section) -> Subscription {
+        self.until(|state| state.live.contains(&section)).await;
+        Subscription::new(self, section)
+    }
+
+    /// In Prometheus' text format. Empty while no process responds.
+    pub async fn metrics(&self) -> String {
+        let Some(peer) = lock(&self.0.current).clone() else { return String::new() };
+        let mut metrics = peer.metrics.subscribe();
+        // It is one packet, so the timeout cannot cut it.
+        let ask = async {
+            peer.channel.send(&Command::Metrics, &[]).await.is_ok() && metrics.changed().await.is_ok()
+        };
+        if timeout(METRICS_TIMEOUT, ask).await == Ok(true) { metrics.borrow().clone() } else { String::new() }
+    }
+
+    /// Writes the file after changes, and at the shutdown.
+    async fn save_changes(self, shutdown: CancellationToken) {
+        let mut revision = self.0.revision.subscribe();
+        // The first revision has the saved listeners, if there were any.
+        let (mut saved, mut has_failed) = (u64::from(!self.listeners().0.is_empty()), false);
+        loop {
+            shutdown.run_until_cancelled(revision.wait_for(|now| *now != saved)).await;
+            // A start changes several things within a moment.
+            shutdown.run_until_cancelled(sleep(SAVE_INTERVAL / 10)).await;
+            let (is_last, now) = (shutdown.is_cancelled(), *revision.borrow());
+            if now != saved {
+                let (path, all) = (self.0.config.saved.clone(), lock(&self.0.state).configuration.clone());
+                match linux::run_blocking(move || saved::write(&path, &all)).await {
+                    Ok(()) => (saved, has_failed) = (now, false),
+                    Err(_) if std::mem::replace(&mut has_failed, true) => {}
+                    Err(error) => tracing::warn!(%error, "failed to save {}", self.0.config.saved.display()),
+                }
+            }
+            if is_last {
+                return;
+            }
+            shutdown.run_until_cancelled(sleep(SAVE_INTERVAL)).await;
+        }
+    }
+}
+
+fn is_dns(listener: &Listener) -> bool {
+    matches!(listener, Listener::Dns(_))
+}
+
+/// A reader of one section.
+pub struct Subscription {
+    traffic: Traffic,
+    reader: u64,
+}
+
+impl Subscription {
+    fn new(traffic: &Traffic, section: Section) -> Subscription {
+        Subscription { traffic: traffic.clone(), reader: lock(&traffic.0.state).add_reader(section) }
+    }
+
+    /// All entries at first, and then what has changed since the last call.
+    pub fn take(&self) -> Changes {
+        lock(&self.traffic.0.state).read(self.reader)
+    }
+
+    /// Like [`Subscription::take`], but waits for a change. It may be cancelled.
+    pub async fn next(&self) -> Changes {
+        let mut revision = self.traffic.0.revision.subscribe();
+        loop {
+            let changes = self.take();
+            if !changes.is_empty() || revision.changed().await.is_err() {
+                return changes;
+            }
+        }
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        lock(&self.traffic.0.state).remove_reader(self.reader);
+    }
+}
+
+/// Kills all processes, and deletes the saved configuration. No [`Traffic`] may run meanwhile.
+pub async fn stop(run_directory: &Path, saved: &Path) -> io::Result<()> {
+    for peer in Peer::find(run_directory).await {
+        peer.kill().await;
+    }
+    let results = [std::fs::remove_dir_all(run_directory), std::fs::remove_file(saved)];
+    let mut errors = results.into_iter().filter_map(Result::err);
+    errors.find(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)
+}

@@ -1,0 +1,5 @@
+//! Real traffic processes, with the test as their root process.
+
+mod node;
+mod saved;
+mod succession;

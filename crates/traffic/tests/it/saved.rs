@@ -1,0 +1,58 @@
+use std::os::unix::fs::PermissionsExt as _;
+
+use nix::sys::signal::Signal;
+
+use crate::node::{Node, resolves, signal, until};
+
+#[test]
+fn the_last_configuration_is_served_after_a_boot_until_a_stop() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let node = Node::new();
+    let (root, file) = (node.start(), node.path("data/traffic.json"));
+    let dns = node.configure(&root);
+    until("it is saved", || file.exists() && node.serves());
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    drop(root);
+    signal(node.successor_of(0), Signal::SIGKILL);
+    until("the ports are closed", || node.connect().is_err() && node.processes().is_empty());
+
+    let root = node.start();
+    assert!(node.serves() && resolves(dns));
+    root.stop();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for _ in 0..2 {
+        runtime.block_on(traffic::stop(&node.path("run"), &file)).unwrap();
+        assert!(node.connect().is_err() && !file.exists() && !node.path("run").exists());
+    }
+}
+
+#[test]
+fn format_1_is_served() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let node = Node::new();
+    std::fs::write(node.path("data/traffic.json"), node.sample()).unwrap();
+    let root = node.start();
+    assert!(node.serves() && resolves(root.traffic.dns_address().unwrap()));
+}
+
+#[test]
+fn a_file_that_is_damaged_or_of_a_later_release_is_not_served() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let node = Node::new();
+    let sample = node.sample();
+    for text in [&sample[..sample.len() / 2], &sample.replacen("\"format\": 1", "\"format\": 2", 1)] {
+        std::fs::write(node.path("data/traffic.json"), text).unwrap();
+        let root = node.start();
+        assert!(root.traffic.dns_address().is_none() && node.connect().is_err());
+        root.stop();
+        assert_eq!(std::fs::read_to_string(node.path("data/traffic.json")).unwrap(), text);
+    }
+    let root = node.start();
+    assert!(resolves(node.configure(&root)) && node.serves());
+}
