@@ -95,7 +95,7 @@ impl Store {
         let unpack = |(digests, reader): (LayerDigests, ExtentReader)| {
             let lease = &lease;
             async move {
-                let Some(claim) = self.claim_layer(lease, digests.diff_id).await else { return Ok(()) };
+                let claim = self.claim_layer(lease, digests.diff_id).await;
                 let created = linux::run_blocking(move || claim.create(Box::new(reader), digests)).await;
                 created.map_err(|error| error.context(format!("layer {}", digests.diff_id)))
             }

@@ -5,6 +5,8 @@
 //! images/ID.json            ImageRecord
 //! layers/DIFF_ID/fs/        the files
 //! layers/DIFF_ID/layer.json LayerRecord; written last, removed first
+//! layers/DIFF_ID/removed-images.json  the IDs of the last removed images that had it; optional
+//! layers/DIFF_ID/replaced/N/          damaged files that a container may still have mounted; optional
 //! downloads/DIFF_ID-DIGEST  the beginning of a compressed layer
 //! rootfs/KEY/               upper/, work/, merged/, and RootfsRecord in rootfs.json; written last, removed first
 //! tmp/                      emptied at each start
@@ -53,6 +55,14 @@ impl Layout {
 
     pub fn layer_record(&self, diff_id: Digest) -> PathBuf {
         self.layer(diff_id).join("layer.json")
+    }
+
+    pub fn removed_images(&self, diff_id: Digest) -> PathBuf {
+        self.layer(diff_id).join("removed-images.json")
+    }
+
+    pub fn replaced(&self, diff_id: Digest) -> PathBuf {
+        self.layer(diff_id).join("replaced")
     }
 
     pub fn downloads(&self) -> PathBuf {

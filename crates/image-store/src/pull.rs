@@ -85,7 +85,7 @@ impl Store {
         layers.sort_by_key(|(blob, _)| std::cmp::Reverse(blob.size));
         let pulls: Vec<_> = layers
             .into_iter()
-            .map(|(blob, diff_id)| self.pull_layer(&repository, &lease, blob, *diff_id))
+            .map(|(blob, diff_id)| self.pull_layer(&repository, &lease, file.id, blob, *diff_id))
             .collect();
         futures::stream::iter(pulls).buffer_unordered(PARALLEL_LAYERS).try_collect::<()>().await?;
         let size = manifest
@@ -99,10 +99,15 @@ impl Store {
         &self,
         repository: &Repository,
         lease: &Arc<Lease>,
+        image: Digest,
         blob: &Descriptor,
         diff_id: Digest,
     ) -> Result<()> {
-        let Some(claim) = self.claim_layer(lease, diff_id).await else { return Ok(()) };
+        let claim = self.claim_layer(lease, diff_id).await;
+        let is_stored = self.state().layers.contains_key(&diff_id);
+        if is_stored && !self.blocking(move |store| store.has_outlived(diff_id, image)).await {
+            return Ok(());
+        }
         let mut pulled = self.download_layer(repository, &claim, blob, diff_id).await;
         // A power cut may have damaged the part that was on disk. It is gone now.
         if let Err((Error::Content(_), true)) = pulled {

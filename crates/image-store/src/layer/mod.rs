@@ -3,6 +3,7 @@
 //! Three threads form a pipeline: one reads and hashes the blob, one decompresses it, and one hashes the tar
 //! stream and writes the files.
 
+pub mod compare;
 mod pipe;
 mod sparse;
 pub mod stack;
@@ -127,6 +128,26 @@ fn flush(handle: &File, directory: &Path) -> Result<()> {
     paths.iter().rev().try_for_each(|path| files::sync(path))
 }
 
+/// Unpacks a layer into a new directory. The results are for [`make_durable`].
+pub fn unpack_into(
+    directory: &Path,
+    blob: Box<dyn Read + Send + '_>,
+    digests: LayerDigests,
+    snapshotter: Snapshotter,
+    limits: &Limits,
+) -> Result<(LayerRecord, File)> {
+    files::create_directory(directory, 0o755)?;
+    let handle = File::open(directory).map_err(Error::io("opening", directory))?;
+    Ok((unpack(blob, digests, directory, snapshotter, limits)?, handle))
+}
+
+/// Flushes the files, and adds their size to the record.
+pub fn make_durable(record: LayerRecord, handle: &File, directory: &Path) -> Result<LayerRecord> {
+    flush(handle, directory)?;
+    let Usage { bytes, inodes } = files::usage(directory)?;
+    Ok(LayerRecord { bytes, inodes, ..record })
+}
+
 /// Creates a layer's directory, or leaves nothing. `blob` is dropped before the flush.
 pub fn create(
     layout: &Layout,
@@ -139,14 +160,10 @@ pub fn create(
     let build = || -> Result<Usage> {
         remove(layout, digests.diff_id)?;
         files::create_directory(&home, 0o755)?;
-        files::create_directory(&directory, 0o755)?;
-        let handle = File::open(&directory).map_err(Error::io("opening", &directory))?;
-        let record = unpack(blob, digests, &directory, snapshotter, limits)?;
-        flush(&handle, &directory)?;
-        let usage = files::usage(&directory)?;
-        let record = LayerRecord { bytes: usage.bytes, inodes: usage.inodes, ..record };
+        let (record, handle) = unpack_into(&directory, blob, digests, snapshotter, limits)?;
+        let record = make_durable(record, &handle, &directory)?;
         files::commit_record(&layout.layer_record(digests.diff_id), &record)?;
-        files::sync(&layout.layers()).map(|()| usage)
+        files::sync(&layout.layers()).map(|()| Usage { bytes: record.bytes, inodes: record.inodes })
     };
     build().inspect_err(|_| {
         if let Err(error) = remove(layout, digests.diff_id) {

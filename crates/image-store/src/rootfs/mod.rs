@@ -124,7 +124,7 @@ impl Store {
         files::remove(&self.0.layout.rootfs_record(key))?;
         remove_directory(&self.0.layout.rootfs(key))?;
         let layers = self.state().rootfs.remove(key);
-        self.collect(layers.into_iter().flatten().collect())
+        self.collect(layers.into_iter().flatten().collect()).and(self.remove_replaced())
     }
 
     /// Includes those that a crash has left unfinished.

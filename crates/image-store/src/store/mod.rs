@@ -2,6 +2,7 @@
 
 mod garbage;
 mod open;
+mod repair;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -45,6 +46,7 @@ pub(crate) struct State {
     /// The layers of each root file system.
     pub rootfs: BTreeMap<String, Vec<Digest>>,
     pub downloads: BTreeMap<String, cri::Download>,
+    replaced: Vec<repair::ReplacedLayer>,
     /// How many pulls and imports need each layer.
     leases: BTreeMap<Digest, usize>,
     /// By the diff ID of a layer or the key of a root file system, which has no colon.
@@ -63,7 +65,7 @@ impl State {
     }
 }
 
-/// The right to create one layer.
+/// The right to create or repair one layer.
 pub(crate) struct LayerClaim {
     /// Dropped before the lease, so that a layer without a lease can always be collected.
     _lock: OwnedMutexGuard<()>,
@@ -74,6 +76,9 @@ impl LayerClaim {
     /// Blocks until the layer is durable.
     pub fn create(&self, blob: Box<dyn Read + Send + '_>, digests: LayerDigests) -> Result<()> {
         let store = &self.lease.store;
+        if store.state().layers.contains_key(&digests.diff_id) {
+            return store.repair_layer(blob, digests);
+        }
         let Shared { config, layout, .. } = &*store.0;
         let usage = layer::create(layout, blob, digests, config.snapshotter, &config.limits)?;
         store.state().layers.insert(digests.diff_id, usage);
@@ -144,9 +149,12 @@ impl Store {
             let Some(id) = store.state().catalog.resolve(&name) else { return Ok(()) };
             files::remove(&store.0.layout.image(id))?;
             files::sync(&store.0.layout.images())?;
+            let image = store.state().catalog.get(id);
             store.state().catalog.remove(id);
             drop(writing);
-            store.collect_garbage()
+            let collected = store.collect_garbage();
+            store.note_removal(id, image.as_ref().map_or(&[], |image| &image.stack.layers));
+            collected
         })
         .await
     }
@@ -166,12 +174,10 @@ impl Store {
         .await
     }
 
-    /// Waits for any other pull or import of this layer. `None` if the store has the layer then.
-    pub(crate) async fn claim_layer(&self, lease: &Arc<Lease>, diff_id: Digest) -> Option<Arc<LayerClaim>> {
+    /// Waits for any other pull or import of this layer.
+    pub(crate) async fn claim_layer(&self, lease: &Arc<Lease>, diff_id: Digest) -> Arc<LayerClaim> {
         let lock = self.state().lock_for(&diff_id.to_string());
-        let claim = LayerClaim { lease: lease.clone(), _lock: lock.lock_owned().await };
-        let is_missing = !self.state().layers.contains_key(&diff_id);
-        is_missing.then(|| Arc::new(claim))
+        Arc::new(LayerClaim { lease: lease.clone(), _lock: lock.lock_owned().await })
     }
 
     /// Makes an image visible under these names. Its layers are complete, and `lease` holds them.

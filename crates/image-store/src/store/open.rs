@@ -50,6 +50,12 @@ pub fn open(mut config: Config) -> Result<Store> {
         let record = read_intact::<RootfsRecord>(&layout.rootfs_record(&key))?;
         state.rootfs.insert(key, record.map(|record| record.stack.layers).unwrap_or_default());
     }
+    for layer in Vec::from_iter(state.layers.keys().copied()) {
+        // Most layers have no such directory.
+        for name in files::names_in(&layout.replaced(layer)).unwrap_or_default() {
+            state.add_replaced(layer, layout.replaced(layer).join(name));
+        }
+    }
     let downloads = files::names_in(&layout.downloads())?;
     let has_leftovers =
         !downloads.is_empty() || !state.unused(state.layers.keys().copied().collect()).is_empty();
@@ -63,6 +69,10 @@ pub fn open(mut config: Config) -> Result<Store> {
         _lock: lock,
     }));
     finished.into_iter().try_for_each(|layer| store.remove_downloads(layer))?;
+    // They may be too damaged to be deleted.
+    if let Err(error) = store.remove_replaced() {
+        tracing::warn!("{error}");
+    }
     store.update_records(outdated);
     if has_leftovers {
         store.schedule_collection();

@@ -9,5 +9,6 @@ mod import;
 mod layers;
 mod protocol;
 mod pull;
+mod repair;
 mod rootfs;
 mod support;
