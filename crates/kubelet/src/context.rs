@@ -90,6 +90,7 @@ pub struct Context {
     /// See [`crate::Sandboxes::cut_off`].
     pub cut_off: watch::Sender<BTreeSet<String>>,
     pub network_gates: Mutex<Vec<Arc<crate::NetworkGate>>>,
+    pub restoration: crate::restoration::Restoration,
     pub more_metrics: crate::MetricsSources,
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use api::core::v1::{Pod, Service};
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Event, Informer, ListParams, Recorder};
+use futures::future::BoxFuture;
 use tasks::{Exit, Tasks};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -173,6 +174,7 @@ impl Kubelet {
             shutting_down: Default::default(),
             cut_off: Default::default(),
             network_gates: Default::default(),
+            restoration: Default::default(),
             more_metrics: Default::default(),
             client,
             tasks,
@@ -191,6 +193,16 @@ impl Kubelet {
     pub fn add_network_gate(&self, gate: crate::NetworkGate) {
         let gates = self.context.network_gates.lock();
         gates.unwrap_or_else(std::sync::PoisonError::into_inner).push(Arc::new(gate));
+    }
+
+    /// Runs the pods of `saved`, if it resolves before the API server has listed the node's pods.
+    pub fn restore_pods(&self, saved: BoxFuture<'static, Vec<Pod>>, addresses: crate::AddressRequest) {
+        self.context.restoration.configure(saved, addresses);
+    }
+
+    /// Whether the machine is shutting down. It turns true before the first pod is stopped.
+    pub fn is_shutting_down(&self) -> watch::Receiver<bool> {
+        self.context.shutting_down.subscribe()
     }
 
     pub fn metrics_sources(&self) -> crate::MetricsSources {
@@ -230,7 +242,12 @@ impl Kubelet {
         if let Some(listener) = healthz {
             tasks.vital("healthz", server::health(listener, context.clone(), stop.clone()));
         }
-        tasks.vital("pod-sources", follow(context.clone(), pods.clone()));
+        // Static pods run without the API server.
+        let (manifests_listed, listed) = (static_pods::begin(&context, &pods), CancellationToken::new());
+        tasks.job("cleanup", start_cleanup(context.clone(), pods.clone(), listed.clone(), manifests_listed));
+        let own = context.clone();
+        tasks
+            .restarting("pod-sources", move |tasks| follow(own.clone(), pods.clone(), listed.clone(), tasks));
 
         shutdown.cancelled().await;
         stop.cancel();
@@ -251,9 +268,24 @@ fn start_loop<F>(
     context.tasks.restarting(name, move |_| run(own.clone(), pods.clone()));
 }
 
-/// Receives pods from the API server and from manifests, and starts cleanup once both sources have synced.
-async fn follow(context: Arc<Context>, pods: Pods) {
-    let stop = context.tasks.shutdown();
+/// Starts cleanup once the pods of all sources have their workers.
+async fn start_cleanup(
+    context: Arc<Context>,
+    pods: Pods,
+    listed: CancellationToken,
+    manifests_listed: CancellationToken,
+) {
+    listed.cancelled().await;
+    context.eviction.begin();
+    start_loop("image-gc", &pods, &context, crate::images::gc::run);
+    start_loop("housekeeping", &pods, &context, move |context, pods| {
+        housekeeping::run(context, pods, manifests_listed.clone())
+    });
+}
+
+/// Receives pods from the API server, or else from the saved state. Cancels `has_workers` once all listed pods have theirs.
+async fn follow(context: Arc<Context>, pods: Pods, has_workers: CancellationToken, tasks: Tasks) {
+    let stop = tasks.shutdown();
     let (sender, mut events) = mpsc::unbounded_channel();
     let mine = ListParams::fields(format!("spec.nodeName={}", context.config.node_name));
     let informer = Informer::<Pod>::new(context.client.clone(), "", mine, context.entropy.clone());
@@ -261,39 +293,39 @@ async fn follow(context: Arc<Context>, pods: Pods) {
         let removed = matches!(event, Event::Deleted(_));
         let _ = sender.send((removed, event.object().clone()));
     });
-    informer.start(&context.tasks);
+    informer.start(&tasks);
 
-    // Static pods run without the API server.
-    let manifests_listed = static_pods::begin(&context, &pods);
     // Pods wait for the runtime, and cleanup waits for the pods.
     let mut ready = context.readiness.clone();
     if ready.wait_for(|r| r.runtime.is_ok()).await.is_err() {
         return;
     }
-    let mut is_cleaning = false;
     let mut listed = false;
+    let mut saved = context.restoration.take_source();
     loop {
         tokio::select! {
             biased;
-            // Count all existing pods before any pod is admitted.
-            _ = informer.wait_for_sync(stop), if !listed => {
+            synced = informer.wait_for_sync(stop), if !listed => {
+                if !synced {
+                    return;
+                }
+                context.restoration.end();
+                pods.retain_listed(informer.store());
+                // Count all existing pods before any pod is admitted.
                 informer.store().list().iter().for_each(|pod| context.allocations.register(pod));
                 listed = true;
+            }
+            saved = &mut saved, if !listed && !context.restoration.is_active() => {
+                context.restoration.begin(saved, &pods);
             }
             event = events.recv(), if listed => match event {
                 Some((true, pod)) => pods.remove(&pod),
                 Some((false, pod)) => pods.put(spec::from_api(pod)),
                 None => break,
             },
-            synced = informer.wait_for_sync(stop), if !is_cleaning => if synced && events.is_empty() {
-                context.eviction.begin();
-                start_loop("image-gc", &pods, &context, crate::images::gc::run);
-                let listed = manifests_listed.clone();
-                start_loop("housekeeping", &pods, &context, move |context, pods| {
-                    housekeeping::run(context, pods, listed.clone())
-                });
-                is_cleaning = true;
-            },
+        }
+        if listed && events.is_empty() {
+            has_workers.cancel();
         }
     }
 }

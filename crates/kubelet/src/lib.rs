@@ -32,6 +32,7 @@ pub mod pod;
 mod pods;
 mod probe;
 mod rate_limit;
+mod restoration;
 mod runtime;
 mod runtime_health;
 #[cfg(test)]
@@ -53,5 +54,6 @@ pub use images::credentials::of_node as node_credentials;
 pub use images::origins::note_import;
 pub use kubelet::{Error, Kubelet, Sandboxes};
 pub use network_hooks::{MetricsSources, NetworkGate};
+pub use restoration::AddressRequest;
 pub use server::{TlsError, log_options, query};
 pub use shutdown::offline_stop::stop_pods;

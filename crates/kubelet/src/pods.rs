@@ -84,6 +84,18 @@ impl Pods {
         }
     }
 
+    /// Removes the pods that a new informer does not list, and syncs the others. They come from the saved state, or from
+    /// an informer that has failed.
+    pub fn retain_listed(&self, listed: &client::Store<Pod>) {
+        let of_api = self.list().into_iter().map(|worker| worker.pod()).filter(|pod| !spec::is_static(pod));
+        for pod in of_api.chain(self.mirrors()) {
+            match listed.get(spec::namespace(&pod), spec::name(&pod)) {
+                Some(now) if spec::uid(&now) == spec::uid(&pod) => self.wake(spec::uid(&pod)),
+                _ => self.remove(&pod),
+            }
+        }
+    }
+
     pub fn get(&self, uid: &str) -> Option<Handle> {
         self.table().workers.get(uid).cloned()
     }

@@ -1,5 +1,6 @@
 //! How machines become and stay part of a cluster: tokens, [`join`], the approval of nodes, [`replication`]
-//! among the servers, a worker's [`failover`] between them, and the [`restore`] that leaves one server.
+//! among the servers, a worker's [`failover`] between them and its [`saved_state`] without them, and the [`restore`]
+//! that leaves one server.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -13,5 +14,6 @@ mod node_approver;
 pub mod node_roles;
 pub mod replication;
 pub mod restore;
+pub mod saved_state;
 pub mod server_tokens;
 pub mod snapshot;

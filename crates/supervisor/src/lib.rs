@@ -25,6 +25,7 @@ pub mod progress;
 pub mod roles;
 mod route_feed;
 pub mod runtime;
+mod saved_state;
 mod server;
 mod service_proxy;
 mod store;

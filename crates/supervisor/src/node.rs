@@ -1,5 +1,7 @@
 //! Starts the node's parts: the kubelet, the volume provisioner and the network, with their credentials.
 
+use std::sync::Arc;
+
 use anyhow::{Context, Result};
 use client::Client;
 use components::certificates::metrics::RenewalMetrics;
@@ -9,6 +11,7 @@ use machine::certificates::worker::{access_as_joined, own_certificates};
 use machine::data_dir::{invitation, reserve};
 use machine::{Directory, Role, Settings};
 use membership::ca_refresh;
+use membership::saved_state::SavedState;
 use tasks::Tasks;
 
 use crate::control_plane::Admin;
@@ -28,6 +31,8 @@ pub struct Clients {
     pub admin: Option<Admin>,
     /// Only a worker has it.
     pub servers: Option<crate::tunnel::Servers>,
+    /// Only a worker has it.
+    pub saved_state: Option<SavedState>,
 }
 
 impl Clients {
@@ -51,7 +56,8 @@ impl Clients {
         let access = access_as_joined(directory, settings, world)?;
         let (sender, listed) = tokio::sync::watch::channel(Vec::new());
         let way = membership::failover::start(directory, access.clone(), sender, world, tasks)?;
-        let client = |agent: &str| Client::new(way.clone(), agent);
+        let saved_state = SavedState::new(way, directory, &settings.node_name);
+        let client = |agent: &str| Client::new(Arc::new(saved_state.clone()), agent);
         let renewals = RenewalMetrics::default();
         for certificate in [own, serving] {
             certificate.start_rotation(client("kubelet"), renewals.clone(), tasks);
@@ -67,6 +73,7 @@ impl Clients {
             volumes: client("local-path-provisioner"),
             admin: None,
             servers: Some(crate::tunnel::Servers { access, listed }),
+            saved_state: Some(saved_state),
         })
     }
 }
@@ -105,6 +112,9 @@ pub async fn start(
     }
     let admin = clients.admin.as_ref().map(|admin| &admin.client);
     crate::network::guard_pods(directory, settings, &kubelet, other_runtime, tasks).await;
+    if let Some(state) = clients.saved_state {
+        crate::saved_state::start(directory, settings, state, &kubelet, tasks);
+    }
     let policies =
         crate::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, tasks);
     let handles = (handles.0, handles.1, policies, edge);

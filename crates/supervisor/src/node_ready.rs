@@ -26,6 +26,8 @@ enum State {
     Unseen,
     /// The Node has the status of an earlier run.
     Stale,
+    /// No server responds, and the Node is the saved one.
+    Saved,
     NotReady(String),
     Ready,
 }
@@ -36,8 +38,8 @@ impl State {
     }
 }
 
-/// Returns whether the node is Ready. If not, its status cannot be written, it awaits the user's CNI plugin, or
-/// a server's wait has timed out. That is a reported problem.
+/// Returns whether the node is Ready. If not, its status cannot be written, it awaits the user's CNI plugin, it
+/// runs from its saved state, or a server's wait has timed out. That is a reported problem.
 pub async fn wait(
     client: Client,
     directory: &Directory,
@@ -52,6 +54,10 @@ pub async fn wait(
     let (sender, state) = watch::channel(State::Unseen);
     let (clock, started) = (world.clock.clone(), progress.started);
     nodes.add_handler(move |event| {
+        if event.object().metadata.resource_version.is_none() {
+            sender.send_replace(State::Saved);
+            return;
+        }
         let conditions = event.object().status.iter().flat_map(|status| status.conditions.iter().flatten());
         for ready in conditions.filter(|condition| condition.type_ == "Ready") {
             sender.send_replace(match ready.status.as_str() {
@@ -90,6 +96,10 @@ pub async fn wait(
         problems.clear(CNI_DIRECTORIES);
         done.cancel();
         return Ok(true);
+    }
+    if *state.borrow() == State::Saved {
+        done.cancel();
+        return Ok(false);
     }
     let lacks_plugin = awaits_plugin && state.borrow().lacks_network();
     let awaits_ready = lacks_plugin || timeout.is_some();
@@ -131,8 +141,11 @@ async fn outcome(mut state: watch::Receiver<State>, awaits_plugin: bool) -> Resu
         return Ok(false);
     }
     // The plugin is usually a DaemonSet, which the user can apply only after the start.
-    let last =
-        state.wait_for(|state| *state == State::Ready || (awaits_plugin && state.lacks_network())).await;
+    let last = state
+        .wait_for(|state| {
+            matches!(state, State::Ready | State::Saved) || (awaits_plugin && state.lacks_network())
+        })
+        .await;
     Ok(*last.context("waiting for the node")? == State::Ready)
 }
 

@@ -179,6 +179,7 @@ pub async fn start_controllers(
         ),
         admin: Some(control_plane::Admin { client: admin.clone(), leads, scheduler, snapshots }),
         servers: None,
+        saved_state: None,
     })
 }
 

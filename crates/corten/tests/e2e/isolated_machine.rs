@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 
 use tempfile::TempDir;
 
@@ -70,7 +71,7 @@ impl Switch {
     /// Starts the machine `node-NUMBER` at 192.168.77.NUMBER, with a pod network that reaches machines 1 to 4.
     pub fn boot(&self, number: u8) -> IsolatedMachine {
         let directory = tempfile::Builder::new().prefix("e2e").tempdir_in("/tmp").unwrap();
-        let (dir, group) = (directory.path(), directory.path().file_name().unwrap());
+        let dir = directory.path();
         std::fs::write(dir.join("containerd.toml"), CONTAINERD).unwrap();
         std::fs::create_dir_all(dir.join("own/etc/cni/net.d")).unwrap();
         std::fs::write(
@@ -82,6 +83,20 @@ impl Switch {
         for name in ["corten", "kubeadm", "kubelet"] {
             std::os::unix::fs::symlink(CORTEN, dir.join("bin").join(name)).unwrap();
         }
+        self.power_on(Arc::new(directory), number)
+    }
+
+    /// The machine keeps its disks.
+    pub fn cut_power_and_boot(&self, machine: IsolatedMachine, number: u8) -> IsolatedMachine {
+        let directory = machine.directory.clone();
+        // The kernel would delete it only some time after the machine.
+        machine.sh("ip link del eth0; rm booted").ok();
+        drop(machine);
+        self.power_on(directory, number)
+    }
+
+    fn power_on(&self, directory: Arc<TempDir>, number: u8) -> IsolatedMachine {
+        let (dir, group) = (directory.path(), directory.path().file_name().unwrap());
         let cgroups = MachineCgroups::create(group.to_str().unwrap());
         let unshare = "unshare -mnup --fork --kill-child --propagation private bash -ec".split(' ');
         let log = std::fs::File::create(dir.join("boot.log")).unwrap();
@@ -124,7 +139,7 @@ impl Drop for Switch {
 pub struct IsolatedMachine {
     unshare: Child,
     cgroups: MachineCgroups,
-    directory: TempDir,
+    directory: Arc<TempDir>,
 }
 
 impl IsolatedMachine {

@@ -6,6 +6,7 @@
 mod access;
 mod application;
 mod bad_input;
+mod boot_without_server;
 mod builtin_runtime;
 mod check;
 mod cluster;

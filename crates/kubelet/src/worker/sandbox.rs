@@ -96,7 +96,10 @@ impl Worker {
         config: v1::PodSandboxConfig,
     ) -> Result<String, String> {
         let handler = self.handler(pod).await?;
-        let _making = self.making.lock().await;
-        self.context.runtime.client.run_pod_sandbox(config, &handler).await.map_err(|e| describe(&e))
+        let create = Box::pin(async {
+            let _making = self.making.lock().await;
+            self.context.runtime.client.run_pod_sandbox(config, &handler).await.map_err(|e| describe(&e))
+        });
+        self.context.restoration.with_former_ips(pod, create).await
     }
 }

@@ -149,6 +149,11 @@ impl Worker {
     ) -> Result<BTreeMap<payload::TokenKey, String>, String> {
         let mut tokens = BTreeMap::new();
         for key in payload::token_keys(volume) {
+            // Clients read the file again later, but many exit if it is missing.
+            if self.context.restoration.is_active() {
+                tokens.insert(key, String::new());
+                continue;
+            }
             let (token, renew) = self.context.tokens.get(pod, &key).await?;
             self.sync_at(renew);
             tokens.insert(key, token);

@@ -12,6 +12,7 @@
 //! too). Otherwise the reply from a Service's endpoint on the same bridge would go straight to the client
 //! pod, from an address that the client never connected to.
 
+mod address_request;
 mod host_port_guard;
 mod host_ports;
 mod ipv6;
@@ -20,6 +21,7 @@ mod reconcile;
 mod source_guard;
 mod sweep;
 
+pub use address_request::AddressRequest;
 pub use host_port_guard::HostPortGuard;
 pub use leases::{Leases, sandboxes_with};
 pub use reconcile::{BridgeState, reconcile_bridge};
