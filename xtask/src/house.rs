@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::run::root;
 
-/// The workspace crates that each crate may depend on, as drawn in ARCHITECTURE.md. `testkit` and `xtask` may use any.
+/// The workspace crates that each crate may depend on, as drawn in ARCHITECTURE.md. `life`, `testkit` and `xtask` may use any.
 const MAY_DEPEND: &[(&str, &str)] = &[
     ("prerequisites", ""),
     ("tree", ""),
@@ -87,7 +87,7 @@ fn violations() -> Result<Vec<String>> {
                     found.push(format!("crates/{name} must not depend on {dependency}"));
                 }
             }
-        } else if name != "testkit" {
+        } else if !["life", "testkit"].contains(&name.as_str()) {
             found.push(format!("crates/{name} is not in the code map (xtask/src/house.rs, ARCHITECTURE.md)"));
         }
         if name != "linux" && !text.contains("[lints]\nworkspace = true") {

@@ -11,6 +11,7 @@ mod docs;
 mod fuzz;
 mod house;
 mod licences;
+mod life;
 mod packages;
 mod packaging;
 mod run;
@@ -45,6 +46,7 @@ cargo xtask swap --upstream D --etcd FILE ...      replace one part of upstream'
 cargo xtask simulate [--seeds N] [--seed SEED]     simulate the control plane in one thread, with seeded faults
 cargo xtask simulate --bug NN|all                  check that the simulation catches planted bugs
 cargo xtask simulate etcd [--real]                 simulate an etcd cluster, in one thread or as processes
+cargo xtask life [--seed N | --seeds A..B] [--help] run five machines through actions and faults, under load
 cargo xtask fuzz [TARGET...] [--seconds N]          fuzz the parsers of client input
 cargo xtask licences                               write THIRD-PARTY.md
 cargo xtask derive                                 generate crates/api/tables from the reference data";
@@ -63,6 +65,7 @@ fn main() -> Result<()> {
         "compare-etcd" => compare_etcd::run(&rest),
         "swap" => swap::run(&rest),
         "simulate" => simulate::run(&rest),
+        "life" => life::run(&rest),
         "licences" => licences::write(),
         "derive" => derive::run(),
         "dist" => dist::run(&rest),

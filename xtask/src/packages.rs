@@ -66,6 +66,13 @@ pub const TESTS: &[Package] = &[
     package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
 ];
 
+/// For the machines of the life test.
+pub const LIFE: &[Package] = &[
+    package("iproute2", &["ip"], "the network of the life test"),
+    package("e2fsprogs", &["mkfs.ext4"], "the disks of the life test"),
+    package("xfsprogs", &["xfs_io"], "shuts a file system down, as a power cut does"),
+];
+
 /// For `cargo xtask bench traffic`.
 pub const TRAFFIC: &[Package] = &[
     package("nginx-light", &["nginx"], "the backend, and a proxy to compare with"),

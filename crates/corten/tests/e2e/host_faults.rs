@@ -1,8 +1,9 @@
 //! A machine that lacks a cgroup controller, or on which no container can start.
 
+use life::isolation::is_cgroup_v2;
+
 use super::cluster::{IMAGE, busybox_archive, eventually, step};
 use super::isolated_machine::Switch;
-use super::machine_cgroups::is_cgroup_v2;
 
 #[test]
 fn no_container_starts_without_its_limit_and_a_start_without_pods_fails() {

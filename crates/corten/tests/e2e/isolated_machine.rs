@@ -5,32 +5,13 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
+use life::isolation::{MachineCgroups, PRIVATE_MOUNTS, is_cgroup_v2};
 use tempfile::TempDir;
 
 use super::cluster::{CORTEN, CommandOutput, can_run_cluster, eventually, run};
-use super::machine_cgroups::{MachineCgroups, is_cgroup_v2};
 
-/// Runs as PID 1, with the machine's directory as its working directory and the script that mounts the cgroups
-/// as its argument.
+/// Runs as PID 1 once the mounts are private, with the machine's directory as its working directory.
 const BOOT: &str = r#"
-mount -t proc proc /proc
-if mountpoint -q /run/netns; then umount --lazy /run/netns; fi
-mount -t tmpfs tmpfs /run
-for path in /etc /opt /usr/libexec; do
-  mkdir -p "upper$path" "work$path"
-  mount -t overlay overlay -o "lowerdir=$path,upperdir=$PWD/upper$path,workdir=$PWD/work$path" "$path"
-done
-for path in /etc/kubernetes /etc/cni /opt/cni /var/lib /var/log; do
-  mkdir -p "own$path" "$path"
-  mount --bind "own$path" "$path"
-done
-umount -l /sys
-mount -t sysfs sysfs /sys
-eval "$1"
-mount --make-rshared /
-rm -f /etc/resolv.conf
-touch /etc/resolv.conf
-ip link set lo up
 echo 1 > /proc/sys/net/ipv4/ip_forward
 containerd --config containerd.toml &
 until ctr version > /dev/null; do sleep 0.1; done
@@ -97,14 +78,10 @@ impl Switch {
 
     fn power_on(&self, directory: Arc<TempDir>, number: u8) -> IsolatedMachine {
         let (dir, group) = (directory.path(), directory.path().file_name().unwrap());
-        let cgroups = MachineCgroups::create(group.to_str().unwrap());
-        let unshare = "unshare -mnup --fork --kill-child --propagation private bash -ec".split(' ');
+        let cgroups = MachineCgroups::create(group.to_str().unwrap()).unwrap();
         let log = std::fs::File::create(dir.join("boot.log")).unwrap();
-        let mut sh = cgroups.command_in_new_namespace();
-        sh.args(unshare)
-            .args([BOOT, "boot", &MachineCgroups::mount_script()])
-            .current_dir(dir)
-            .stdin(Stdio::null());
+        let mut sh = cgroups.boot_command(&[PRIVATE_MOUNTS, BOOT].concat());
+        sh.current_dir(dir).stdin(Stdio::null());
         let unshare = sh.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
         let machine = IsolatedMachine { unshare, cgroups, directory };
         // Nothing may run in it before its mounts are private.
@@ -150,32 +127,14 @@ impl IsolatedMachine {
 
     /// Runs a script in the machine. `corten`, `kubeadm` and `kubelet` are Corten, and kubectl is the administrator's.
     pub fn sh(&self, script: &str) -> CommandOutput {
-        let (pid, dir) = (self.unshare.id(), self.directory.path());
-        let path =
-            format!("{}:{}:/usr/sbin:/sbin", self.path("bin").display(), std::env::var("PATH").unwrap());
-        let mut nsenter = self.cgroups.command();
-        nsenter
-            .env_clear()
-            .env("PATH", path)
-            .env("HOME", dir)
-            .env("KUBECONFIG", "/etc/kubernetes/admin.conf");
-        nsenter.args([
-            "nsenter",
-            "-m",
-            "-n",
-            "-u",
-            "-C",
-            "-t",
-            &pid.to_string(),
-            &format!("--pid=/proc/{pid}/ns/pid_for_children"),
-        ]);
-        run(nsenter.args(["sh", "-ec", &format!("cd; {script}")]), "")
+        let mut command = self.cgroups.script_command(self.unshare.id(), self.directory.path(), script);
+        run(command.env("KUBECONFIG", "/etc/kubernetes/admin.conf"), "")
     }
 
     /// Takes the memory controller from the machine, or gives it back.
     pub fn set_memory_controller(&self, is_available: bool) {
         if is_cgroup_v2() {
-            return self.cgroups.delegate_memory(is_available);
+            return self.cgroups.delegate_memory(is_available).unwrap();
         }
         let script = match is_available {
             true => "mkdir memory; mount -t cgroup -o memory cgroup memory",
@@ -195,7 +154,7 @@ impl Drop for IsolatedMachine {
         }
         let _ = self.unshare.kill();
         let _ = self.unshare.wait();
-        self.cgroups.remove();
+        run(Command::new("sh").args(["-c", &self.cgroups.removal_script()]), "").ok();
     }
 }
 

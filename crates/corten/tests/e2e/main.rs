@@ -31,7 +31,6 @@ mod kubelet_paths;
 mod lan;
 mod lifecycle;
 mod load_balancer;
-mod machine_cgroups;
 mod manifests;
 mod migration;
 mod mixed_nodes;

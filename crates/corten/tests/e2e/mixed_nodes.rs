@@ -3,10 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
+use life::isolation::is_cgroup_v2;
+
 use super::cluster::{CORTEN, busybox_archive, eventually, step};
 use super::isolated_machine::{IsolatedMachine, Switch};
 use super::kubeadm::{KUBELET_SERVICE, upstream_kubeadm};
-use super::machine_cgroups::is_cgroup_v2;
 
 /// The machines share a disk that may be nearly full, and have no systemd.
 const MACHINE_FLAGS: &str =

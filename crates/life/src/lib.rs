@@ -1,0 +1,33 @@
+//! The life test: five machines go through operators' actions and faults, while clients use the cluster.
+//!
+//! ```text
+//! schedule                  seed -> steps                          pure
+//! actions, faults, planted  carry out a step on the machines       I/O
+//! clients, health           use and observe the cluster            I/O, recorded in a `history`
+//! checks                    history -> violations                  pure
+//! ```
+//!
+//! Start reading at [`run()`]. The end-to-end tests share [`isolation`].
+//!
+//! **Invariant.** A run lives in namespaces of its own, and its files in a tmpfs that only they have. Each machine
+//! turns itself off when its pipe from this process closes. So nothing stays behind, however the process ends.
+
+mod actions;
+mod checks;
+mod clients;
+mod cluster;
+mod faults;
+mod health;
+mod history;
+pub mod isolation;
+mod machine;
+mod planted;
+mod protocols;
+mod run;
+mod schedule;
+mod shell;
+
+pub use checks::{Check, Violation};
+pub use planted::Bug;
+pub use run::{Options, run};
+pub use schedule::{Schedule, StepKind};

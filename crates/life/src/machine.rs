@@ -1,0 +1,278 @@
+//! One machine: its power, disk, cable, clock and processes.
+//!
+//! `/var/lib` and `/var/log` are on an ext4 disk that only the machine mounts. Its program and `/etc` are not, so the
+//! disk's faults spare them.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
+use std::net::{Ipv4Addr, UdpSocket};
+use std::os::unix::fs::FileExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use linux::arp::Mac;
+use linux::netns::Namespace;
+
+use crate::history::lock;
+use crate::isolation::{MachineCgroups, PRIVATE_MOUNTS};
+use crate::schedule::{MachineId, Process};
+use crate::shell::{self, Output};
+
+/// A tmpfs that only this run's namespaces have.
+pub const WORK: &str = "/dev/shm";
+/// The switch's own address, from which the clients connect.
+pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 254);
+
+/// `mount` would reuse a loop device that is still attached, and with it the file system that was shut down.
+const MOUNT_DISK: &str = r#"
+PATH=$PATH:/usr/sbin:/sbin
+while [ -n "$(losetup --associated disk)" ]; do sleep 0.1; done
+mount -o loop,noinit_itable disk own
+"#;
+
+/// The end of the standard input is the power cut. `shutdown` drops whatever has not reached the disk.
+const RUN_UNTIL_POWER_CUT: &str = r#"
+ln -sf "$PWD/clock-offset" /etc/clock-offset
+echo /dev/shm/clock_offset.so > /etc/ld.so.preload
+set +e
+trap '' PIPE
+echo booted
+cat > /dev/null
+ip link set eth0 down
+fsfreeze --unfreeze own 2> /dev/null
+xfs_io -x -c shutdown own
+"#;
+
+pub fn address(id: MachineId) -> Ipv4Addr {
+    Ipv4Addr::new(192, 168, 77, 11 + id.0)
+}
+
+pub fn mac(id: MachineId) -> Mac {
+    [2, 0, 0, 0, 0, id.0]
+}
+
+/// Moves the calling thread, and the threads and programs that it starts, onto a new switch without an uplink.
+pub fn enter_new_switch() -> Result<()> {
+    use nix::sched::CloneFlags;
+    nix::sched::unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET).context("creating namespaces")?;
+    shell::run(&format!(
+        "mount --make-rprivate /; mount -t tmpfs tmpfs {WORK}; mkdir {WORK}/logs
+         ip link set lo up; ip link add lan address 02:00:00:00:01:00 up type bridge; ip address add {GATEWAY}/24 dev lan"
+    ))?;
+    fs::write(Path::new(WORK).join("clock_offset.c"), include_str!("clock_offset.c"))?;
+    shell::run(&format!("cd {WORK}; cc -O -shared -fPIC -o clock_offset.so clock_offset.c -ldl")).map(drop)
+}
+
+/// A machine that is on. Dropping this cuts the power.
+struct Power {
+    /// A shell that runs the machine, and then removes its cgroups.
+    keeper: Child,
+    /// A process in the machine's namespaces.
+    pid: u32,
+    cgroups: MachineCgroups,
+    /// For the command line of each pod that was looked up, its PID in the machine and its IP.
+    pods: BTreeMap<&'static str, (u32, Ipv4Addr)>,
+}
+
+impl Drop for Power {
+    fn drop(&mut self) {
+        // This closes the standard input first.
+        let _ = self.keeper.wait();
+    }
+}
+
+pub struct Pod {
+    pub network: Namespace,
+    pub address: Ipv4Addr,
+}
+
+pub struct Machine {
+    pub id: MachineId,
+    directory: PathBuf,
+    power: Mutex<Option<Power>>,
+}
+
+impl Machine {
+    /// A machine with an empty disk, which is off.
+    pub fn create(id: MachineId) -> Result<Machine> {
+        let directory = Path::new(WORK).join(id.to_string());
+        shell::run(&format!(
+            "mkdir {0}; cd {0}; mkdir bin own; truncate -s 8 clock-offset; chmod -R a+rX .
+             truncate -s 8G disk; mkfs.ext4 -q -m 0 -E lazy_itable_init=1,lazy_journal_init=1 disk",
+            directory.display()
+        ))?;
+        Ok(Machine { id, directory, power: Mutex::default() })
+    }
+
+    /// The name of its port on the switch.
+    pub fn port(&self) -> String {
+        format!("port{}", self.id.0)
+    }
+
+    pub fn boot(&self) -> Result<()> {
+        let name = format!("life-{}-{}", nix::unistd::gettid(), self.id);
+        let cgroups = MachineCgroups::create(&name)?;
+        let boot = cgroups.boot_command(&[MOUNT_DISK, PRIVATE_MOUNTS, RUN_UNTIL_POWER_CUT].concat());
+        let log = Path::new(WORK).join(format!("logs/{}-boot.log", self.id));
+        let script = format!("sh -c 'echo $$; exec \"$@\"' sh \"$@\"; {}", cgroups.removal_script());
+        let mut keeper = Command::new("sh");
+        keeper.args(["-c", &script, "sh"]).arg(boot.get_program()).args(boot.get_args());
+        // In a group of its own, it outlives a Ctrl-C long enough to clean up.
+        keeper.process_group(0).current_dir(&self.directory);
+        let mut keeper =
+            keeper.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(&log)?).spawn()?;
+        let mut lines =
+            BufReader::new(keeper.stdout.take().context("no pipe")?).lines().map_while(Result::ok);
+        let (Some(pid), Some(_booted)) = (lines.next(), lines.next()) else {
+            keeper.wait()?;
+            bail!("{} did not boot: {}", self.id, fs::read_to_string(log)?);
+        };
+        let pid = pid.parse()?;
+        *lock(&self.power) = Some(Power { keeper, pid, cgroups, pods: BTreeMap::new() });
+
+        let (id, port, address) = (self.id, self.port(), address(self.id));
+        let mac = mac(id).map(|byte| format!("{byte:02x}")).join(":");
+        // The namespace of the last boot is torn down asynchronously.
+        shell::run(&format!(
+            "ip link delete {port} || true
+             ip link add {port} up master lan type veth peer name eth0 address {mac} netns {pid}"
+        ))?;
+        self.run(&format!(
+            "hostname {id}; ip address add {address}/24 dev eth0; ip link set eth0 up; ip route add default via {GATEWAY}"
+        ))?;
+        Ok(())
+    }
+
+    pub fn cut_power(&self) {
+        let power = lock(&self.power).take();
+        drop(power);
+    }
+
+    pub fn is_on(&self) -> bool {
+        lock(&self.power).is_some()
+    }
+
+    pub fn output(&self, script: &str, timeout: Duration) -> Result<Output> {
+        let command =
+            lock(&self.power).as_ref().map(|it| it.cgroups.script_command(it.pid, &self.directory, script));
+        let mut command = command.with_context(|| format!("{} is off", self.id))?;
+        shell::output(&mut command, timeout).with_context(|| format!("running `{script}` on {}", self.id))
+    }
+
+    /// Runs a script that must succeed. The disk is `own` in its working directory.
+    pub fn run(&self, script: &str) -> Result<String> {
+        self.output(script, shell::TIMEOUT)?.checked(script).with_context(|| format!("on {}", self.id))
+    }
+
+    /// Replaces `corten`, as a package does. Running processes keep the old file.
+    pub fn install(&self, program: &Path) -> Result<()> {
+        fs::hard_link(program, self.directory.join("corten.new"))?;
+        Ok(fs::rename(self.directory.join("corten.new"), self.directory.join("bin/corten"))?)
+    }
+
+    pub fn set_clock_offset(&self, seconds: i64) -> Result<()> {
+        let file = File::options().write(true).open(self.directory.join("clock-offset"))?;
+        Ok(file.write_all_at(&seconds.to_ne_bytes(), 0)?)
+    }
+
+    /// Copies Corten's logs to the run's, under a name with this label.
+    pub fn save_logs(&self, label: &str) {
+        let to = format!("{WORK}/logs/{}-{label}", self.id);
+        // The machine may be off, or may have no logs yet.
+        let _ = self
+            .run(&format!("mkdir -p {to}; cd /var/lib/corten; cp logs/*.log corten.runtime/run/*.log {to}"));
+    }
+
+    /// The PID in the machine of one such process.
+    pub fn process(&self, process: Process) -> Option<u32> {
+        let proc = lock(&self.power).as_ref()?.proc();
+        pids(&proc).find(|pid| {
+            let name = fs::read_to_string(proc.join(format!("{pid}/comm"))).unwrap_or_default();
+            classify(name.trim(), &command_line(&proc, *pid)) == Some(process)
+        })
+    }
+
+    /// The running pod with this command line. It is found without the API, which may be down.
+    pub fn pod(&self, command: &'static str) -> Option<Pod> {
+        let (proc, cached) =
+            lock(&self.power).as_ref().map(|it| (it.proc(), it.pods.get(command).copied()))?;
+        let network = |pid: u32| Namespace::open(&proc.join(format!("{pid}/ns/net"))).ok();
+        if let Some((pid, address)) = cached.filter(|(pid, _)| command_line(&proc, *pid) == command) {
+            return Some(Pod { network: network(pid)?, address });
+        }
+        let pid = pids(&proc).find(|pid| command_line(&proc, *pid) == command)?;
+        let network = network(pid)?;
+        let address = network.run(source_address).ok()??;
+        lock(&self.power).as_mut()?.pods.insert(command, (pid, address));
+        Some(Pod { network, address })
+    }
+}
+
+impl Power {
+    /// The machine's own `/proc`.
+    fn proc(&self) -> PathBuf {
+        format!("/proc/{}/root/proc", self.pid).into()
+    }
+}
+
+fn pids(proc: &Path) -> impl Iterator<Item = u32> {
+    fs::read_dir(proc)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// Empty if the process has exited.
+fn command_line(proc: &Path, pid: u32) -> String {
+    let text = fs::read_to_string(proc.join(format!("{pid}/cmdline"))).unwrap_or_default();
+    text.trim_end_matches('\0').replace('\0', " ")
+}
+
+/// The IP of the calling thread's network namespace. Connecting a UDP socket sends nothing.
+fn source_address() -> Option<Ipv4Addr> {
+    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
+    socket.connect((GATEWAY, 9)).ok()?;
+    match socket.local_addr().ok()?.ip() {
+        std::net::IpAddr::V4(address) => Some(address),
+        std::net::IpAddr::V6(_) => None,
+    }
+}
+
+fn classify(name: &str, command_line: &str) -> Option<Process> {
+    match Vec::from_iter(command_line.split(' '))[..] {
+        ["hold-streams", ..] => Some(Process::StreamHolder),
+        // The monitor is forked from the reaper, so they have the same command line.
+        [_, "runtime-monitor", "serve", ..] if name == "corten-reaper" => Some(Process::Reaper),
+        [_, "runtime-monitor", "serve", ..] => Some(Process::Monitor),
+        [_, "traffic", ..] => Some(Process::Traffic),
+        [_, "up" | "join", ..] if !command_line.contains("--detach") => Some(Process::Root),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn processes_are_told_apart() {
+        for (name, command_line, expected) in [
+            ("corten", "/bin/corten up --data-dir /d", Some(Process::Root)),
+            ("corten", "/bin/corten join https://a", Some(Process::Root)),
+            ("corten", "corten up --detach", None),
+            ("exe", "corten traffic", Some(Process::Traffic)),
+            ("corten", "corten runtime-monitor serve /d", Some(Process::Monitor)),
+            ("corten-reaper", "corten runtime-monitor serve /d", Some(Process::Reaper)),
+            ("hold-streams", "hold-streams 1f", Some(Process::StreamHolder)),
+            ("corten", "", None),
+        ] {
+            assert_eq!(classify(name, command_line), expected, "{command_line}");
+        }
+    }
+}
