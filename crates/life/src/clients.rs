@@ -14,7 +14,7 @@ use tree::json;
 use crate::cluster::{CLUSTER_BALANCER, Cluster, LOCAL_BALANCER, VIRTUAL_IP, in_parallel};
 use crate::history::{ArpProbe, Breach, Client, CounterOperation, Failure, Request};
 use crate::machine::{address, mac};
-use crate::protocols::{Api, expect_page, http, resolve_service};
+use crate::protocols::{Api, TIMEOUT, expect_page, http, resolve_service};
 use crate::schedule::{MACHINES, MachineId};
 use crate::shell;
 
@@ -207,6 +207,8 @@ impl Clients<'_> {
         network.run_async(async || {
             let (socket, interface) = (arp::Socket::open()?, nix::net::if_::if_nametoindex("eth0")?);
             let addresses = [VIRTUAL_IP, LOCAL_BALANCER, CLUSTER_BALANCER];
+            let clients = [Client::VirtualIp, Client::LocalBalancer, Client::ClusterBalancer];
+            let mut last_replies = [self.cluster.recorder.now(); 3];
             while self.is_running() {
                 let (at, deadline) = (self.cluster.recorder.now(), tokio::time::Instant::now() + ARP_TIMEOUT);
                 for address in addresses {
@@ -218,13 +220,37 @@ impl Clients<'_> {
                     let (_, packet) = received?;
                     replies.extend((!packet.is_request && packet.target == SENDER).then_some(packet.sender));
                 }
-                self.cluster.recorder.history().arp_probes.extend(addresses.map(|address| {
-                    let holders =
-                        MACHINES.into_iter().filter(|it| replies.contains(&(mac(*it), address))).collect();
-                    ArpProbe { address, at, holders }
-                }));
+                for ((address, client), last_reply) in
+                    addresses.into_iter().zip(clients).zip(&mut last_replies)
+                {
+                    let holders = MACHINES.into_iter().filter(|it| replies.contains(&(mac(*it), address)));
+                    self.record_arp_probe(
+                        client,
+                        ArpProbe { address, at, holders: holders.collect() },
+                        last_reply,
+                    );
+                }
             }
             Ok(())
         })?
+    }
+
+    /// An address for which no machine replies fails a new client, although the others still have it in their cache.
+    fn record_arp_probe(&self, client: Client, probe: ArpProbe, last_reply: &mut Duration) {
+        let mut history = self.cluster.recorder.history();
+        if !probe.holders.is_empty() {
+            *last_reply = probe.at;
+        } else if probe.at > *last_reply + TIMEOUT {
+            let failure =
+                Some(Failure { is_refusal: false, message: "no machine replies to ARP".to_owned() });
+            history.requests.push(Request {
+                client,
+                begin: *last_reply,
+                end: self.cluster.recorder.now(),
+                failure,
+            });
+            *last_reply = probe.at;
+        }
+        history.arp_probes.push(probe);
     }
 }

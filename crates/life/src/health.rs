@@ -16,7 +16,7 @@ pub const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long every client must have gone without a failure.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(20);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(12);
 /// A server that is this few entries behind has only missed the clients' latest writes.
 const NO_LAG: i64 = 50;
 

@@ -191,10 +191,12 @@ impl Machine {
     /// The PID in the machine of one such process.
     pub fn process(&self, process: Process) -> Option<u32> {
         let proc = lock(&self.power).as_ref()?.proc();
-        pids(&proc).find(|pid| {
+        let mut matches = pids(&proc).filter(|pid| {
             let name = fs::read_to_string(proc.join(format!("{pid}/comm"))).unwrap_or_default();
             classify(name.trim(), &command_line(&proc, *pid)) == Some(process)
-        })
+        });
+        // An older traffic process may still be draining.
+        if process == Process::Traffic { matches.max() } else { matches.next() }
     }
 
     /// The running pod with this command line. It is found without the API, which may be down.

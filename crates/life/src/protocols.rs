@@ -13,7 +13,7 @@ use crate::cluster::kubeconfig;
 use crate::machine::address;
 use crate::schedule::MachineId;
 
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub const TIMEOUT: Duration = Duration::from_secs(3);
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 
 const DNS_SERVER: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 96, 0, 10), 53);

@@ -1,6 +1,6 @@
 //! The life test as CI runs it, against the `corten` of this build.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::ValueEnum as _;
 use life::{Bug, Options, Schedule, Violation};
@@ -11,7 +11,7 @@ fn run(seed: u64, steps: usize, bug: Option<Bug>) -> Option<Vec<Violation>> {
         return None;
     }
     prerequisites::require_programs(&["nft", "ip", "mkfs.ext4", "xfs_io"]);
-    let pod_program = PathBuf::from(env!("CARGO_BIN_EXE_life-pod"));
+    let pod_program = Path::new(env!("CARGO_BIN_EXE_life")).with_file_name("life-pod");
     let program = pod_program.with_file_name("corten");
     assert!(program.is_file(), "{} does not exist: run cargo build -p corten", program.display());
     let (schedule, logs) =
