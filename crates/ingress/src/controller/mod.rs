@@ -3,6 +3,7 @@
 //! **Invariant:** until an Ingress or a Gateway is ours, there is no port and no cache of Secrets.
 
 mod classes;
+mod config_maps;
 mod events;
 mod gateway_informers;
 mod host_ports;
@@ -186,7 +187,10 @@ impl Controller {
         if is_needed {
             self.observer.start_references(&self.config.node_name).await;
         }
+        let config_maps = changes.ingresses.values().flatten().flat_map(|it| translate::config_maps_of(it));
+        self.observer.load_config_maps(config_maps.collect(), &dirty).await;
         let mut affected = self.plan(changes, &dirty, objects.as_ref());
+        self.observer.retain_config_maps(|key| self.planner.uses_config_map(key));
         affected.append(&mut dirty.ingresses);
         if !self.proxy.has_table() && !self.is_table_whole() {
             // Their owners are reported with the first table.
@@ -272,6 +276,7 @@ impl Controller {
             table = Some(std::mem::take(&mut new.table));
         }
         changes.secrets.clone_from(&dirty.secrets);
+        changes.config_maps.clone_from(&dirty.config_maps);
         changes.services = &dirty.services | &dirty.endpoints;
         if !self.proxy.has_table() {
             self.resolved.extend(self.lookups.iter().map(|(name, _)| name.clone()));

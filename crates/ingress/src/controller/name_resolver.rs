@@ -1,4 +1,5 @@
-//! Resolves the names of ExternalName Services with the server's resolver, again and again while they are used.
+//! Resolves the names of ExternalName Services and `auth-url`s with the server's resolver, again and again while
+//! they are used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +43,14 @@ impl NameResolver {
     /// The next result. `None` if there is no name. It may be cancelled.
     pub async fn next_lookup(&mut self) -> Option<(String, Lookup)> {
         loop {
-            let Ok((id, (name, lookup))) = self.lookups.join_next_with_id().await? else { continue };
+            let (id, (name, lookup)) = match self.lookups.join_next_with_id().await? {
+                Ok(result) => result,
+                // A task that was aborted has no name any more. One that has panicked is a failed lookup.
+                Err(error) => match self.names.iter().find(|(_, task)| task.id() == error.id()) {
+                    Some((name, _)) => (error.id(), (name.clone(), Err(error.to_string()))),
+                    None => continue,
+                },
+            };
             if self.names.get(&name).is_some_and(|task| task.id() == id) {
                 self.start(name.clone(), if lookup.is_ok() { REFRESH } else { RETRY });
                 return Some((name, lookup));
@@ -81,5 +89,14 @@ mod tests {
         }
         resolver.set_names(&BTreeSet::new());
         assert_eq!(resolver.next_lookup().await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lookup_that_panics_is_reported_and_repeated() {
+        let mut resolver = NameResolver::new();
+        let task = resolver.lookups.spawn(async { panic!("in a lookup") });
+        resolver.names.insert("192.0.2.1".to_owned(), task);
+        assert!(resolver.next_lookup().await.unwrap().1.unwrap_err().contains("in a lookup"));
+        assert!(resolver.next_lookup().await.unwrap().1.is_ok());
     }
 }

@@ -12,6 +12,7 @@ use tasks::Tasks;
 use tokio::sync::Notify;
 
 use super::Mode;
+use super::config_maps::ConfigMaps;
 use super::gateway_informers::GatewayInformers;
 use super::host_ports::Pod;
 use crate::lock;
@@ -27,6 +28,7 @@ const WITH_HOST_PORTS: &str = "host-ports";
 pub struct Dirty {
     pub ingresses: BTreeSet<Key>,
     pub secrets: BTreeSet<Key>,
+    pub config_maps: BTreeSet<Key>,
     pub services: BTreeSet<Key>,
     /// The Services whose EndpointSlices have changed.
     pub endpoints: BTreeSet<Key>,
@@ -93,6 +95,7 @@ pub struct Observer {
     /// Empty until an Ingress or a Gateway is ours.
     references: References,
     has_references: bool,
+    config_maps: ConfigMaps,
     /// Whether the Gateways must be planned, once their informers have synced.
     needs_gateway_plan: bool,
     /// By Service, the addresses and ports that it has as a load balancer. A node port has every address.
@@ -128,6 +131,7 @@ impl Observer {
             references: References::default(),
             has_references: false,
             needs_gateway_plan: mode != Mode::Disabled,
+            config_maps: ConfigMaps::default(),
             balanced_ports: BTreeMap::new(),
             pods: None,
             watcher,
@@ -192,6 +196,18 @@ impl Observer {
         for key in self.services.store().keys() {
             self.update_balanced_ports(&key);
         }
+    }
+
+    /// Brings the `needed` ConfigMaps into the references, and the changes of earlier ones.
+    pub async fn load_config_maps(&mut self, needed: BTreeSet<Key>, dirty: &Dirty) {
+        self.config_maps.follow(&needed, &self.watcher, &self.tasks).await;
+        for key in needed.union(&dirty.config_maps) {
+            self.config_maps.copy_to(&self.references.config_maps, key);
+        }
+    }
+
+    pub fn retain_config_maps(&mut self, is_used: impl Fn(&Key) -> bool) {
+        self.config_maps.retain(&self.references.config_maps, is_used);
     }
 
     pub fn references(&self) -> &References {

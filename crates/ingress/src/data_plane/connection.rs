@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use client::Wire;
@@ -16,6 +16,7 @@ use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::client_certificate::ClientChain;
 use super::client_stream::ClientStream;
 use super::clients::{Admission, Usage};
 use super::origin::{self, Origin};
@@ -43,6 +44,7 @@ pub struct Connection {
     pub origin: Origin,
     pub port: ListenPort,
     pub has_ambiguous_framing: AtomicBool,
+    pub client_chain: OnceLock<ClientChain>,
     /// The longest timeout of the requests in progress.
     allowed_silence: Mutex<Duration>,
     admission: Admission,
@@ -73,6 +75,7 @@ impl Connection {
             origin,
             port,
             has_ambiguous_framing: AtomicBool::new(false),
+            client_chain: OnceLock::new(),
             allowed_silence: Mutex::default(),
             admission,
         }))

@@ -3,26 +3,28 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use http::header::{self, HeaderMap, HeaderValue};
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
 use http::uri::Authority;
-use http::{Method, Request, Response, StatusCode, Uri};
-use http_body::Body as _;
-use hyper::body::Incoming;
+use http::{Method, Response, StatusCode, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use regex::bytes::{Captures, Regex};
+use tokio::time::Instant;
 
-use super::State;
 use super::body::Content;
 use super::origin::Origin;
+use super::rate_limit::Slot;
 use super::request::{Exchange, Target, normalize, respond};
-use crate::model::{Cors, Filter, HeaderChanges, PasswordFile, PathChange, Redirect, Route, VirtualHost};
+use super::{access, client_certificate, headers, replacements, variables};
+use crate::model::{
+    Canary, Cors, Filter, HeaderChanges, Match, PathChange, Redirect, ReplacementPlace, Route, VirtualHost,
+};
 
 /// What is escaped in a group that goes into a query.
-const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+pub const QUERY: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 /// What is escaped in a group that goes into a path.
-const PATH: &AsciiSet = &QUERY
+pub const PATH: &AsciiSet = &QUERY
     .remove(b'!')
     .remove(b'$')
     .remove(b'&')
@@ -37,20 +39,78 @@ const PATH: &AsciiSet = &QUERY
     .remove(b':')
     .remove(b'@');
 
+/// A request and its route, as filters see them.
+pub struct RoutedRequest<'a> {
+    pub exchange: &'a Exchange,
+    pub host: &'a VirtualHost,
+    pub route: &'a Route,
+    /// In lower case, and without a port.
+    pub host_name: &'a str,
+    pub target: &'a Target,
+    /// Before any rewrite.
+    pub uri: &'a Uri,
+    /// As far as it is announced.
+    pub body_size: u64,
+    /// It asks an authentication server about the exchange's request.
+    pub is_subrequest: bool,
+}
+
+impl RoutedRequest<'_> {
+    /// That of the route. An Ingress's route has only one.
+    pub fn condition(&self) -> Option<&Match> {
+        let found = self.host.routes.iter().find(|(_, route)| std::ptr::eq(&**route, self.route));
+        found.map(|(condition, _)| condition)
+    }
+}
+
 /// What filters leave for later steps.
 #[derive(Default)]
 pub struct Effects {
     pub max_body: Option<u64>,
     /// What the backend gets as `Host`, if not the client's.
     pub host: Option<Authority>,
-    pub request_headers: Option<Arc<HeaderChanges>>,
+    pub canary: Option<Arc<Canary>>,
+    /// The request's share of its client's limit.
+    pub slot: Option<Slot>,
+    /// The client's headers that the backend must not get.
+    pub hidden_headers: Vec<HeaderName>,
+    /// What the proxy tells the backend in their place.
+    pub added_headers: Vec<(HeaderName, HeaderValue)>,
+    /// From an authentication server, for the client.
+    pub cookies: Vec<HeaderValue>,
+    /// Otherwise an error response gets none of the `cookies`.
+    pub always_sets_cookies: bool,
+    request_headers: Option<Arc<HeaderChanges>>,
+    /// Each with the old text and the new one.
+    replacements: Vec<(ReplacementPlace, [String; 2])>,
     response_headers: Option<Arc<HeaderChanges>>,
     /// With the value of `Access-Control-Allow-Origin`, if the origin is allowed.
     cors: Option<(Arc<Cors>, Option<HeaderValue>)>,
 }
 
 impl Effects {
-    pub fn change_response(self, headers: &mut HeaderMap) {
+    pub fn change_request(&self, headers: &mut HeaderMap) {
+        if !self.hidden_headers.is_empty() {
+            headers::remove_lookalikes(headers, &self.hidden_headers);
+        }
+        for (name, value) in &self.added_headers {
+            headers.append(name, value.clone());
+        }
+        if let Some(changes) = &self.request_headers {
+            changes.apply(headers);
+        }
+    }
+
+    pub fn change_backend_response(&self, headers: &mut HeaderMap) {
+        for (place, [old, new]) in &self.replacements {
+            replacements::apply(*place, old, new, headers);
+        }
+    }
+
+    pub fn change_response(self, status: StatusCode, headers: &mut HeaderMap) {
+        for cookie in self.cookies.into_iter().filter(|_| self.always_sets_cookies || status.as_u16() < 400) {
+            headers.append(header::SET_COOKIE, cookie);
+        }
         if let Some(changes) = self.response_headers {
             changes.apply(headers);
         }
@@ -80,83 +140,129 @@ pub fn refusal(filter: &Filter, client: IpAddr) -> Option<StatusCode> {
 
 /// Returns a response if a filter ends the request.
 pub async fn apply(
-    exchange: &Exchange,
-    host: &VirtualHost,
-    route: &Route,
-    request: &mut Request<Incoming>,
-    target: &Target,
+    request: &RoutedRequest<'_>,
+    head: &mut Parts,
     effects: &mut Effects,
 ) -> Option<Response<Content>> {
-    let (connection, origin) = (&exchange.connection, &exchange.origin);
-    for filter in &route.filters {
-        match filter {
-            Filter::Unavailable | Filter::AllowSources(_) | Filter::DenySources(_) => {
-                if let Some(status) = refusal(filter, origin.client) {
-                    return Some(respond(status));
-                }
-            }
-            Filter::HttpOnly if connection.port.is_tls() => return Some(respond(StatusCode::NOT_FOUND)),
-            Filter::HttpOnly => {}
-            Filter::RedirectToHttps(when) => {
-                if !origin.is_https && when.applies(host, request.headers()) {
-                    let (is_tls, port) = (Some(true), Some(connection.state.config.https_port));
-                    let to = Redirect {
-                        status: StatusCode::PERMANENT_REDIRECT,
-                        is_tls,
-                        host: None,
-                        port,
-                        path: None,
-                    };
-                    return Some(redirect(&to, origin, target, request.uri()));
-                }
-            }
-            Filter::RedirectToHost(name) => {
-                let (is_tls, host) = (Some(origin.is_https), Some(name.clone()));
-                let port = target.authority.as_ref().and_then(Authority::port_u16);
-                let to = Redirect { status: StatusCode::PERMANENT_REDIRECT, is_tls, host, port, path: None };
-                return Some(redirect(&to, origin, target, request.uri()));
-            }
-            Filter::Redirect(to) => return Some(redirect(to, origin, target, request.uri())),
-            Filter::RequestHeaders(changes) => effects.request_headers = Some(changes.clone()),
-            Filter::ResponseHeaders(changes) => effects.response_headers = Some(changes.clone()),
-            Filter::RewriteUrl { host, path } => {
-                effects.host.clone_from(host);
-                match change_path(path.as_ref(), target, request.uri()).parse() {
-                    Ok(uri) => *request.uri_mut() = uri,
-                    Err(_) => return Some(respond(StatusCode::BAD_REQUEST)),
-                }
-            }
-            Filter::Cors(cors) => {
-                let headers = request.headers();
-                effects.cors = Some((cors.clone(), allowed_origin(cors, headers.get(header::ORIGIN))));
-                if request.method() == Method::OPTIONS
-                    && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
-                {
-                    return Some(respond(StatusCode::NO_CONTENT));
-                }
-            }
-            Filter::BasicAuth { challenge, users } => {
-                // As in ingress-nginx, the backend does not get the password.
-                let credentials = request.headers_mut().remove(header::AUTHORIZATION);
-                if authenticate(&connection.state, users, credentials).await != Some(true) {
-                    let mut response = respond(StatusCode::UNAUTHORIZED);
-                    response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge.clone());
-                    return Some(response);
-                }
-            }
-            Filter::LimitBody(limit) if request.body().size_hint().lower() > *limit => {
-                return Some(respond(StatusCode::PAYLOAD_TOO_LARGE));
-            }
-            Filter::LimitBody(limit) => effects.max_body = Some(*limit),
-            Filter::Rewrite { pattern, path, query } => {
-                match rewrite(pattern, path, query.as_deref(), &target.path, request.uri().query()) {
-                    Some(uri) => *request.uri_mut() = uri,
-                    None => return Some(respond(StatusCode::BAD_REQUEST)),
-                }
-            }
+    for filter in &request.route.filters {
+        let checks = match filter {
+            Filter::BasicAuth { .. } | Filter::ExternalAuth(_) => std::slice::from_ref(filter),
+            Filter::AnyOf(checks) => checks,
+            _ => match apply_one(filter, request, head, effects) {
+                None => continue,
+                response => return response,
+            },
+        };
+        if let Some(response) = Box::pin(access::check_any(checks, request, &head.headers, effects)).await {
+            return Some(response);
         }
     }
     None
+}
+
+/// For the filters that wait for nothing.
+fn apply_one(
+    filter: &Filter,
+    request: &RoutedRequest<'_>,
+    head: &mut Parts,
+    effects: &mut Effects,
+) -> Option<Response<Content>> {
+    let RoutedRequest { exchange, host, target, .. } = *request;
+    let (connection, origin) = (&exchange.connection, &exchange.origin);
+    let refuse = |status| Some(respond(status));
+    let permanent = |is_tls, host, port| {
+        let to =
+            Redirect { status: StatusCode::PERMANENT_REDIRECT, is_tls: Some(is_tls), host, port, path: None };
+        Some(redirect(&to, origin, target, request.uri))
+    };
+    match filter {
+        Filter::BasicAuth { .. } | Filter::ExternalAuth(_) | Filter::AnyOf(_) => {
+            return refuse(StatusCode::INTERNAL_SERVER_ERROR);
+        }
+        Filter::Unavailable | Filter::AllowSources(_) | Filter::DenySources(_) => {
+            return refusal(filter, origin.client).map(respond);
+        }
+        // It has not crossed a network.
+        Filter::HttpOnly | Filter::RedirectToHttps(_) if request.is_subrequest => {}
+        Filter::HttpOnly if connection.port.is_tls() => return refuse(StatusCode::NOT_FOUND),
+        Filter::RedirectToHttps(when) if !origin.is_https && when.applies(host, &head.headers) => {
+            return permanent(true, None, Some(connection.state.config.https_port));
+        }
+        Filter::HttpOnly | Filter::RedirectToHttps(_) => {}
+        Filter::RedirectToHost(name) => {
+            let port = target.authority.as_ref().and_then(Authority::port_u16);
+            return permanent(origin.is_https, Some(name.clone()), port);
+        }
+        Filter::Redirect(to) => return Some(redirect(to, origin, target, &head.uri)),
+        Filter::RedirectToUrl { status, location } => {
+            return Some(redirect_to(*status, variables::header_value(location, request, &head.headers)));
+        }
+        Filter::ClientCertificate(policy) => {
+            return client_certificate::check(policy, request, &head.headers, effects);
+        }
+        Filter::RateLimit(limit) => {
+            match connection.state.rate_limiter.admit(
+                limit,
+                &request.route.source,
+                origin.client,
+                Instant::now(),
+            ) {
+                Ok(slot) => effects.slot = slot,
+                Err(_) => return refuse(StatusCode::SERVICE_UNAVAILABLE),
+            }
+        }
+        Filter::Cors(cors) => {
+            effects.cors = Some((cors.clone(), allowed_origin(cors, head.headers.get(header::ORIGIN))));
+            if head.method == Method::OPTIONS
+                && head.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+            {
+                return refuse(StatusCode::NO_CONTENT);
+            }
+        }
+        Filter::LimitBody(limit) if request.body_size > *limit => {
+            return refuse(StatusCode::PAYLOAD_TOO_LARGE);
+        }
+        Filter::LimitBody(limit) => effects.max_body = Some(*limit),
+        Filter::Rewrite { pattern, path, query } => {
+            match rewrite(pattern, path, query.as_deref(), &target.path, head.uri.query()) {
+                Some(uri) => head.uri = uri,
+                None => return refuse(StatusCode::BAD_REQUEST),
+            }
+        }
+        Filter::RewriteUrl { host, path } => {
+            effects.host.clone_from(host);
+            match change_path(path.as_ref(), target, &head.uri).parse() {
+                Ok(uri) => head.uri = uri,
+                Err(_) => return refuse(StatusCode::BAD_REQUEST),
+            }
+        }
+        Filter::SetHost(name) => match Authority::try_from(variables::expand(name, request, &head.headers)) {
+            Ok(name) => effects.host = Some(name),
+            Err(_) => return refuse(StatusCode::BAD_REQUEST),
+        },
+        Filter::SetHeader { name, value } => {
+            effects.hidden_headers.push(name.clone());
+            effects
+                .added_headers
+                .push((name.clone(), variables::header_value(value, request, &head.headers)));
+        }
+        Filter::RequestHeaders(changes) => effects.request_headers = Some(changes.clone()),
+        Filter::ResponseHeaders(changes) => effects.response_headers = Some(changes.clone()),
+        Filter::Replace(replacement) => {
+            let texts = [&replacement.old, &replacement.new].map(|it| {
+                String::from_utf8_lossy(&variables::expand(it, request, &head.headers)).into_owned()
+            });
+            effects.replacements.push((replacement.place, texts));
+        }
+        Filter::Canary(canary) => effects.canary = Some(canary.clone()),
+    }
+    None
+}
+
+pub fn redirect_to(status: StatusCode, location: HeaderValue) -> Response<Content> {
+    let mut response = respond(status);
+    response.headers_mut().insert(header::LOCATION, location);
+    response
 }
 
 fn redirect(to: &Redirect, origin: &Origin, target: &Target, uri: &Uri) -> Response<Content> {
@@ -167,10 +273,7 @@ fn redirect(to: &Redirect, origin: &Origin, target: &Target, uri: &Uri) -> Respo
     let host = to.host.as_deref().or(target.authority.as_ref().map(Authority::host));
     let path = change_path(to.path.as_ref(), target, uri);
     let location = host.and_then(|host| HeaderValue::try_from(format!("{scheme}://{host}{port}{path}")).ok());
-    let Some(location) = location else { return respond(StatusCode::BAD_REQUEST) };
-    let mut response = respond(to.status);
-    response.headers_mut().insert(header::LOCATION, location);
-    response
+    location.map_or_else(|| respond(StatusCode::BAD_REQUEST), |it| redirect_to(to.status, it))
 }
 
 /// The new path, with the request's query.
@@ -206,32 +309,6 @@ fn allowed_origin(cors: &Cors, origin: Option<&HeaderValue>) -> Option<HeaderVal
         None => *allowed == text,
     };
     origin.filter(|_| cors.origins.iter().any(allows)).cloned()
-}
-
-async fn authenticate(
-    state: &State,
-    users: &Arc<PasswordFile>,
-    credentials: Option<HeaderValue>,
-) -> Option<bool> {
-    let credentials = credentials?;
-    let (scheme, encoded) = credentials.to_str().ok()?.split_once(' ')?;
-    let decoded = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    let colon = decoded.iter().position(|byte| *byte == b':')?;
-    let (name, password) =
-        (String::from_utf8(decoded[..colon].to_vec()).ok()?, decoded[colon + 1..].to_vec());
-    if users.is_verified(&name, &password) {
-        return Some(true);
-    }
-    let (users, permit) = (users.clone(), state.hashing.clone().acquire_owned().await.ok()?);
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the data plane has its own runtime, and is never simulated"
-    )]
-    let hashing = tokio::task::spawn_blocking(move || {
-        let _permit = permit;
-        users.is_verified(&name, &password) || users.verify(&name, &password)
-    });
-    hashing.await.ok()
 }
 
 /// `None` if the groups would form a `..` segment.

@@ -18,8 +18,9 @@ use super::body::{Content, RequestBody, Upload};
 use super::connection::Connection;
 use super::filters::Effects;
 use super::pool::{Destination, Lease};
+use super::rate_limit::Slot;
 use super::request::{Exchange, Target};
-use super::{State, headers, health, request_id, tunnel};
+use super::{State, canary, headers, health, request_id, tunnel};
 use crate::model::{Backend, CookieAffinity, Endpoint, Protocol, Route, ServicePort, Timeouts};
 
 pub const MAX_ATTEMPTS: usize = 3;
@@ -28,7 +29,7 @@ const SMALL_BODY: u64 = 16 << 10;
 
 /// An evenly distributed number. All routes share one counter, which is scrambled, or two routes that are asked
 /// in turn would each keep to half of their endpoints.
-fn draw(state: &State) -> u64 {
+pub fn draw(state: &State) -> u64 {
     let turn = (state.turn.fetch_add(1, Relaxed) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (turn ^ (turn >> 31)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 32
 }
@@ -79,43 +80,100 @@ fn pick<'a>(
     same.or_else(|| endpoints.nth(index)).cloned()
 }
 
+/// The canary, if it takes the request, or else a backend by weight.
+pub fn choose_backend_for<'a>(
+    state: &State,
+    route: &'a Route,
+    effects: &'a Effects,
+    headers: &HeaderMap,
+    sticky: Option<&[u8]>,
+) -> Option<(&'a ServicePort, &'a Backend)> {
+    match effects.canary.as_ref().filter(|it| canary::takes_request(state, it, route, headers, sticky)) {
+        Some(canary) => Some((canary.backend.target.as_ref()?, &canary.backend)),
+        None => choose_backend(state, route),
+    }
+}
+
+/// Where a request goes, and how.
+pub struct Delivery<'a> {
+    pub service: &'a ServicePort,
+    pub backend: &'a Backend,
+    pub timeouts: Timeouts,
+    /// For `Host`.
+    pub authority: Authority,
+    /// The ID of the endpoint to prefer.
+    pub sticky: Option<&'a [u8]>,
+    /// The protocol that the client asks for.
+    pub upgrade: Option<&'a HeaderValue>,
+    pub max_body: Option<u64>,
+}
+
+fn as_header(authority: &Authority) -> Result<HeaderValue, StatusCode> {
+    HeaderValue::from_str(authority.as_str()).map_err(|_| StatusCode::BAD_REQUEST)
+}
+
 pub async fn forward(
     exchange: &mut Exchange,
     route: &Route,
-    request: Request<Incoming>,
+    mut head: Parts,
+    body: Incoming,
     target: &Target,
     effects: &Effects,
 ) -> Result<Response<Content>, StatusCode> {
-    let connection = exchange.connection.clone();
-    let state = &connection.state;
-    let (service, backend) = choose_backend(state, route).ok_or(route.invalid_backend)?;
-    let tls = backend.tls.as_ref();
-    let (mut head, body) = request.into_parts();
+    let connection = &exchange.connection;
     let upgrade = headers::upgrade(&head.headers).zip(head.extensions.remove::<OnUpgrade>());
     let sticky =
         route.affinity.as_ref().and_then(|it| headers::cookie(&head.headers, &it.name)).map(<[u8]>::to_vec);
+    let (service, backend) =
+        choose_backend_for(&connection.state, route, effects, &head.headers, sticky.as_deref())
+            .ok_or(route.invalid_backend)?;
     let authority = target.authority.clone().unwrap_or_else(|| Authority::from_static("localhost"));
-    let as_header = |it: &Authority| HeaderValue::from_str(it.as_str()).map_err(|_| StatusCode::BAD_REQUEST);
     headers::prepare_request(&mut head.headers, &exchange.origin, &as_header(&authority)?);
     head.headers.insert(request_id::HEADER, exchange.request_id.clone());
-    if let Some(changes) = &effects.request_headers {
-        changes.apply(&mut head.headers);
-    }
-    let authority = effects.host.clone().unwrap_or(authority);
-    head.headers.insert(header::HOST, as_header(&authority)?);
-
-    let upload = Arc::new(Upload::new(body.is_end_stream()));
-    let is_repeatable = body.is_end_stream() && head.method.is_idempotent();
-    let is_large = upgrade.is_some() || body.size_hint().upper().is_none_or(|size| size > SMALL_BODY);
-    let mut body = if body.is_end_stream() {
-        RequestBody::Empty
-    } else {
-        let allowance = effects.max_body.unwrap_or(u64::MAX);
-        RequestBody::Stream { body, allowance, upload: upload.clone(), connection: connection.clone() }
+    effects.change_request(&mut head.headers);
+    let delivery = Delivery {
+        service,
+        backend,
+        timeouts: route.timeouts,
+        authority: effects.host.clone().unwrap_or(authority),
+        sticky: sticky.as_deref(),
+        upgrade: upgrade.as_ref().map(|(protocol, _)| protocol),
+        max_body: effects.max_body,
     };
+    let body = (!body.is_end_stream()).then_some(body);
+    let (response, lease, endpoint) =
+        send(connection, &delivery, &head, body, &mut exchange.endpoint).await?;
+    let mut response =
+        client_response(response, lease, upgrade, connection, &mut exchange.slot, route.timeouts)?;
+    effects.change_backend_response(response.headers_mut());
+    if let Some(affinity) =
+        route.affinity.as_ref().filter(|_| sticky.as_deref() != Some(endpoint.id.as_bytes()))
+    {
+        set_affinity_cookie(response.headers_mut(), affinity, &endpoint, exchange.origin.is_https);
+    }
+    Ok(response)
+}
+
+/// Tries endpoints until one responds. `last_tried` is set even if the future is dropped.
+pub async fn send(
+    connection: &Arc<Connection>,
+    delivery: &Delivery<'_>,
+    head: &Parts,
+    body: Option<Incoming>,
+    last_tried: &mut Option<SocketAddr>,
+) -> Result<(Response<Incoming>, Lease, Endpoint), StatusCode> {
+    let Delivery { service, backend, timeouts, sticky, upgrade, .. } = *delivery;
+    let (state, tls) = (&connection.state, backend.tls.as_ref());
+    let upload = Arc::new(Upload::new(body.is_none()));
+    let is_repeatable = body.is_none() && head.method.is_idempotent();
+    let mut body = body.map_or(RequestBody::Empty, |body| {
+        let allowance = delivery.max_body.unwrap_or(u64::MAX);
+        RequestBody::Stream { body, allowance, upload: upload.clone(), connection: connection.clone() }
+    });
+    let is_large = upgrade.is_some() || body.size_hint().upper().is_none_or(|size| size > SMALL_BODY);
     let (mut failed, mut status) = (Vec::new(), StatusCode::SERVICE_UNAVAILABLE);
     let mut may_reconnect = true;
-    while let Some(endpoint) = choose_endpoint(state, service, sticky.as_deref(), &failed) {
+    while let Some(endpoint) = choose_endpoint(state, service, sticky, &failed) {
         // Only HTTP/1.1 has upgrades, and a server for HTTP/2 usually speaks both.
         let of_service =
             Protocol { http2: endpoint.protocol.http2 && upgrade.is_none(), ..endpoint.protocol };
@@ -127,22 +185,21 @@ pub async fn forward(
             // HTTP/2 has flow control of its own, so its servers always read.
             may_fill_window: is_large && !protocol.http2,
         };
-        (exchange.endpoint, status) = (Some(endpoint.address), StatusCode::BAD_GATEWAY);
-        let mut lease = match Lease::acquire(state, &endpoint, destination, tls, route.timeouts.connect).await
-        {
+        (*last_tried, status) = (Some(endpoint.address), StatusCode::BAD_GATEWAY);
+        let mut lease = match Lease::acquire(state, &endpoint, destination, tls, timeouts.connect).await {
             Ok(lease) => lease,
             Err(error) => {
-                tracing::debug!("connecting to {} for {}: {error}", endpoint.address, route.source);
+                tracing::debug!("connecting to {} for {}: {error}", endpoint.address, service.service);
                 failed.push(endpoint.address);
                 continue;
             }
         };
-        let mut request = backend_request(&head, body, protocol, &authority)?;
-        if let Some((protocol, _)) = upgrade.as_ref().filter(|_| !protocol.http2) {
+        let mut request = backend_request(head, body, protocol, &delivery.authority)?;
+        if let Some(protocol) = upgrade.filter(|_| !protocol.http2) {
             headers::set_upgrade(request.headers_mut(), protocol.clone());
         }
         upload.activity.touch();
-        let Timeouts { send, read, .. } = route.timeouts;
+        let Timeouts { send, read, .. } = timeouts;
         let timeout = || if upload.is_complete.load(Relaxed) { read } else { send };
         let result = tokio::select! {
             biased;
@@ -152,24 +209,13 @@ pub async fn forward(
         let error = match result {
             Ok(response) => {
                 state.health.record_success(&endpoint);
-                let mut response = client_response(response, lease, upgrade, &connection, route.timeouts)?;
-                if let Some(affinity) =
-                    route.affinity.as_ref().filter(|_| sticky.as_deref() != Some(endpoint.id.as_bytes()))
-                {
-                    set_affinity_cookie(
-                        response.headers_mut(),
-                        affinity,
-                        &endpoint,
-                        exchange.origin.is_https,
-                    );
-                }
-                return Ok(response);
+                return Ok((response, lease, endpoint));
             }
             Err(_) if upload.is_too_large.load(Relaxed) => return Err(StatusCode::PAYLOAD_TOO_LARGE),
             Err(_) if upload.has_failed.load(Relaxed) => return Err(StatusCode::BAD_REQUEST),
             Err(error) => error,
         };
-        tracing::debug!("sending a request to {} for {}: {}", endpoint.address, route.source, error.cause);
+        tracing::debug!("sending a request to {} for {}: {}", endpoint.address, service.service, error.cause);
         state.pool.forget(destination);
         let is_unreachable = error.is_unreachable();
         if is_unreachable {
@@ -202,7 +248,10 @@ fn backend_request(
         uri.scheme = Some(if protocol.tls { Scheme::HTTPS } else { Scheme::HTTP });
         uri.authority = Some(authority.clone());
         headers.remove(header::HOST);
-    } else if body.size_hint().exact().is_none() {
+    } else {
+        headers.insert(header::HOST, as_header(authority)?);
+    }
+    if !protocol.http2 && body.size_hint().exact().is_none() {
         // Otherwise hyper would send a GET without its body.
         headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
@@ -219,6 +268,7 @@ fn client_response(
     lease: Lease,
     upgrade: Option<(HeaderValue, OnUpgrade)>,
     connection: &Arc<Connection>,
+    slot: &mut Option<Slot>,
     timeouts: Timeouts,
 ) -> Result<Response<Content>, StatusCode> {
     let protocol = response.headers().get(header::UPGRADE).cloned();
@@ -229,7 +279,9 @@ fn client_response(
         headers::set_upgrade(response.headers_mut(), protocol);
         let (backend, connection) = (hyper::upgrade::on(&mut response), connection.clone());
         connection.usage().is_tunnel.store(true, Relaxed);
+        let slot = slot.take();
         tokio::spawn(async move {
+            let _slot = slot;
             if let (Ok(client), Ok(backend)) = (client.await, backend.await) {
                 let (client, backend) = (Box::new(TokioIo::new(client)), Box::new(TokioIo::new(backend)));
                 tunnel::run(connection.usage(), client, backend, timeouts).await;

@@ -62,6 +62,7 @@ fn is_reserved(name: &str) -> bool {
     }
     name.starts_with("x-forwarded-")
         || name.starts_with("x-original-")
+        || name.starts_with("ssl-client-")
         || ["forwarded", "x-real-ip", "x-scheme", "proxy"].contains(&name)
 }
 
@@ -69,7 +70,8 @@ fn is_reserved(name: &str) -> bool {
 pub fn prepare_request(headers: &mut HeaderMap, origin: &Origin, host: &HeaderValue) {
     // gRPC servers insist on it.
     let takes_trailers = has_item(headers, header::TE, "trailers");
-    remove_where(headers, |name| HOP_BY_HOP.contains(&name) || is_reserved(name));
+    // As in nginx, the proxy itself responds to `Expect`. Some backends refuse it.
+    remove_where(headers, |name| HOP_BY_HOP.contains(&name) || name == "expect" || is_reserved(name));
     if takes_trailers {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
     }
@@ -86,6 +88,17 @@ pub fn prepare_request(headers: &mut HeaderMap, origin: &Origin, host: &HeaderVa
     headers.insert("x-forwarded-host", origin.host.as_ref().unwrap_or(host).clone());
     headers.insert("x-forwarded-port", origin.port.into());
     headers.insert("x-forwarded-proto", scheme);
+}
+
+/// Also removes the names that differ only in `_` for `-`, which many backends take for the same.
+pub fn remove_lookalikes(headers: &mut HeaderMap, names: &[HeaderName]) {
+    fn plain(name: &HeaderName) -> impl Iterator<Item = u8> {
+        name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte })
+    }
+    let found = headers.keys().filter(|own| names.iter().any(|name| plain(name).eq(plain(own))));
+    for name in Vec::from_iter(found.cloned()) {
+        headers.remove(name);
+    }
 }
 
 pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {

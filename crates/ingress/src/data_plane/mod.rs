@@ -4,12 +4,17 @@
 //! `forward`. Every request reads the table anew, so an update needs no connection to be closed.
 //! Other protocols than HTTP go through `tcp` or `udp`.
 
+mod access;
 mod activity;
 mod backend_tls;
 mod body;
+mod canary;
+mod client_certificate;
 mod client_stream;
 mod clients;
 mod connection;
+mod expiring_map;
+mod external_auth;
 mod filters;
 mod forward;
 mod framing;
@@ -18,12 +23,15 @@ mod health;
 mod metrics;
 mod origin;
 mod pool;
+mod rate_limit;
+mod replacements;
 mod request;
 mod request_id;
 mod tcp;
 mod tls_front;
 mod tunnel;
 mod udp;
+mod variables;
 
 use std::collections::HashMap;
 use std::io;
@@ -151,6 +159,8 @@ struct State {
     udp: Mutex<udp::Sessions>,
     /// One password is hashed at a time.
     hashing: Arc<Semaphore>,
+    rate_limiter: rate_limit::RateLimiter,
+    auth_cache: external_auth::AuthCache,
     /// Seeds the choice of endpoints.
     turn: AtomicUsize,
     request_ids: request_id::RequestIds,
@@ -202,6 +212,8 @@ impl DataPlane {
             requests: Arc::new(Semaphore::new(config.limits.connections)),
             udp: Mutex::new(udp::Sessions::new(config.limits.connections.div_ceil(2))),
             hashing: Arc::new(Semaphore::new(1)),
+            rate_limiter: rate_limit::RateLimiter::default(),
+            auth_cache: external_auth::AuthCache::default(),
             turn: AtomicUsize::new(0),
             request_ids: request_id::RequestIds::default(),
             stop: CancellationToken::new(),
@@ -220,6 +232,8 @@ impl DataPlane {
                 tokio::time::sleep(pool::IDLE_TIMEOUT).await;
                 sweeper.pool.close_idle_connections();
                 sweeper.health.remove_old_records();
+                sweeper.rate_limiter.remove_expired();
+                sweeper.auth_cache.remove_expired();
             }
         });
         Ok(DataPlane { state, default_certificate, threads: Threads(Some(runtime)), drained, tasks })

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode, Uri, Version};
+use http_body::Body as _;
 use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
 use tokio::sync::OwnedSemaphorePermit;
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use super::body::{Content, ResponseBody};
 use super::connection::Connection;
 use super::origin::Origin;
+use super::rate_limit::Slot;
 use super::{filters, forward};
 use crate::lock;
 use crate::model::{ACME_CHALLENGES, RequestView, Route, TlsAction};
@@ -33,8 +35,10 @@ pub struct Exchange {
     pub endpoint: Option<SocketAddr>,
     pub bytes_sent: u64,
     pub request_id: HeaderValue,
+    pub method: Method,
+    /// Its share of the client's limit for the Ingress.
+    pub slot: Option<Slot>,
     begin: Instant,
-    method: Method,
     uri: Uri,
     version: Version,
     host: String,
@@ -96,6 +100,7 @@ pub async fn handle(connection: Arc<Connection>, request: Request<Incoming>) -> 
         route: None,
         endpoint: None,
         bytes_sent: 0,
+        slot: None,
         begin: Instant::now(),
         method: request.method().clone(),
         uri: request.uri().clone(),
@@ -117,7 +122,7 @@ pub async fn handle(connection: Arc<Connection>, request: Request<Incoming>) -> 
     response.map(|content| ResponseBody::new(content, exchange))
 }
 
-async fn route(exchange: &mut Exchange, mut request: Request<Incoming>, target: Target) -> Response<Content> {
+async fn route(exchange: &mut Exchange, request: Request<Incoming>, target: Target) -> Response<Content> {
     let connection = exchange.connection.clone();
     exchange.host =
         target.authority.as_ref().map_or("", Authority::host).trim_end_matches('.').to_ascii_lowercase();
@@ -147,11 +152,23 @@ async fn route(exchange: &mut Exchange, mut request: Request<Incoming>, target: 
     connection
         .allow_silence(timeouts.connect * forward::MAX_ATTEMPTS as u32 + timeouts.read.max(timeouts.send));
 
-    let mut effects = filters::Effects::default();
-    let mut response = match filters::apply(exchange, host, route, &mut request, &target, &mut effects).await
-    {
+    let ((mut head, body), mut effects) = (request.into_parts(), filters::Effects::default());
+    let routed = filters::RoutedRequest {
+        exchange,
+        host,
+        route,
+        host_name: &exchange.host,
+        target: &target,
+        uri: &exchange.uri,
+        body_size: body.size_hint().lower(),
+        is_subrequest: false,
+    };
+    let mut response = match filters::apply(&routed, &mut head, &mut effects).await {
         Some(response) => response,
-        None => forward::forward(exchange, route, request, &target, &effects).await.unwrap_or_else(respond),
+        None => {
+            exchange.slot = effects.slot.take();
+            forward::forward(exchange, route, head, body, &target, &effects).await.unwrap_or_else(respond)
+        }
     };
     if connection.state.config.hsts && host.has_tls && exchange.origin.is_https {
         response
@@ -159,7 +176,7 @@ async fn route(exchange: &mut Exchange, mut request: Request<Incoming>, target: 
             .entry(header::STRICT_TRANSPORT_SECURITY)
             .or_insert(HeaderValue::from_static(HSTS));
     }
-    effects.change_response(response.headers_mut());
+    effects.change_response(response.status(), response.headers_mut());
     response
 }
 

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
 use super::Routing;
+use super::client_certificate::{self, ClientChain};
 use super::connection::Connection;
 use super::tcp::{self, ClientSide};
 use crate::model::{ANY_HOST, ListenPort, TlsAction};
@@ -73,10 +74,10 @@ pub async fn accept(
     let deadline = Instant::now() + state.config.limits.client_timeout;
     let (hello, bytes) = timeout_at(deadline, read_hello(&mut stream)).await.ok()??;
     let action = state.routing.table().tls_action(connection.port, &server_name(&hello.client_hello()));
-    let handshake =
-        |hello, stream, tls| timeout_at(deadline, StartHandshake::from_parts(hello, stream).into_stream(tls));
     match action {
-        TlsAction::ServeHttps => return handshake(hello, stream, tls).await.ok()?.ok(),
+        TlsAction::ServeHttps => {
+            return timeout_at(deadline, https_handshake(connection, hello, stream, tls)).await.ok()?;
+        }
         TlsAction::PassThrough(route) => {
             tcp::relay(connection, &route, ClientSide::Passthrough(stream, bytes)).await;
         }
@@ -84,12 +85,30 @@ pub async fn accept(
             // Which protocol the backend speaks is unknown, so none is agreed on.
             let mut config = ServerConfig::clone(&tls);
             config.alpn_protocols.clear();
-            let stream = Box::new(handshake(hello, stream, Arc::new(config)).await.ok()?.ok()?);
+            let handshake = StartHandshake::from_parts(hello, stream).into_stream(Arc::new(config));
+            let stream = Box::new(timeout_at(deadline, handshake).await.ok()?.ok()?);
             tcp::relay(connection, &route, ClientSide::Terminated(stream)).await;
         }
         TlsAction::Close => {}
     }
     None
+}
+
+async fn https_handshake(
+    connection: &Connection,
+    hello: Accepted,
+    stream: TcpStream,
+    tls: Arc<ServerConfig>,
+) -> Option<TlsStream<TcpStream>> {
+    let name = server_name(&hello.client_hello());
+    let host = connection.state.routing.table().host_with_client_certificates(connection.port, &name);
+    let start = StartHandshake::from_parts(hello, stream);
+    let Some(host) = host else { return start.into_stream(tls).await.ok() };
+    let stream =
+        start.into_stream(Arc::new(client_certificate::server_config(&tls, &host).ok()?)).await.ok()?;
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    connection.client_chain.get_or_init(|| ClientChain::new(name, chain));
+    Some(stream)
 }
 
 /// Also returns all bytes that were read.

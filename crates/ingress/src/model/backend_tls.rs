@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use ring::digest::{SHA256, digest};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName};
 use serde::{Deserialize, Serialize};
@@ -40,9 +39,7 @@ impl BackendTls {
         authorities: Option<Vec<CertificateDer<'static>>>,
         alternative_names: Vec<AlternativeName>,
     ) -> BackendTls {
-        let mut id = [0; 32];
-        let settings = format!("{server_name:?} {authorities:?} {alternative_names:?}");
-        id.copy_from_slice(digest(&SHA256, settings.as_bytes()).as_ref());
+        let id = super::sha256(format!("{server_name:?} {authorities:?} {alternative_names:?}").as_bytes());
         BackendTls { server_name, authorities, alternative_names, id, verifier: OnceLock::new() }
     }
 

@@ -68,7 +68,7 @@ pub enum ValueMatch {
 }
 
 impl ValueMatch {
-    fn matches(&self, value: &[u8]) -> bool {
+    pub fn matches(&self, value: &[u8]) -> bool {
         match self {
             ValueMatch::Exact(exact) => value == exact.as_bytes(),
             ValueMatch::Regex(pattern) => pattern.is_match(value),

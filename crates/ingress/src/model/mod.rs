@@ -9,7 +9,9 @@ mod certificate;
 mod gateways;
 mod htpasswd;
 mod matches;
+mod policies;
 mod table;
+mod template;
 mod wire;
 
 use std::borrow::Cow;
@@ -30,15 +32,24 @@ pub use certificate::Certificate;
 pub use gateways::{GatewayPorts, TlsAction, TlsListener, TlsRoute, TransportPort};
 pub use htpasswd::PasswordFile;
 pub use matches::{Match, PathMatch, RequestView, ValueMatch};
+pub use policies::{
+    AuthCaching, Canary, ClientCertificateMode, ClientCertificatePolicy, ClientTrust, ExternalAuth,
+    RateLimit, Replacement, ReplacementPlace,
+};
 pub use table::{
     ANY_HOST, GatewayListener, ListenPort, PortProtocol, Table, TableUpdate, VirtualHost, covers,
     is_valid_for, wildcard_of,
 };
+pub use template::{Piece, Template};
 pub(crate) use wire::Text;
 pub use wire::{DecodeError, EncodedChanges};
 
 /// Where an ACME server asks for the response to a challenge, over plain HTTP.
 pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
+
+/// A change to these could make the two sides disagree on where a message ends, or whom it is for.
+pub const FIXED_HEADERS: [&str; 7] =
+    ["connection", "content-length", "host", "keep-alive", "te", "transfer-encoding", "upgrade"];
 
 /// The memory that one compiled regular expression may take, in bytes.
 const MAX_REGEX_SIZE: usize = 256 << 10;
@@ -52,6 +63,12 @@ pub fn compile_regex(pattern: &str) -> Result<Regex, regex::Error> {
 
 /// Passes an update on to the proxies.
 pub type UpdateSink = Arc<dyn Fn(TableUpdate) + Send + Sync>;
+
+pub fn sha256(bytes: &[u8]) -> [u8; 32] {
+    let mut sum = [0; 32];
+    sum.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref());
+    sum
+}
 
 /// The object that a route comes from, for metrics and the access log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -74,7 +91,7 @@ impl std::fmt::Display for Source {
     }
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
     pub source: Source,
@@ -100,6 +117,13 @@ pub enum Filter {
     HttpOnly,
     RedirectToHttps(HttpsRedirect),
     RedirectToHost(String),
+    RedirectToUrl {
+        #[serde(with = "As::<Text>")]
+        status: StatusCode,
+        location: Template,
+    },
+    ClientCertificate(Arc<ClientCertificatePolicy>),
+    RateLimit(Arc<RateLimit>),
     AllowSources(#[serde(with = "As::<Vec<Text>>")] Vec<IpNet>),
     DenySources(#[serde(with = "As::<Vec<Text>>")] Vec<IpNet>),
     Cors(Arc<Cors>),
@@ -108,6 +132,9 @@ pub enum Filter {
         challenge: HeaderValue,
         users: Arc<PasswordFile>,
     },
+    ExternalAuth(Arc<ExternalAuth>),
+    /// A request needs to pass only one of these: `AllowSources`, `BasicAuth` and `ExternalAuth`.
+    AnyOf(Vec<Filter>),
     /// In bytes.
     LimitBody(u64),
     /// Replaces the whole path. `path` may refer to the groups of `pattern` as `${1}`, and so may `query`,
@@ -127,6 +154,15 @@ pub enum Filter {
     Redirect(Redirect),
     RequestHeaders(Arc<HeaderChanges>),
     ResponseHeaders(Arc<HeaderChanges>),
+    /// For the backend, as is `SetHeader`.
+    SetHost(Template),
+    SetHeader {
+        #[serde(with = "As::<Text>")]
+        name: HeaderName,
+        value: Template,
+    },
+    Replace(Arc<Replacement>),
+    Canary(Arc<Canary>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

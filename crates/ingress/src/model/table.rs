@@ -66,6 +66,9 @@ pub struct VirtualHost {
     pub certificates: Vec<Arc<Certificate>>,
     /// Takes the host's TLS connections undecrypted.
     pub passthrough: Option<Arc<Route>>,
+    /// A route has [`super::Filter::ClientCertificate`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub asks_for_client_certificates: bool,
     /// When its oldest object was created, in seconds since the epoch.
     pub created: i64,
 }
@@ -273,6 +276,14 @@ impl Table {
             Owner::Tls(route) => choose(&route?.certificates, name),
         });
         of_owner.or_else(|| default.cloned())
+    }
+
+    /// The host, if a handshake for it must ask for the client's certificate.
+    pub fn host_with_client_certificates(&self, port: ListenPort, name: &str) -> Option<Arc<VirtualHost>> {
+        self.owners(port, name).find_map(|owner| match owner {
+            Owner::Ingress(host) if host.asks_for_client_certificates => Some(host.clone()),
+            _ => None,
+        })
     }
 
     pub fn endpoints(&self, target: &ServicePort) -> Option<Arc<[Endpoint]>> {

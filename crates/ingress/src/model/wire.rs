@@ -13,7 +13,7 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use ipnet::IpNet;
 use regex::bytes::Regex;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -140,6 +140,7 @@ as_text! {
     Key: |it| format!("{}/{}", it.namespace, it.name), |text| text.split_once('/').map(|(a, b)| Key::new(a, b));
     ServerName<'static>: |it| it.to_str().into(), |text| text.to_owned().try_into().ok();
     CertificateDer<'static>: |it| STANDARD.encode(it), |text| STANDARD.decode(text).ok().map(Into::into);
+    CertificateRevocationListDer<'static>: |it| STANDARD.encode(it), |text| STANDARD.decode(text).ok().map(Into::into);
     PrivateKeyDer<'static>: |it| STANDARD.encode(it.secret_der()), |text| STANDARD.decode(text).ok()?.try_into().ok();
 }
 

@@ -76,6 +76,15 @@ fn ingress_port<'a>(service: &'a Service, port: &Port) -> Option<&'a v1::Service
         .or_else(|| ports(service, "TCP").find(|it| it.target_port.as_ref() == Some(&target)))
 }
 
+/// Whether both name one port of an existing Service, perhaps in different ways.
+pub fn is_same_port(first: &ServicePort, second: &ServicePort, references: &References) -> bool {
+    let service = references.services.get_key(&first.service).filter(|_| first.service == second.service);
+    service.is_some_and(|service| {
+        let port = ingress_port(&service, &first.port);
+        port.is_some() && port == ingress_port(&service, &second.port)
+    })
+}
+
 /// An ExternalName Service need not list its ports.
 fn external_port(listed: Option<&v1::ServicePort>, port: &Port) -> Option<u16> {
     let number = match (listed, port) {
@@ -107,6 +116,16 @@ fn protocol(service: &Service, port: Option<&v1::ServicePort>, warnings: &mut Ve
         warnings.push(Warning::new("UnsupportedAnnotation", message));
     }
     protocol
+}
+
+/// The endpoints of a name that belongs to no Service.
+pub fn of_external_name(name: &str, port: &Port, external_names: &ExternalNames) -> Vec<Endpoint> {
+    let addresses = external_names.addresses(name).0.into_iter();
+    let addresses =
+        addresses.filter_map(|address| Some(SocketAddr::new(address, external_port(None, port)?)));
+    let endpoint =
+        |address| Endpoint { address, id: format!("{name} {address}"), protocol: Protocol::default() };
+    addresses.map(endpoint).collect()
 }
 
 /// `listeners` are the Ingress's own addresses.

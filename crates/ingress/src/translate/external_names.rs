@@ -77,6 +77,12 @@ impl ExternalNames {
         self.resolutions.retain(|name, _| used.contains(name));
     }
 
+    /// False only if names are not followed at all, or this one has nothing but refused addresses.
+    pub fn may_lead_outside(&self, name: &str) -> bool {
+        let is_resolved = self.resolutions.get(name).is_some_and(|it| !it.addresses.is_empty());
+        self.policy.is_enabled && !(is_resolved && self.addresses(name).0.is_empty())
+    }
+
     /// The usable addresses of a name, and what is wrong with it, as the end of a sentence.
     pub fn addresses(&self, name: &str) -> (Vec<IpAddr>, Option<String>) {
         if !self.policy.is_enabled {

@@ -64,7 +64,8 @@ impl Cluster {
         object["metadata"]["namespace"] = json!(namespace);
         object["metadata"]["name"] = json!(name);
         object["metadata"]["creationTimestamp"] = json!(format!("2020-01-01T00:00:{:02}Z", self.seconds));
-        let (mut changes, References { secrets, services, slices }) = (Changes::default(), &self.references);
+        let (mut changes, References { secrets, services, slices, config_maps }) =
+            (Changes::default(), &self.references);
         match kind {
             "Ingress" => {
                 let ingress = read::<Ingress>(&object);
@@ -86,6 +87,7 @@ impl Cluster {
             }
             "BackendTLSPolicy" => self.objects.tls_policies.push((TLS_POLICY, read(&object))),
             "ConfigMap" => {
+                changes.config_maps.insert(key_of(&*put(config_maps, &object)));
                 drop(self.objects.config_maps.insert(client::Key::new(namespace, name), read(&object)))
             }
             _ => panic!("{kind}"),

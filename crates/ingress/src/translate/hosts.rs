@@ -7,7 +7,7 @@ use client::Key;
 
 use super::Warning;
 use super::routes::HostClaim;
-use crate::model::{ANY_HOST, Certificate, Filter, Route, VirtualHost};
+use crate::model::{ACME_CHALLENGES, ANY_HOST, Certificate, Filter, Route, VirtualHost};
 
 /// `claims` are ordered from the oldest Ingress, which wins every conflict. A warning never names an object
 /// of another namespace.
@@ -28,6 +28,11 @@ pub fn merge(
     let has_rules = claims.iter().any(|(key, claim)| !claim.is_alias && is_admitted(key));
     let has_tls = claims.iter().any(|(key, claim)| claim.has_tls && is_admitted(key));
     let https_paths = https_paths(claims);
+    // As in ingress-nginx, client certificates protect the whole host. But no namespace imposes them on another.
+    let mut client_certificates = HashMap::new();
+    for (key, claim) in claims.iter().rev() {
+        client_certificates.extend(claim.client_certificate.as_ref().map(|filter| (&key.namespace, filter)));
+    }
     for &(key, claim) in claims {
         if !is_admitted(key) {
             let remedy = "an administrator can share it with --ingress-shared-hosts";
@@ -71,6 +76,12 @@ pub fn merge(
             route.filters.iter().any(|filter| matches!(filter, Filter::HttpOnly))
                 && route.matches.iter().all(|it| https_paths.contains(&(&*key.namespace, it.path.identity())))
         };
+        let client_certificate =
+            claim.client_certificate.as_ref().or(client_certificates.get(&key.namespace).copied());
+        if claim.client_certificate.is_none() && matches!(client_certificate, Some(Filter::Unavailable)) {
+            let cause = format!("another Ingress asks for client certificates for {name}, and has an error");
+            warn(key, "HostConflict", format!("{cause}; the host responds with 503 until that is fixed"));
+        }
         for route in claim.routes.iter().filter(|route| !is_replaced(route)) {
             for condition in &route.matches {
                 if *paths.entry(condition.path.identity()).or_insert(key) != key {
@@ -79,11 +90,28 @@ pub fn merge(
                     warn(key, "PathConflict", format!("an older Ingress serves the path {path:?} of {name}"));
                 }
             }
-            routes.push(route.clone());
+            routes.push(client_certificate.map_or_else(|| route.clone(), |filter| protect(route, filter)));
         }
     }
     certificates.append(&mut unrequested);
-    (VirtualHost { has_tls, certificates, passthrough, ..VirtualHost::new(&routes) }, warnings)
+    let asks_for_client_certificates =
+        routes.iter().flat_map(|route| &route.filters).any(|it| matches!(it, Filter::ClientCertificate(_)));
+    let host = VirtualHost::new(&routes);
+    (VirtualHost { has_tls, certificates, passthrough, asks_for_client_certificates, ..host }, warnings)
+}
+
+/// Puts `filter` before all but those that choose between HTTP and HTTPS. An ACME server has no certificate, so a
+/// rule for its challenges is left as it is.
+fn protect(route: &Arc<Route>, filter: &Filter) -> Arc<Route> {
+    let is_challenge = |path: &str| format!("{path}/").starts_with(ACME_CHALLENGES);
+    if route.matches.iter().all(|it| is_challenge(it.path.identity().1)) {
+        return route.clone();
+    }
+    let mut route = Route::clone(route);
+    let first =
+        route.filters.iter().take_while(|it| matches!(it, Filter::HttpOnly | Filter::RedirectToHttps(_)));
+    route.filters.insert(first.count(), filter.clone());
+    Arc::new(route)
 }
 
 /// The namespaces and paths of the routes that are served on the HTTPS port.

@@ -5,6 +5,8 @@
 //! backends that it touches.
 
 mod annotations;
+mod auth_servers;
+mod canaries;
 mod endpoints;
 mod external_names;
 #[cfg(test)]
@@ -13,6 +15,9 @@ pub mod gateway;
 mod hosts;
 mod objects;
 mod other_controllers;
+mod policies;
+#[cfg(test)]
+mod policy_tests;
 mod routes;
 mod secrets;
 #[cfg(test)]
@@ -24,11 +29,12 @@ use std::sync::Arc;
 
 use client::Key;
 
-use crate::model::{ANY_HOST, Port, ServicePort, Source, TableUpdate, compile_regex};
+use crate::model::{ANY_HOST, Port, ServicePort, Source, TableUpdate, VirtualHost, compile_regex};
 use external_names::ExternalNames;
 pub use external_names::{ExternalNamePolicy, Lookup};
 pub use objects::{Ingress, IngressClass, References, service_of};
 use routes::Translation;
+pub use routes::config_maps_of;
 pub use secrets::trim as trim_secret;
 
 /// Whether several namespaces may use a host. `*` in `shared_hosts` stands for all.
@@ -55,6 +61,7 @@ pub struct Changes {
     /// `None` if it is deleted, or no longer ours.
     pub ingresses: BTreeMap<Key, Option<Arc<Ingress>>>,
     pub secrets: BTreeSet<Key>,
+    pub config_maps: BTreeSet<Key>,
     /// Also those whose EndpointSlices have changed.
     pub services: BTreeSet<Key>,
     /// The backends of all Gateway routes, if those were planned again.
@@ -77,6 +84,8 @@ pub struct Config {
     /// The Secret for the hosts that have no certificate of their own.
     pub default_certificate: Option<Key>,
     pub external_names: ExternalNamePolicy,
+    /// For the names of Services in `auth-url`.
+    pub cluster_domain: String,
 }
 
 #[derive(Default)]
@@ -90,6 +99,11 @@ pub struct Planner {
     hosts: BTreeMap<String, Users>,
     backends: BTreeMap<ServicePort, Users>,
     secrets: BTreeMap<Key, Users>,
+    config_maps: BTreeMap<Key, Users>,
+    /// By host.
+    canaries: BTreeMap<String, Users>,
+    /// The Ingresses that have an `auth-url`.
+    auth_users: BTreeSet<Key>,
     /// In `backends`, their user is the empty key.
     gateway_backends: BTreeSet<ServicePort>,
     /// The number of Ingresses that need the HTTPS port.
@@ -98,6 +112,13 @@ pub struct Planner {
 
 /// The Ingresses that use a host, backend or Secret, each with its warnings about that.
 type Users = BTreeMap<Key, Vec<Warning>>;
+
+/// The entries of the table that a plan must make again.
+#[derive(Default)]
+struct Outdated {
+    hosts: BTreeSet<String>,
+    backends: BTreeSet<ServicePort>,
+}
 
 /// Adds or removes one user of several things.
 fn set_user<'a, T: Ord + Clone + 'a>(
@@ -124,45 +145,33 @@ impl Planner {
     }
 
     pub fn plan(&mut self, changes: Changes, references: &References) -> Plan {
-        let Changes { mut ingresses, secrets, services, gateway_backends, lookups } = changes;
-        for user in secrets.iter().filter_map(|secret| self.secrets.get(secret)).flat_map(Users::keys) {
-            ingresses
-                .entry(user.clone())
-                .or_insert_with(|| self.ingresses.get(user).map(|(it, _)| it.clone()));
+        let Changes { mut ingresses, secrets, config_maps, services, gateway_backends, lookups } = changes;
+        let of_secrets = secrets.iter().filter_map(|secret| self.secrets.get(secret));
+        let of_maps = config_maps.iter().filter_map(|map| self.config_maps.get(map));
+        for user in of_secrets.chain(of_maps).flat_map(Users::keys) {
+            ingresses.entry(user.clone()).or_insert_with(|| self.ingress(user).cloned());
         }
-        let mut plan = Plan { update: TableUpdate::default(), affected: ingresses.keys().cloned().collect() };
-        let (mut hosts, mut backends) = (BTreeSet::new(), BTreeSet::new());
+        let mut plan = Plan { update: TableUpdate::default(), affected: BTreeSet::new() };
+        let mut outdated = Outdated::default();
+        for (name, lookup) in lookups {
+            outdated.backends.extend(self.external_names.record(name, lookup));
+        }
+        for service in &services {
+            outdated.backends.extend(self.targets_of(service).map(|(target, _)| target.clone()));
+        }
         for (key, ingress) in ingresses {
-            let old = self.ingresses.remove(&key);
-            let new =
-                ingress.map(|ingress| (ingress.clone(), routes::translate(&ingress, &references.secrets)));
-            for (entry, is_user) in [(&old, false), (&new, true)] {
-                let Some((_, translation)) = entry else { continue };
-                set_user(&mut self.hosts, translation.hosts.keys(), &key, is_user);
-                set_user(&mut self.backends, &translation.backends, &key, is_user);
-                set_user(&mut self.secrets, &translation.secrets, &key, is_user);
-                if translation.needs_tls {
-                    self.tls_users = if is_user { self.tls_users + 1 } else { self.tls_users - 1 };
-                }
-                hosts.extend(translation.hosts.keys().cloned());
-                backends.extend(translation.backends.iter().cloned());
-            }
-            plan.update.sources.push((Source::ingress(key.clone()), new.is_some()));
-            self.ingresses.extend(new.map(|new| (key, new)));
+            self.plan_ingress(key, ingress, references, &mut outdated, &mut plan);
         }
+        for key in self.with_moved_auth_server(&outdated, &services, &plan.affected, references) {
+            let ingress = self.ingress(&key).cloned();
+            self.plan_ingress(key, ingress, references, &mut outdated, &mut plan);
+        }
+        let Outdated { hosts, mut backends } = outdated;
         if let Some(new) = gateway_backends {
             let old = std::mem::replace(&mut self.gateway_backends, new.clone());
             set_user(&mut self.backends, old.difference(&new), &Key::default(), false);
             set_user(&mut self.backends, new.difference(&old), &Key::default(), true);
             backends.extend(old.symmetric_difference(&new).cloned());
-        }
-        for service in services {
-            let first = ServicePort { service: service.clone(), port: Port::Number(i32::MIN) };
-            let targets = self.backends.range(first..).map(|(target, _)| target);
-            backends.extend(targets.take_while(|target| target.service == service).cloned());
-        }
-        for (name, lookup) in lookups {
-            backends.extend(self.external_names.record(name, lookup));
         }
         for host in hosts {
             self.plan_host(host, &mut plan);
@@ -174,6 +183,52 @@ impl Planner {
         self.plan_default_certificate(&secrets, references, &mut plan);
         plan.affected.remove(&Key::default());
         plan
+    }
+
+    fn plan_ingress(
+        &mut self,
+        key: Key,
+        ingress: Option<Arc<Ingress>>,
+        references: &References,
+        outdated: &mut Outdated,
+        plan: &mut Plan,
+    ) {
+        let new = ingress.map(|ingress| {
+            let context = routes::Context {
+                references,
+                cluster_domain: &self.config.cluster_domain,
+                find_auth_server: &|url| self.find_auth_server(&key.namespace, url, references),
+            };
+            (ingress.clone(), routes::translate(&ingress, context))
+        });
+        let old = self.ingresses.remove(&key);
+        for (entry, is_user) in [(&old, false), (&new, true)] {
+            let Some((_, translation)) = entry else { continue };
+            set_user(&mut self.hosts, translation.hosts.keys(), &key, is_user);
+            set_user(&mut self.canaries, translation.canaries.keys(), &key, is_user);
+            set_user(&mut self.backends, &translation.backends, &key, is_user);
+            set_user(&mut self.secrets, &translation.secrets, &key, is_user);
+            set_user(&mut self.config_maps, &translation.config_maps, &key, is_user);
+            if translation.needs_tls {
+                self.tls_users = if is_user { self.tls_users + 1 } else { self.tls_users - 1 };
+            }
+            outdated.hosts.extend(translation.hosts.keys().chain(translation.canaries.keys()).cloned());
+            outdated.backends.extend(translation.backends.iter().cloned());
+        }
+        if new.as_ref().is_some_and(|(_, translation)| translation.auth_server.is_some()) {
+            self.auth_users.insert(key.clone());
+        } else {
+            self.auth_users.remove(&key);
+        }
+        plan.affected.insert(key.clone());
+        plan.update.sources.push((Source::ingress(key.clone()), new.is_some()));
+        self.ingresses.extend(new.map(|new| (key, new)));
+    }
+
+    /// The ports of a Service that are in use.
+    fn targets_of<'a>(&'a self, service: &'a Key) -> impl Iterator<Item = (&'a ServicePort, &'a Users)> {
+        let first = ServicePort { service: service.clone(), port: Port::Number(i32::MIN) };
+        self.backends.range(first..).take_while(move |(target, _)| target.service == *service)
     }
 
     fn plan_default_certificate(
@@ -242,6 +297,10 @@ impl Planner {
         self.external_names.names()
     }
 
+    pub fn uses_config_map(&self, key: &Key) -> bool {
+        self.config_maps.contains_key(key)
+    }
+
     pub fn needs_http(&self) -> bool {
         !self.ingresses.is_empty()
     }
@@ -258,34 +317,45 @@ impl Planner {
         })
     }
 
+    fn merge_host(&self, host: &str) -> (VirtualHost, Vec<(Key, Warning)>) {
+        let by_age = self.users_by_age(host);
+        let claims = by_age.iter().filter_map(|key| Some((key, self.ingresses.get(key)?.1.hosts.get(host)?)));
+        let (merged, warnings) =
+            hosts::merge(host, &Vec::from_iter(claims), is_shared(host, &self.config.shared_hosts));
+        (VirtualHost { created: by_age.first().map_or(0, |key| self.created(key)), ..merged }, warnings)
+    }
+
     fn plan_host(&mut self, host: String, plan: &mut Plan) {
-        let by_age = self.users_by_age(&host);
-        let claims =
-            by_age.iter().filter_map(|key| Some((key, self.ingresses.get(key)?.1.hosts.get(&host)?)));
-        let (mut merged, warnings) =
-            hosts::merge(&host, &Vec::from_iter(claims), is_shared(&host, &self.config.shared_hosts));
-        merged.created = by_age.first().map_or(0, |key| self.created(key));
-        let Some(users) = self.hosts.get_mut(&host) else { return plan.update.hosts.push((host, None)) };
-        for (key, old) in users.iter_mut().filter(|(_, old)| !old.is_empty()) {
-            old.clear();
-            plan.affected.insert(key.clone());
+        let (mut merged, of_rules) = self.merge_host(&host);
+        let of_canaries = self.attach_canaries(&host, &mut merged);
+        for (index, warnings) in [(&mut self.hosts, of_rules), (&mut self.canaries, of_canaries)] {
+            let Some(users) = index.get_mut(&host) else { continue };
+            for (key, old) in users.iter_mut().filter(|(_, old)| !old.is_empty()) {
+                old.clear();
+                plan.affected.insert(key.clone());
+            }
+            for (key, warning) in warnings {
+                users.entry(key.clone()).or_default().push(warning);
+                plan.affected.insert(key);
+            }
         }
-        for (key, warning) in warnings {
-            users.entry(key.clone()).or_default().push(warning);
-            plan.affected.insert(key);
-        }
-        plan.update.hosts.push((host, Some(Arc::new(merged))));
+        let merged = self.hosts.contains_key(&host).then(|| Arc::new(merged));
+        plan.update.hosts.push((host, merged));
     }
 
     fn plan_backend(&mut self, target: ServicePort, references: &References, plan: &mut Plan) {
         let service =
             references.services.get_key(&target.service).filter(|_| self.backends.contains_key(&target));
-        self.external_names.set_name(&target, service.as_deref().and_then(endpoints::external_name));
+        let auth_host = auth_servers::external_name(&target).filter(|_| self.backends.contains_key(&target));
+        self.external_names
+            .set_name(&target, service.as_deref().and_then(endpoints::external_name).or(auth_host));
         let Some(users) = self.backends.get_mut(&target) else {
             return plan.update.endpoints.push((target, None));
         };
-        let (endpoints, warnings) =
-            endpoints::resolve(&target, references, &self.listeners, &self.external_names);
+        let (endpoints, warnings) = match auth_host {
+            Some(name) => (endpoints::of_external_name(name, &target.port, &self.external_names), Vec::new()),
+            None => endpoints::resolve(&target, references, &self.listeners, &self.external_names),
+        };
         for (key, old) in users.iter_mut().filter(|(_, old)| **old != warnings) {
             old.clone_from(&warnings);
             plan.affected.insert(key.clone());
@@ -298,7 +368,8 @@ impl Planner {
         let Some((_, translation)) = self.ingresses.get(key) else { return BTreeSet::new() };
         let hosts = translation.hosts.keys().filter_map(|host| self.hosts.get(host));
         let backends = translation.backends.iter().filter_map(|target| self.backends.get(target));
-        let in_context = hosts.chain(backends).filter_map(|users| users.get(key)).flatten();
+        let canaries = translation.canaries.keys().filter_map(|host| self.canaries.get(host));
+        let in_context = hosts.chain(canaries).chain(backends).filter_map(|users| users.get(key)).flatten();
         let needs_default =
             translation.hosts.values().any(|claim| claim.has_tls && claim.certificates.is_empty());
         let of_default =

@@ -1,6 +1,6 @@
 //! The API objects that the translation reads.
 
-use api::core::v1::{Secret, Service};
+use api::core::v1::{ConfigMap, Secret, Service};
 use api::discovery::v1::EndpointSlice;
 use api::meta::v1::ObjectMeta;
 use api::networking::v1 as networking;
@@ -33,6 +33,8 @@ pub struct References {
     pub secrets: Store<Secret>,
     pub services: Store<Service>,
     pub slices: Store<EndpointSlice>,
+    /// Only those that annotations name.
+    pub config_maps: Store<ConfigMap>,
 }
 
 impl Default for References {
@@ -44,7 +46,7 @@ impl Default for References {
 impl References {
     pub fn new(secrets: Store<Secret>, services: Store<Service>, slices: Store<EndpointSlice>) -> References {
         slices.add_index(BY_SERVICE, |slice| Vec::from_iter(service_of(slice).map(|key| key.to_string())));
-        References { secrets, services, slices }
+        References { secrets, services, slices, config_maps: Store::new() }
     }
 
     pub(super) fn slices_of(&self, service: &Key) -> Vec<std::sync::Arc<EndpointSlice>> {

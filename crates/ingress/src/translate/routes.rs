@@ -1,18 +1,20 @@
-//! Translates one Ingress, with its Secrets, into what it claims of each host.
+//! Translates one Ingress, with what it refers to, into what it claims of each host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::core::v1::Secret;
 use api::networking::v1::{HTTPIngressPath, IngressBackend, IngressTLS};
-use client::{Key, Store, key_of};
+use client::{Key, key_of};
 use regex::bytes::Regex;
 
-use super::annotations::{BasicAuth, Options};
-use super::secrets::{certificate, password_file};
-use super::{Ingress, Warning};
+use super::annotations::{AuthUrl, Options};
+use super::auth_servers::AuthServer;
+use super::canaries::CanaryRule;
+use super::secrets::certificate;
+use super::{Ingress, References, Warning};
 use crate::model::{
-    ACME_CHALLENGES, ANY_HOST, Backend, Certificate, Filter, HttpsRedirect, PathMatch, Port, Route,
+    ACME_CHALLENGES, ANY_HOST, Backend, Canary, Certificate, Filter, HttpsRedirect, PathMatch, Port, Route,
     ServicePort, Source, is_valid_for, wildcard_of,
 };
 
@@ -21,7 +23,12 @@ pub struct Translation {
     pub hosts: BTreeMap<String, HostClaim>,
     /// The Secrets that it has looked for, found or not.
     pub secrets: BTreeSet<Key>,
+    pub config_maps: BTreeSet<Key>,
     pub backends: BTreeSet<ServicePort>,
+    /// By host. A canary has these in place of `hosts`.
+    pub canaries: BTreeMap<String, Vec<CanaryRule>>,
+    /// Where its `auth-url` was found to lead. That depends on other Ingresses.
+    pub auth_server: Option<(AuthUrl, Result<AuthServer, String>)>,
     pub warnings: Vec<Warning>,
     /// Whether it has any use for the HTTPS port.
     pub needs_tls: bool,
@@ -36,31 +43,54 @@ pub struct HostClaim {
     /// In the order of preference.
     pub certificates: Vec<Arc<Certificate>>,
     pub passthrough: Option<Arc<Route>>,
+    /// The filter for client certificates, which the routes do not have yet.
+    pub client_certificate: Option<Filter>,
     /// It is only the other name of `from-to-www-redirect`, and yields to any rule for that host.
     pub is_alias: bool,
 }
 
-struct Translator<'a> {
-    key: Key,
-    options: Options,
-    secrets: &'a Store<Secret>,
-    auth: Option<Filter>,
-    result: Translation,
+/// What a translation needs beside the Ingress.
+pub struct Context<'a> {
+    pub references: &'a References,
+    pub cluster_domain: &'a str,
+    pub find_auth_server: &'a dyn Fn(&AuthUrl) -> Result<AuthServer, String>,
 }
 
-pub fn translate(ingress: &Ingress, secrets: &Store<Secret>) -> Translation {
-    let key = key_of(ingress);
-    let options =
-        Options::parse(&key.namespace, ingress.metadata.annotations.as_ref().unwrap_or(&BTreeMap::new()));
-    if options.canary {
-        let warning = Warning::new(
-            "UnsupportedAnnotation",
-            "canaries are not supported; this Ingress gets no requests",
-        );
-        return Translation { warnings: vec![warning], ..Translation::default() };
+pub struct Translator<'a> {
+    pub key: Key,
+    pub options: Options,
+    pub context: Context<'a>,
+    pub client_certificate: Option<Filter>,
+    pub authentication: Vec<Filter>,
+    pub result: Translation,
+}
+
+fn options(ingress: &Ingress) -> Options {
+    let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
+    Options::parse(namespace, ingress.metadata.annotations.as_ref().unwrap_or(&BTreeMap::new()))
+}
+
+/// The ConfigMaps that must be in the [`References`] before the Ingress is planned.
+pub fn config_maps_of(ingress: &Ingress) -> Vec<Key> {
+    let namespace = key_of(ingress).namespace;
+    options(ingress).config_maps().map(|name| Key::new(&namespace, name)).collect()
+}
+
+pub fn translate(ingress: &Ingress, context: Context<'_>) -> Translation {
+    let mut translator = Translator {
+        key: key_of(ingress),
+        options: options(ingress),
+        context,
+        client_certificate: None,
+        authentication: Vec::new(),
+        result: Translation::default(),
+    };
+    if let Some(canary) = translator.options.canary.take() {
+        translator.add_canaries(ingress, &canary);
+        translator.result.warnings.append(&mut translator.options.warnings);
+        return translator.result;
     }
-    let mut translator = Translator { key, options, secrets, auth: None, result: Translation::default() };
-    translator.read_users();
+    translator.read_policies();
     translator.add_hosts(ingress);
     translator.add_certificates(ingress.spec.tls.as_deref().unwrap_or_default());
     let Translator { options, mut result, .. } = translator;
@@ -69,9 +99,36 @@ pub fn translate(ingress: &Ingress, secrets: &Store<Secret>) -> Translation {
         || options.passthrough
         || options.https_only
         || options.https_unless_forwarded
+        || options.asks_for_client_certificates
         || options.names_https;
     result.warnings.extend(options.warnings);
     result
+}
+
+/// It has the host without a name if there is no rule.
+fn paths_by_host(ingress: &Ingress) -> BTreeMap<&str, Vec<&HTTPIngressPath>> {
+    let mut paths: BTreeMap<&str, Vec<&HTTPIngressPath>> = BTreeMap::new();
+    for rule in ingress.spec.rules.iter().flatten() {
+        let host = paths.entry(rule.host.as_deref().unwrap_or(ANY_HOST)).or_default();
+        host.extend(rule.http.iter().flat_map(|http| &http.paths));
+    }
+    if paths.is_empty() {
+        paths.insert(ANY_HOST, Vec::new());
+    }
+    paths
+}
+
+fn path_text(path: &HTTPIngressPath) -> &str {
+    path.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/")
+}
+
+fn path_match(path: &str, path_type: &str, uses_regex: bool) -> Result<PathMatch, regex::Error> {
+    Ok(match path_type {
+        "Exact" => PathMatch::Exact(path.to_owned()),
+        _ if uses_regex => PathMatch::Regex { pattern: regex(&format!("^(?:{path})"))?, length: path.len() },
+        "Prefix" => PathMatch::SegmentPrefix(path.trim_end_matches('/').to_owned()),
+        _ => PathMatch::StringPrefix(path.to_owned()),
+    })
 }
 
 fn tls_hosts(entry: &IngressTLS) -> &[String] {
@@ -95,23 +152,28 @@ impl Translator<'_> {
     }
 
     /// The only place that reads Secrets, and only those of the Ingress's namespace.
-    fn secret(&mut self, name: &str) -> Result<Arc<Secret>, String> {
+    pub fn secret(&mut self, name: &str) -> Result<Arc<Secret>, String> {
         let key = Key::new(&self.key.namespace, name);
-        let secret = self.secrets.get_key(&key);
+        let secret = self.context.references.secrets.get_key(&key);
         self.result.secrets.insert(key);
         secret.ok_or_else(|| "it does not exist in this namespace".to_owned())
     }
 
-    fn read_users(&mut self) {
-        let Some(BasicAuth { secret: name, is_map, challenge }) = self.options.auth.take() else { return };
-        if self.options.passthrough {
-            let cause = "basic authentication cannot protect ssl-passthrough".to_owned();
-            return self.options.refuse("InvalidAnnotation", cause);
+    fn add_canaries(&mut self, ingress: &Ingress, canary: &Canary) {
+        if self.options.unavailable {
+            return;
         }
-        match self.secret(&name).and_then(|secret| password_file(&secret, is_map)) {
-            Ok(users) => self.auth = Some(Filter::BasicAuth { challenge, users: Arc::new(users) }),
-            Err(error) => {
-                self.options.refuse("InvalidSecret", format!("the Secret {name} of auth-secret: {error}"))
+        for (host, paths) in paths_by_host(ingress) {
+            let of_paths = paths.into_iter().map(|path| {
+                let both =
+                    [false, true].map(|uses_regex| path_match(path_text(path), &path.path_type, uses_regex));
+                (both.into_iter().flatten().collect(), &path.backend)
+            });
+            let default = ingress.spec.default_backend.iter().map(|it| (vec![PathMatch::Fallback], it));
+            for (conditions, backend) in of_paths.chain(default) {
+                let Some(backend) = self.backend(backend) else { continue };
+                let rule = CanaryRule { conditions, canary: Canary { backend, ..canary.clone() } };
+                self.result.canaries.entry(host.to_owned()).or_default().push(rule);
             }
         }
     }
@@ -119,14 +181,7 @@ impl Translator<'_> {
     fn add_hosts(&mut self, ingress: &Ingress) {
         let spec = &ingress.spec;
         let tls = spec.tls.as_deref().unwrap_or_default();
-        let mut paths: BTreeMap<&str, Vec<&HTTPIngressPath>> = BTreeMap::new();
-        for rule in spec.rules.iter().flatten() {
-            let host = paths.entry(rule.host.as_deref().unwrap_or(ANY_HOST)).or_default();
-            host.extend(rule.http.iter().flat_map(|http| &http.paths));
-        }
-        if paths.is_empty() {
-            paths.insert(ANY_HOST, Vec::new());
-        }
+        let paths = paths_by_host(ingress);
         for (host, paths) in &paths {
             // All namespaces share the rules without a host, so one's certificate must not redirect another's.
             let may_redirect = *host != ANY_HOST || !tls.is_empty();
@@ -161,8 +216,17 @@ impl Translator<'_> {
             return self.passthrough(host, paths, default);
         }
         let mut claim = HostClaim::default();
+        if self.options.asks_for_client_certificates {
+            let own = self.client_certificate.clone().filter(|_| !self.options.unavailable);
+            claim.client_certificate = Some(own.unwrap_or(Filter::Unavailable));
+        }
+        if let Some(redirect) = self.options.app_root.clone() {
+            let filters = self.options.http_only.then_some(Filter::HttpOnly).into_iter().chain([redirect]);
+            claim.routes.push(self.route(PathMatch::Exact("/".to_owned()), filters.collect(), None));
+        }
+        let has_backends = self.options.redirect.is_none();
         for path in paths {
-            let text = path.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
+            let text = path_text(path);
             if is_cert_manager_solver(path) {
                 let condition = PathMatch::Exact(text.to_owned());
                 claim.routes.push(self.route(condition, Vec::new(), Some(&path.backend)));
@@ -176,7 +240,7 @@ impl Translator<'_> {
             match self.condition(text, &path.path_type) {
                 Ok((condition, rewrite)) => {
                     filters.extend(rewrite);
-                    claim.routes.push(self.route(condition, filters, Some(&path.backend)));
+                    claim.routes.push(self.route(condition, filters, has_backends.then_some(&path.backend)));
                 }
                 Err(error) => {
                     // If it were left out, a shorter path without its protection would take its requests.
@@ -197,7 +261,11 @@ impl Translator<'_> {
             }
         }
         if default.is_some() {
-            claim.routes.push(self.route(PathMatch::Fallback, self.filters(may_redirect), default));
+            claim.routes.push(self.route(
+                PathMatch::Fallback,
+                self.filters(may_redirect),
+                default.filter(|_| has_backends),
+            ));
         }
         claim
     }
@@ -237,6 +305,10 @@ impl Translator<'_> {
             filters.push(Filter::Unavailable);
             return filters;
         }
+        if let Some(redirect) = &options.redirect {
+            filters.push(redirect.clone());
+            return filters;
+        }
         let redirect = if options.https_only {
             Some(HttpsRedirect::Always)
         } else if options.https_unless_forwarded {
@@ -246,9 +318,18 @@ impl Translator<'_> {
                 .then_some(HttpsRedirect::IfHostHasTls)
         };
         filters.extend(redirect.map(Filter::RedirectToHttps));
-        filters.extend(options.source_filters.iter().cloned());
+        filters.extend(options.rate_limit.clone().map(Filter::RateLimit));
+        let has_choice = options.satisfy_any && !self.authentication.is_empty();
+        let (mut checks, sources): (Vec<_>, Vec<_>) = options
+            .source_filters
+            .iter()
+            .cloned()
+            .partition(|it| has_choice && matches!(it, Filter::AllowSources(_)));
+        filters.extend(sources);
         filters.extend(options.cors.clone().map(Filter::Cors));
-        filters.extend(self.auth.clone());
+        checks.extend(self.authentication.iter().cloned());
+        filters.extend(if has_choice { vec![Filter::AnyOf(checks)] } else { checks });
+        filters.extend(options.header_filters.iter().cloned());
         filters.extend(options.max_body.map(Filter::LimitBody));
         filters
     }
@@ -265,17 +346,26 @@ impl Translator<'_> {
                 query: it.query.clone(),
             })
         };
-        Ok(match path_type {
-            "Exact" if target.is_some() => (PathMatch::Exact(path.to_owned()), rewrite(&regex("^")?)),
-            "Exact" => (PathMatch::Exact(path.to_owned()), None),
-            _ if self.options.use_regex || self.options.rewrite.is_some() => {
-                let pattern = regex(&format!("^(?:{path})"))?;
-                let rewrite = rewrite(&pattern);
-                (PathMatch::Regex { pattern, length: path.len() }, rewrite)
-            }
-            "Prefix" => (PathMatch::SegmentPrefix(path.trim_end_matches('/').to_owned()), None),
-            _ => (PathMatch::StringPrefix(path.to_owned()), None),
-        })
+        let condition =
+            path_match(path, path_type, self.options.use_regex || self.options.rewrite.is_some())?;
+        let rewrite = match &condition {
+            PathMatch::Regex { pattern, .. } => rewrite(pattern),
+            _ if target.is_some() => rewrite(&regex("^")?),
+            _ => None,
+        };
+        Ok((condition, rewrite))
+    }
+
+    fn backend(&mut self, backend: &IngressBackend) -> Option<Backend> {
+        let Some(service) = &backend.service else {
+            self.warn("InvalidBackend", "resource backends are not supported; name a Service".to_owned());
+            return None;
+        };
+        let port = service.port.clone().unwrap_or_default();
+        let port = port.name.map_or(Port::Number(port.number.unwrap_or_default()), Port::Name);
+        let target = ServicePort { service: Key::new(&self.key.namespace, &service.name), port };
+        self.result.backends.insert(target.clone());
+        Some(Backend { target: Some(target), protocol: self.options.protocol, tls: None, weight: 1 })
     }
 
     fn route(
@@ -284,16 +374,7 @@ impl Translator<'_> {
         filters: Vec<Filter>,
         backend: Option<&IngressBackend>,
     ) -> Arc<Route> {
-        if backend.is_some_and(|backend| backend.service.is_none()) {
-            self.warn("InvalidBackend", "resource backends are not supported; name a Service".to_owned());
-        }
-        let backend = backend.and_then(|backend| backend.service.as_ref()).map(|service| {
-            let port = service.port.clone().unwrap_or_default();
-            let port = port.name.map_or(Port::Number(port.number.unwrap_or_default()), Port::Name);
-            let target = ServicePort { service: Key::new(&self.key.namespace, &service.name), port };
-            self.result.backends.insert(target.clone());
-            Backend { target: Some(target), protocol: self.options.protocol, tls: None, weight: 1 }
-        });
+        let backend = backend.and_then(|backend| self.backend(backend));
         Arc::new(Route {
             source: Source::ingress(self.key.clone()),
             matches: vec![condition.into()],

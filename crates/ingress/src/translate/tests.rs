@@ -2,7 +2,7 @@ use super::fixture::Cluster;
 use super::*;
 
 /// A rule. Each path is `TYPE:PATH=SERVICE`.
-fn rule(host: &str, paths: &str) -> String {
+pub fn rule(host: &str, paths: &str) -> String {
     let path = |word: &str| {
         let (kind, rest) = word.split_once(':').unwrap();
         let (path, name) = rest.rsplit_once('=').unwrap();
@@ -16,19 +16,19 @@ fn backend(name: &str) -> String {
     format!("{{service: {{name: {name}, port: {{number: 80}}}}}}")
 }
 
-fn simple(host: &str, paths: &str) -> String {
+pub fn simple(host: &str, paths: &str) -> String {
     format!("spec: {{rules: [{}]}}", rule(host, paths))
 }
 
 /// `annotations` are ingress-nginx's, as `NAME=VALUE` with `;` between them.
-fn annotated(annotations: &str, spec: &str) -> String {
+pub fn annotated(annotations: &str, spec: &str) -> String {
     let pairs = annotations.split(';').map(|pair| pair.split_once('=').unwrap());
     let pairs = pairs.map(|(name, value)| format!("nginx.ingress.kubernetes.io/{name}: '{value}'"));
     format!("metadata: {{annotations: {{{}}}}}, {spec}", Vec::from_iter(pairs).join(", "))
 }
 
 /// The reasons, except for missing Services.
-fn reasons(cluster: &Cluster, namespace: &str, name: &str) -> String {
+pub fn reasons(cluster: &Cluster, namespace: &str, name: &str) -> String {
     let warnings = cluster.planner.warnings(&Key::new(namespace, name)).into_iter();
     Vec::from_iter(warnings.filter(|it| !it.message.ends_with("does not exist")).map(|it| it.reason))
         .join(" ")
@@ -86,10 +86,28 @@ fn a_host_belongs_to_the_namespace_of_its_oldest_ingress() {
 fn an_annotation_that_cannot_protect_makes_the_route_unavailable() {
     for (annotations, expect, reason) in [
         ("ssl-redirect=false;proxy-body-size=8m;proxy-read-timeout=600", "web", ""),
-        ("proxy-buffering=off", "web", "UnsupportedAnnotation"),
+        ("proxy-buffering=off;proxy-buffer-size=16k;auth-keepalive=8", "web", ""),
+        ("proxy-buffering=on", "web", "UnsupportedAnnotation"),
         ("proxy-body-size=big", "web", "InvalidAnnotation"),
-        ("auth-url=http://sso.test", "503", "UnsupportedAnnotation"),
-        ("auth-tls-verify-client=on", "503", "UnsupportedAnnotation"),
+        ("auth-url=http://sso.test", "503", "InvalidAuthUrl"),
+        ("auth-url=http://sso.n.svc/a", "web", ""),
+        ("auth-url=https://$host:4180/a", "503", "InvalidAuthUrl"),
+        ("auth-url=https://sso.$host/a", "503", "InvalidAnnotation"),
+        ("auth-url=https://$http_x_server/a", "503", "InvalidAnnotation"),
+        ("auth-url=https://$host/a;auth-signin=https://$unknown", "503", "InvalidAnnotation"),
+        ("auth-url=https://$host/a;auth-response-headers=Content-Length", "503", "InvalidAnnotation"),
+        ("auth-url=https://$host/a;auth-proxy-set-headers=missing", "503", "InvalidConfigMap"),
+        ("auth-url=https://$host/a;auth-snippet=return 200", "503", "UnsupportedAnnotation"),
+        ("auth-signin=https://$host/a", "503", "InvalidAnnotation"),
+        ("auth-tls-secret=other/users", "503", "InvalidAnnotation"),
+        ("auth-tls-secret=n/users", "503", "InvalidSecret"),
+        ("auth-tls-secret=n/missing;auth-tls-verify-client=off", "web", ""),
+        ("limit-rps=5;limit-allowlist=10.0.0.0/8", "web", ""),
+        ("limit-rps=many", "503", "InvalidAnnotation"),
+        ("custom-headers=other/headers", "503", "InvalidAnnotation"),
+        ("permanent-redirect=https://y.test/$unknown", "503", "InvalidAnnotation"),
+        ("canary-weight=5", "web", "InvalidAnnotation"),
+        ("auth-tls-verify-client=on", "503", "InvalidAnnotation"),
         ("configuration-snippet=deny all", "503", "UnsupportedAnnotation"),
         ("whitelist-source-range=10.0.0.0/33", "503", "InvalidAnnotation"),
         ("whitelist-source-range=", "503", "InvalidAnnotation"),
@@ -104,7 +122,7 @@ fn an_annotation_that_cannot_protect_makes_the_route_unavailable() {
         ("backend-protocol=HTPS", "503", "InvalidAnnotation"),
         ("ssl-redirect=yes", "503", "InvalidAnnotation"),
         ("ssl-passthrough=yes", "503", "InvalidAnnotation"),
-        ("canary=true", "404", "UnsupportedAnnotation"),
+        ("canary=true", "404", "InvalidCanary"),
     ] {
         let mut cluster = Cluster::default();
         for key in ["n/users", "other/users"] {
@@ -129,7 +147,7 @@ fn the_protections_of_other_controllers_are_given_or_requests_are_refused() {
     let https_only = [
         "nginx.@/ssl-redirect=true",
         "nginx.@/force-ssl-redirect=true",
-        "nginx.@/permanent-redirect=https://x.test",
+        "@/permanent-redirect=https://x.test",
         "@/ssl-redirect=true",
         "@/force-ssl-redirect=True",
         "@/ssl-temporary-redirect=true",

@@ -50,6 +50,80 @@ async fn annotations() {
 }
 
 #[tokio::test]
+async fn redirects_and_headers() {
+    let backend = Backend::start().await;
+    let moved = ("permanent-redirect", "https://y.test$request_uri");
+    let cookies =
+        "echo-set-cookie: path=/a; Domain=.Web.local; Path=/a/b\r\necho-set-cookie: b=1; path=/b\r\n";
+    type Row<'a> = (&'a [(&'a str, &'a str)], &'a str, &'a str, &'a [&'a str]);
+    let table: [Row<'_>; 13] = [
+        (&[moved], "/api/a?b", "", &["301", "location: https://y.test/api/a?b\r"]),
+        (&[moved, ("permanent-redirect-code", "308")], "/api", "", &["308"]),
+        (
+            &[moved, ("temporal-redirect", "https://z.test")],
+            "/api",
+            "",
+            &["302", "location: https://z.test\r"],
+        ),
+        (&[("temporal-redirect", "/$2"), ("use-regex", "true")], "/api/%0Aa", "", &["location: /%0Aa\r"]),
+        (&[("app-root", "/api/")], "/?a", "", &["302", "location: http://x.test/api/\r"]),
+        (&[("app-root", "/api/"), ("relative-redirects", "true")], "/", "", &["location: /api/\r"]),
+        (&[("app-root", "/api/")], "/api/", "", &["200 OK"]),
+        (
+            &[("upstream-vhost", "$service_name.$namespace.svc:$service_port")],
+            "/api",
+            "",
+            &["> host: web.n.svc:80\n", "forwarded-host: x.test"],
+        ),
+        (
+            &[("x-forwarded-prefix", "/api"), ("rewrite-target", "/$2")],
+            "/api/a",
+            "x-forwarded-prefix: /forged\r\n",
+            &["GET /a ", "> x-forwarded-prefix: /api", "!forged"],
+        ),
+        (
+            &[("proxy-redirect-from", "http://web/"), ("proxy-redirect-to", "https://$host/api/")],
+            "/api",
+            "echo-location: http://web/a\r\necho-refresh: 1; url=http://web/b\r\n",
+            &["\nlocation: https://x.test/api/a\r", "\nrefresh: 1; url=https://x.test/api/b\r"],
+        ),
+        (
+            &[("proxy-cookie-domain", "web.local $host"), ("proxy-cookie-path", "/a /api")],
+            "/api",
+            cookies,
+            &["\nset-cookie: path=/a; Domain=x.test; Path=/api/b\r", "\nset-cookie: b=1; path=/b\r"],
+        ),
+        (&[], "/api", "expect: 100-continue\r\n", &["200 OK", "!> expect"]),
+        (&[], "/api", "ssl-client-verify: SUCCESS\r\nssl_client_cert: a\r\n", &["200 OK", "!> ssl"]),
+    ];
+    for (annotations, path, headers, expect) in table {
+        let has_groups = annotations.iter().any(|(_, value)| value.contains("$2"));
+        let proxy =
+            Proxy::with(annotations, if has_groups { "/api(/|$)(.*)" } else { "/api" }, backend.address);
+        assert_has(&proxy.send(&format!("GET {path}"), headers).await, expect);
+    }
+}
+
+#[tokio::test]
+async fn custom_headers_follow_their_config_map() {
+    let backend = Backend::start().await;
+    let mut proxy = Proxy::with(&[("custom-headers", "n/headers")], "/", backend.address);
+    assert_has(&proxy.send("GET /", "").await, &["503"]);
+    for (data, expect) in [
+        (
+            "X-Frame-Options: DENY, X-Backend: $host",
+            &["200 OK", "x-frame-options: DENY", "x-backend: $host"][..],
+        ),
+        ("X-Backend: ''", &["200 OK", "!x-frame-options", "!x-backend"]),
+        ("Content-Length: '1'", &["503"]),
+        (r#"A: "b\r\nc: d" "#, &["503"]),
+    ] {
+        proxy.set_config_map("headers", data);
+        assert_has(&proxy.send("GET /", "").await, expect);
+    }
+}
+
+#[tokio::test]
 async fn basic_authentication_keeps_the_password_from_the_backend() {
     let backend = Backend::start().await;
     let mut proxy = Proxy::with(
@@ -69,7 +143,7 @@ async fn basic_authentication_keeps_the_password_from_the_backend() {
 }
 
 /// The ports of the backends that 40 requests reach, and 0 for requests that reach none.
-async fn reached(proxy: &Proxy, headers: &str) -> BTreeSet<u16> {
+pub async fn reached(proxy: &Proxy, headers: &str) -> BTreeSet<u16> {
     let mut ports = BTreeSet::new();
     for _ in 0..40 {
         let response = proxy.send("GET /", headers).await;

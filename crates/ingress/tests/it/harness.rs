@@ -100,18 +100,37 @@ impl Proxy {
 
     /// The annotations are ingress-nginx's.
     pub fn set_ingress(&mut self, annotations: &[(&str, &str)], path: &str) {
+        self.add_ingress("i", annotations, [HOST, path, "web"]);
+    }
+
+    pub fn add_ingress(
+        &mut self,
+        name: &str,
+        annotations: &[(&str, &str)],
+        [host, path, service]: [&str; 3],
+    ) {
         let pairs =
             annotations.iter().map(|(name, value)| format!("nginx.ingress.kubernetes.io/{name}: '{value}'"));
         let path = format!(
-            "{{path: '{path}', pathType: Prefix, backend: {{service: {{name: web, port: {{number: 80}}}}}}}}"
+            "{{path: '{path}', pathType: Prefix, backend: {{service: {{name: {service}, port: {{number: 80}}}}}}}}"
         );
         let tls = if self.has_tls { "{secretName: tls}" } else { "" };
         let ingress = read(&format!(
-            "metadata: {{namespace: 'n', name: i, annotations: {{{}}}}}, \
-             spec: {{tls: [{tls}], rules: [{{host: {HOST}, http: {{paths: [{path}]}}}}]}}",
+            "metadata: {{namespace: 'n', name: {name}, annotations: {{{}}}}}, \
+             spec: {{tls: [{tls}], rules: [{{host: '{host}', http: {{paths: [{path}]}}}}]}}",
             Vec::from_iter(pairs).join(", ")
         ));
-        self.apply(Changes { ingresses: [(Key::new("n", "i"), Some(ingress))].into(), ..Changes::default() });
+        self.apply(Changes {
+            ingresses: [(Key::new("n", name), Some(ingress))].into(),
+            ..Changes::default()
+        });
+    }
+
+    /// `data` is in YAML.
+    pub fn set_config_map(&mut self, name: &str, data: &str) {
+        let map = format!("metadata: {{namespace: 'n', name: {name}}}, data: {{{data}}}");
+        self.references.config_maps.put(read(&map));
+        self.apply(Changes { config_maps: [Key::new("n", name)].into(), ..Changes::default() });
     }
 
     pub fn set_secret(&mut self, name: &str, data: &[(&str, &str)]) {
@@ -234,14 +253,22 @@ impl Proxy {
     }
 
     pub async fn try_tls(stream: TcpStream, protocol: &str) -> std::io::Result<TlsStream<TcpStream>> {
-        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(tls::provider()));
-        let verifier = Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() });
-        let builder = builder.with_safe_default_protocol_versions().unwrap().dangerous();
-        let mut config = builder.with_custom_certificate_verifier(verifier).with_no_client_auth();
+        let mut config = tls_client().with_no_client_auth();
         config.alpn_protocols = vec![protocol.into()];
         let name = ServerName::try_from(HOST).unwrap();
         tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
+}
+
+/// It trusts every server.
+pub fn tls_client() -> rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert> {
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(tls::provider()));
+    let verifier = Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() });
+    builder
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
 }
 
 /// Connects from 127.0.0.`client`.
@@ -285,7 +312,7 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// It responds with the request as text, and repeats trailers.
+    /// It responds with the request as text, and repeats trailers. A header `echo-NAME` comes back as `NAME`.
     pub async fn start() -> Backend {
         Backend::with_tls(None).await
     }
@@ -333,5 +360,11 @@ async fn echo(request: Request<Incoming>, port: u16) -> hyper::Result<Response<B
         Some(trailers) => Full::from(text).with_trailers(std::future::ready(Some(Ok(trailers)))).boxed(),
         None => Full::from(text).boxed(),
     };
-    Ok(Response::builder().header("keep-alive", "timeout=5").header("x-backend", "yes").body(body).unwrap())
+    let mut response = Response::builder().header("keep-alive", "timeout=5").header("x-backend", "yes");
+    for (name, value) in &head.headers {
+        if let Some(name) = name.as_str().strip_prefix("echo-") {
+            response = response.header(name, value);
+        }
+    }
+    Ok(response.body(body).unwrap())
 }

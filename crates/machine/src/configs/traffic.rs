@@ -110,6 +110,7 @@ pub fn translation(settings: &Settings) -> Result<translate::Config> {
     let is_enabled = options.ingress_external_names == Some(true);
     Ok(translate::Config {
         external_names: translate::ExternalNamePolicy { is_enabled, cluster_cidrs },
+        cluster_domain: settings.cluster_domain.clone(),
         shared_hosts: options.ingress_shared_hosts.clone(),
         default_certificate: options.ingress_default_certificate.as_deref().map(secret).transpose()?,
     })

@@ -25,9 +25,6 @@ use crate::translate::{compile_regex, endpoints};
 
 /// What a timeout of zero stands for.
 const NO_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
-/// A change to these could make the two sides disagree on where a message ends, or whom it is for.
-const FIXED_HEADERS: [&str; 7] =
-    ["connection", "content-length", "host", "keep-alive", "te", "transfer-encoding", "upgrade"];
 
 #[derive(Default)]
 pub struct Rules {
@@ -252,7 +249,9 @@ fn read_filter(filter: &Value, matches: &[Match]) -> Result<Filter, String> {
 
 fn header_changes(modifier: &Value) -> Result<Arc<HeaderChanges>, String> {
     let name = |text: &str| match header_name(text)? {
-        name if FIXED_HEADERS.contains(&name.as_str()) => Err(format!("the header {name} cannot be changed")),
+        name if crate::model::FIXED_HEADERS.contains(&name.as_str()) => {
+            Err(format!("the header {name} cannot be changed"))
+        }
         name => Ok(name),
     };
     let pairs = |field: &str| {

@@ -1,16 +1,25 @@
 //! Reads ingress-nginx's annotations. Each is removed as it is read, so whatever is left is reported.
 
+mod canary;
+mod clients;
+mod external_auth;
+mod messages;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use apimachinery::names::is_dns1123_subdomain;
 use go_compat::parse_bool;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 
 use super::{Warning, other_controllers};
-use crate::model::{CookieAffinity, Cors, Filter, Protocol, Timeouts};
+use crate::model::{Canary, CookieAffinity, Cors, Filter, Protocol, RateLimit, Template, Timeouts};
+use clients::ClientCertificateOptions;
+pub use external_auth::{AuthUrl, ExternalAuthOptions, changeable_header};
+use messages::CUSTOM_HEADERS;
 
 pub const NGINX: &str = "nginx.ingress.kubernetes.io/";
 const MAX_TIMEOUT_SECONDS: u64 = 366 * 24 * 3600;
@@ -23,7 +32,7 @@ pub struct Options {
     pub warnings: Vec<Warning>,
     /// A protection is asked for that cannot be given.
     pub unavailable: bool,
-    pub canary: bool,
+    pub canary: Option<Canary>,
     pub use_regex: bool,
     pub rewrite: Option<RewriteTarget>,
     /// Plain HTTP is redirected if the host is in a `tls` entry.
@@ -37,9 +46,23 @@ pub struct Options {
     pub names_https: bool,
     pub www_redirect: bool,
     pub passthrough: bool,
+    /// Takes the place of the backend.
+    pub redirect: Option<Filter>,
+    /// The redirect for `/`.
+    pub app_root: Option<Filter>,
+    pub rate_limit: Option<Arc<RateLimit>>,
     pub source_filters: Vec<Filter>,
     pub cors: Option<Arc<Cors>>,
     pub auth: Option<BasicAuth>,
+    pub external_auth: Option<ExternalAuthOptions>,
+    /// A client needs only one of an allowed address, a password and the authentication server's word.
+    pub satisfy_any: bool,
+    /// Also if the annotations for that are invalid.
+    pub asks_for_client_certificates: bool,
+    pub client_certificates: Option<ClientCertificateOptions>,
+    /// The name of a ConfigMap.
+    pub custom_headers: Option<String>,
+    pub header_filters: Vec<Filter>,
     pub max_body: Option<u64>,
     /// `None` leaves it to the Service.
     pub protocol: Option<Protocol>,
@@ -60,13 +83,14 @@ pub struct BasicAuth {
 }
 
 struct Reader<'a> {
+    namespace: &'a str,
     unread: BTreeMap<&'a str, &'a str>,
     options: Options,
 }
 
 /// Whether ignoring this annotation, named without its prefix, could let in clients that it keeps out, or send
 /// traffic with less protection than it asks for.
-fn is_protection(name: &str, value: &str) -> bool {
+pub fn is_protection(name: &str, value: &str) -> bool {
     const WORDS: &str = "allowed allowlist auth authenticated authentication authorization blacklist blocklist \
         denylist jwt middlewares modsecurity oauth oidc owasp plugin plugins policies snippet snippets waf wafv2 \
         whitelist";
@@ -101,19 +125,31 @@ impl Options {
     pub fn parse(namespace: &str, annotations: &BTreeMap<String, String>) -> Options {
         let own =
             annotations.iter().filter_map(|(key, value)| Some((key.strip_prefix(NGINX)?, value.trim())));
-        let mut reader = Reader { unread: own.collect(), options: Options::default() };
+        let mut reader = Reader { namespace, unread: own.collect(), options: Options::default() };
         reader.routing();
         reader.backend();
         reader.sources();
-        reader.options.auth = reader.basic_auth(namespace);
+        reader.redirects();
+        reader.headers();
+        reader.defaults();
+        reader.options.canary = reader.canary();
+        reader.options.rate_limit = reader.rate_limit();
+        reader.options.auth = reader.basic_auth();
+        reader.options.external_auth = reader.external_auth();
+        reader.options.client_certificates = reader.client_certificates();
         reader.options.cors = reader.cors();
         reader.options.affinity = reader.affinity();
-        let Reader { unread, mut options } = reader;
+        let Reader { unread, mut options, .. } = reader;
         for (name, value) in unread {
             other_controllers::apply(&format!("{NGINX}{name}"), value, &mut options);
         }
         other_controllers::read(annotations, &mut options);
         options
+    }
+
+    /// The names of the ConfigMaps that a translation will read.
+    pub fn config_maps(&self) -> impl Iterator<Item = &String> {
+        self.external_auth.iter().filter_map(|auth| auth.config_map.as_ref()).chain(&self.custom_headers)
     }
 
     /// `name` is the `key` in lower case, without its prefix.
@@ -145,9 +181,10 @@ impl<'a> Reader<'a> {
         let parsed = parse(value);
         if parsed.is_none() {
             let message = format!("the annotation {NGINX}{name} must be {expected}");
-            // Without its rewrite, a route would expose other paths of the backend than were meant.
+            // Without its rewrite or redirect, a route would expose more of the backend than was meant.
+            let may_expose = ["rewrite-target", "permanent-redirect", "temporal-redirect", CUSTOM_HEADERS];
             let may_ask_for_tls = name.contains("ssl-") || name == "backend-protocol";
-            if is_protection(name, value) || may_ask_for_tls || name == "rewrite-target" {
+            if is_protection(name, value) || may_ask_for_tls || may_expose.contains(&name) {
                 self.options.refuse("InvalidAnnotation", message);
             } else {
                 self.options
@@ -162,8 +199,24 @@ impl<'a> Reader<'a> {
         self.read(name, "true or false", parse_bool)
     }
 
+    fn number(&mut self, name: &str) -> Option<u32> {
+        self.read(name, "a whole number", |value| value.parse().ok())
+    }
+
+    fn template(&mut self, name: &str) -> Option<Template> {
+        self.read(name, "one line of text with known variables", Template::parse)
+    }
+
+    /// The name in `NAME` or `NAMESPACE/NAME`.
+    fn own_object(&mut self, annotation: &str, kind: &str) -> Option<String> {
+        let namespace = self.namespace;
+        self.read(annotation, &format!("the name of a {kind} in the Ingress's namespace"), |value| {
+            let (own, name) = value.split_once('/').unwrap_or((namespace, value));
+            (own == namespace && is_dns1123_subdomain(name).is_empty()).then(|| name.to_owned())
+        })
+    }
+
     fn routing(&mut self) {
-        self.options.canary = self.flag("canary").unwrap_or(false);
         self.options.use_regex = self.flag("use-regex").unwrap_or(false);
         let (redirect, forced) = (self.flag("ssl-redirect"), self.flag("force-ssl-redirect"));
         self.options.ssl_redirect = redirect.unwrap_or(true);
@@ -206,15 +259,15 @@ impl<'a> Reader<'a> {
             let allowed = self.read(name, expected, cidrs).map(Filter::AllowSources);
             self.options.source_filters.extend(allowed);
         }
+        let satisfy =
+            self.read("satisfy", "all or any", |value| ["all", "any"].contains(&value).then_some(value));
+        self.options.satisfy_any = satisfy == Some("any");
     }
 
-    fn basic_auth(&mut self, namespace: &str) -> Option<BasicAuth> {
+    fn basic_auth(&mut self) -> Option<BasicAuth> {
         self.read("auth-type", "basic", |value| (value == "basic").then_some(()))?;
         self.unread.entry("auth-secret").or_insert("");
-        let secret = self.read("auth-secret", "the name of a Secret in the Ingress's namespace", |value| {
-            let (own, name) = value.split_once('/').unwrap_or((namespace, value));
-            (own == namespace && !name.is_empty()).then(|| name.to_owned())
-        });
+        let secret = self.own_object("auth-secret", "Secret");
         let is_map = self.read("auth-secret-type", "auth-file or auth-map", |value| match value {
             "auth-file" => Some(false),
             "auth-map" => Some(true),
@@ -283,6 +336,11 @@ impl<'a> Reader<'a> {
 
 pub fn list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Or a part of one.
+fn url(value: &str) -> Option<Template> {
+    Template::parse(value).filter(|_| !value.is_empty() && !value.contains(' '))
 }
 
 fn cidrs(value: &str) -> Option<Vec<IpNet>> {

@@ -1,0 +1,149 @@
+//! What authentication and canaries may reach across Ingresses and namespaces.
+
+use super::fixture::Cluster;
+use super::tests::{annotated, reasons, simple};
+use super::*;
+use crate::model::Filter;
+
+fn start(follows_names: bool, url: &str) -> Cluster {
+    let cluster_cidrs = vec!["10.1.0.0/16".parse().unwrap()];
+    let external_names = ExternalNamePolicy { is_enabled: follows_names, cluster_cidrs };
+    let mut cluster =
+        Cluster::with(Config { external_names, cluster_domain: "c.local".into(), ..Config::default() });
+    cluster.add(
+        "Ingress",
+        "n/app",
+        &annotated(&format!("auth-url={url}"), &simple("x.test", "Prefix:/=web")),
+    );
+    cluster
+}
+
+fn remove(cluster: &mut Cluster, namespace: &str, name: &str) {
+    cluster.apply(Changes { ingresses: [(Key::new(namespace, name), None)].into(), ..Changes::default() });
+}
+
+/// Where the requests to the authentication server of `n/app` go.
+fn server(cluster: &Cluster) -> String {
+    match &cluster.route("x.test/").unwrap().filters[..] {
+        [Filter::Unavailable] => reasons(cluster, "n", "app"),
+        [.., Filter::ExternalAuth(auth)] => auth.backend.as_ref().map_or("own host".to_owned(), |backend| {
+            let endpoints = cluster.table.endpoints(backend.target.as_ref().unwrap()).unwrap();
+            let verified = backend.tls.iter().map(|tls| format!("as {}", tls.server_name.to_str()));
+            Vec::from_iter(endpoints.iter().map(|it| it.address.to_string()).chain(verified)).join(" ")
+        }),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_service_of_another_namespace_must_consent_or_be_public() {
+    let (open, refused) = ("10.1.0.1:9091", "InvalidAuthUrl");
+    let with_service = |namespace: &str, path: &str, consent: &str| {
+        let mut cluster = start(false, &format!("http://sso.{namespace}.svc.c.local{path}"));
+        let metadata = format!("metadata: {{annotations: {{corten.dev/auth-url-namespaces: '{consent}'}}}}");
+        let ports = "ports: [{name: a, port: 80}, {name: b, port: 81}]";
+        cluster.add("Service", &format!("{namespace}/sso"), &format!("{metadata}, spec: {{{ports}}}"));
+        let slice = "metadata: {labels: {kubernetes.io/service-name: sso}}, addressType: IPv4, \
+            ports: [{name: a, port: 9091}], endpoints: [{addresses: [10.1.0.1]}]";
+        cluster.add("EndpointSlice", &format!("{namespace}/sso-1"), slice);
+        cluster
+    };
+    for (namespace, consent, expect) in
+        [("n", "", open), ("o", "a", refused), ("o", "a, n", open), ("o", "*", open)]
+    {
+        assert_eq!(server(&with_service(namespace, "/api", consent)), expect, "{namespace} {consent}");
+    }
+    for (path, expect) in [
+        ("/api/verify?rd=$request_uri", open),
+        ("/other", refused),
+        ("/api/admin", refused),
+        ("/api/%61dmin", refused),
+        ("/api/../other", refused),
+        ("/api/$http_x", refused),
+        (":81/api", refused),
+    ] {
+        let mut cluster = with_service("o", path, "");
+        cluster.add("Ingress", "o/portal", &simple("sso.test", "Prefix:/api=sso"));
+        let admin = simple("sso.test", "Prefix:/api/admin=sso");
+        cluster.add("Ingress", "o/admin", &annotated("allowlist-source-range=192.0.2.1", &admin));
+        assert_eq!(server(&cluster), expect, "{path}");
+        remove(&mut cluster, "o", "portal");
+        assert_eq!(server(&cluster), refused);
+    }
+}
+
+#[test]
+fn any_other_host_is_served_here_or_is_an_external_name() {
+    let resolve = |cluster: &mut Cluster, address: &str| {
+        let lookups = vec![("sso.test".to_owned(), Ok([address.parse().unwrap()].into()))];
+        cluster.apply(Changes { lookups, ..Changes::default() });
+        server(cluster)
+    };
+    let mut cluster = start(false, "https://sso.test/a");
+    cluster.add("Ingress", "o/wildcard", &simple("*.test", "Prefix:/=web"));
+    cluster.add("Ingress", "o/any", &simple("", "Prefix:/=web"));
+    assert_eq!(resolve(&mut cluster, "192.0.2.1"), "InvalidAuthUrl");
+    cluster.add("Ingress", "o/sso", &simple("sso.test", "Prefix:/=sso"));
+    assert_eq!(server(&cluster), "own host");
+    remove(&mut cluster, "o", "sso");
+    assert_eq!(server(&cluster), "InvalidAuthUrl");
+
+    let mut cluster = start(true, "https://sso.test/a");
+    assert_eq!(cluster.planner.external_names(), ["sso.test"].into());
+    for address in ["10.1.0.5", "127.0.0.1", "169.254.1.1"] {
+        assert_eq!(resolve(&mut cluster, address), "InvalidAuthUrl");
+    }
+    cluster.add("Ingress", "o/sso", &simple("sso.test", "Prefix:/=sso"));
+    assert_eq!(resolve(&mut cluster, "192.0.2.1"), "192.0.2.1:443 as sso.test");
+    assert_eq!(resolve(&mut cluster, "10.1.0.5"), "own host");
+    remove(&mut cluster, "n", "app");
+    assert!(cluster.planner.external_names().is_empty());
+}
+
+#[test]
+fn a_canary_attaches_only_to_a_route_of_its_namespace_and_claims_no_host() {
+    let canary = |cluster: &Cluster| match cluster.route("x.test/a").unwrap().filters.last() {
+        Some(Filter::Canary(canary)) => canary.backend.target.as_ref().unwrap().service.to_string(),
+        _ => String::new(),
+    };
+    for (key, annotations, paths, expect, reason) in [
+        ("n/c", "", "Prefix:/a=new", "n/new", ""),
+        ("n/c", ";limit-rps=5", "Prefix:/a=new", "n/new", ""),
+        ("n/c", ";proxy-body-size=1m", "Prefix:/a=new", "n/new", "InvalidCanary"),
+        ("n/c", ";allowlist-source-range=192.0.2.1", "Prefix:/a=new", "", "InvalidCanary"),
+        ("n/c", "", "Prefix:/a/b=new", "", "InvalidCanary"),
+        ("o/c", "", "Prefix:/a=new", "", "InvalidCanary"),
+    ] {
+        for shared in [&[][..], &["*"]] {
+            let mut cluster = Cluster::sharing(shared);
+            cluster.add("Ingress", "z/any", &simple("", "Prefix:/=any"));
+            cluster.add(
+                "Ingress",
+                key,
+                &annotated(&format!("canary=true{annotations}"), &simple("x.test", paths)),
+            );
+            cluster.check(&[("x.test/a", "any")]);
+            let main = annotated("limit-rps=5;use-regex=true", &simple("x.test", "Prefix:/a=web"));
+            cluster.add("Ingress", "n/main", &main);
+            cluster.check(&[("x.test/a/b", "web")]);
+            assert_eq!(
+                [canary(&cluster), reasons(&cluster, &key[..1], "c")],
+                [expect, reason],
+                "{annotations}"
+            );
+            remove(&mut cluster, &key[..1], "c");
+            assert_eq!(canary(&cluster), "");
+        }
+    }
+}
+
+#[test]
+fn on_a_shared_host_client_certificates_bind_only_their_own_namespace() {
+    let mut cluster = Cluster::sharing(&["x.test"]);
+    cluster.add("Ingress", "n/a", &annotated("auth-tls-secret=missing", &simple("x.test", "Prefix:/a=a")));
+    cluster.add("Ingress", "n/b", &simple("x.test", "Prefix:/b=b"));
+    cluster.add("Ingress", "o/c", &simple("x.test", "Prefix:/c=c"));
+    cluster.check(&[("x.test/a", "503"), ("x.test/b", "503"), ("x.test/c", "c")]);
+    assert_eq!([reasons(&cluster, "n", "b"), reasons(&cluster, "o", "c")], ["HostConflict", ""]);
+    assert!(cluster.planner.needs_https());
+}
