@@ -106,8 +106,10 @@ pub(crate) struct StoreInner {
     pub tidied: tokio::sync::watch::Sender<UpkeepProgress>,
     /// A caller has requested a snapshot.
     pub snapshot_requested: AtomicBool,
-    /// A standalone store's last write ran out of space.
+    /// The last write ran out of space.
     pub is_full: AtomicBool,
+    /// The steps that a member has finished. The count stands still while it waits for its disk.
+    pub steps: AtomicU64,
     pub segments: Arc<Segments>,
     /// The sequence number of the log's last record.
     pub sequence: AtomicU64,
@@ -595,6 +597,7 @@ impl StoreInner {
             tidied: tokio::sync::watch::Sender::new(UpkeepProgress::default()),
             snapshot_requested: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
+            steps: AtomicU64::new(0),
             view: ArcSwap::from_pointee(view.clone()),
             segments: Arc::clone(&recovered.segments),
             sequence: AtomicU64::new(recovered.chain.next_seq - 1),

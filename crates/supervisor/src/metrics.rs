@@ -133,6 +133,7 @@ async fn members(directory: &Directory, node_name: &str, member: Option<&MemberC
             leader: true,
             witness: false,
             lag: Some(0),
+            disk_fault: None,
         }];
     }
     let found = survey::of_local_member(directory, member).await;
@@ -172,6 +173,7 @@ mod tests {
             leader: id == 1,
             witness: false,
             lag,
+            disk_fault: None,
         };
         let text = render_members(&[voter(1, Some(0)), voter(2, None)]);
         let values = |name: &str| {

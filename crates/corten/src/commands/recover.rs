@@ -47,6 +47,8 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             .iter_mut()
             .filter(|server| server.id == store.status().member_id)
             .for_each(|own| own.lag = Some(0));
+        // A server votes again as soon as its disk works.
+        servers.iter_mut().for_each(|server| server.disk_fault = None);
         if !running.is_empty() && survey::spare_voters(&servers) >= 0 {
             bail!(
                 "with {}, which is running, the cluster has a majority: start this server instead. Recovering would \

@@ -177,6 +177,7 @@ impl Mirror {
             }),
             snapshot_requested: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
+            steps: Default::default(),
             view: ArcSwap::from_pointee(view.clone()),
             segments,
             sequence: AtomicU64::new(0),

@@ -14,6 +14,7 @@
 //! nothing depends on Raft's own randomness.
 
 mod apply;
+mod disk_fault;
 mod election;
 mod inbox;
 mod leader;
@@ -32,6 +33,7 @@ use std::time::Duration;
 
 use crate::member::Member;
 
+pub use disk_fault::DiskFault;
 pub use inbox::Mailbox;
 pub use origin::SpawnBlocking;
 pub use replica::{Replica, Step};

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft::RawNode;
@@ -285,6 +286,8 @@ impl Replica {
             self.expire(now);
         }
         self.publish_status();
+        self.shared.is_full.store(self.unwritten.is_some(), Ordering::Release);
+        self.shared.steps.fetch_add(1, Ordering::Release);
         let leading = self.leading.as_ref().filter(|leading| leading.ready);
         let leases = leading.and(self.core.next_expiry());
         let deadlines = leases.into_iter().chain(self.log.mark_end(now));

@@ -27,10 +27,10 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::OutgoingMessage;
 use super::inbox::Mailbox;
 use super::origin::{self, SpawnBlocking};
 use super::transfer::{IncomingSnapshot, Transfer};
+use super::{DiskFault, OutgoingMessage};
 use crate::member::{Member, validate_member_url};
 use crate::server::Tls;
 use crate::store::Store;
@@ -46,7 +46,8 @@ const MEMBERS: &str = "/members";
 const CLUSTER: &str = "x-etcd-cluster-id";
 const FROM: &str = "x-server-from";
 const PEER_URLS: &str = "x-peerurls";
-/// A member's ID, its leader's, and its applied index, in hexadecimal and with spaces between them.
+/// A member's ID, its leader's, its applied index and its [`DiskFault`] or 0, in hexadecimal and with spaces
+/// between them.
 const PROGRESS: &str = "x-corten-progress";
 
 /// The maximum chunk size, far above a group commit with the largest transaction.
@@ -339,8 +340,9 @@ impl Wire {
         match (method, path.as_str(), number(FROM)) {
             (Method::GET, MEMBERS, _) => {
                 let mut response = respond(StatusCode::OK, members(&self.store));
-                let progress =
-                    format!("{:x} {:x} {:x}", status.member_id, status.leader, status.raft_applied_index);
+                let fault = DiskFault::of(&self.store).await.map_or(0, |fault| fault as u64);
+                let numbers = [status.member_id, status.leader, status.raft_applied_index, fault];
+                let progress = numbers.map(|number| format!("{number:x}")).join(" ");
                 response
                     .headers_mut()
                     .extend(progress.parse().ok().map(|value| (HeaderName::from_static(PROGRESS), value)));
@@ -513,6 +515,7 @@ pub struct PeerReport {
     /// 0 while it has no leader.
     pub leader: u64,
     pub applied_index: u64,
+    pub disk_fault: Option<DiskFault>,
 }
 
 /// Asks the member at `url` for its view of the cluster.
@@ -525,7 +528,8 @@ pub async fn probe(url: &str, tls: Option<&ClientTls>) -> Result<PeerReport, Tra
     let cluster_id = u64::from_str_radix(cluster, 16)?;
     let progress = response.headers().get(PROGRESS).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let mut numbers = progress.split(' ').map(|number| u64::from_str_radix(number, 16).unwrap_or_default());
-    let [member_id, leader, applied_index] = std::array::from_fn(|_| numbers.next().unwrap_or_default());
+    let [member_id, leader, applied_index, fault] =
+        std::array::from_fn(|_| numbers.next().unwrap_or_default());
     let body =
         timeout(CONNECT_TIMEOUT, http_body_util::Limited::new(response.into_body(), 1 << 20).collect())
             .await??;
@@ -548,6 +552,7 @@ pub async fn probe(url: &str, tls: Option<&ClientTls>) -> Result<PeerReport, Tra
         member_id,
         leader,
         applied_index,
+        disk_fault: DiskFault::from_number(fault),
     })
 }
 

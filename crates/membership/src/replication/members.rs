@@ -48,11 +48,15 @@ pub async fn run(directory: Directory, store: Store, tls: ClientTls, is_witness:
     }
 }
 
+fn has_caught_up(server: &Server) -> bool {
+    server.is_working() && server.lag.is_some_and(|lag| lag <= MAX_LAG)
+}
+
 /// The learners to promote at once. The number of voters ends up odd: an even one survives no more failures than
 /// the odd one below it, and has one more machine that can fail.
 fn promotions(servers: &[Server]) -> Vec<u64> {
     let required = 1 + servers.iter().filter(|server| server.voter).count() % 2;
-    let ready = servers.iter().filter(|server| !server.voter && server.lag.is_some_and(|lag| lag <= MAX_LAG));
+    let ready = servers.iter().filter(|server| !server.voter && has_caught_up(server));
     Some(ready.map(|server| server.id).take(required).collect::<Vec<_>>())
         .filter(|ids| ids.len() == required)
         .unwrap_or_default()
@@ -61,7 +65,7 @@ fn promotions(servers: &[Server]) -> Vec<u64> {
 /// Every write goes through the leader, which a witness may be too small for.
 fn successor(servers: &[Server]) -> Option<u64> {
     let candidates = servers.iter().filter(|server| server.voter && !server.witness);
-    candidates.filter(|server| server.lag.is_some_and(|lag| lag <= MAX_LAG)).map(|server| server.id).next()
+    candidates.filter(|server| has_caught_up(server)).map(|server| server.id).next()
 }
 
 /// Refuses to remove a voter if the rest would have no majority.
@@ -74,7 +78,7 @@ pub fn check_removal(servers: &[Server], id: u64) -> Result<()> {
     }
     if spare_voters(rest()) < 0 {
         let down: Vec<&str> = rest()
-            .filter(|server| server.voter && server.lag.is_none())
+            .filter(|server| server.voter && !server.is_working())
             .map(|server| server.name.as_str())
             .collect();
         match down.is_empty() {
@@ -116,6 +120,7 @@ mod tests {
             ("VVV", 2, None),
             ("VVv", 3, None),
             ("VVv", 2, Some("s3 is down")),
+            ("VVF", 2, Some("s3 is down")),
             ("Vvv", 2, Some("corten recover")),
             ("VL", 2, None),
             ("VL", 1, Some("only voting server")),

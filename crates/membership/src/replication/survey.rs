@@ -2,7 +2,7 @@
 
 use anyhow::{Result, anyhow};
 use etcd::Member;
-use etcd::raft::{ClientTls, PeerReport, probe};
+use etcd::raft::{ClientTls, DiskFault, PeerReport, probe};
 use machine::Directory;
 use machine::configs::membership::MemberConfig;
 use machine::problems::Problem;
@@ -23,6 +23,22 @@ pub struct Server {
     pub witness: bool,
     /// How many log entries it is behind the most advanced member; `None` if it does not respond.
     pub lag: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_fault: Option<DiskFault>,
+}
+
+impl Server {
+    /// Whether it responds, and can write its log.
+    pub fn is_working(&self) -> bool {
+        self.lag.is_some() && self.disk_fault.is_none()
+    }
+}
+
+fn describe(fault: DiskFault) -> &'static str {
+    match fault {
+        DiskFault::Full => "full",
+        DiskFault::Stalled => "stalled",
+    }
 }
 
 impl std::fmt::Display for Server {
@@ -34,7 +50,8 @@ impl std::fmt::Display for Server {
         };
         let lag = self.lag.map_or("does not respond".to_owned(), |lag| format!("{lag} entries behind"));
         let witness = if self.witness { ", witness" } else { "" };
-        write!(f, "{} ({}): {role}{witness}, {lag}", self.name, host(&self.peer_url))
+        write!(f, "{} ({}): {role}{witness}, {lag}", self.name, host(&self.peer_url))?;
+        self.disk_fault.map_or(Ok(()), |fault| write!(f, ", its disk is {}", describe(fault)))
     }
 }
 
@@ -66,9 +83,10 @@ fn combine(members: &[Member], reports: &[Option<PeerReport>]) -> Vec<Server> {
             id: member.id,
             name: if member.is_started() { member.name.clone() } else { host(&peer_url).to_owned() },
             voter: !member.is_learner,
-            leader: report.is_some_and(|report| report.leader == member.id),
+            leader: report.is_some_and(|report| report.leader == member.id && report.disk_fault.is_none()),
             witness: member.is_started() && member.client_urls.is_empty(),
             lag: report.map(|report| newest - report.applied_index),
+            disk_fault: report.and_then(|report| report.disk_fault),
             peer_url,
         }
     };
@@ -86,27 +104,33 @@ fn host(url: &str) -> &str {
 pub fn spare_voters<'a>(servers: impl IntoIterator<Item = &'a Server>) -> i64 {
     let voters = servers.into_iter().filter(|server| server.voter);
     let (all, alive) =
-        voters.fold((0, 0), |(all, alive), server| (all + 1, alive + i64::from(server.lag.is_some())));
+        voters.fold((0, 0), |(all, alive), server| (all + 1, alive + i64::from(server.is_working())));
     alive - (all / 2 + 1)
 }
 
 /// What is wrong with this set of servers, if anything.
 pub fn problem(servers: &[Server]) -> Option<Problem> {
-    let down: Vec<&str> =
-        servers.iter().filter(|server| server.lag.is_none()).map(|server| server.name.as_str()).collect();
-    let (down, spare) = (down.join(", "), spare_voters(servers));
+    let down = Vec::from_iter(servers.iter().filter(|it| it.lag.is_none()).map(|it| it.name.as_str()));
+    let disk = |it: &Server| Some(format!("the disk of {} is {}", it.name, describe(it.disk_fault?)));
+    let silent = (!down.is_empty()).then(|| format!("no response from {}", down.join(", ")));
+    let causes = Vec::from_iter(servers.iter().filter_map(disk).chain(silent)).join("; ");
+    let spare = spare_voters(servers);
+    let disk_remedy = servers.iter().find_map(|server| server.disk_fault).map(|fault| match fault {
+        DiskFault::Full => "free space on that disk; the server then catches up by itself",
+        DiskFault::Stalled => "see that machine's kernel log; the server catches up when its disk responds",
+    });
     let no_failover = if spare == 0 { "; one more failure stops the cluster" } else { "" };
     match servers.len() {
         0 | 1 => None,
         _ if spare < 0 => Some(Problem::error(
             "servers",
-            format!("the cluster has no majority, so nothing can change; no response from {down}"),
-            "start them; if they are lost for good, see corten recover --help",
+            format!("the cluster has no majority, so nothing can change; {causes}"),
+            disk_remedy.unwrap_or("start them; if they are lost for good, see corten recover --help"),
         )),
-        _ if !down.is_empty() => Some(Problem::warning(
+        _ if !causes.is_empty() => Some(Problem::warning(
             "servers",
-            format!("no response from {down}{no_failover}"),
-            "start it, or take it out with corten node remove NAME",
+            format!("{causes}{no_failover}"),
+            disk_remedy.unwrap_or("start it, or take it out with corten node remove NAME"),
         )),
         2 => Some(Problem::warning(
             "servers",
@@ -121,13 +145,15 @@ pub fn problem(servers: &[Server]) -> Option<Problem> {
 pub(crate) mod tests {
     use super::*;
 
-    /// One server per letter: `V` a voter, `L` a learner, `S` a learner that lags; lower case if it is down.
+    /// One server per letter: `V` a voter, `F` one with a full disk, `L` a learner, `S` a learner that lags;
+    /// lower case if it is down.
     pub fn servers(letters: &str) -> Vec<Server> {
         let server = |(id, letter): (u64, char)| Server {
             id,
             name: format!("s{id}"),
             peer_url: String::new(),
-            voter: letter.eq_ignore_ascii_case(&'v'),
+            voter: "VvF".contains(letter),
+            disk_fault: (letter == 'F').then_some(DiskFault::Full),
             leader: id == 1,
             witness: false,
             lag: letter.is_uppercase().then_some(if letter == 'S' { 1_000_000 } else { 0 }),
@@ -151,6 +177,11 @@ pub(crate) mod tests {
             ("VVV", ""),
             ("VL", "two servers give no failover"),
             ("VVv", "no response from s3; one more failure stops the cluster"),
+            ("VFV", "the disk of s2 is full; one more failure stops the cluster"),
+            (
+                "VFv",
+                "the cluster has no majority, so nothing can change; the disk of s2 is full; no response from s3",
+            ),
             ("VVVVv", "no response from s5"),
             ("Vvv", "the cluster has no majority, so nothing can change; no response from s2, s3"),
         ] {
@@ -170,7 +201,14 @@ pub(crate) mod tests {
             ..Member::default()
         };
         let report = |member_id, applied_index| {
-            Some(PeerReport { cluster_id: 1, members: vec![], member_id, leader: 1, applied_index })
+            Some(PeerReport {
+                cluster_id: 1,
+                members: vec![],
+                member_id,
+                leader: 1,
+                applied_index,
+                disk_fault: None,
+            })
         };
         let found = combine(
             &[member(1, "a"), member(2, "b"), member(3, "")],
