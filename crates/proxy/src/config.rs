@@ -1,4 +1,5 @@
 use linux::netlink::IpNet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// The proxy's configuration. Parsing flags into it has no side effects.
@@ -36,6 +37,8 @@ pub struct Config {
     /// Serve node ports on 127.0.0.1 too. With [`Config::bridge`], they reach only endpoints on this node. The
     /// nftables mode needs the bridge, and the IPVS mode cannot do it.
     pub loopback_node_ports: bool,
+    /// Addresses that the machine may have, and that lead only to the Services that list them: the virtual IP.
+    pub reserved_addresses: Vec<IpAddr>,
     /// The bridge of our pods, when there is one.
     pub bridge: Option<String>,
     /// A pattern such as `crt*` that matches the bridges of all clusters on this machine. Traffic from
@@ -137,6 +140,7 @@ impl Config {
             masquerade_bit: 14,
             node_ports: NodePortAddresses::All,
             loopback_node_ports: true,
+            reserved_addresses: Vec::new(),
             bridge: None,
             foreign_interfaces: None,
             sync_period: Duration::from_secs(30),

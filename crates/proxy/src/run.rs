@@ -3,7 +3,8 @@
 use super::dataplane::{Check, Dataplane, SyncKind};
 use super::health::{Health, Progress, eligible};
 use super::health_checks::{self, HealthChecks};
-use super::model::{ServiceKey, ServicePort, observe, service_of};
+use super::machine_addresses::MachineAddresses;
+use super::model::{ServiceKey, ServicePort, machine, observe, service_of};
 use super::stale_flows::StaleFlows;
 use super::{Config, Mode, Node, NodePortAddresses, Protocol};
 use api::core::v1::{Node as ApiNode, Service};
@@ -14,6 +15,7 @@ use exposition::Samples;
 use linux::conntrack;
 use linux::netlink::Netlink;
 use linux::nftables::Watch;
+use network::load_balancer::node_exposure;
 use network::status::{Failure, Part, Status};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -231,13 +233,13 @@ impl Proxy {
             return;
         }
         let mut dataplane = Dataplane::new(self.config.clone(), &tasks);
-        let mut failures = Failures::default();
+        let (mut failures, mut addresses) = (Failures::default(), MachineAddresses::default());
         self.handle.note_change(self.services.store().list().iter().map(|service| service_key(service)));
         let mut check_at = Instant::now() + self.config.sync_period;
         let mut sweep_at = Instant::now() + NEVER;
         let mut reloads = self.watch_reloads();
         loop {
-            let synced = self.sync(&mut dataplane, &mut failures).await;
+            let synced = self.sync(&mut dataplane, &mut addresses, &mut failures).await;
             let now = Instant::now();
             let retry_at = if synced { now + NEVER } else { now + RETRY_AFTER };
             if dataplane.has_retired() {
@@ -272,6 +274,7 @@ impl Proxy {
                     }
                     // After the timers, so that a constant stream of changes cannot starve them.
                     () = self.handle.state.changed.notified() => break,
+                    () = addresses.changed() => break,
                     () = sleep_until(retry_at) => break,
                 }
             }
@@ -303,27 +306,57 @@ impl Proxy {
         false
     }
 
-    /// Reads our Node, and the Services that have changed.
-    fn observe(&self, dataplane: &mut Dataplane) {
-        let dirty = std::mem::take(&mut *self.handle.state.dirty());
-        let own = self.handle.own_service();
+    /// `None` if it does not exist, or is left to another proxy.
+    fn served_service(&self, key: &str) -> Option<Arc<Service>> {
+        let (namespace, name) = key.split_once('/')?;
+        let is_served = self.config.all_services || self.handle.own_service().as_deref() == Some(key);
+        self.services.store().get(namespace, name).filter(|_| is_served)
+    }
+
+    /// Reads our Node, the machine's addresses, and the Services that have changed. Returns `false` if the
+    /// addresses could not be read.
+    async fn observe(&self, dataplane: &mut Dataplane, addresses: &mut MachineAddresses) -> bool {
+        let mut dirty = std::mem::take(&mut *self.handle.state.dirty());
+        for key in &dirty {
+            match self.served_service(key).and_then(|service| node_exposure(&service)) {
+                Some(_) => addresses.users.insert(key.clone()),
+                None => addresses.users.remove(key),
+            };
+        }
+        let refreshed = addresses.refresh(&self.config).await;
+        let node = self.node.store().get("", &self.config.node_name);
+        let node = node.map(|node| facts(&node)).unwrap_or_default();
+        if matches!(refreshed, Ok(true)) || node != *dataplane.node() {
+            dirty.extend(addresses.users.iter().cloned());
+        }
         for key in dirty {
-            let is_served = self.config.all_services || own.as_deref() == Some(&*key);
-            let service =
-                key.split_once('/').and_then(|(namespace, name)| self.services.store().get(namespace, name));
+            let service = self.served_service(&key);
             let slices = self.handle.with_own(self.slices.store().by_index(BY_SERVICE, &key));
-            let ports = observe(service.filter(|_| is_served).as_slice(), &slices, &self.config.node_name);
+            let mut ports = observe(service.as_slice(), &slices, &self.config.node_name);
+            if let Some(exposure) = service.and_then(|service| node_exposure(&service)) {
+                for port in &mut ports {
+                    port.unlisted_ips =
+                        machine::unlisted_ips((&self.config, &node), &addresses.current, exposure, port);
+                }
+            }
             dataplane.services.set(key, ports);
         }
-        let node = self.node.store().get("", &self.config.node_name);
-        dataplane.set_node(node.map(|node| facts(&node)).unwrap_or_default());
+        dataplane.set_node(node);
+        refreshed
+            .inspect_err(|error| warn("the machine's addresses could not be read; trying again", error))
+            .is_ok()
     }
 
     /// One sync: read, plan, apply. Returns `false` if it must be retried.
-    async fn sync(&self, dataplane: &mut Dataplane, failures: &mut Failures) -> bool {
+    async fn sync(
+        &self,
+        dataplane: &mut Dataplane,
+        addresses: &mut MachineAddresses,
+        failures: &mut Failures,
+    ) -> bool {
         let state = &self.handle.state;
         state.progress().begin(Instant::now());
-        self.observe(dataplane);
+        let has_addresses = self.observe(dataplane, addresses).await;
         let kind = match dataplane.sync().await {
             Ok(kind) => kind,
             Err(error) => {
@@ -362,7 +395,7 @@ impl Proxy {
         state
             .serves_own
             .send_replace(dataplane.services.get(&own).iter().any(|port| !port.endpoints.is_empty()));
-        !failures.health_checks
+        has_addresses && !failures.health_checks
     }
 
     async fn publish_health_checks(&self, dataplane: &Dataplane) -> linux::Result<()> {
@@ -456,14 +489,14 @@ fn facts(node: &ApiNode) -> Node {
     // External addresses count only for a node that has no internal one.
     let own = if addresses.iter().any(|a| a.type_ == "InternalIP") { "InternalIP" } else { "ExternalIP" };
     let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get("topology.kubernetes.io/zone"));
+    let of_type = |type_: &str| {
+        addresses.iter().filter(|a| a.type_ == type_).filter_map(|a| a.address.parse().ok()).collect()
+    };
     Node {
         zone: zone.cloned().unwrap_or_default(),
         pod_cidrs: cidrs.iter().filter_map(|c| c.parse().ok()).collect(),
-        addresses: addresses
-            .iter()
-            .filter(|a| a.type_ == own)
-            .filter_map(|a| a.address.parse().ok())
-            .collect(),
+        addresses: of_type(own),
+        external_addresses: of_type("ExternalIP"),
     }
 }
 

@@ -84,8 +84,7 @@ fn serving(port: &ServicePort) -> BTreeSet<SocketAddr> {
 }
 
 fn frontends(port: &ServicePort) -> impl Iterator<Item = SocketAddr> {
-    let addresses =
-        std::iter::once(&port.cluster_ip).chain(&port.external_ips).chain(&port.load_balancer_ips);
+    let addresses = port.listed_ips().chain(&port.unlisted_ips);
     let of_node = (port.node_port != 0).then(|| node_port(port.cluster_ip, port.node_port));
     addresses.map(|address| SocketAddr::new(*address, port.port)).chain(of_node)
 }

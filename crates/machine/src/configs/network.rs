@@ -33,6 +33,7 @@ pub fn proxy_config(directory: &Directory, settings: &Settings) -> proxy::Config
         cluster_cidrs: settings.ranges.pods.networks(),
         service_cidrs: settings.ranges.services.networks().into_iter().filter(|_| all_services).collect(),
         bridge: settings.has_own_pod_network().then_some(names.bridge),
+        reserved_addresses: Vec::from_iter(settings.control_plane.vip.map(Into::into)),
         masquerade_pods: settings.has_own_pod_network(),
         foreign_interfaces: Some(names.all_bridges.to_owned()),
         ..proxy::Config::new(&settings.node_name)

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
 use super::election::{Claim, Role};
-use super::plan::{node_addresses, prefer};
+use super::plan::{internal_addresses, prefer};
 use super::{LEASE_LABEL, LEASE_NAMESPACE};
 
 /// A kubelet renews its own Lease every ten seconds. A node that misses two renewals counts as lost.
@@ -174,7 +174,7 @@ pub async fn reconcile(
         lease.metadata.labels.get_or_insert_default().insert(LEASE_LABEL.into(), label(address));
         let node = nodes.get("", holder);
         let holder_ip =
-            node.and_then(|node| node_addresses(&node).find(|it| it.is_ipv4() == address.is_ipv4()));
+            node.and_then(|node| internal_addresses(&node).find(|it| it.is_ipv4() == address.is_ipv4()));
         let has_moved = assign(&mut lease, holder, holder_ip, standbys, clock.now());
         match present {
             Some(present) if present == lease => {}

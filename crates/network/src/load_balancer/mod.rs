@@ -30,11 +30,33 @@ pub use speaker::speak;
 pub const CLASS: &str = "corten.dev/load-balancer";
 /// The type of the condition that records what we have written, or why a Service has no address.
 const CONDITION: &str = "corten.dev/LoadBalancer";
-/// The reason of that condition for an address of the pool.
+/// The reason of that condition for the addresses of all nodes that serve the Service.
+const NODE_ADDRESSES: &str = "NodeAddresses";
+/// Its reason for the addresses of nodes that the Service has asked for.
+const REQUESTED_NODE_ADDRESSES: &str = "RequestedNodeAddresses";
+/// Its reason for an address of the pool.
 const POOL_ADDRESS: &str = "PoolAddress";
 pub const LEASE_NAMESPACE: &str = "kube-system";
 /// The label of our Leases. Its value is the address.
 const LEASE_LABEL: &str = "corten.dev/load-balancer-address";
+
+/// Where a node serves a Service whose status lists one of its IPs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeExposure {
+    /// On every address of the machine.
+    AllAddresses,
+    /// Only on the listed one, which the Service has asked for.
+    RequestedAddress,
+}
+
+/// `None` unless we have given the Service the addresses of nodes.
+pub fn node_exposure(service: &Service) -> Option<NodeExposure> {
+    match own_condition(service).filter(|_| plan::is_ours(service))?.reason.as_str() {
+        NODE_ADDRESSES => Some(NodeExposure::AllAddresses),
+        REQUESTED_NODE_ADDRESSES => Some(NodeExposure::RequestedAddress),
+        _ => None,
+    }
+}
 
 fn own_condition(service: &Service) -> Option<&Condition> {
     service.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == CONDITION)

@@ -12,7 +12,7 @@ use api::meta::v1::{Condition, Time};
 use client::{Key, Object as _, key_of};
 
 use super::request::{AddressRequest, sharing_key};
-use super::{CLASS, CONDITION, POOL_ADDRESS, Pool, own_condition};
+use super::{CLASS, CONDITION, NODE_ADDRESSES, POOL_ADDRESS, Pool, REQUESTED_NODE_ADDRESSES, own_condition};
 use crate::ip_family::IpFamily;
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -111,9 +111,18 @@ fn sharing_obstacle(one: &Service, other: &Service) -> Option<&'static str> {
     }
 }
 
-pub fn node_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
+fn addresses_of_type(node: &Node, type_: &'static str) -> impl Iterator<Item = IpAddr> {
     let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    all.filter(|address| address.type_ == "InternalIP").filter_map(|address| address.address.parse().ok())
+    all.filter(move |address| address.type_ == type_).filter_map(|address| address.address.parse().ok())
+}
+
+pub fn internal_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
+    addresses_of_type(node, "InternalIP")
+}
+
+/// The external ones come first: where a node has one, that is how clients reach it.
+fn node_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
+    addresses_of_type(node, "ExternalIP").chain(internal_addresses(node))
 }
 
 /// The Service's families for which there are addresses. `lack` says what is missing for another.
@@ -409,13 +418,14 @@ pub fn status(service: &Service, decision: &Decision, now: Time) -> ServiceStatu
     };
     let (entries, reason, problem) = match decision {
         Decision::NodeAddresses(addresses) => {
+            let is_requested = AddressRequest::of(service).is_ok_and(|it| !it.addresses.is_empty());
             // They record which ports of the nodes the Service has.
             let held = ports(service, |port| Some(port.port)).into_iter();
             let held =
                 Vec::from_iter(held.map(|(protocol, port)| PortStatus { protocol, port, error: None }));
             (
                 addresses.iter().map(|address| entry(address, Some(held.clone()))).collect(),
-                "NodeAddresses",
+                if is_requested { REQUESTED_NODE_ADDRESSES } else { NODE_ADDRESSES },
                 None,
             )
         }

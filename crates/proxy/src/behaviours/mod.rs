@@ -58,6 +58,7 @@ fn destination(to: Destination, ipv4: bool) -> SocketAddr {
         Destination::LoopbackNodePort => ([127, 0, 0, 1].into(), 30080),
         Destination::ExternalIp => (address(ipv4, [2, 0, 7]), 80),
         Destination::LoadBalancerIp => (address(ipv4, [2, 0, 8]), 80),
+        Destination::UnlistedIp => (Host::Node.address(ipv4), 80),
         Destination::Direct(host) => (host.address(ipv4), 8080),
     }
     .into()
@@ -99,6 +100,7 @@ impl Bench {
                 node_port: 30080,
                 external_ips: vec![ip(Destination::ExternalIp)],
                 load_balancer_ips: vec![ip(Destination::LoadBalancerIp)],
+                unlisted_ips: vec![ip(Destination::UnlistedIp)],
                 endpoints: endpoints
                     .iter()
                     .map(|it| endpoint(it.address(ipv4), *it != Host::Remote))

@@ -14,6 +14,8 @@ pub enum Destination {
     LoopbackNodePort,
     ExternalIp,
     LoadBalancerIp,
+    /// An address of the node that the Service's status does not list.
+    UnlistedIp,
     /// The server of this host itself.
     Direct(Host),
 }
@@ -62,6 +64,7 @@ pub const CASES: &[Case] = &[
             (Node, ExternalIp, Reaches(&[A, Remote])),
             (Outside, LoadBalancerIp, Masqueraded(&[A, Remote])),
             (Client, LoadBalancerIp, Reaches(&[A, Remote])),
+            (Outside, UnlistedIp, Masqueraded(&[A, Remote])),
             (Client, OtherPort, Fails),
             (Client, Direct(Outside), Masqueraded(&[Outside])),
             (Client, Direct(Remote), KeepsSource(&[Remote])),
@@ -120,6 +123,7 @@ pub const CASES: &[Case] = &[
         probes: &[
             (Outside, NodePort, KeepsSource(&[A])),
             (Outside, LoadBalancerIp, KeepsSource(&[A])),
+            (Outside, UnlistedIp, KeepsSource(&[A])),
             (Client, LoadBalancerIp, Reaches(&[A, Remote])),
             (Node, NodePort, Reaches(&[A, Remote])),
             (Client, ClusterIp, KeepsSource(&[A, Remote])),
@@ -151,6 +155,7 @@ pub const CASES: &[Case] = &[
         probes: &[
             (Outside, LoadBalancerIp, Reaches(&[A])),
             (Remote, LoadBalancerIp, Dropped),
+            (Remote, UnlistedIp, Dropped),
             (Remote, ExternalIp, Reaches(&[A])),
         ],
     },

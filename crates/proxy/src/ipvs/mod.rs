@@ -42,6 +42,11 @@ fn interface_name(config: &Config) -> String {
     }
 }
 
+/// Whether some proxy binds its Services' addresses to the interface of this name.
+pub fn is_dummy_interface(name: &str) -> bool {
+    name == UPSTREAM_INTERFACE || name.starts_with(INTERFACE_PREFIX)
+}
+
 /// Runs `work` on a blocking thread, with sockets in this thread's network namespace.
 async fn with_kernel<T: Send + 'static>(
     config: &Config,
@@ -59,7 +64,7 @@ async fn with_kernel<T: Send + 'static>(
 async fn addresses(interface: u32) -> linux::Result<(BTreeSet<IpAddr>, BTreeSet<IpAddr>)> {
     let netlink = Netlink::connect()?;
     let mut dummies = netlink.links().await?;
-    dummies.retain(|link| link.name == UPSTREAM_INTERFACE || link.name.starts_with(INTERFACE_PREFIX));
+    dummies.retain(|link| is_dummy_interface(&link.name));
     let (mut machine, mut bound) = (BTreeSet::new(), BTreeSet::new());
     for found in netlink.addresses().await? {
         match found.prefix.addr() {

@@ -38,8 +38,7 @@ pub struct Change<'a> {
 fn claims(ports: &[ServicePort]) -> impl Iterator<Item = Claim> {
     ports.iter().flat_map(|port| {
         let local = port.endpoints.iter().filter(|it| it.local).map(|it| &it.address);
-        let addresses =
-            [&port.cluster_ip].into_iter().chain(&port.external_ips).chain(&port.load_balancer_ips);
+        let addresses = port.listed_ips().chain(&port.unlisted_ips);
         let node_port = (port.node_port != 0).then_some(Claim::NodePort(port.node_port));
         addresses.chain(local).copied().map(Claim::Address).chain(node_port)
     })

@@ -1,6 +1,7 @@
 //! What every mode must do, as pure functions of Services, EndpointSlices and our Node.
 
 mod cache;
+pub mod machine;
 mod route;
 mod scope;
 mod services;
@@ -20,6 +21,8 @@ use std::net::IpAddr;
 pub struct Node {
     pub pod_cidrs: Vec<IpNet>,
     pub addresses: Vec<IpAddr>,
+    /// Its `ExternalIP`s, which the machine need not have.
+    pub external_addresses: Vec<IpAddr>,
     /// Its label `topology.kubernetes.io/zone`; empty without one.
     pub zone: String,
 }

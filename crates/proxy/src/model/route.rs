@@ -55,7 +55,7 @@ impl Route<'_> {
 }
 
 /// The routes of one family. Several Services may have the same external address and port: it leads to the
-/// first that has endpoints.
+/// first that has endpoints. Unlisted addresses come last.
 pub fn routes<'a>(scope: Scope<'_>, ports: impl IntoIterator<Item = &'a ServicePort>) -> Vec<Route<'a>> {
     let ports = ports.into_iter().filter(|port| scope.has(&port.cluster_ip));
     let mut routes = Vec::from_iter(ports.map(|port| route(scope, port)));
@@ -65,6 +65,16 @@ pub fn routes<'a>(scope: Scope<'_>, ports: impl IntoIterator<Item = &'a ServiceP
             let protocol = route.port.protocol;
             route.frontends.retain(|frontend| taken.insert((frontend.address, protocol, frontend.port)));
         }
+    }
+    for route in &mut routes {
+        let port = route.port;
+        let is_free = |address: &&IpAddr| taken.insert((Some(**address), port.protocol, port.port));
+        route.frontends.extend(port.unlisted_ips.iter().filter(is_free).map(|address| Frontend {
+            kind: FrontendKind::LoadBalancerIp,
+            address: Some(*address),
+            port: port.port,
+            policy: port.external,
+        }));
     }
     routes
 }

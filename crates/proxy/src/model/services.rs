@@ -55,6 +55,8 @@ pub struct ServicePort {
     pub cluster_ip: IpAddr,
     pub external_ips: Vec<IpAddr>,
     pub load_balancer_ips: Vec<IpAddr>,
+    /// Addresses of this machine that act as further load balancer IPs, unless another Service lists them.
+    pub unlisted_ips: Vec<IpAddr>,
     /// The sources that may use the load balancer IPs; empty allows all.
     pub load_balancer_sources: Vec<IpNet>,
     pub internal: Policy,
@@ -70,6 +72,11 @@ impl ServicePort {
     /// Whether it has a node port, external IP or load balancer IP.
     pub fn externally_accessible(&self) -> bool {
         self.node_port != 0 || !self.external_ips.is_empty() || !self.load_balancer_ips.is_empty()
+    }
+
+    /// The cluster IP, the external IPs and the load balancer IPs.
+    pub fn listed_ips(&self) -> impl Iterator<Item = &IpAddr> {
+        [&self.cluster_ip].into_iter().chain(&self.external_ips).chain(&self.load_balancer_ips)
     }
 
     pub fn uses_cluster(&self) -> bool {
@@ -177,6 +184,7 @@ fn add_service(
                 cluster_ip,
                 external_ips: external_ips.clone(),
                 load_balancer_ips: load_balancer_ips(service).into_iter().filter(same_family).collect(),
+                unlisted_ips: Vec::new(),
                 load_balancer_sources: spec
                     .load_balancer_source_ranges
                     .iter()

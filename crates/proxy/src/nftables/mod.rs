@@ -34,6 +34,7 @@ pub async fn probe() -> linux::Result<()> {
         cluster_ip: [192, 0, 2, 1].into(),
         external_ips: Vec::new(),
         load_balancer_ips: Vec::new(),
+        unlisted_ips: Vec::new(),
         load_balancer_sources: Vec::new(),
         internal: Policy::Cluster,
         external: Policy::Cluster,

@@ -77,6 +77,30 @@ fn a_port_of_the_ready_nodes_goes_to_one_service() {
 }
 
 #[test]
+fn a_node_is_listed_with_its_external_ip() {
+    use crate::load_balancer::NodeExposure::{AllAddresses, RequestedAddress};
+    let mut snapshot = cluster(vec![
+        service("all", 0, json!({})),
+        service("public", 1, json!({"ports": [{"port": 81}], "loadBalancerIP": "203.0.113.1"})),
+        service("private", 2, json!({"ports": [{"port": 82}], "loadBalancerIP": "192.0.2.1"})),
+        service("pending", 3, json!({})),
+    ]);
+    let external = tree::from_value(json!({"type": "ExternalIP", "address": "203.0.113.1"})).unwrap();
+    Arc::make_mut(&mut snapshot.nodes[0]).status.as_mut().unwrap().addresses.as_mut().unwrap().push(external);
+    let expect = ["192.0.2.2 203.0.113.1", "203.0.113.1", "192.0.2.1", "PortConflict"];
+    assert_eq!(settle(Some(&pool("")), &mut snapshot), expect);
+    let exposures = |snapshot: &Snapshot| {
+        Vec::from_iter(snapshot.services.iter().map(|service| crate::load_balancer::node_exposure(service)))
+    };
+    assert_eq!(
+        exposures(&snapshot),
+        [Some(AllAddresses), Some(RequestedAddress), Some(RequestedAddress), None]
+    );
+    settle(Some(&pool("192.0.2.50")), &mut snapshot);
+    assert_eq!(exposures(&snapshot), [None; 4]);
+}
+
+#[test]
 fn a_local_service_lists_the_nodes_of_its_endpoints() {
     let mut snapshot = cluster(vec![service("web", 0, json!({"externalTrafficPolicy": "Local"}))]);
     assert_eq!(settle(Some(&pool("")), &mut snapshot), ["192.0.2.1 192.0.2.2"]);

@@ -22,6 +22,7 @@ fn node() -> Node {
         pod_cidrs: vec!["10.244.3.0/24".parse().unwrap()],
         addresses: vec!["192.0.2.2".parse().unwrap(), "2001:db8::2".parse().unwrap()],
         zone: "a".into(),
+        ..Node::default()
     }
 }
 
