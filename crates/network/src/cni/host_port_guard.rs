@@ -14,7 +14,7 @@ use linux::nftables::Watch;
 use tokio::time::{sleep, timeout};
 use tree::{Value, json};
 
-use super::host_ports::{DISPATCH, pod_removal, published};
+use super::host_ports::{DISPATCH, conditions, pod_removal, published};
 use super::{Config, leases, sweep};
 use crate::ip_family::IpFamily;
 use crate::{iptables, program};
@@ -123,6 +123,7 @@ impl HostPortGuard {
             "cniVersion": cached["result"]["cniVersion"].clone(),
             "name": self.config.network,
             "type": "portmap",
+            "conditionsV4": conditions(),
             "runtimeConfig": {"portMappings": cached["capabilityArgs"]["portMappings"].clone()},
             "prevResult": cached["result"].clone(),
         });

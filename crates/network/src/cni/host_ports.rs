@@ -15,6 +15,12 @@ const SET_MARK: &str = "CNI-HOSTPORT-SETMARK";
 const MASQUERADE: &str = "CNI-HOSTPORT-MASQ";
 const SHARED: [&str; 3] = [DISPATCH, SET_MARK, MASQUERADE];
 
+/// The plugin's `conditionsV4`, which apply to all ports. They spare the addresses of systemd-resolved: without its
+/// resolver, the node could not pull the image of a pod that has taken port 53.
+pub(super) fn conditions() -> tree::Value {
+    tree::json!(["!", "-d", "127.0.0.52/30"])
+}
+
 /// The sandboxes of a network whose host ports are reached, according to a listing of the table.
 pub(super) fn published<'a>(network: &str, listing: &'a str) -> BTreeSet<&'a str> {
     let jumps = [("PREROUTING", DISPATCH), ("OUTPUT", DISPATCH), ("POSTROUTING", MASQUERADE)];

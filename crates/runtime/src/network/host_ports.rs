@@ -75,7 +75,7 @@ pub fn plan<'a>(pods: impl Iterator<Item = (&'a [IpAddr], &'a [HostPort])>) -> R
             };
             // The kernel can route packets from 127.0.0.1 to a pod, but not those from ::1.
             let (ip, any_host, own_sources) = match pod {
-                IpAddr::V4(_) => ("ip", "meta nfproto ipv4", format!("{{ 127.0.0.0/8, {pod} }}")),
+                IpAddr::V4(_) => ("ip", any_ipv4_host(*host_port), format!("{{ 127.0.0.0/8, {pod} }}")),
                 IpAddr::V6(_) => ("ip6", "ip6 daddr != ::1", pod.to_string()),
             };
             let one_host = port.host_ip.filter(|host| !host.is_unspecified());
@@ -90,6 +90,13 @@ pub fn plan<'a>(pods: impl Iterator<Item = (&'a [IpAddr], &'a [HostPort])>) -> R
         }
     }
     rules
+}
+
+/// The machine's own resolver listens on a loopback address. Without it, the node could not pull the image of the
+/// pod that has taken its port.
+fn any_ipv4_host(port: u16) -> &'static str {
+    const DNS: u16 = 53;
+    if port == DNS { "ip daddr != 127.0.0.0/8" } else { "meta nfproto ipv4" }
 }
 
 const TABLE_PREFIX: &str = "corten-ports-";
@@ -195,6 +202,18 @@ mod tests {
         ] {
             let ports = [port(host_ip, 8).unwrap()];
             assert_eq!(plan([(&addresses[..], &ports[..])].into_iter()).forward, expect, "{host_ip}");
+        }
+    }
+
+    #[test]
+    fn port_53_takes_a_loopback_address_only_on_request() {
+        let addresses = ["10.0.0.2".parse().unwrap()];
+        for (host_ip, expect) in
+            [("", "!= 127.0.0.0/8"), ("0.0.0.0", "!= 127.0.0.0/8"), ("127.0.0.1", "127.0.0.1")]
+        {
+            let ports = [port(host_ip, 53).unwrap()];
+            let rule = format!("ip daddr {expect} tcp dport 53 dnat ip to 10.0.0.2:80\n");
+            assert_eq!(plan([(&addresses[..], &ports[..])].into_iter()).forward, rule);
         }
     }
 
