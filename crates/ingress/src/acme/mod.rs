@@ -41,8 +41,8 @@ pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const NAMESPACE: &str = "kube-system";
 /// The longest pause after an error of our own API server.
 const MAX_API_RETRY: Duration = Duration::from_secs(60);
-/// How often obsolete records are looked for, in seconds.
-const CLEANUP_INTERVAL: u64 = 24 * 3600;
+/// How often obsolete records are looked for.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -82,6 +82,7 @@ impl Acme {
         };
         let challenges = Arc::new(Challenges::new(client.clone(), routing, PROPAGATION_DELAY));
         tasks.vital("acme-challenges", challenges.clone().follow(acme.changed_records.clone()));
+        tasks.vital("acme-cleanup", clean_up(client.clone(), clock.clone()));
         tasks.vital("acme", acme.clone().run(Worker { config, client, challenges, recorder, clock }));
         acme
     }
@@ -118,16 +119,10 @@ impl Acme {
     }
 
     async fn run(self, worker: Worker) {
-        let (mut schedules, mut last_cleanup) = (BTreeMap::<Key, RenewalSchedule>::new(), 0);
+        let mut schedules = BTreeMap::<Key, RenewalSchedule>::new();
         while let Some(secret) = self.queue.get().await {
             if let Some(spec) = self.spec(&secret) {
                 self.sync(&worker, &spec, schedules.entry(secret.clone()).or_default()).await;
-                if worker.now().abs_diff(last_cleanup) > CLEANUP_INTERVAL {
-                    last_cleanup = worker.now();
-                    if let Err(error) = record::delete_obsolete(&worker.client, last_cleanup).await {
-                        tracing::warn!("deleting obsolete ACME records: {}", error.chain());
-                    }
-                }
             } else {
                 schedules.remove(&secret);
                 lock(&self.records).remove(&secret);
@@ -151,5 +146,15 @@ impl Acme {
                 self.queue.add_rate_limited(secret);
             }
         }
+    }
+}
+
+/// Runs also while no Ingress asks for a certificate: the last one may have left a record.
+async fn clean_up(client: Client, clock: Arc<dyn Clock>) {
+    loop {
+        if let Err(error) = record::delete_obsolete(&client, clock.now().as_second()).await {
+            tracing::warn!("deleting obsolete ACME records: {}", error.chain());
+        }
+        tokio::time::sleep(CLEANUP_INTERVAL).await;
     }
 }

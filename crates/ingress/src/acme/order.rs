@@ -37,6 +37,7 @@ pub struct Attempt<'a> {
     /// The Secret that the certificate is for.
     pub secret: &'a str,
     pub replaces: Option<CertificateIdentifier<'static>>,
+    pub now: i64,
 }
 
 impl Attempt<'_> {
@@ -54,6 +55,7 @@ impl Attempt<'_> {
         self.stored.record.begin(PendingOrder {
             secret: self.secret.to_owned(),
             url: order.url().to_owned(),
+            attempted: self.now,
             key: key.clone(),
             challenges: challenge_responses(&mut order).await?,
         });

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::ByteString;
 use api::core::v1::Secret;
+use api::meta::v1::{DeleteOptions, Preconditions};
 use apimachinery::clock::Backoff;
 use client::{Client, Key, ListParams, key_of};
 use ring::digest::{SHA256, digest};
@@ -47,6 +48,8 @@ pub struct PendingOrder {
     /// As in [`Record::copies`].
     pub secret: String,
     pub url: String,
+    /// When it was last placed or resumed.
+    pub attempted: i64,
     /// The certificate's, in PEM.
     pub key: String,
     /// The responses to its HTTP-01 challenges, by token.
@@ -111,8 +114,9 @@ impl Record {
 
     fn is_obsolete(&self, now: i64) -> bool {
         let expiries = self.copies.values().filter_map(|copy| Some(copy.certificate.leaf()?.not_after));
-        let is_ordering = self.order.is_some() && self.not_before == 0;
-        !is_ordering && expiries.chain([self.not_before]).all(|time| time < now - WEEK)
+        // An order that was cut off has expired at the server by then.
+        let attempted = self.order.as_ref().map(|order| order.attempted);
+        expiries.chain([self.not_before]).chain(attempted).all(|time| time < now - WEEK)
     }
 
     fn parse(secret: &Secret) -> Result<Record, String> {
@@ -221,7 +225,14 @@ pub async fn delete_obsolete(client: &Client, now: i64) -> client::Result<()> {
         client.list::<Secret>(NAMESPACE, &ListParams::fields(format!("type={SECRET_TYPE}"))).await?.items
     {
         if Record::parse(&secret).is_ok_and(|record| record.is_obsolete(now)) {
-            client.delete::<Secret>(NAMESPACE, &key_of(&secret).name, &client::background()).await?;
+            // The leader may have begun an order meanwhile, and every server cleans up.
+            let resource_version = secret.metadata.resource_version.clone();
+            let preconditions = Some(Preconditions { resource_version, uid: None });
+            let options = DeleteOptions { preconditions, ..client::background() };
+            match client.delete::<Secret>(NAMESPACE, &key_of(&secret).name, &options).await {
+                Err(error) if error.is_conflict() || error.is_not_found() => {}
+                deleted => deleted?,
+            }
         }
     }
     Ok(())

@@ -125,7 +125,16 @@ impl Worker {
             stored.save(&self.client).await?;
         }
         let (Worker { config, client, challenges, .. }, secret) = (self, &spec.secret.to_string());
-        let attempt = Attempt { config, client, transport: &transport, challenges, stored, secret, replaces };
+        let attempt = Attempt {
+            config,
+            client,
+            transport: &transport,
+            challenges,
+            stored,
+            secret,
+            replaces,
+            now: self.now(),
+        };
         match attempt.run().await {
             Ok((certificate, leaf)) => stored.record.add_certificate(secret, certificate, &leaf, self.now()),
             Err(error) => {

@@ -301,6 +301,20 @@ async fn a_record_is_deleted_a_week_after_its_certificate_has_expired() {
 }
 
 #[tokio::test]
+async fn the_record_of_an_order_that_was_cut_off_is_deleted_after_a_week() {
+    let f = Fixture::new().await;
+    // The attempt, the account and the order are saved, but not the certificate.
+    f.api().writes_left = Some(3);
+    f.settle().await.unwrap_err();
+    let record = record::StoredRecord::read(&f.client(), &f.record_key()).await.unwrap().unwrap().record;
+    assert!(record.order.is_some() && record.not_before == 0);
+    for (day, is_kept) in [(6, true), (8, false)] {
+        record::delete_obsolete(&f.client(), START + day * DAY).await.unwrap();
+        assert_eq!(f.api().secrets.contains_key(&f.record_key()), is_kept);
+    }
+}
+
+#[tokio::test]
 async fn a_server_that_does_not_lead_responds_to_the_challenge() {
     let (f, tasks, other) = (Fixture::new().await, Tasks::default(), Arc::<Routing>::default());
     let [leader, follower] = [f.routing.clone(), other.clone()].map(|routing| {
