@@ -14,6 +14,7 @@ use apiserver::request::UserInfo;
 use apiserver::runtime_config::ServedResources;
 use apiserver::server::{ApiServer, Config, serve, tls};
 use http::Request;
+use http_body_util::BodyExt as _;
 use rustls::sign::SingleCertAndKey;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -134,6 +135,66 @@ async fn what_only_a_peer_serves() {
     Box::pin(apiserver::bootstrap::leave(&second)).await.unwrap();
     until(&world, 404).await;
     assert!(!discovery(&world, AGGREGATED).await.contains("leasecandidates"));
+}
+
+#[tokio::test]
+async fn a_stand_in_serves_the_api_and_decides_who_may_use_it() {
+    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+    let cluster = Cluster::new();
+    // Each has a store of its own, which shows who has served a request.
+    let healthy = cluster.first().await;
+    let stand_in_authority = Some(cluster.authority.pem.clone());
+    let failing = World::with(Config { stand_in_authority, ..cluster.config() });
+    Box::pin(apiserver::bootstrap::run(&failing.server)).await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = Address { host: "127.0.0.1".into(), port: listener.local_addr().unwrap().port() };
+    let shown = SingleCertAndKey::from(cluster.authority.sign("healthy", &["kubernetes.default.svc"]));
+    let acceptor = tls::Acceptor::new(Arc::new(shown), &tls::HandshakeOptions::default()).unwrap();
+    tokio::spawn(serve(healthy.server.clone(), listener, acceptor, CancellationToken::new()));
+    healthy.post(MAPS, json!({"metadata": {"name": "there"}})).await.ok();
+
+    let server = &failing.server;
+    let send = async |path: &str, headers: &[(&str, &str)]| {
+        let request =
+            headers.iter().fold(Request::get(path), |request, (name, value)| request.header(*name, *value));
+        server.handle(Peer::Plain, request.body(body("")).unwrap()).await
+    };
+    let has_map = async |client: &client::Client| {
+        client.get::<api::core::v1::ConfigMap>("default", "there").await.is_ok()
+    };
+    let node = server.client_with_failover(UserInfo::loopback(), "node");
+    let elector = server.client(UserInfo::loopback(), "elector");
+    let watch = async || {
+        let request = Request::get("/api/v1/namespaces/default/secrets?watch=1").body(bytes::Bytes::new());
+        node.raw(request.unwrap()).await.unwrap().into_body()
+    };
+    let local_watch = watch().await;
+    assert!(server.is_peer_ready(&address).await && !has_map(&node).await);
+
+    server.set_stand_in(Some(address));
+    assert!(local_watch.collect().await.is_err());
+    assert!(has_map(&node).await && !has_map(&elector).await);
+    let (jane, there) = (("authorization", "Bearer jane-token"), format!("{MAPS}/there"));
+    assert_eq!(send(&there, &[jane]).await.status(), 403);
+    let subjects = json!([{"kind": "User", "name": "jane"}]);
+    let role = json!({"kind": "ClusterRole", "name": "system:kube-controller-manager"});
+    let binding = json!({"metadata": {"name": "jane"}, "subjects": subjects, "roleRef": role});
+    healthy.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding).await.ok();
+    for (headers, code) in [
+        (&[jane][..], 200),
+        (&[jane, ("impersonate-user", "root")], 403),
+        (&[jane, ("x-corten-forwarded", "true")], 403),
+        (&[("authorization", "Bearer unknown")], 401),
+        (&[("x-remote-user", "jane")], 403),
+    ] {
+        assert_eq!(send(&there, headers).await.status(), code, "{headers:?}");
+    }
+    healthy.server.begin_shutdown();
+    assert_eq!(send("/readyz", &[]).await.status(), 200);
+
+    let forwarded_watch = watch().await;
+    server.set_stand_in(None);
+    assert!(forwarded_watch.collect().await.is_err() && !has_map(&node).await);
 }
 
 #[tokio::test]

@@ -23,9 +23,13 @@ use machine::{Directory, Settings, cluster_record, encryption_file};
 use membership::joined_nodes;
 use membership::replication::admission::Admission;
 use membership::replication::encryption_config::SharedConfig;
+use membership::replication::stand_in;
 use tasks::{Finished, Tasks};
 
 use crate::{add_ons, control_plane, leases, node, transport};
+
+const ADMIN: &str = "system:admin";
+const ADMIN_GROUPS: [&str; 1] = ["system:masters"];
 
 /// The cluster's certificates, before anything renews them.
 pub struct Certificates {
@@ -112,6 +116,8 @@ pub async fn start_api_server(
             config.join_handler = Some(admission.handler());
             config.node_tunnels = true;
             config.node_feed = Some(route_feed);
+            config.stand_in_authority =
+                settings.is_replicated().then(|| bundle.authority.certificate.clone());
             config.metrics_api = settings.is_enabled(Feature::Metrics);
             config.aggregator.identity = Some(identities.front_proxy_client.clone());
         })
@@ -123,6 +129,7 @@ pub async fn start_api_server(
         // The CAs are renewed too, and an expired one verifies nothing.
         trusting.authenticator.trust_clients_of(bundle.authority.certificate.as_bytes())?;
         trusting.authenticator.trust_proxies_of(bundle.front_proxy_authority.certificate.as_bytes())?;
+        trusting.stand_in.iter().for_each(|stand_in| stand_in.trust(&bundle.authority.certificate));
         of_kubelets.set(&bundle.authority.certificate)?;
         published.set(&bundle.authority.certificate);
         kubeconfigs.write(bundle)
@@ -135,7 +142,11 @@ pub async fn start_api_server(
     let serving = api_server::start(server.clone(), address, certificates, &agreement, auditor, tasks);
     let handle = opened.during(serving).await?;
     crate::history::start(directory, &server, tasks)?;
-    let admin = transport::client(&server, "system:admin", &["system:masters"], "corten");
+    if settings.is_replicated() {
+        let (server, store) = (server.clone(), opened.store.clone());
+        tasks.restarting("stand-in", move |_| stand_in::run(server.clone(), store.clone()));
+    }
+    let admin = transport::node_client(&server, ADMIN, &ADMIN_GROUPS, "corten");
     let ca = &bundle.authority.certificate;
     let cluster_id = cluster_record::establish(directory, settings, &opened.store, ca).await;
     let (snapshots, mark) = configs::snapshots(directory, settings, cluster_id)?;
@@ -158,7 +169,8 @@ pub async fn start_controllers(
     control_plane::start_controllers(directory, settings, server, authority, world, tasks)?;
     let scheduler = control_plane::start_scheduler(directory, settings, server, world, tasks)?;
     let node_user = format!("system:node:{}", settings.node_name);
-    let leads = leases::leadership(settings, admin, world, tasks);
+    let elector = transport::client(server, ADMIN, &ADMIN_GROUPS, "corten");
+    let leads = leases::leadership(settings, &elector, world, tasks);
     storage_class::prepare(directory, settings.is_enabled(Feature::LocalStorage), admin).await?;
     add_ons::start(directory, settings, admin, leads.clone(), world, tasks).await?;
     let own = (directory.clone(), JoinedNodesConfig::of(settings), admin.clone(), world.clone());
@@ -167,11 +179,11 @@ pub async fn start_controllers(
         joined_nodes::run(directory, config, admin, world, tasks.shutdown().clone())
     });
     Ok(node::Clients {
-        kubelet: transport::client(server, &node_user, &["system:nodes"], "kubelet"),
+        kubelet: transport::node_client(server, &node_user, &["system:nodes"], "kubelet"),
         renewals: Default::default(),
-        proxy: transport::client(server, "system:kube-proxy", &[], "kube-proxy"),
+        proxy: transport::node_client(server, "system:kube-proxy", &[], "kube-proxy"),
         // It provisions volumes as upstream's binder does with in-tree plugins, so it uses that account.
-        volumes: transport::client(
+        volumes: transport::node_client(
             server,
             "system:serviceaccount:kube-system:persistent-volume-binder",
             &["system:serviceaccounts", "system:serviceaccounts:kube-system"],

@@ -6,9 +6,17 @@ use apiserver::request::UserInfo;
 use apiserver::server::ApiServer;
 use client::Client;
 
-/// A client of the server in this process, as this user.
+/// A client of the server in this process, as this user. It fails while this server's store does, so work that
+/// needs a leader Lease moves to another server.
 pub fn client(server: &Arc<ApiServer>, user: &str, groups: &[&str], agent: &str) -> Client {
-    let mut all = groups.to_vec();
-    all.push("system:authenticated");
-    server.client(UserInfo::new(user, &all), agent)
+    server.client(authenticated(user, groups), agent)
+}
+
+/// The same for the parts of the node, which must go on: another server then serves it.
+pub fn node_client(server: &Arc<ApiServer>, user: &str, groups: &[&str], agent: &str) -> Client {
+    server.client_with_failover(authenticated(user, groups), agent)
+}
+
+fn authenticated(user: &str, groups: &[&str]) -> UserInfo {
+    UserInfo::new(user, &[groups, &["system:authenticated"]].concat())
 }

@@ -136,7 +136,11 @@ pub(super) async fn forward_to(
         Ok(uri) => uri,
         Err(error) => return response::text(400, &error.to_string()),
     };
-    match passed_on(server, there, address, user, info, request).await {
+    let mut identity = HeaderMap::new();
+    if let Err(error) = identify(&mut identity, user) {
+        return response::text(500, &error.to_string());
+    }
+    match passed_on(server, there, address, identity, info, request).await {
         Ok(response) => response,
         Err((code, why)) => response::text(code, &why),
     }
@@ -151,11 +155,12 @@ fn as_authorized(info: &RequestInfo, query: &Query) -> Result<http::Uri, http::u
     format!("{}{mark}{}", percent::encode_path(&info.path), pairs.join("&")).parse()
 }
 
-async fn passed_on(
+/// `credentials` replace those of the request.
+pub(super) async fn passed_on(
     server: &Arc<ApiServer>,
     there: &Arc<Server>,
     address: &Address,
-    user: &UserInfo,
+    credentials: HeaderMap,
     info: &RequestInfo,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, (u16, String)> {
@@ -165,7 +170,7 @@ async fn passed_on(
     parts.extensions.clear();
     let headers = &mut parts.headers;
     clean_request(headers, upgrade.is_some());
-    identify(headers, user).map_err(|e| (500, e.to_string()))?;
+    headers.extend(credentials);
     let host = HeaderValue::try_from(address.authority()).map_err(|e| (500, e.to_string()))?;
     headers.insert("x-forwarded-host", host.clone());
     headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));

@@ -11,7 +11,7 @@
 //! nothing runs, and a request costs one comparison.
 //!
 //! **Invariant.** A request is authenticated and authorized here before any part of it is forwarded, and it
-//! is always forwarded with the user's identity.
+//! is always forwarded with the user's identity. [`stand_in`] is the exception, and has its own.
 
 pub(crate) mod availability;
 pub(crate) mod controller;
@@ -22,5 +22,6 @@ mod merge;
 pub mod peers;
 pub mod registration;
 pub(crate) mod resolve;
+pub(crate) mod stand_in;
 
 pub(crate) use self::forward::forward;

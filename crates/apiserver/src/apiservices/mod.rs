@@ -6,6 +6,7 @@
 pub(crate) mod openapi;
 pub mod peers;
 pub mod service;
+pub mod stand_in;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

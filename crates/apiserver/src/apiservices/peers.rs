@@ -35,7 +35,7 @@ pub struct Peers {
     served: Mutex<BTreeMap<String, List>>,
 }
 
-fn connections(
+pub(super) fn connections(
     way: &EgressRoute,
     authority: &str,
     identity: Option<Arc<dyn ResolvesClientCert>>,

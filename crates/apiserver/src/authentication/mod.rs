@@ -198,7 +198,7 @@ impl Authenticator {
     }
 
     /// The user of the client certificate, or the one that a front proxy names. `None` if there is neither.
-    fn by_peer(
+    pub(crate) fn by_peer(
         &self,
         peer: &Peer,
         headers: &HeaderMap,

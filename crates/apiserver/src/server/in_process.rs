@@ -6,6 +6,7 @@ use bytes::Bytes;
 use client::{Client, Transport, TransportError};
 use futures::{FutureExt as _, future::BoxFuture};
 
+use crate::aggregator::stand_in::MayBeForwarded;
 use crate::body::{Body, body};
 use crate::request::{Peer, UserInfo};
 use crate::state::ApiServer;
@@ -13,13 +14,17 @@ use crate::state::ApiServer;
 struct InProcess {
     server: Arc<ApiServer>,
     user: Arc<UserInfo>,
+    may_be_forwarded: bool,
 }
 
 impl Transport for InProcess {
     fn send(
         &self,
-        request: http::Request<Bytes>,
+        mut request: http::Request<Bytes>,
     ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
+        if self.may_be_forwarded {
+            request.extensions_mut().insert(MayBeForwarded);
+        }
         self.server.handle(Peer::Identity(self.user.clone()), request.map(body)).map(Ok).boxed()
     }
 }
@@ -28,6 +33,13 @@ impl ApiServer {
     /// A client that needs no connection. Authentication accepts `user` as given; authorization and admission
     /// apply as usual. `agent` is its `User-Agent`.
     pub fn client(self: &Arc<Self>, user: UserInfo, agent: &str) -> Client {
-        Client::new(Arc::new(InProcess { server: self.clone(), user: user.into() }), agent)
+        let transport = InProcess { server: self.clone(), user: user.into(), may_be_forwarded: false };
+        Client::new(Arc::new(transport), agent)
+    }
+
+    /// Like [`Self::client`], but it is served by the stand-in while there is one, as clients on the network are.
+    pub fn client_with_failover(self: &Arc<Self>, user: UserInfo, agent: &str) -> Client {
+        let may_be_forwarded = self.stand_in.is_some();
+        Client::new(Arc::new(InProcess { server: self.clone(), user: user.into(), may_be_forwarded }), agent)
     }
 }

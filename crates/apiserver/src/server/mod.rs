@@ -28,6 +28,7 @@ use tasks::Tasks;
 
 use crate::allocator::{Allocators, Cidr};
 use crate::apiservices::peers::{GATE, Peers};
+use crate::apiservices::stand_in::StandIn;
 use crate::body::Body;
 use crate::connection::{Address, EgressRoute, egress::Egress};
 use crate::encryption::Encryption;
@@ -111,6 +112,8 @@ pub struct Config {
     /// The connection settings for peer API servers. They get the same client certificate as extension
     /// servers.
     pub peers: crate::apiservices::peers::Config,
+    /// The CA, in PEM, of the servers that may stand in for this one: see [`ApiServer::set_stand_in`].
+    pub stand_in_authority: Option<String>,
     /// `--egress-selector-config-file`.
     pub egress: Egress,
     /// The controller manager and the scheduler run in this process, so ComponentStatus need not probe them.
@@ -171,6 +174,7 @@ impl Config {
             allow_privileged: true,
             aggregator: crate::apiservices::Config::default(),
             peers: crate::apiservices::peers::Config::default(),
+            stand_in_authority: None,
             egress: Egress::default(),
             whole: false,
             join_handler: None,
@@ -198,6 +202,10 @@ impl ApiServer {
             Peers::new(&config.peers, &config.egress.control_plane, config.aggregator.identity.as_ref()),
             published_peer_address(&config),
         );
+        let stand_in = config
+            .stand_in_authority
+            .as_deref()
+            .map(|pem| StandIn::new(pem, config.aggregator.identity.clone()));
         let allocators = Arc::new(Allocators::new(&config.service_cidrs, config.node_ports, entropy.clone()));
         let rbac = Arc::<authorization::rbac::Rbac>::default();
         let node =
@@ -254,6 +262,7 @@ impl ApiServer {
                 has_metrics,
             ),
             peers,
+            stand_in,
             scrapes: crate::state::kubelet_stats::Scrapes::default(),
             served: config.served,
             gates: config.gates,

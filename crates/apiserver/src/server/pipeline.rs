@@ -11,8 +11,10 @@ use tracing::Instrument as _;
 use tree::Value;
 
 use super::{metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metrics};
+use crate::aggregator::stand_in;
 use crate::authentication::{self, AuthenticationResult, Remark};
 use crate::body::Body;
+use crate::connection::Address;
 use crate::network_peer::{self, PeerView};
 use crate::proxy::{backend, node_feed, node_tunnel};
 use crate::request::{Peer, Query, RequestInfo, UserInfo};
@@ -78,13 +80,25 @@ impl ApiServer {
         let mut response = match RequestInfo::new(request.method(), request.uri(), &query) {
             Ok(info) if let Some(late) = self.ending.refusal(&peer, &info) => limit_unauthenticated(late),
             Ok(info) => {
+                let route = stand_in::route(self, &peer, &info, &request);
                 let mut measured = request_metrics::start(self, &info, &query, request.headers());
                 // The path as it was sent: a decoded one could contain a line break.
                 let span = tracing::error_span!("request", verb = %info.verb, path = %request.uri().path());
                 let (reply, waited) = {
-                    let reply =
-                        std::pin::pin!(self.process(peer, &mut measured, &query, request, output, &audit_id));
-                    metrics::with_waits(reply).instrument(span).await
+                    let reply = std::pin::pin!(async {
+                        match route.as_ref().and_then(|route| route.address.as_ref()) {
+                            Some(to) => {
+                                boxed_future(|| self.pass_on(to, peer, &info, request, &audit_id)).await
+                            }
+                            None => {
+                                self.process(peer, &mut measured, &query, request, output, &audit_id).await
+                            }
+                        }
+                    });
+                    let watched = route.as_deref().filter(|_| info.verb == "watch");
+                    metrics::with_waits(std::pin::pin!(stand_in::until_moved(watched, reply)))
+                        .instrument(span)
+                        .await
                 };
                 let response = reply.unwrap_or_else(|status| response::status(&status, output));
                 request_metrics::finish(measured, waited, response)
@@ -105,6 +119,27 @@ impl ApiServer {
         response
     }
 
+    /// Has the stand-in at `to` serve a request.
+    async fn pass_on(
+        self: &Arc<Self>,
+        to: &Address,
+        peer: Peer,
+        info: &RequestInfo,
+        mut request: Request<Body>,
+        audit_id: &HeaderValue,
+    ) -> Result<Response<Body>, Status> {
+        // After a certificate that is not valid here, a token can still be.
+        let user = self.authenticator.by_peer(&peer, request.headers(), self.clock.now()).unwrap_or_default();
+        let arrived = Arrival { address: source_address(&peer), audit_id, time_limit: None, deadline: None };
+        self.prepare_for_api_server(request.headers_mut(), &arrived);
+        let has_token = request.headers().contains_key(header::AUTHORIZATION);
+        let deadline = (!info.is_long_running()).then(|| Instant::now() + self.settings.request_timeout);
+        let response = until(deadline, stand_in::forward(self, to, user.as_deref(), info, request)).await?;
+        let is_unauthenticated =
+            user.is_none() && (!has_token || response.status() == http::StatusCode::UNAUTHORIZED);
+        Ok(if is_unauthenticated { limit_unauthenticated(response) } else { response })
+    }
+
     async fn process(
         self: &Arc<Self>,
         peer: Peer,
@@ -117,10 +152,7 @@ impl ApiServer {
         let (began, info) = (Instant::now(), measured.info);
         let time_limit =
             (!info.is_long_running()).then(|| request_timeout(query, self.settings.request_timeout));
-        let address = match &peer {
-            Peer::Tls { address, .. } => Some(address.ip()),
-            Peer::Identity(_) | Peer::Plain => None,
-        };
+        let address = source_address(&peer);
         let (arrived, AuthenticationResult { user: sender, remarks, .. }) = match time_limit.transpose() {
             Ok(time_limit) => {
                 let deadline = time_limit.and_then(|time_limit| began.checked_add(time_limit));
@@ -436,6 +468,13 @@ impl ApiServer {
             return Ok(value);
         }
         Err(tree::from_value(value).unwrap_or_else(Status::internal))
+    }
+}
+
+fn source_address(peer: &Peer) -> Option<IpAddr> {
+    match peer {
+        Peer::Tls { address, .. } => Some(address.ip()),
+        Peer::Identity(_) | Peer::Plain => None,
     }
 }
 

@@ -85,6 +85,8 @@ pub struct ApiServer {
     pub aggregator: crate::apiservices::Aggregator,
     /// The peer API servers, if proxying to them is enabled.
     pub peers: Option<Peers>,
+    /// Only a server with a member of a replicated store has it.
+    pub stand_in: Option<crate::apiservices::stand_in::StandIn>,
     /// The cached kubelet statistics.
     pub scrapes: kubelet_stats::Scrapes,
     /// The custom resources.
