@@ -80,6 +80,7 @@ pub async fn start_api_server(
     let of_kubelets = pki::identity::CaBundle::new(&bundle.authority.certificate)?;
     let signing = authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
     cluster_record::refuse_empty_etcd(directory, settings, &opened.store)?;
+    let is_new_cluster = !opened.store.has_prefix(b"/registry/namespaces/");
     if settings.is_replicated() {
         let own_file = settings.encryption_provider_config.clone();
         let shared = SharedConfig::start(directory, own_file, &opened.store, &bundle.authority.key).await?;
@@ -147,6 +148,9 @@ pub async fn start_api_server(
         tasks.restarting("stand-in", move |_| stand_in::run(server.clone(), store.clone()));
     }
     let admin = transport::node_client(&server, ADMIN, &ADMIN_GROUPS, "corten");
+    if is_new_cluster {
+        ingress::controller::mark_new_cluster(&admin).await.context("marking the cluster as new")?;
+    }
     let ca = &bundle.authority.certificate;
     let cluster_id = cluster_record::establish(directory, settings, &opened.store, ca).await;
     let (snapshots, mark) = configs::snapshots(directory, settings, cluster_id)?;

@@ -32,6 +32,7 @@ use crate::model::{ListenPort, PortProtocol, TransportPort, UpdateSink};
 use crate::translate::gateway::{self, objects::Objects};
 use crate::translate::{self, Changes, Ingress, Lookup, Planner, Warning};
 use classes::Classes;
+pub use classes::mark_new_cluster;
 use events::Events;
 use name_resolver::NameResolver;
 use observer::{Dirty, Observer};
@@ -174,8 +175,7 @@ impl Controller {
     async fn pass(&mut self) -> bool {
         let mut dirty = self.observer.take_changes();
         let objects = self.observer.gateway_objects(&dirty, &self.gateways);
-        let has_classes =
-            self.classes.reconcile(&self.client, self.config.mode, &self.observer, &*self.clock).await;
+        let has_classes = self.classes.reconcile(&self.client, self.config.mode, &self.observer).await;
         dirty.ingresses.append(&mut self.undecided);
         let (mut changes, mut owners) = (Changes::default(), BTreeMap::new());
         for key in &dirty.ingresses {
