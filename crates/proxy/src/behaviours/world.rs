@@ -55,8 +55,9 @@ impl World {
     pub fn new(protocols: &[Protocol]) -> World {
         let world = World(Arc::new(Host::ALL.map(|_| Namespace::new().unwrap())));
         let addresses = |numbers, link: &str| {
-            let add = |ipv4| format!("address add {} dev {link}\n", cidr(ipv4, numbers, 2));
-            format!("{}{}link set {link} up\n", add(true), add(false))
+            // Without `nodad`, an IPv6 address is tentative for a moment, and cannot be bound.
+            let add = |ipv4, flags| format!("address add {} dev {link}{flags}\n", cidr(ipv4, numbers, 2));
+            format!("{}{}link set {link} up\n", add(true, ""), add(false, " nodad"))
         };
         let mut node = format!(
             "link set lo up\nlink add crt0 type bridge mcast_snooping 0\n{}",
