@@ -189,10 +189,10 @@ async fn a_stand_in_serves_the_api_and_decides_who_may_use_it() {
     ] {
         assert_eq!(send(&there, headers).await.status(), code, "{headers:?}");
     }
+    let forwarded_watch = watch().await;
     healthy.server.begin_shutdown();
     assert_eq!(send("/readyz", &[]).await.status(), 200);
 
-    let forwarded_watch = watch().await;
     server.set_stand_in(None);
     assert!(forwarded_watch.collect().await.is_err() && !has_map(&node).await);
 }
