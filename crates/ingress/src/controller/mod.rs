@@ -199,7 +199,9 @@ impl Controller {
         }
         affected.extend(self.unreported.keys().cloned());
         owners = std::mem::take(&mut self.unreported).into_iter().chain(owners).collect();
-        let diverted = self.observer.diverted_ports(&self.config.addresses);
+        // A LoadBalancer Service lists a node by its external IP, if it has one.
+        let addresses = [self.config.addresses.clone(), self.public_addresses()].concat();
+        let diverted = self.observer.diverted_ports(&addresses);
         if self.proxy.set_ports(&self.desired_ports(), [&self.config.reserved_ports, &diverted]) {
             affected.extend(self.planner.keys().cloned());
             self.observer.replan_gateways();
