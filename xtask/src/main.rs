@@ -38,7 +38,7 @@ cargo xtask bench kubelet [--upstream DIR] [--small]     benchmark the kubelet: 
 cargo xtask bench runtime [--upstream DIR --etcd FILE]   benchmark the built-in runtime beside containerd
 cargo xtask bench proxy [--upstream FILE] [MODE...]      benchmark kube-proxy with 10,000 Services
 cargo xtask bench servers [--upstream DIR --etcd FILE]   benchmark three servers and their failover
-cargo xtask bench traffic [--traefik FILE] [MEASURE...]  benchmark the Ingress and NetworkPolicy
+cargo xtask bench traffic [--traefik FILE] [--coredns FILE] [MEASURE...]  benchmark the Ingress, the DNS and NetworkPolicy
 cargo xtask check [--no-clippy]                    format, clippy, shellcheck, licences, house rules
 cargo xtask conformance REPORT.xml...              update docs/conformance.tsv from upstream's e2e.test
 cargo xtask compare-etcd [--part clients|servers]  compare Corten's etcdctl or etcd with upstream's

@@ -77,6 +77,7 @@ pub const LIFE: &[Package] = &[
 pub const TRAFFIC: &[Package] = &[
     package("nginx-light", &["nginx"], "the backend, and a proxy to compare with"),
     package("nghttp2-client", &["h2load"], "sends the requests"),
+    package("dnsperf", &["dnsperf"], "sends the DNS queries"),
     package("iperf3", &["iperf3"], "measures throughput between pods"),
 ];
 

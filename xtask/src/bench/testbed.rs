@@ -112,6 +112,23 @@ impl Testbed {
         text.trim().parse().with_context(|| format!("{} holds no process id", path.display()))
     }
 
+    /// The newest process that serves the DNS and the Ingress.
+    pub fn traffic_pid(&self) -> Result<u32> {
+        let pattern = format!(" traffic .* {} ", self.data_dir());
+        Ok(output(&mut command("pgrep", &["-nf", &pattern]))?.trim().parse()?)
+    }
+
+    /// An upgrade restarts with a new copy of the program.
+    pub fn restart(&self, is_upgrade: bool) -> Result<()> {
+        let program = if is_upgrade { self.path("upgrade") } else { self.program.clone() };
+        if is_upgrade {
+            let _ = std::fs::remove_file(&program);
+            std::fs::copy(&self.program, &program)
+                .with_context(|| format!("copying {}", self.program.display()))?;
+        }
+        output(Command::new(program).args(["restart", "--data-dir", &self.data_dir()])).map(drop)
+    }
+
     /// Imports an image that sleeps, built from this machine's `sleep`.
     pub fn import_image(&self) -> Result<&'static str> {
         const NAME: &str = "bench.local/sleep:1";

@@ -1,7 +1,9 @@
-//! `cargo xtask bench traffic`: the cost of the Ingress and of NetworkPolicy, in one cluster.
+//! `cargo xtask bench traffic`: the cost of the Ingress, of the DNS and of NetworkPolicy, in one cluster.
 
+mod dns;
 mod policy;
 mod proxies;
+mod restarts;
 
 use std::path::PathBuf;
 
@@ -12,20 +14,21 @@ use super::testbed::{self, Testbed};
 use crate::packages;
 use crate::run::{command, output, step};
 
-const NAMES: [&str; 3] = ["proxy", "changes", "policy"];
+const NAMES: [&str; 5] = ["proxy", "dns", "restarts", "changes", "policy"];
 /// Each figure is the median of so many runs, in turns with those that it is compared with.
 const ROUNDS: usize = 5;
 
 pub fn run(words: &[String]) -> Result<()> {
-    let (mut program, mut traefik, mut names) = (None, None, Vec::new());
+    let (mut program, mut traefik, mut coredns, mut names) = (None, None, None, Vec::new());
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let mut file = || words.next().map(PathBuf::from).with_context(|| format!("{word} needs a file"));
         match word.as_str() {
             "--program" => program = Some(file()?),
             "--traefik" => traefik = Some(file()?),
+            "--coredns" => coredns = Some(file()?),
             name if NAMES.contains(&name) => names.push(name),
-            other => bail!("{other} is not --program, --traefik or one of {}", NAMES.join(" ")),
+            other => bail!("{other} is not --program, --traefik, --coredns or one of {}", NAMES.join(" ")),
         }
     }
     packages::find("kubectl").context("these benchmarks use kubectl")?;
@@ -39,6 +42,14 @@ pub fn run(words: &[String]) -> Result<()> {
         let ingress = proxies::Setup::start(&bed)?;
         if is_selected("proxy") {
             ingress.compare(traefik.as_deref())?;
+        }
+        match &coredns {
+            Some(program) if is_selected("dns") => dns::compare(&bed, program)?,
+            None if names.contains(&"dns") => bail!("the measure dns needs --coredns FILE"),
+            _ => {}
+        }
+        if is_selected("restarts") {
+            restarts::measure(&bed, ingress.ports[0])?;
         }
         if is_selected("changes") {
             ingress.changes()?;

@@ -28,12 +28,12 @@ const NGINX_PROXY: &str = "proxy_pass http://backend; proxy_http_version 1.1; pr
 pub struct Setup<'a> {
     bed: &'a Testbed,
     /// For HTTP and HTTPS.
-    ports: [u16; 2],
+    pub ports: [u16; 2],
     backend: String,
     _backend: Process,
 }
 
-fn free_ports<const N: usize>() -> Result<[u16; N]> {
+pub fn free_ports<const N: usize>() -> Result<[u16; N]> {
     let (mut ports, mut listeners) = ([0; N], Vec::new());
     for port in &mut ports {
         let listener = TcpListener::bind("127.0.0.1:0")?;
@@ -126,7 +126,7 @@ impl<'a> Setup<'a> {
         let nginx = nginx(self.bed, "proxy.conf", &servers)?;
         let traefik = traefik.map(|program| self.traefik(program, [other_http, other_https])).transpose()?;
         let mut proxies =
-            vec![("Corten", self.bed.cluster_pid()?, self.ports), ("nginx", nginx.id(), [http, https])];
+            vec![("Corten", self.bed.traffic_pid()?, self.ports), ("nginx", nginx.id(), [http, https])];
         proxies.extend(traefik.as_ref().map(|process| ("Traefik", process.id(), [other_http, other_https])));
         std::thread::sleep(Duration::from_secs(5));
         for (index, scheme) in ["http", "https"].into_iter().enumerate() {
@@ -145,7 +145,7 @@ impl<'a> Setup<'a> {
         Ok(())
     }
 
-    /// The CPU time is that of the whole process, and so includes the API server's.
+    /// The CPU time is that of both processes, and so includes the API server's.
     pub fn changes(&self) -> Result<()> {
         let numbered =
             |index: u32, path: &str| ingress(&format!("i{index}"), &format!("h{index}.test"), path);
@@ -159,16 +159,19 @@ impl<'a> Setup<'a> {
                     "--for=jsonpath={.status.loadBalancer.ingress}",
                 ],
             )?;
-            let (pid, mut results) = (self.bed.cluster_pid()?, Vec::new());
+            let (pids, mut results) = ([self.bed.cluster_pid()?, self.bed.traffic_pid()?], Vec::new());
+            let used = || pids.into_iter().map(cpu_seconds).sum::<Result<f64>>();
             let mut connection = BufReader::new(TcpStream::connect(("127.0.0.1", self.ports[0]))?);
             for round in 0..ROUNDS {
-                let before = cpu_seconds(pid)?;
+                let before = used()?;
                 send(
                     self.bed,
                     "replace",
                     (0..CHANGES).map(|change| numbered(7, &format!("/{round}/{change}"))),
                 )?;
-                results.push((cpu_seconds(pid)? - before) * 1e6 / f64::from(CHANGES));
+                results.push((used()? - before) * 1e6 / f64::from(CHANGES));
+                // The change reaches the proxy a moment after its response.
+                std::thread::sleep(Duration::from_millis(200));
                 write!(
                     connection.get_mut(),
                     "HEAD /{round}/{} HTTP/1.1\r\nHost: h8.test\r\n\r\n",
