@@ -1,13 +1,12 @@
 //! Starts what lets traffic in: the load balancer, the virtual IP, and the controller for Ingress and Gateway API.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::Result;
 use apiserver::proxy::node_feed::NodeFeed;
 use client::SharedInformers;
 use components::world::World;
-use ingress::controller::{self, ProxyLink};
+use ingress::controller::{self, NodeAddresses, ProxyLink};
 use kubelet::MetricsSources;
 use machine::configs::traffic::{acme_config, front_proxies, pool, ports, reserved_ports, translation};
 use machine::problems::{Problem, Problems};
@@ -96,8 +95,8 @@ impl Edge {
         };
 
         hold_virtual_ip(directory, settings, leads, tasks);
-        let (sender, public_addresses) = watch::channel(Vec::new());
-        let config = ingress_config(settings, &self.traffic, public_addresses, leads.clone(), world)?;
+        let (sender, node_addresses) = watch::channel(NodeAddresses::default());
+        let config = ingress_config(settings, &self.traffic, node_addresses, leads.clone(), world)?;
         let (admin, informers, entropy) = (admin.clone(), node.informers.clone(), world.entropy.clone());
         let has_vip = settings.control_plane.vip.is_some();
         tasks.restarting("ingress", move |tasks| {
@@ -109,8 +108,10 @@ impl Edge {
                 has_nodes.await;
                 let follow = async {
                     loop {
-                        let all = ingress_nodes::addresses(&listed.borrow_and_update());
-                        let new = if has_vip || all.is_empty() { own.clone() } else { all };
+                        let mut new = ingress_nodes::addresses(&listed.borrow_and_update());
+                        if has_vip || new.public.is_empty() {
+                            new.public.clone_from(&own);
+                        }
                         sender.send_if_modified(|old| std::mem::replace(old, new) != *old);
                         if listed.changed().await.is_err() {
                             return;
@@ -203,7 +204,7 @@ fn warn_of_idle_settings(directory: &Directory, settings: &Settings) {
 fn ingress_config(
     settings: &Settings,
     traffic: &Traffic,
-    public_addresses: watch::Receiver<Vec<IpAddr>>,
+    node_addresses: watch::Receiver<NodeAddresses>,
     leads: watch::Receiver<bool>,
     world: &World,
 ) -> Result<controller::Config> {
@@ -222,7 +223,7 @@ fn ingress_config(
             false => controller::Mode::Disabled,
         },
         addresses: options.vip.map_or_else(|| settings.node_ips().iter().collect(), |vip| vec![vip.into()]),
-        public_addresses,
+        node_addresses,
         node_name: settings.node_name.clone(),
         leads,
         http_port,

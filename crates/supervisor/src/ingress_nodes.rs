@@ -1,11 +1,12 @@
 //! Follows which nodes serve the Ingress, and where clients reach them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::core::v1::Node;
 use client::{Event, Informer};
+use ingress::controller::NodeAddresses;
 use tokio::sync::watch;
 
 /// A Gateway's status takes no more.
@@ -14,8 +15,15 @@ const MAX_ADDRESSES: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IngressNode {
     is_ready: bool,
-    /// Its external IPs, or else its internal ones, as in k3s.
-    addresses: Vec<IpAddr>,
+    external: Vec<IpAddr>,
+    internal: Vec<IpAddr>,
+}
+
+impl IngressNode {
+    /// As in k3s.
+    fn public(&self) -> &[IpAddr] {
+        if self.external.is_empty() { &self.internal } else { &self.external }
+    }
 }
 
 /// By name.
@@ -30,9 +38,8 @@ fn of_node(node: &Node) -> Option<IngressNode> {
     };
     Some(IngressNode {
         is_ready: conditions.into_iter().any(|it| it.type_ == "Ready" && it.status == "True"),
-        addresses: Some(of_type("ExternalIP"))
-            .filter(|it| !it.is_empty())
-            .unwrap_or_else(|| of_type("InternalIP")),
+        external: of_type("ExternalIP"),
+        internal: of_type("InternalIP"),
     })
 }
 
@@ -47,15 +54,14 @@ pub fn follow(nodes: &Informer<Node>, sender: Arc<watch::Sender<IngressNodes>>) 
     });
 }
 
-/// Those of the nodes that are Ready. If none is, an empty list would only remove the cluster's names from the DNS.
-pub fn addresses(nodes: &IngressNodes) -> Vec<IpAddr> {
+/// The public ones are those of the nodes that are Ready. If none is, an empty list would only remove the cluster's
+/// names from the DNS.
+pub fn addresses(nodes: &IngressNodes) -> NodeAddresses {
     let is_any_ready = nodes.values().any(|node| node.is_ready);
     let listed = nodes.values().filter(|node| node.is_ready || !is_any_ready);
-    let mut all = Vec::from_iter(listed.flat_map(|node| node.addresses.iter().copied()));
-    all.sort();
-    all.dedup();
-    all.truncate(MAX_ADDRESSES);
-    all
+    let public = BTreeSet::from_iter(listed.flat_map(IngressNode::public).copied());
+    let all = nodes.values().flat_map(|node| node.external.iter().chain(&node.internal));
+    NodeAddresses { public: public.into_iter().take(MAX_ADDRESSES).collect(), all: all.copied().collect() }
 }
 
 #[cfg(test)]
@@ -78,7 +84,8 @@ mod tests {
                 let node = json!({"metadata": {"labels": {*label: value}}, "status": status});
                 Some((format!("n{number}"), of_node(&serde_json::from_value(node).unwrap())?))
             });
-            format!("{:?}", addresses(&nodes.collect()))
+            let NodeAddresses { public, all } = addresses(&nodes.collect());
+            format!("{public:?} of {all:?}")
         };
         let nodes = [
             (SERVER, "", "True", None),
@@ -87,7 +94,7 @@ mod tests {
             (WORKER, "false", "True", None),
             ("other", "true", "True", None),
         ];
-        assert_eq!(list(&nodes), "[10.0.0.1, 192.0.2.3]");
-        assert_eq!(list(&nodes[1..2]), "[10.0.0.1]");
+        assert_eq!(list(&nodes), "[10.0.0.1, 192.0.2.3] of {10.0.0.1, 10.0.0.2, 10.0.0.3, 192.0.2.3}");
+        assert_eq!(list(&nodes[1..2]), "[10.0.0.1] of {10.0.0.1}");
     }
 }

@@ -59,6 +59,15 @@ pub enum Mode {
     Disabled,
 }
 
+/// Of the nodes that serve.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeAddresses {
+    /// Where clients should go now, which statuses name.
+    pub public: Vec<IpAddr>,
+    /// Also the internal ones, and those of nodes that are not Ready.
+    pub all: BTreeSet<IpAddr>,
+}
+
 #[derive(Clone)]
 pub struct Config {
     pub mode: Mode,
@@ -66,8 +75,7 @@ pub struct Config {
     pub node_name: String,
     /// The server's addresses, or the virtual IP.
     pub addresses: Vec<IpAddr>,
-    /// Where clients reach the nodes that serve, which statuses name.
-    pub public_addresses: watch::Receiver<Vec<IpAddr>>,
+    pub node_addresses: watch::Receiver<NodeAddresses>,
     /// Every server serves requests. Only the one that leads writes statuses and events, and orders certificates.
     pub leads: watch::Receiver<bool>,
     pub http_port: u16,
@@ -160,7 +168,7 @@ impl Controller {
                     () = self.events.repeat() => {}
                     Some(lookup) = self.resolver.next_lookup() => self.lookups.push(lookup),
                     Ok(()) = self.config.leads.changed() => self.observer.mark_all_changed(),
-                    Ok(()) = self.config.public_addresses.changed() => self.observer.mark_all_changed(),
+                    Ok(()) = self.config.node_addresses.changed() => self.observer.mark_all_changed(),
                 }
             }
         };
@@ -181,7 +189,10 @@ impl Controller {
         for key in &dirty.ingresses {
             self.decide(key, &mut changes, &mut owners).await;
         }
-        let objects = objects.filter(|_| self.config.mode == Mode::Enabled);
+        let objects = objects.filter(|_| self.config.mode == Mode::Enabled).map(|objects| Objects {
+            node_addresses: self.config.node_addresses.borrow().all.clone(),
+            ..objects
+        });
         let is_needed = changes.ingresses.values().any(Option::is_some)
             || objects.as_ref().is_some_and(gateway::has_gateways);
         if is_needed {
@@ -222,7 +233,7 @@ impl Controller {
     }
 
     fn public_addresses(&self) -> Vec<IpAddr> {
-        self.config.public_addresses.borrow().clone()
+        self.config.node_addresses.borrow().public.clone()
     }
 
     /// Finds out whose a changed Ingress is, and whether it must be translated again.

@@ -71,7 +71,7 @@ pub async fn find(
         // Our class does not exist yet, or is switched off. Only a class that exists can be the default.
         None => name == Some(CLASS_NAME) || (name.is_none() && config.mode != Mode::Enabled),
     };
-    let has_our_addresses = has_only(ingress, &config.public_addresses.borrow());
+    let has_our_addresses = has_only(ingress, &config.node_addresses.borrow().public);
     let is_certain = is_named && is_ours && config.mode == Mode::Enabled && has_our_addresses;
     // Behind a LoadBalancer Service, another controller has the same address as we do.
     let may_be_ours = is_ours || has_our_addresses || has_only(ingress, &config.addresses);

@@ -39,13 +39,16 @@ impl<'a> Planner<'a> {
             has_parameters
                 .then(|| Problem::new("InvalidParameters", "infrastructure.parametersRef is not supported"))
         });
+        let is_own = |address| {
+            self.context.addresses.contains(&address) || self.objects.node_addresses.contains(&address)
+        };
         let is_other = |candidate: &Value| {
-            candidate["value"].as_str().is_some_and(|value| !own.iter().any(|it| it == value))
+            candidate["value"].as_str().is_some_and(|value| !value.parse().is_ok_and(is_own))
         };
         let not_programmed = spec.addresses.iter().any(is_other).then(|| {
             Problem::new(
                 "AddressNotUsable",
-                format!("every Gateway has the server's address, {}", own.join(" and ")),
+                format!("every Gateway has the addresses of the nodes that serve it: {}", own.join(", ")),
             )
         });
         if !spec.tls["backend"].is_null() {

@@ -1,7 +1,8 @@
 //! Gateway API's objects, with the fields that are used. Their CRDs are the user's, so there are no typed
 //! structs for them in `api`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::core::v1::{ConfigMap, ObjectReference};
@@ -76,6 +77,8 @@ pub struct Objects {
     pub tls_policies: Vec<(Kind, Arc<Object<TlsPolicySpec>>)>,
     /// Those that the policies name.
     pub config_maps: BTreeMap<Key, Arc<ConfigMap>>,
+    /// All addresses of the nodes that serve, Ready or not. A Gateway may ask for any of them.
+    pub node_addresses: BTreeSet<IpAddr>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -49,6 +49,26 @@ pub(super) fn route_problems(cluster: &Cluster, name: &str) -> String {
 }
 
 #[test]
+fn a_gateway_may_ask_for_a_node_that_statuses_do_not_list() {
+    for (address, is_served) in
+        [("192.0.2.2", true), ("2001:DB8:0::2", true), ("192.0.2.3", false), ("a.test", false)]
+    {
+        let mut cluster = cluster();
+        cluster.objects.node_addresses = ["192.0.2.2", "2001:db8::2"].map(|it| it.parse().unwrap()).into();
+        let addresses = format!("[{{value: 192.0.2.1}}, {{value: '{address}'}}]");
+        let spec =
+            format!("spec: {{gatewayClassName: corten, addresses: {addresses}, listeners: [{{{HTTP}}}]}}");
+        cluster.add("Gateway", "n/g", &spec);
+        assert_eq!(
+            problems(status(&cluster, "g")),
+            if is_served { "" } else { "AddressNotUsable" },
+            "{address}"
+        );
+        assert_eq!(cluster.gateways.ports.len(), usize::from(is_served), "{address}");
+    }
+}
+
+#[test]
 fn matches_have_the_specified_precedence() {
     let mut cluster = cluster();
     gateway(&mut cluster, "n/g", &[HTTP]);
