@@ -81,7 +81,13 @@ impl Node {
             self.tasks.job("monitor", self.shared().watch_protocol_1(connection));
         }
         let program = &self.config.monitor.program;
-        if let Some((_, hello)) = current.take_if(|(_, hello)| !runs_program(hello.pid, program)) {
+        let is_to_be_replaced = |hello: &Hello| {
+            let warn = |error: &Error| {
+                tracing::warn!("the container monitor of another version stays until a later start: {error}");
+            };
+            !runs_program(hello.pid, program) && self.check_handover(hello).inspect_err(warn).is_ok()
+        };
+        if let Some((_, hello)) = current.take_if(|(_, hello)| is_to_be_replaced(hello)) {
             tracing::info!("replacing the container monitor, which runs another version");
             self.apply_hello(&hello)?;
             self.retire(&hello).await?;
@@ -198,6 +204,20 @@ impl Node {
         futures::stream::iter(0..lost.len())
             .for_each_concurrent(PARALLEL_CLEANUPS, |index| lost[index].lose(self))
             .await;
+    }
+
+    /// Whether a successor would get all of a monitor's containers. A full disk can have cost one its record, and
+    /// `pidfd_getfd` needs Linux 5.6 and the right to trace, which Yama can deny even to root.
+    fn check_handover(&self, hello: &Hello) -> Result<()> {
+        let records = self.handover().records()?;
+        for id in &hello.containers {
+            let record = records.iter().find(|record| record.launch.id == *id);
+            record
+                .ok_or("it has no record")
+                .context(format_args!("handing over container {id}"))?
+                .take_streams()?;
+        }
+        Ok(())
     }
 
     async fn retire(&self, hello: &Hello) -> Result<()> {

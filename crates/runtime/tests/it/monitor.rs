@@ -1,6 +1,7 @@
 //! Containers outlive their monitor, whether it is killed, hangs or is upgraded.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use cri::v1::ContainerState;
@@ -178,5 +179,29 @@ async fn an_upgrade_replaces_the_monitor_and_a_restart_does_not() {
     assert_eq!(entries, ["F first", "P half", "F  a line"]);
     eventually("the old reaper exits", async || (node.processes("corten-reaper").len() == 1).then_some(()))
         .await;
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn an_upgrade_keeps_a_monitor_that_cannot_hand_over_a_container() {
+    let Some(mut node) = Fixture::new().await else { return };
+    let pod = node.pod(node.pod_config("web")).await;
+    let job = start_printer(&node, &pod, "job", "a", false).await;
+    let old = node.monitor().unwrap();
+    node.stop_runtime().await;
+    // As if the disk had been full when the container started.
+    let entries = |directory: PathBuf| fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let files = entries(node.config.state.join("oci")).flat_map(|boot| entries(boot.join("corten-monitor")));
+    let records = Vec::from_iter(files.filter(|path| path.extension() == Some("json".as_ref())));
+    assert!(!records.is_empty());
+    records.iter().for_each(|path| fs::remove_file(path).unwrap());
+
+    let upgraded = node.path("upgraded");
+    fs::copy(&node.config.monitor.program, &upgraded).unwrap();
+    node.config.monitor.program = upgraded;
+    node.start_runtime().await;
+    assert_eq!(node.monitor(), Some(old));
+    print(&node, "a");
+    assert_eq!(node.exited(&job).await.exit_code, 7);
     node.finish().await;
 }
