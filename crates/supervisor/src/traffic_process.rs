@@ -9,6 +9,7 @@ use components::logging::{MAX_FILE_SIZE, RotatingLog};
 use ingress::data_plane::AccessLog;
 use machine::Directory;
 use machine::problems::{Problem, Problems};
+use machine::service::units::machine_is_stopping;
 use tasks::Tasks;
 use tokio::sync::mpsc;
 use traffic::{Config, Traffic};
@@ -49,9 +50,17 @@ pub async fn start(directory: &Directory, tasks: &Tasks) -> Traffic {
     Traffic::start(config, &tasks).await
 }
 
+/// Also deletes the saved configuration, unless the machine is shutting down.
 pub async fn stop(directory: &Directory) -> Result<()> {
-    let stopped = traffic::stop(&run_directory(directory), &directory.traffic_configuration()).await;
+    if machine_is_stopping() {
+        return stop_until_boot(directory).await;
+    }
+    let stopped = traffic::stop(&run_directory(directory), Some(&directory.traffic_configuration())).await;
     stopped.context("stopping the DNS and the Ingress")
+}
+
+pub async fn stop_until_boot(directory: &Directory) -> Result<()> {
+    traffic::stop(&run_directory(directory), None).await.context("stopping the DNS and the Ingress")
 }
 
 /// The file is opened with its first line. Lines are dropped while the disk is full or stalled.

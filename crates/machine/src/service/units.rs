@@ -38,8 +38,11 @@ pub fn control(verb: &str, unit: &str) -> Result<()> {
     run("systemctl", &[verb, "--", unit])
 }
 
-/// Whether systemd is shutting the machine down.
+/// Whether the machine is shutting down. OpenRC says so only to the commands that it runs meanwhile.
 pub fn machine_is_stopping() -> bool {
+    if std::env::var_os("RC_GOINGDOWN").is_some_and(|value| value == "YES") {
+        return true;
+    }
     Manager::detect() == Some(Manager::Systemd)
         && output("systemctl", &["is-system-running"])
             .is_ok_and(|result| result.stdout.trim_ascii() == b"stopping")

@@ -69,8 +69,8 @@ pub(crate) async fn remove_builtin_pods(
     ::runtime::network::remove_host_ports(&bridge).await.context("removing the pods' host ports")
 }
 
-/// Stops the cluster's pods gracefully and removes nothing, for a machine that shuts down. Its kubelet must
-/// not be running.
+/// Stops the cluster's pods gracefully, and then their DNS and Ingress. It removes nothing, and is for a machine that
+/// shuts down. Its kubelet must not be running.
 pub async fn stop_pods(
     directory: &Directory,
     settings: &Settings,
@@ -93,7 +93,8 @@ pub async fn stop_pods(
             kubelet::stop_pods(&client, |sandbox| is_of_cluster(sandbox, directory), max_grace).await;
         stopped.context("stopping the pods")?;
     }
-    Ok(())
+    // It has the data directory open, which keeps that disk from being unmounted.
+    crate::traffic_process::stop_until_boot(directory).await
 }
 
 fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {

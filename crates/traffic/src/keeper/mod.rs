@@ -272,12 +272,12 @@ impl Drop for Subscription {
     }
 }
 
-/// Kills all processes, and deletes the saved configuration. No [`Traffic`] may run meanwhile.
-pub async fn stop(run_directory: &Path, saved: &Path) -> io::Result<()> {
+/// Kills all processes, and deletes the `saved` configuration. No [`Traffic`] may run meanwhile.
+pub async fn stop(run_directory: &Path, saved: Option<&Path>) -> io::Result<()> {
     for peer in Peer::find(run_directory).await {
         peer.kill().await;
     }
-    let results = [std::fs::remove_dir_all(run_directory), std::fs::remove_file(saved)];
+    let results = [std::fs::remove_dir_all(run_directory), saved.map_or(Ok(()), std::fs::remove_file)];
     let mut errors = results.into_iter().filter_map(Result::err);
     errors.find(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)
 }

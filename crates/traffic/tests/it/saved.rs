@@ -22,8 +22,14 @@ fn the_last_configuration_is_served_after_a_boot_until_a_stop() {
     assert!(node.serves() && resolves(dns));
     root.stop();
     let runtime = tokio::runtime::Runtime::new().unwrap();
+    // The machine shuts down.
+    runtime.block_on(traffic::stop(&node.path("run"), None)).unwrap();
+    assert!(node.connect().is_err());
+    let root = node.start();
+    assert!(node.serves() && resolves(dns));
+    root.stop();
     for _ in 0..2 {
-        runtime.block_on(traffic::stop(&node.path("run"), &file)).unwrap();
+        runtime.block_on(traffic::stop(&node.path("run"), Some(&file))).unwrap();
         assert!(node.connect().is_err() && !file.exists() && !node.path("run").exists());
     }
 }
