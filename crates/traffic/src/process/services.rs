@@ -37,6 +37,7 @@ pub struct Services {
     proxy: Option<DataPlane>,
     /// Each with what stops it, and a copy of its sockets to hand over.
     listeners: BTreeMap<Listener, (DropGuard, Vec<Arc<OwnedFd>>)>,
+    is_draining: bool,
     access_log: Arc<PendingLines>,
     tasks: Tasks,
     dns_tasks: Tasks,
@@ -58,6 +59,7 @@ impl Services {
             source_addresses: watch::Sender::default(),
             proxy: None,
             listeners: BTreeMap::new(),
+            is_draining: false,
             access_log,
             tasks: tasks.clone(),
             dns_tasks: tasks.named("dns").independent(),
@@ -90,6 +92,10 @@ impl Services {
 
     /// Serves these listeners and no others.
     pub fn listen(&mut self, listeners: Vec<Listener>, sockets: Vec<OwnedFd>) -> io::Result<()> {
+        // A process that has hung can get the signal to drain before it reads an older command.
+        if self.is_draining {
+            return Ok(());
+        }
         self.listeners.retain(|old, _| listeners.contains(old));
         let mut sockets = sockets.into_iter().map(Arc::new);
         for listener in listeners {
@@ -163,7 +169,7 @@ impl Services {
     /// Closes the ports. The future ends when the queries and the connections have.
     pub fn drain(&mut self) -> impl Future<Output = ()> + use<> {
         self.listeners.clear();
-        self.settings = None;
+        self.is_draining = true;
         let (dns, proxy) = (self.dns_tasks.clone(), self.proxy.take().map(DataPlane::drain));
         async move {
             dns.wait().await;
@@ -171,5 +177,27 @@ impl Services {
                 proxy.await;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_drains_opens_no_port_again() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let _context = runtime.enter();
+        let resources = Resources { proxy_threads: 1, open_files: 64 };
+        let mut services = Services::new(resources, Arc::default(), &Tasks::default());
+        let listen = |services: &mut Services| {
+            let (udp, tcp) = dns::bind(([127, 0, 0, 1], 0).into()).unwrap();
+            let listener = Listener::Dns(tcp.local_addr().unwrap());
+            services.listen(vec![listener], vec![udp.into(), tcp.into()]).unwrap();
+            services.sockets().len()
+        };
+        assert_eq!(listen(&mut services), 2);
+        let _drained = services.drain();
+        assert_eq!(listen(&mut services), 0);
     }
 }
