@@ -5,6 +5,7 @@
 //! [`DRAIN_SIGNAL`]. These must never change.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ingress::data_plane::FrontProxies;
@@ -21,6 +22,11 @@ pub const DRAIN_SIGNAL: Signal = Signal::SIGUSR1;
 pub const INGRESS_SETTINGS: &str = "settings";
 /// The key in [`Section::Node`] of the addresses from which the Ingress connects to backends.
 pub const SOURCE_ADDRESSES: &str = "source-addresses";
+
+/// Where later root processes reach the process `pid`.
+pub fn control_socket_path(run_directory: &Path, pid: u32) -> PathBuf {
+    run_directory.join(format!("{pid}.sock"))
+}
 
 /// A part of the configuration, which has one publisher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ use tracing::level_filters::LevelFilter;
 
 use super::Config;
 use crate::channel::Channel;
-use crate::protocol::{Command, Report};
+use crate::protocol::{Command, Report, control_socket_path};
 
 const PING_INTERVAL: Duration = Duration::from_secs(3);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,12 +58,15 @@ impl Peer {
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()?;
-        let peer = Peer::new(own, child.id().ok_or(io::ErrorKind::NotFound)?.cast_signed())?;
+        let pid = child.id().ok_or(io::ErrorKind::NotFound)?;
+        let (peer, socket) =
+            (Peer::new(own, pid.cast_signed())?, control_socket_path(&config.run_directory, pid));
         tasks.job("log", async move {
             if let Some(log) = child.stderr.take() {
                 copy_log(log).await;
             }
-            child.wait().await
+            // The process itself can delete no file.
+            child.wait().await.and_then(|_| std::fs::remove_file(socket))
         });
         Ok(peer)
     }

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::level_filters::LevelFilter;
 
 use crate::channel::Channel;
-use crate::protocol::{Command, DRAIN_SIGNAL, Report};
+use crate::protocol::{Command, DRAIN_SIGNAL, Report, control_socket_path};
 use access_log::PendingLines;
 use services::{Resources, Services};
 
@@ -119,7 +119,7 @@ fn start(run_directory: &Path, data_directory: &Path) -> Result<(), Error> {
 
 fn control_socket(run_directory: &Path) -> io::Result<UnixSeqpacketListener> {
     DirBuilder::new().recursive(true).mode(0o700).create(run_directory)?;
-    let path = run_directory.join(format!("{}.sock", std::process::id()));
+    let path = control_socket_path(run_directory, std::process::id());
     // A process that had this ID may have left one.
     let _ = std::fs::remove_file(&path);
     UnixSeqpacketListener::bind(path)

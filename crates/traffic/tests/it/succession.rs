@@ -95,6 +95,7 @@ fn a_process_that_crashes_or_hangs_is_replaced_and_its_clients_wait() {
     assert!(node.serves() && resolves(dns));
     signal(second, Signal::SIGCONT);
     node.successor_of(second);
+    until("only its socket is left", || std::fs::read_dir(node.path("run")).unwrap().count() == 1);
     let metrics = root.runtime.block_on(root.traffic.metrics());
     assert!(
         metrics.contains("corten_dns_requests_total 1\n")
