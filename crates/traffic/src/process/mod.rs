@@ -74,6 +74,8 @@ enum Error {
 fn start(run_directory: &Path, data_directory: &Path) -> Result<(), Error> {
     // The terminal's signals are for the root process.
     nix::unistd::setsid()?;
+    // So are those of `pkill -x corten`.
+    nix::sys::prctl::set_name(c"corten-traffic")?;
     // A line is dropped if the root process does not read.
     fcntl(io::stderr(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     // The worker thread is the DNS's. This one reads the configuration, which can take a while.

@@ -138,6 +138,7 @@ fn a_process_has_no_privileges_and_ends_with_its_cluster() {
             assert!(status.contains(line), "{line}: {status}");
         }
     }
+    assert_eq!(std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap(), "corten-traffic\n");
     assert!(!std::fs::read_to_string(format!("/proc/{pid}/environ")).unwrap().contains("PATH="));
     root.stop();
     assert!(node.serves());

@@ -22,7 +22,9 @@ pub fn install_package(Scenario { guest, .. }: &Scenario) -> Result<()> {
         return Ok(());
     }
     ensure!(printed.contains("sudo corten install"), "the package does not name the next step:\n{printed}");
-    guest.sh(&format!("if pgrep -x corten || ls -d {UNIT} || ls -d {DATA}; then exit 1; fi"))?;
+    guest.sh(&format!(
+        "if pgrep -x 'corten|corten-traffic' || ls -d {UNIT} || ls -d {DATA}; then exit 1; fi"
+    ))?;
     guest.expect("corten version", "corten")?;
     for name in COMPONENTS {
         let help = guest.sh(&format!("/usr/lib/corten/bin/{name} --help 2>&1"))?;
