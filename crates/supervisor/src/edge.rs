@@ -81,6 +81,7 @@ impl Edge {
                 client: node.informers.client().with_user_agent("corten-ingress"),
                 node_name: settings.node_name.clone(),
                 bind_address: settings.ranges.wildcard_address(),
+                reserved_ports: reserved_ports(settings),
                 problems: Problems::of(directory),
                 entropy: world.entropy.clone(),
             };

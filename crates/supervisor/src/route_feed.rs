@@ -2,6 +2,7 @@
 //!
 //! The stream has one JSON list of changes per line. The first is the whole table, and an empty one is a heartbeat.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use client::{Backoff, Client};
 use futures::StreamExt as _;
 use http_body_util::BodyExt as _;
 use ingress::controller::PORTS_KEY;
-use ingress::model::ListenPort;
+use ingress::model::{ListenPort, TransportPort};
 use machine::problems::{Problem, Problems};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -56,6 +57,8 @@ pub struct Follower {
     pub client: Client,
     pub node_name: String,
     pub bind_address: IpAddr,
+    /// This machine's, which can be more than the server's.
+    pub reserved_ports: BTreeMap<TransportPort, &'static str>,
     pub problems: Problems,
     pub entropy: Arc<dyn Entropy>,
 }
@@ -144,11 +147,13 @@ impl Follower {
                 _ = ports.changed() => {}
                 () = sleep(PORT_RETRY), if has_failed => {}
             }
-            let failures = self.traffic.set_ingress_ports(self.bind_address, &ports.borrow_and_update());
-            has_failed = !failures.is_empty();
+            let (free, mut failures) = without_reserved(&ports.borrow_and_update(), &self.reserved_ports);
+            let of_binding = self.traffic.set_ingress_ports(self.bind_address, &free);
+            has_failed = !of_binding.is_empty();
+            failures.extend(of_binding.into_iter().map(|(port, error)| (port, error.to_string())));
             match failures.first() {
                 Some((port, error)) => {
-                    let message = format!("port {} cannot be opened: {error}", port.number);
+                    let message = format!("port {} cannot be opened: {error}", port.transport_port());
                     let remedy =
                         format!("free it, or remove this node's label {}", network::policy::INGRESS_LABEL);
                     self.problems.report(&Problem::error(PORTS_SUBJECT, message, remedy));
@@ -156,5 +161,36 @@ impl Follower {
                 None => self.problems.clear(PORTS_SUBJECT),
             }
         }
+    }
+}
+
+/// The ports that may be opened, and the others with the reason. Pure.
+fn without_reserved(
+    ports: &[ListenPort],
+    reserved: &BTreeMap<TransportPort, &str>,
+) -> (Vec<ListenPort>, Vec<(ListenPort, String)>) {
+    let owner = |port: &ListenPort| reserved.get(&port.transport_port());
+    let taken = ports.iter().filter_map(|port| Some((*port, format!("{} has it", owner(port)?))));
+    (ports.iter().copied().filter(|port| owner(port).is_none()).collect(), taken.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use ingress::model::PortProtocol;
+
+    use super::*;
+
+    #[test]
+    fn a_worker_leaves_its_own_reserved_ports_closed() {
+        let [tcp, udp] = [PortProtocol::Tcp, PortProtocol::Udp].map(|protocol| ListenPort {
+            number: 53,
+            protocol,
+            has_ingresses: false,
+        });
+        let reserved = [(TransportPort::Udp(53), "the resolver")].into();
+        assert_eq!(
+            without_reserved(&[tcp, udp], &reserved),
+            (vec![tcp], vec![(udp, "the resolver has it".to_owned())])
+        );
     }
 }
