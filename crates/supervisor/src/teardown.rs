@@ -16,7 +16,10 @@ use crate::runtime::removal::{
 /// Stops and removes everything of the cluster that still runs; its data stays. Pods get their grace periods,
 /// or `max_grace` at most.
 pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<Duration>) -> Result<()> {
-    membership::saved_state::remove(directory).context("removing the saved state")?;
+    // OpenRC runs this at a shutdown, and the next boot may find no server.
+    if !machine::service::units::machine_is_stopping() {
+        membership::saved_state::remove(directory).context("removing the saved state")?;
+    }
     network::cni::sweep(&machine::configs::network::cni_config(directory, settings));
     if uses_own_containerd(directory, settings) {
         remove_containerd_pods(directory, settings, max_grace).await?;
