@@ -147,7 +147,9 @@ fn run_and_report() -> ExitCode {
     if let Err(error) = linux::process::raise_open_files() {
         eprintln!("corten: {error}");
     }
-    match run(arguments(std::env::args_os())) {
+    let result = run(arguments(std::env::args_os()));
+    components::logging::flush();
+    match result {
         Ok(code) => code,
         Err(error) => {
             if let Some(usage) = error.downcast_ref::<clap::Error>() {
@@ -217,11 +219,14 @@ fn catch_output_errors(command: fn() -> ExitCode) -> ExitCode {
     const KILLED_BY_SIGPIPE: u8 = 141;
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if !panic.payload_as_str().is_some_and(|message| message.starts_with(PREFIX)) {
+        if !panic.payload_as_str().is_some_and(|message| message.starts_with(PREFIX))
+            && !components::logging::log_panic(panic)
+        {
             default_hook(panic);
         }
     }));
     std::panic::catch_unwind(command).unwrap_or_else(|panic| {
+        components::logging::flush();
         match panic.downcast_ref::<String>().filter(|message| message.starts_with(PREFIX)) {
             Some(message) if message.contains("Broken pipe") => ExitCode::from(KILLED_BY_SIGPIPE),
             Some(message) => {

@@ -170,6 +170,7 @@ fn usage(directory: &Directory, settings: &Settings) -> String {
 /// Re-executes this command, and returns only on failure. `moved` means that the node IP changes, which the
 /// certificates, the endpoints and the Node all contain.
 fn start_again(moved: bool) -> std::io::Error {
+    logging::flush();
     let mut args = std::env::args_os();
     std::process::Command::new(own_program())
         .arg0(args.next().unwrap_or_default())
