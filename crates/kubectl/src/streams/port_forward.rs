@@ -1,9 +1,10 @@
 //! Carries TCP connections to a pod over one SPDY connection, with an error and a data stream for each.
 //!
-//! SPDY's flow control is not in use, so a local client that stops reading stalls the others, as upstream's
-//! does.
+//! SPDY's flow control is not in use, so a local client that stops reading stalls the others on the same SPDY
+//! connection. [`Forwarder::forward_alone`] avoids that.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ struct StreamTable {
     /// Where the data of each open stream goes. The server's acceptance arrives as empty data.
     receivers: HashMap<u32, mpsc::Sender<Bytes>>,
     opened: u32,
+    /// The TCP connections that it carries.
+    users: usize,
 }
 
 /// Why a connection was not forwarded to its end.
@@ -133,8 +136,34 @@ impl Forwarder {
         let _ = self.frames.send(Frame::RstStream { stream, status: spdy::CANCEL }).await;
     }
 
+    /// As [`Forwarder::forward`], but if this SPDY connection is in use, over one of its own from `connect`. If the
+    /// server grants no other, for example because the credentials have expired, this one is shared.
+    pub async fn forward_alone<S: AsyncRead + AsyncWrite>(
+        &self,
+        local: impl AsyncRead + AsyncWrite,
+        port: u16,
+        request: usize,
+        connect: impl Future<Output = Option<S>>,
+    ) -> Result<(), ForwardError> {
+        let is_in_use = self.streams().users > 0;
+        if is_in_use && let Some(server) = connect.await {
+            let (own, connection) = Forwarder::new(server);
+            let mut forwarding = pin!(own.forward(local, port, request));
+            return tokio::select! {
+                biased;
+                result = &mut forwarding => result,
+                // What has been received is still delivered.
+                () = connection => forwarding.await,
+            };
+        }
+        self.streams().users += 1;
+        let result = self.forward(local, port, request).await;
+        self.streams().users -= 1;
+        result
+    }
+
     /// Forwards a local connection until the pod closes it or the local side fails. `request` must be unique.
-    pub async fn forward(
+    async fn forward(
         &self,
         local: impl AsyncRead + AsyncWrite,
         port: u16,
@@ -232,7 +261,9 @@ mod tests {
                     _ => {}
                 }
             }
-            client.write_all(&encoded).await.unwrap();
+            if client.write_all(&encoded).await.is_err() {
+                return;
+            }
         }
     }
 
@@ -260,5 +291,32 @@ mod tests {
         });
         futures::future::join_all(runs).await;
         assert!(forwarder.streams().receivers.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_stops_reading_stalls_no_other() {
+        let server = || {
+            let (near, far) = duplex(1000);
+            tokio::spawn(serve(far));
+            near
+        };
+        let (forwarder, connection) = Forwarder::new(server());
+        tokio::spawn(connection);
+        let mut requests = 0..;
+        let mut open = |is_granted: bool| {
+            let ((local, user), forwarder) = (duplex(1000), forwarder.clone());
+            let (request, connect) = (requests.next().unwrap(), async move { is_granted.then(server) });
+            tokio::spawn(async move { forwarder.forward_alone(local, 1, request, connect).await });
+            user
+        };
+        let echoes = async |mut user: DuplexStream| {
+            user.write_u8(7).await.unwrap();
+            timeout(OPEN_TIMEOUT / 2, user.read_u8()).await.is_ok_and(|byte| byte.is_ok())
+        };
+        let mut paused = open(true);
+        assert!(echoes(open(false)).await, "without another connection, the first is shared");
+        assert!(timeout(OPEN_TIMEOUT, paused.write_all(&vec![0; 1 << 20])).await.is_err());
+        assert!(echoes(open(true)).await);
+        assert!(!echoes(open(false)).await);
     }
 }

@@ -73,8 +73,10 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     let api = context.api()?;
     context.block_on(async {
         let mut interrupts = signal(SignalKind::interrupt())?;
-        let forwarding =
-            async { forward(connect(api, &request).await?, listen_on_all(pairs, &addresses)?).await };
+        let forwarding = async {
+            let server = connect(api, &request).await?;
+            forward(server, listen_on_all(pairs, &addresses)?, api, &request).await
+        };
         tokio::select! {
             _ = interrupts.recv() => Ok(()),
             result = forwarding => result,
@@ -184,8 +186,13 @@ async fn accept(
     }
 }
 
-/// As upstream, an error from the pod's side of one connection ends all of them.
-async fn forward(server: Box<dyn Wire>, listeners: Vec<(TcpListener, PortPair)>) -> Result<()> {
+/// As upstream, the loss of `server`, or an error from the pod's side of one connection, ends all of them.
+async fn forward(
+    server: Box<dyn Wire>,
+    listeners: Vec<(TcpListener, PortPair)>,
+    api: &Api,
+    upgrade: &Request,
+) -> Result<()> {
     let (forwarder, connection) = Forwarder::new(server);
     let mut connection = pin!(connection);
     let mut accepted =
@@ -198,7 +205,8 @@ async fn forward(server: Box<dyn Wire>, listeners: Vec<(TcpListener, PortPair)>)
             Some((request, (local, pair))) = accepted.next() => {
                 outln!("Handling connection for {}", pair.local);
                 output::flush();
-                running.push(async move { (pair, forwarder.forward(local, pair.remote, request).await) });
+                let another = async move { connect(api, upgrade).await.ok() };
+                running.push(async move { (pair, forwarder.forward_alone(local, pair.remote, request, another).await) });
             }
             Some((PortPair { local, remote }, result)) = running.next() => match result {
                 Ok(()) => {}
