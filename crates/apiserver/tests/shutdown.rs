@@ -7,6 +7,8 @@ use futures::FutureExt as _;
 use http::header;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::access;
@@ -62,4 +64,25 @@ async fn who_comes_late_is_sent_away_while_a_watch_is_left() {
     }
     drop(watch);
     serving.await.unwrap();
+}
+
+#[tokio::test]
+async fn clients_that_have_sent_no_request_are_closed_and_not_awaited() {
+    let (authority, shutdown) = (Authority::new(), CancellationToken::new());
+    let w = World::with(access::config(false));
+    let (address, serving) = listen(&w, &authority, &shutdown).await;
+    let silent = TcpStream::connect(address).await.unwrap();
+    let mut in_handshake = TcpStream::connect(address).await.unwrap();
+    in_handshake.write_all(&[0x16, 3, 1]).await.unwrap();
+    // It never acknowledges the ping that follows a GOAWAY.
+    let mut without_request = connect(&authority, address, "h2").await;
+    without_request.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    without_request.read_u8().await.unwrap();
+    shutdown.cancel();
+    serving.await.unwrap();
+    // Had the drain timed out, the last one would stay open for the idle timeout.
+    for mut socket in [silent, in_handshake, without_request.into_inner().0] {
+        let closed = tokio::time::timeout(Duration::from_secs(60), socket.read_to_end(&mut Vec::new())).await;
+        assert!(closed.is_ok());
+    }
 }

@@ -1,10 +1,9 @@
 //! The HTTP server for a component's own endpoints: health checks, which are public, and metrics, which need
 //! authorization.
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,17 +18,20 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use shedding::{Pool, Share, Stream};
 use tasks::Tasks;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::guard::Guard;
 
 /// The timeout for a client's TLS handshake and request headers.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Per port. The oldest connection is closed for a new one: if new ones queued, a few idle clients could make
-/// a health check fail.
-const MAX_CONNECTIONS: usize = 128;
+const BACKLOG: u32 = 1024;
+
+/// The connections to all health and metrics ports of the process.
+pub static CONNECTIONS: LazyLock<Pool> = LazyLock::new(|| Pool::new(Share::HEALTH.capacity()));
 
 /// The response of an endpoint.
 pub struct Reply {
@@ -173,7 +175,7 @@ fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(true)?;
     socket.bind(address)?;
-    socket.listen(MAX_CONNECTIONS as u32)
+    socket.listen(BACKLOG)
 }
 
 /// Never returns. Dropping the future closes the listener and its connections.
@@ -183,38 +185,31 @@ async fn serve(
     guard: Option<Arc<Guard>>,
     handler: Handler,
 ) {
-    let mut open: VecDeque<AbortOnDropHandle<()>> = VecDeque::new();
+    let closing = CancellationToken::new();
+    let _guard = closing.drop_guard_ref();
     loop {
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                open.retain(|task| !task.is_finished());
-                if open.len() >= MAX_CONNECTIONS {
-                    open.pop_front();
-                }
-                let task = tokio::spawn(connection(stream, tls.clone(), guard.clone(), handler.clone()));
-                open.push_back(AbortOnDropHandle::new(task));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "accepting a connection");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
+        let stream = CONNECTIONS.accept(&listener).await;
+        let serve =
+            stream.usage().until_shed(connection(stream, tls.clone(), guard.clone(), handler.clone()));
+        tokio::spawn(closing.clone().run_until_cancelled_owned(serve));
     }
 }
 
 async fn connection(
-    stream: TcpStream,
+    stream: Stream,
     tls: Option<Arc<rustls::ServerConfig>>,
     guard: Option<Arc<Guard>>,
     handler: Handler,
 ) {
+    let usage = stream.usage();
     let service = |chain: Arc<[Vec<u8>]>| {
         service_fn(move |request: Request<hyper::body::Incoming>| {
             let (guard, handler, chain) = (guard.clone(), handler.clone(), chain.clone());
+            let in_use = usage.request();
             async move {
                 let reply = respond(&request, &chain, guard, &handler).await;
                 Ok::<_, std::convert::Infallible>(
-                    http_plumbing::server::Head::of(&request).fit(reply.response()),
+                    in_use.until_sent(http_plumbing::server::Head::of(&request).fit(reply.response())),
                 )
             }
         })
@@ -264,6 +259,7 @@ async fn respond<B>(
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
 
     use super::*;
 
@@ -283,7 +279,7 @@ mod tests {
     async fn a_client_that_says_nothing_is_dropped() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _silent = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (stream, _) = listener.accept().await.unwrap();
+        let stream = Pool::new(1).accept(&listener).await;
         tokio::time::timeout(CLIENT_TIMEOUT * 100, connection(stream, None, None, ok())).await.unwrap();
     }
 
@@ -293,12 +289,12 @@ mod tests {
         let address = listener.local_addr().unwrap();
         tokio::spawn(serve(listener, None, None, ok()));
         let mut silent = Vec::new();
-        for _ in 0..MAX_CONNECTIONS {
+        for _ in 0..CONNECTIONS.capacity() {
             silent.push(TcpStream::connect(address).await.unwrap());
         }
         let response = ask(TcpStream::connect(address).await.unwrap(), "OPTIONS /").await.unwrap();
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
         assert_eq!(ask(silent.remove(0), "GET /").await.unwrap_or_default(), "");
-        assert!(ask(silent.remove(0), "GET /").await.unwrap().ends_with("ok"));
+        assert!(ask(silent.pop().unwrap(), "GET /").await.unwrap().ends_with("ok"));
     }
 }

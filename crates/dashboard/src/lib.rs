@@ -31,7 +31,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
-use tokio::net::{TcpListener, TcpStream};
+use shedding::{Pool, Share, Stream};
+use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
@@ -83,21 +84,15 @@ impl Dashboard {
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
-                match accepted {
-                    Ok((stream, _)) => drop(tokio::spawn(self.clone().serve_connection(stream))),
-                    // Out of file descriptors, usually.
-                    Err(error) => {
-                        tracing::warn!(%error, "accepting a connection");
-                        tokio::time::sleep(Duration::from_millis(100)).await;
-                    }
-                }
+            let pool = Pool::new(Share::DASHBOARD.capacity());
+            while let Some(stream) = shutdown.run_until_cancelled(pool.accept(&listener)).await {
+                tokio::spawn(stream.usage().until_shed(self.clone().serve_connection(stream)));
             }
         })
     }
 
-    async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
-        let _ = stream.set_nodelay(true);
+    async fn serve_connection(self: Arc<Self>, stream: Stream) {
+        let usage = stream.usage();
         let stream: Box<dyn Wire> = match &self.audience {
             Audience::Local { .. } => Box::new(stream),
             Audience::Team { tls, .. } => {
@@ -107,8 +102,8 @@ impl Dashboard {
             }
         };
         let service = service_fn(|request| {
-            let dashboard = self.clone();
-            async move { Ok::<_, Infallible>(routes::respond(&dashboard, request).await) }
+            let (dashboard, in_use) = (self.clone(), usage.request());
+            async move { Ok::<_, Infallible>(in_use.until_sent(routes::respond(&dashboard, request).await)) }
         });
         let connection =
             http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);

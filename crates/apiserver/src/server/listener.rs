@@ -3,7 +3,7 @@
 //! A connection and all its streams are one task (`Turns`), so an event for 100 watches wakes it once. The
 //! task yields after 2 ms.
 
-use std::{future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll, time::Duration};
+use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use futures::future::BoxFuture;
 use http_plumbing::server::{CoalescingStream, ConnectionTask, Head, ReadAhead, StreamExecutor};
@@ -13,9 +13,10 @@ use hyper_util::{
     server::conn::auto,
 };
 use rustls::ServerConfig;
+use shedding::{Pool, Share, Stream};
 use tokio::{
     io::{self, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
     time::{Instant, sleep, timeout},
 };
 use tokio_rustls::server::TlsStream;
@@ -36,6 +37,8 @@ use crate::state::ApiServer;
 
 /// A client that has not finished its TLS handshake by then is dropped (Go's server: 10 s).
 const HANDSHAKE: Duration = Duration::from_secs(10);
+/// How long after the start of the shutdown a client that has begun its handshake may send its first request.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 /// A connection that has sent no request by then is closed. An HTTP/2 connection that has had no stream for
 /// this long gets a GOAWAY.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -79,7 +82,7 @@ async fn accept(
     shutdown: CancellationToken,
 ) {
     super::upkeep::start(&server);
-    let connections = TaskTracker::new();
+    let (connections, pool) = (TaskTracker::new(), Pool::new(Share::API_SERVER.capacity()));
     let sends_retry_after = server.ending.sends_retry_after;
     // Cancelling this closes the connections gracefully.
     let closing = if sends_retry_after { CancellationToken::new() } else { shutdown.clone() };
@@ -92,27 +95,14 @@ async fn accept(
         }
     });
     loop {
-        let accepted = tokio::select! {
+        let stream = tokio::select! {
             biased;
             () = &mut has_listened_enough => break,
-            accepted = listener.accept() => accepted,
+            stream = pool.accept(&listener) => stream,
         };
-        match accepted {
-            Ok((stream, address)) => {
-                connections.spawn(connection(
-                    server.clone(),
-                    tls.naming(server.authenticator.authorities()),
-                    stream,
-                    address,
-                    closing.clone(),
-                ));
-            }
-            Err(error) => {
-                // Probably out of file descriptors: wait for other connections to close.
-                tracing::warn!(%error, "failed to accept a connection");
-                sleep(Duration::from_millis(50)).await;
-            }
-        }
+        let (usage, tls) = (stream.usage(), tls.naming(server.authenticator.authorities()));
+        // A token of its own, since all that wait on one token share its lock.
+        connections.spawn(usage.until_shed(connection(server.clone(), tls, stream, closing.child_token())));
     }
     drop(listener);
     closing.cancel();
@@ -144,9 +134,17 @@ async fn at_rest(server: &ApiServer, time_limit: Duration) {
 }
 
 /// Runs the TLS handshake. A plain HTTP client gets the error text of Go's server, which users search for.
-async fn handshake(tls: &ServerConfig, mut stream: TcpStream) -> io::Result<TlsStream<ReadAhead<TcpStream>>> {
+async fn handshake(
+    tls: &ServerConfig,
+    mut stream: Stream,
+    shutdown: &CancellationToken,
+) -> io::Result<TlsStream<ReadAhead<Stream>>> {
     let mut first = [0];
-    stream.peek(&mut first).await?;
+    tokio::select! {
+        biased;
+        peeked = stream.socket().peek(&mut first) => peeked?,
+        () = shutdown.cancelled() => return Err(io::Error::other("the client has sent nothing by the shutdown")),
+    };
     // An HTTP method starts with a letter; a TLS record never does.
     if !first[0].is_ascii_uppercase() {
         return tls::accept(tls, ReadAhead::new(stream)).await;
@@ -160,15 +158,37 @@ async fn handshake(tls: &ServerConfig, mut stream: TcpStream) -> io::Result<TlsS
     Err(io::Error::other("the client sent plain HTTP to the HTTPS port"))
 }
 
+/// Serves a connection. One that has sent no request does not hold up the shutdown.
 async fn connection(
     server: Arc<ApiServer>,
     tls: Arc<ServerConfig>,
-    stream: TcpStream,
-    address: SocketAddr,
+    stream: Stream,
     shutdown: CancellationToken,
 ) {
-    let _ = stream.set_nodelay(true);
-    let shaken = timeout(HANDSHAKE, handshake(&tls, stream));
+    let conduct = RapidResetGuard::new(shutdown.child_token());
+    let is_silent = async {
+        shutdown.cancelled().await;
+        sleep(FIRST_REQUEST_GRACE).await;
+        if conduct.has_spoken() {
+            std::future::pending().await
+        }
+    };
+    tokio::select! {
+        biased;
+        () = serve_requests(server, tls, stream, conduct.clone(), &shutdown) => {}
+        () = is_silent => {}
+    }
+}
+
+async fn serve_requests(
+    server: Arc<ApiServer>,
+    tls: Arc<ServerConfig>,
+    stream: Stream,
+    conduct: Arc<RapidResetGuard>,
+    shutdown: &CancellationToken,
+) {
+    let (address, usage) = (stream.peer(), stream.usage());
+    let shaken = timeout(HANDSHAKE, handshake(&tls, stream, shutdown));
     let stream = match shaken.await.unwrap_or_else(|late| Err(io::Error::from(late))) {
         Ok(stream) => stream,
         Err(error) => {
@@ -186,7 +206,6 @@ async fn connection(
         .map(|certificate| certificate.as_ref().to_vec())
         .collect();
     let peer = Peer::Tls { address, certificates };
-    let conduct = RapidResetGuard::new(shutdown.child_token());
     let (wire, begun) = (CoalescingStream::new(stream), StreamExecutor::default());
     let noted = conduct.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
@@ -194,7 +213,7 @@ async fn connection(
         if is_http2 && server.wants_goaway() {
             noted.goaway.cancel();
         }
-        let in_flight = noted.begin_request(is_http2);
+        let (in_flight, in_use) = (noted.begin_request(is_http2), usage.request());
         let (long, head) = (takes_long(&request), Head::of(&request));
         let response = server.handle(peer.clone(), request.map(response::incoming));
         async move {
@@ -208,7 +227,7 @@ async fn connection(
                 completed.as_ref().is_ok_and(|it| it.extensions().get::<UnauthenticatedClient>().is_some()),
             );
             completed
-                .map(|response| head.fit(response))
+                .map(|response| in_use.until_sent(head.fit(response)))
                 .inspect_err(|error| tracing::error!(%error, "a request panicked"))
         }
     });

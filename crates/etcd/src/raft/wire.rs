@@ -21,8 +21,9 @@ use hyper::body::{Frame, Incoming as Body};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use shedding::{Pool, Share, Stream, Usage};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -260,36 +261,27 @@ impl Wire {
     }
 
     async fn accept(self, listener: TcpListener, tls: Option<Tls>, shutdown: CancellationToken) {
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = shutdown.cancelled() => return,
-                accepted = listener.accept() => accepted,
-            };
-            let Ok((stream, from)) = accepted else {
-                // Out of file descriptors or the like.
-                tokio::time::sleep(RETRY_DELAY).await;
-                continue;
-            };
-            let _ = stream.set_nodelay(true);
+        let pool = Pool::new(Share::STORE_PEERS.capacity());
+        while let Some(stream) = shutdown.run_until_cancelled(pool.accept(&listener)).await {
+            let (from, usage) = (stream.peer(), stream.usage());
             let (wire, config, shutdown) = (self.clone(), tls.as_ref().map(|tls| tls()), shutdown.clone());
             tokio::spawn(async move {
                 let served = async {
                     match config {
-                        None => wire.drive(stream).await,
+                        None => wire.drive(stream, &usage).await,
                         Some(config) => match timeout(CONNECT_TIMEOUT, tls::accept(&config, stream)).await {
-                            Ok(Ok(stream)) => wire.admit(stream, from.ip()).await,
+                            Ok(Ok(stream)) => wire.admit(stream, from.ip(), &usage).await,
                             Ok(Err(error)) => tracing::warn!(%error, "peer TLS handshake failed"),
                             Err(_) => {}
                         },
                     }
                 };
-                shutdown.run_until_cancelled(served).await;
+                shutdown.run_until_cancelled(usage.until_shed(served)).await;
             });
         }
     }
 
-    async fn admit(self, stream: tokio_rustls::server::TlsStream<TcpStream>, from: IpAddr) {
+    async fn admit(self, stream: tokio_rustls::server::TlsStream<Stream>, from: IpAddr, usage: &Arc<Usage>) {
         // Without a CA, as with self-signed peer certificates, no client certificate is requested.
         let shown =
             stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).map(|own| own.to_vec());
@@ -299,10 +291,10 @@ impl Wire {
             tracing::warn!(%from, "peer rejected: {why}");
             return;
         }
-        self.drive(stream).await;
+        self.drive(stream, usage).await;
     }
 
-    async fn drive(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+    async fn drive(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, usage: &Arc<Usage>) {
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
             .http2()
@@ -314,8 +306,8 @@ impl Wire {
             .keep_alive_interval(PEER_TIMEOUT)
             .keep_alive_timeout(SNAPSHOT_TIMEOUT);
         let service = service_fn(move |request| {
-            let wire = self.clone();
-            async move { Ok::<_, Infallible>(wire.respond(request).await) }
+            let (wire, in_use) = (self.clone(), usage.request());
+            async move { Ok::<_, Infallible>(in_use.until_sent(wire.respond(request).await)) }
         });
         if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
             tracing::debug!(%error, "peer connection closed");

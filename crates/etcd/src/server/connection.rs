@@ -10,8 +10,9 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use rustls::pki_types::CertificateDer;
+use shedding::{Share, Usage};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -77,14 +78,14 @@ impl From<UnixListener> for Listener {
 }
 
 enum Stream {
-    Tcp(TcpStream),
+    Tcp(shedding::Stream),
     Unix(UnixStream),
 }
 
 impl Listener {
-    async fn accept(&self) -> std::io::Result<Stream> {
+    async fn accept(&self, pool: &shedding::Pool) -> std::io::Result<Stream> {
         match self {
-            Listener::Tcp(listener) => listener.accept().await.map(|(stream, _)| Stream::Tcp(stream)),
+            Listener::Tcp(listener) => Ok(Stream::Tcp(pool.accept(listener).await)),
             Listener::Unix(listener) => listener.accept().await.map(|(stream, _)| Stream::Unix(stream)),
         }
     }
@@ -120,20 +121,31 @@ async fn accept(
     only_health_and_metrics: bool,
     shutdown: CancellationToken,
 ) {
-    let connections = TaskTracker::new();
+    let (connections, pool) = (TaskTracker::new(), shedding::Pool::new(Share::STORE_CLIENTS.capacity()));
     let handler =
         Arc::new(Handler { begin: Server::respond, pool: Pool::default(), only_health_and_metrics });
     loop {
         let accepted = tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
-            accepted = listener.accept() => accepted,
+            accepted = listener.accept(&pool) => accepted,
         };
         match accepted {
-            Ok(stream) => {
-                let config = tls.as_ref().map(|tls| tls());
-                let (server, handler) = (server.clone(), Arc::clone(&handler));
-                connections.spawn(connection(server, handler, stream, config, shutdown.clone()));
+            Ok(Stream::Tcp(stream)) => {
+                let (server, handler, config) =
+                    (server.clone(), handler.clone(), tls.as_ref().map(|tls| tls()));
+                let usage = stream.usage();
+                connections.spawn(usage.until_shed(connection(
+                    server,
+                    handler,
+                    stream,
+                    config,
+                    shutdown.clone(),
+                )));
+            }
+            Ok(Stream::Unix(stream)) => {
+                let (server, handler) = (server.clone(), handler.clone());
+                connections.spawn(drive(server, handler, stream, Peer::default(), None, shutdown.clone()));
             }
             Err(error) => {
                 // Probably out of file descriptors. Give other connections time to close.
@@ -152,24 +164,20 @@ async fn accept(
 async fn connection<F: ResponseFuture>(
     server: Server,
     handler: Arc<Handler<F>>,
-    stream: Stream,
+    stream: shedding::Stream,
     tls: Option<Arc<rustls::ServerConfig>>,
     shutdown: CancellationToken,
 ) {
-    let stream = match stream {
-        Stream::Tcp(stream) => stream,
-        Stream::Unix(stream) => return drive(server, handler, stream, Peer::default(), shutdown).await,
-    };
-    let _ = stream.set_nodelay(true);
+    let usage = Some(stream.usage());
     let Some(tls) = tls else {
-        return drive(server, handler, stream, Peer::default(), shutdown).await;
+        return drive(server, handler, stream, Peer::default(), usage, shutdown).await;
     };
     match timeout(HANDSHAKE_TIMEOUT, tls::accept(&tls, stream)).await {
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let peer =
                 if server.config().common_name_is_user { Peer::new(certificates) } else { Peer::default() };
-            drive(server, handler, stream, peer, shutdown).await;
+            drive(server, handler, stream, peer, usage, shutdown).await;
         }
         Ok(Err(error)) => tracing::debug!(%error, "TLS handshake"),
         Err(_) => {}
@@ -184,7 +192,7 @@ pub async fn serve_one(
 ) {
     let handler =
         Arc::new(Handler { begin: Server::respond, pool: Pool::default(), only_health_and_metrics: false });
-    drive(server, handler, stream, Peer::default(), shutdown).await;
+    drive(server, handler, stream, Peer::default(), None, shutdown).await;
 }
 
 async fn drive<F: ResponseFuture>(
@@ -192,6 +200,7 @@ async fn drive<F: ResponseFuture>(
     handler: Arc<Handler<F>>,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: Peer,
+    usage: Option<Arc<Usage>>,
     shutdown: CancellationToken,
 ) {
     let stream = UrlAuthorityRewriter::new(stream);
@@ -212,7 +221,8 @@ async fn drive<F: ResponseFuture>(
     let peer = Arc::new(Peer { only_health_and_metrics: handler.only_health_and_metrics, ..peer });
     let service = service_fn(move |request: http::Request<_>| {
         let response = handler.pool.put((handler.begin)(server.clone(), Arc::clone(&peer), request));
-        async { Ok::<_, std::convert::Infallible>(response.await) }
+        let in_use = usage.as_ref().map(Usage::request);
+        async { Ok::<_, std::convert::Infallible>(shedding::ResponseBody::holding(response.await, in_use)) }
     });
     let connection = builder.serve_connection(TokioIo::new(wire.clone()), service);
     let ended = ConnectionTask::new(connection, wire, begun)

@@ -8,10 +8,10 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
+use shedding::Activity;
 use tokio::time::{Instant, Sleep};
 
 use super::BoxError;
-use super::activity::Activity;
 use super::connection::Connection;
 use super::pool::Lease;
 use super::request::Exchange;

@@ -1,10 +1,10 @@
 //! Counts requests for each source of routes. No label comes from a request, so clients cannot add series.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use exposition::Samples;
-use tokio::sync::Semaphore;
+use shedding::Pool;
 
 use crate::lock;
 use crate::model::Source;
@@ -22,8 +22,8 @@ struct Counts {
 pub struct Metrics {
     /// The empty source has the requests that match no route.
     sources: Mutex<HashMap<Source, Counts>>,
-    /// While the proxy runs: the permits for connections, and their number.
-    connections: Mutex<Option<(Arc<Semaphore>, usize)>>,
+    /// Only while the proxy runs.
+    connections: Mutex<Option<Pool>>,
 }
 
 impl Default for Metrics {
@@ -34,7 +34,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    pub fn set_connections(&self, connections: Option<(Arc<Semaphore>, usize)>) {
+    pub fn set_connections(&self, connections: Option<Pool>) {
         *lock(&self.connections) = connections;
     }
 
@@ -59,7 +59,7 @@ impl Metrics {
     }
 
     pub fn render(&self) -> String {
-        let Some((permits, limit)) = lock(&self.connections).clone() else { return String::new() };
+        let Some(connections) = lock(&self.connections).clone() else { return String::new() };
         let labels = |Source { kind, key }: &Source| {
             exposition::labels(&[("kind", kind), ("namespace", &key.namespace), ("name", &key.name)])
         };
@@ -84,7 +84,7 @@ impl Metrics {
         for (labels, counts) in &sources {
             family.series(labels, counts.bytes);
         }
-        let open = limit - permits.available_permits();
+        let (open, limit) = (connections.open(), connections.capacity());
         Samples::gauge(&mut text, "corten_ingress_connections", "Open connections of clients.")
             .sample(&[], open);
         Samples::gauge(&mut text, "corten_ingress_connection_limit", "The limit on those.")

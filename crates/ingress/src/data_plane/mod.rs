@@ -5,7 +5,6 @@
 //! Other protocols than HTTP go through `tcp` or `udp`.
 
 mod access;
-mod activity;
 mod backend_tls;
 mod body;
 mod canary;
@@ -221,10 +220,7 @@ impl DataPlane {
             _drained: drained.clone().drop_guard(),
             config,
         });
-        state
-            .routing
-            .metrics
-            .set_connections(Some((state.clients.permits.clone(), state.config.limits.connections)));
+        state.routing.metrics.set_connections(Some(state.clients.connections.clone()));
         let (sweeper, tasks) = (state.clone(), tasks.until(state.stop.clone()));
         let _context = runtime.enter();
         tasks.vital("idle-connections", async move {

@@ -26,7 +26,8 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::pki_types::CertificateDer;
-use tokio::net::{TcpListener, TcpStream};
+use shedding::{Pool, Share, Stream};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
 
@@ -89,37 +90,16 @@ impl Server {
     pub async fn run(self, context: Arc<Context>, pods: Pods, shutdown: CancellationToken) {
         let Server { listener, tls, auth } = self;
         let shared = Arc::new(ServerState { context, pods, tls, auth, rates: Default::default() });
-        while let Some(stream) = accept(&listener, &shutdown).await {
-            let (shared, until) = (shared.clone(), shutdown.clone());
-            tokio::spawn(async move {
-                tokio::select! {
-                    biased;
-                    () = until.cancelled() => {}
-                    () = connection(stream, shared) => {}
-                }
-            });
+        let pool = Pool::new(Share::KUBELET.capacity());
+        while let Some(stream) = shutdown.run_until_cancelled(pool.accept(&listener)).await {
+            let serve = stream.usage().until_shed(connection(stream, shared.clone()));
+            tokio::spawn(shutdown.clone().run_until_cancelled_owned(serve));
         }
     }
 }
 
-/// Accepts the next connection. Returns `None` after `shutdown`.
-async fn accept(listener: &TcpListener, shutdown: &CancellationToken) -> Option<TcpStream> {
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return None,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, _)) => return Some(stream),
-            // Out of file descriptors, most likely.
-            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-        }
-    }
-}
-
-async fn connection(stream: TcpStream, shared: Arc<ServerState>) {
-    let _ = stream.set_nodelay(true);
+async fn connection(stream: Stream, shared: Arc<ServerState>) {
+    let usage = stream.usage();
     let tls = shared.tls.config();
     let handshake = tokio::time::timeout(Duration::from_secs(10), ::tls::accept(&tls, stream));
     let Ok(Ok(stream)) = handshake.await else { return };
@@ -127,8 +107,11 @@ async fn connection(stream: TcpStream, shared: Arc<ServerState>) {
     let is_known = Arc::new(AtomicBool::new(false));
     let service = service_fn(|request| {
         let (shared, chain, is_known) = (shared.clone(), chain.clone(), is_known.clone());
-        let head = http_plumbing::server::Head::of(&request);
-        async move { Ok::<_, Infallible>(head.fit(respond(request, &shared, &chain, &is_known).await)) }
+        let (head, in_use) = (http_plumbing::server::Head::of(&request), usage.request());
+        async move {
+            let response = respond(request, &shared, &chain, &is_known).await;
+            Ok::<_, Infallible>(in_use.until_sent(head.fit(response)))
+        }
     });
     let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
@@ -301,12 +284,12 @@ pub async fn health(listener: TcpListener, context: Arc<Context>, shutdown: Canc
             _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
         }))
     };
-    while let Some(stream) = accept(&listener, &shutdown).await {
-        let handle = handle.clone();
-        tokio::spawn(async move {
-            let http = hyper::server::conn::http1::Builder::new();
-            let _ = http.serve_connection(TokioIo::new(stream), service_fn(handle)).await;
-        });
+    let pool = &component_base::endpoints::CONNECTIONS;
+    while let Some(stream) = shutdown.run_until_cancelled(pool.accept(&listener)).await {
+        let (http, usage) = (hyper::server::conn::http1::Builder::new(), stream.usage());
+        tokio::spawn(
+            usage.until_shed(http.serve_connection(TokioIo::new(stream), service_fn(handle.clone()))),
+        );
     }
 }
 

@@ -7,17 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode};
+use shedding::{Pool, Share, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::client_tasks::{Activity, ClientTasks};
 use super::server::{Core, Reply};
 use super::wire_query::udp_limit;
 
-/// The limit on the UDP queries that wait for upstream servers, and on TCP connections.
-const LIMIT: usize = 512;
 const TCP_IDLE: Duration = Duration::from_secs(10);
 /// How long after the shutdown a TCP connection may still send a query: it may have been accepted just before.
 const TCP_GRACE: Duration = Duration::from_secs(1);
@@ -38,12 +36,13 @@ pub fn bind(address: SocketAddr) -> io::Result<(std::net::UdpSocket, std::net::T
 
 pub(super) async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown: CancellationToken) {
     let (mut buffer, mut cached) = (vec![0; 4096], Vec::new());
-    let mut waiting = ClientTasks::new(LIMIT);
+    // The queries that wait for upstream servers.
+    let waiting = Pool::new(Share::DNS_QUERIES.capacity());
     let mut stopped = pin!(shutdown.cancelled());
     loop {
         let received = tokio::select! {
             biased;
-            () = &mut stopped => return waiting.wait().await,
+            () = &mut stopped => return waiting.closed().await,
             received = socket.recv_from(&mut buffer) => received,
         };
         // An error here refers to an earlier response that could not be delivered.
@@ -60,11 +59,12 @@ pub(super) async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown:
         match core.local(bytes, &query) {
             Reply::Done(reply) => send(&socket, from, &query, &reply).await,
             Reply::Ask(forwarding) => {
+                let Some(admission) = waiting.admit_now(from.ip()).await else { continue };
                 let (core, socket) = (core.clone(), socket.clone());
-                waiting.spawn(from.ip(), |_| async move {
+                tokio::spawn(admission.run(async move {
                     let reply = core.complete(&query, *forwarding, false).await;
                     send(&socket, from, &query, &reply).await;
-                });
+                }));
             }
         }
     }
@@ -109,35 +109,17 @@ fn fit(query: &Message, reply: &Message) -> Option<Vec<u8>> {
 }
 
 pub(super) async fn serve_tcp(core: Arc<Core>, listener: Arc<TcpListener>, shutdown: CancellationToken) {
-    let mut connections = ClientTasks::new(LIMIT);
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return connections.wait().await,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((_, from)) if !core.serves(from) => {}
-            Ok((stream, from)) => {
-                connections.spawn(from.ip(), |activity| {
-                    serve_connection(core.clone(), stream, activity, shutdown.clone())
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "accepting a DNS connection failed");
-                sleep(Duration::from_millis(100)).await;
-            }
+    let pool = Pool::new(Share::DNS_CONNECTIONS.capacity());
+    while let Some(stream) = shutdown.run_until_cancelled(pool.accept(&listener)).await {
+        if core.serves(stream.peer()) {
+            tokio::spawn(stream.usage().until_shed(serve_connection(core.clone(), stream, shutdown.clone())));
         }
     }
+    pool.closed().await;
 }
 
 /// Serves queries in sequence, until the client closes or the idle timeout passes.
-async fn serve_connection(
-    core: Arc<Core>,
-    mut stream: TcpStream,
-    activity: Activity,
-    shutdown: CancellationToken,
-) {
+async fn serve_connection(core: Arc<Core>, mut stream: Stream, shutdown: CancellationToken) {
     let mut closing = pin!(async {
         shutdown.cancelled().await;
         sleep(TCP_GRACE).await;
@@ -154,7 +136,9 @@ async fn serve_connection(
             () = &mut closing => return,
             read = read => if let Ok(Ok(buffer)) = read { buffer } else { return },
         };
-        let Some(bytes) = activity.busy_with(reply_over_tcp(&core, &buffer)).await else { return };
+        let request = stream.usage().request();
+        let Some(bytes) = reply_over_tcp(&core, &buffer).await else { return };
+        drop(request);
         let Ok(length) = u16::try_from(bytes.len()) else { return };
         let whole = [&length.to_be_bytes(), bytes.as_slice()].concat();
         if !matches!(timeout(TCP_IDLE, stream.write_all(&whole)).await, Ok(Ok(()))) {

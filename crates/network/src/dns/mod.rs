@@ -22,7 +22,6 @@
 mod address_index;
 mod cache;
 mod cached_response;
-mod client_tasks;
 mod corefile;
 mod custom;
 mod entry;

@@ -287,7 +287,7 @@ async fn the_largest_client_loses_its_longest_idle_connection() {
         stream
     };
     let (mut of_small, mut of_large) = (connect("127.0.0.2:0").await, Vec::new());
-    for _ in 1..512 {
+    for _ in 1..shedding::Share::DNS_CONNECTIONS.capacity() {
         of_large.push(connect("127.0.0.3:0").await);
     }
     tcp(&mut of_large[0], &query).await;

@@ -510,7 +510,7 @@ fn names_through_the_service() {
             let api = world::Api::default();
             let entropy = Arc::new(linux::time::SystemEntropy::new());
             let informers = client::SharedInformers::new(api.client(), entropy.clone());
-            let sockets = network::dns::bind("10.244.3.1:0".parse().unwrap(), None).unwrap();
+            let sockets = network::dns::bind("10.244.3.1:0".parse().unwrap()).unwrap();
             let feed = network::dns::Feed::new(network::dns::Config::default(), &informers);
             let cluster_ip = "10.96.0.10".parse().unwrap();
             let (service, slice) = network::dns::service_objects(cluster_ip, sockets.0.local_addr().unwrap());

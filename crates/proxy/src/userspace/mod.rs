@@ -10,21 +10,17 @@ mod relay;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use linux::Error;
 use linux::netlink::Netlink;
+use shedding::{Pool, Share};
 use tasks::Tasks;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::iptables::{self, Ruleset};
 use crate::model::{Policy, Protocol, Route, Scope};
 use relay::Relay;
-
-/// TCP connections and UDP flows together. More are closed or dropped.
-const MAX_CONNECTIONS: usize = 8192;
 
 /// Whether the family is IPv4, the route's name, and the policy.
 type RelayKey = (bool, String, Policy);
@@ -33,14 +29,15 @@ pub struct Userspace {
     relays: BTreeMap<RelayKey, Relay>,
     /// The address of the relays, by whether it is IPv4.
     addresses: BTreeMap<bool, IpAddr>,
-    permits: Arc<Semaphore>,
+    /// TCP connections and UDP flows together.
+    pool: Pool,
     tasks: Tasks,
 }
 
 impl Userspace {
     pub fn new(tasks: Tasks) -> Userspace {
-        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        Userspace { relays: BTreeMap::new(), addresses: BTreeMap::new(), permits, tasks }
+        let pool = Pool::new(Share::SERVICE_RELAYS.capacity());
+        Userspace { relays: BTreeMap::new(), addresses: BTreeMap::new(), pool, tasks }
     }
 }
 
@@ -85,7 +82,7 @@ impl Userspace {
             self.addresses.insert(scope.ipv4, ip);
             let relay = match self.relays.remove(&key).filter(|relay| relay.address.ip() == ip) {
                 Some(relay) => relay,
-                None => Relay::open(route.port.protocol, ip, self.permits.clone(), &self.tasks)
+                None => Relay::open(route.port.protocol, ip, self.pool.clone(), &self.tasks)
                     .await
                     .map_err(|error| Error::new(format!("opening a port on {ip} for {}", key.1), error))?,
             };

@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
+use shedding::{Pool, Stream, Usage};
 use tasks::Tasks;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -44,23 +45,15 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Listens on a free port. Each connection or flow takes one of `permits`.
-    pub async fn open(
-        protocol: Protocol,
-        ip: IpAddr,
-        permits: Arc<Semaphore>,
-        tasks: &Tasks,
-    ) -> io::Result<Relay> {
+    /// Listens on a free port. Each connection or flow takes a place in `pool`.
+    pub async fn open(protocol: Protocol, ip: IpAddr, pool: Pool, tasks: &Tasks) -> io::Result<Relay> {
         let balancer = SharedBalancer::default();
         let (address, task) = if protocol == Protocol::Udp {
             let socket = UdpSocket::bind((ip, 0)).await?;
-            (
-                socket.local_addr()?,
-                tasks.vital("relay", serve_udp(Arc::new(socket), balancer.clone(), permits)),
-            )
+            (socket.local_addr()?, tasks.vital("relay", serve_udp(Arc::new(socket), balancer.clone(), pool)))
         } else {
             let listener = TcpListener::bind((ip, 0)).await?;
-            (listener.local_addr()?, tasks.vital("relay", serve_tcp(listener, balancer.clone(), permits)))
+            (listener.local_addr()?, tasks.vital("relay", serve_tcp(listener, balancer.clone(), pool)))
         };
         Ok(Relay { address, balancer, _task: AbortOnDropHandle::new(task) })
     }
@@ -70,24 +63,20 @@ impl Relay {
     }
 }
 
-async fn serve_tcp(listener: TcpListener, balancer: SharedBalancer, permits: Arc<Semaphore>) {
+async fn serve_tcp(listener: TcpListener, balancer: SharedBalancer, pool: Pool) {
     loop {
-        let Ok((client, from)) = listener.accept().await else {
-            sleep(ERROR_PAUSE).await;
-            continue;
-        };
-        let Ok(permit) = permits.clone().try_acquire_owned() else { continue };
-        let balancer = balancer.clone();
-        tokio::spawn(async move {
+        let mut client = pool.accept(&listener).await;
+        client.count_data_as_activity();
+        let (from, balancer) = (client.peer(), balancer.clone());
+        tokio::spawn(client.usage().until_shed(async move {
             if let Err(error) = relay_connection(client, from.ip(), balancer).await {
                 tracing::debug!(%from, %error, "a proxied connection failed");
             }
-            drop(permit);
-        });
+        }));
     }
 }
 
-async fn relay_connection(mut client: TcpStream, from: IpAddr, balancer: SharedBalancer) -> io::Result<()> {
+async fn relay_connection(mut client: Stream, from: IpAddr, balancer: SharedBalancer) -> io::Result<()> {
     let mut failed = Vec::new();
     let mut endpoint = loop {
         let target = balancer.lock().pick(from, &failed, Instant::now());
@@ -98,7 +87,7 @@ async fn relay_connection(mut client: TcpStream, from: IpAddr, balancer: SharedB
             _ => failed.push(target),
         }
     };
-    for stream in [&client, &endpoint] {
+    for stream in [client.socket(), &endpoint] {
         stream.set_nodelay(true)?;
         // A deleted pod does not close its connections.
         setsockopt(stream, sockopt::KeepAlive, &true)?;
@@ -126,7 +115,7 @@ async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     }
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, balancer: SharedBalancer, permits: Arc<Semaphore>) {
+async fn serve_udp(socket: Arc<UdpSocket>, balancer: SharedBalancer, pool: Pool) {
     let mut flows: HashMap<SocketAddr, Flow> = HashMap::new();
     loop {
         let Ok((datagram, client)) = receive(&socket).await else {
@@ -143,11 +132,11 @@ async fn serve_udp(socket: Arc<UdpSocket>, balancer: SharedBalancer, permits: Ar
                     flows.retain(|client, flow| Some(*client) != oldest && !flow.datagrams.is_closed());
                 }
                 let target = balancer.lock().pick(client.ip(), &[], Instant::now());
-                let Some((target, permit)) = target.zip(permits.clone().try_acquire_owned().ok()) else {
-                    continue;
-                };
+                let Some(target) = target else { continue };
+                let Some(admission) = pool.admit_now(client.ip()).await else { continue };
                 let (sender, receiver) = mpsc::channel(UDP_QUEUE_LENGTH);
-                tokio::spawn(relay_flow(socket.clone(), client, target, receiver, permit));
+                let usage = admission.usage.clone();
+                tokio::spawn(admission.run(relay_flow(socket.clone(), client, target, receiver, usage)));
                 (target, sender)
             }
         };
@@ -162,7 +151,7 @@ async fn relay_flow(
     client: SocketAddr,
     target: SocketAddr,
     mut datagrams: mpsc::Receiver<Vec<u8>>,
-    _permit: OwnedSemaphorePermit,
+    usage: Arc<Usage>,
 ) -> io::Result<()> {
     let any: IpAddr =
         if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -177,5 +166,6 @@ async fn relay_flow(
                 _ => return Ok(()),
             },
         };
+        usage.activity.touch();
     }
 }

@@ -21,6 +21,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use shedding::{Pool, Share};
 pub use streaming::remote_command::Streams;
 use tokio::net::TcpListener;
 use tokio::sync::OnceCell;
@@ -121,21 +122,20 @@ pub async fn register(node: &Arc<Node>, session: Session) -> Result<String> {
 }
 
 async fn accept(node: Arc<Node>, listener: Arc<TcpListener>) {
+    let pool = Pool::new(Share::RUNTIME_STREAMS.capacity());
     loop {
-        let Ok((socket, _)) = listener.accept().await else {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
-        let _ = socket.set_nodelay(true);
-        let shared = node.clone();
+        let socket = pool.accept(&listener).await;
+        let (shared, usage, of_requests) = (node.clone(), socket.usage(), socket.usage());
         let service = hyper::service::service_fn(move |request| {
-            std::future::ready(Ok::<_, Infallible>(handle(&shared, request)))
+            std::future::ready(Ok::<_, Infallible>(
+                of_requests.request().until_sent(handle(&shared, request)),
+            ))
         });
         // With a timer, hyper closes connections that send no request.
         let connection = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
             .serve_connection(TokioIo::new(socket), service);
-        node.spawn(connection.with_upgrades());
+        node.spawn(usage.until_shed(connection.with_upgrades()));
     }
 }
 

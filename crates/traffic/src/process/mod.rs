@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::sys::resource::{Resource, getrlimit};
 use tasks::Tasks;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -91,7 +90,7 @@ fn start(run_directory: &Path, data_directory: &Path) -> Result<(), Error> {
         let data_directory =
             File::options().read(true).custom_flags(OFlag::O_PATH.bits()).open(data_directory)?;
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let (open_files, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        let open_files = shedding::open_files();
         let resources = Resources { proxy_threads: (cpus - 1).clamp(1, MAX_PROXY_THREADS), open_files };
         // They are read once, and that must be now.
         tls::system_roots();

@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv, send, setsockopt, sockopt};
+use shedding::Activity;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::activity::Activity;
 use super::{State, forward};
 use crate::lock;
 use crate::model::{Endpoint, Route, ServicePort, Table};

@@ -5,11 +5,19 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+pub(crate) const RESOLUTION: Duration = Duration::from_millis(1);
+
 /// When something last made progress.
 pub struct Activity {
     begin: Instant,
     /// Milliseconds after `begin`.
     last: AtomicU64,
+}
+
+impl Default for Activity {
+    fn default() -> Activity {
+        Activity::new()
+    }
 }
 
 impl Activity {
@@ -21,15 +29,14 @@ impl Activity {
         self.last.store(self.begin.elapsed().as_millis() as u64, Relaxed);
     }
 
-    /// The time since the last progress.
-    pub fn silence(&self) -> Duration {
-        self.begin.elapsed().saturating_sub(Duration::from_millis(self.last.load(Relaxed)))
+    pub(crate) fn last(&self) -> Instant {
+        self.begin + Duration::from_millis(self.last.load(Relaxed))
     }
 
     /// Returns once there was no progress for `timeout()`. That may change, but not to less than `shortest`.
     pub async fn stalled(&self, shortest: Duration, timeout: impl Fn() -> Duration) {
         loop {
-            let deadline = self.begin + Duration::from_millis(self.last.load(Relaxed)) + timeout();
+            let deadline = self.last() + timeout();
             let now = Instant::now();
             if deadline <= now {
                 return;
