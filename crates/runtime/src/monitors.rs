@@ -150,7 +150,18 @@ impl Node {
         if self.shutdown.is_cancelled() {
             return Err(Error::new(Code::Unavailable, "the container runtime is shutting down"));
         }
-        self.take_up(Some(client::spawn(&self.layout, &self.config.monitor, &self.handover()).await?)).await
+        let (handover, hello_timeout) =
+            (self.handover(), self.config.monitor.ping_interval * MAX_MISSED_PINGS);
+        let mut starting = std::pin::pin!(client::spawn(&self.layout, &self.config.monitor, &handover));
+        loop {
+            if let Ok(started) = timeout(hello_timeout, &mut starting).await {
+                return self.take_up(Some(started?)).await;
+            }
+            // Its end fails the start, which is then tried again. It records itself before anything else.
+            if let Some(Identity { monitor, .. }) = handover.identity()?.filter(|it| it.monitor.exists()) {
+                kill_hung(monitor).await?;
+            }
+        }
     }
 
     /// Starts a monitor if there are containers to take over.

@@ -180,6 +180,19 @@ pub fn write_json(path: &Path, content: &impl Serialize) -> Result<()> {
     )
 }
 
+/// Like [`write_json`], but a file that exists keeps its blocks, so that this works on a full disk. It is for small
+/// files that need not survive a power cut: a kill cannot divide the one write.
+pub fn overwrite_json(path: &Path, content: &impl Serialize) -> Result<()> {
+    let Some(mut file) = files::optional(fs::File::options().write(true).open(path)).at("opening", path)?
+    else {
+        return write_json(path, content);
+    };
+    let mut text = serde_json::to_vec(&JsonFile { version: VERSION, content }).at("encoding", path)?;
+    let old_length = file.metadata().at("reading", path)?.len() as usize;
+    text.resize(text.len().max(old_length), b' ');
+    std::io::Write::write_all(&mut file, &text).at("writing", path)
+}
+
 /// `None` if the file is missing, or a power cut has damaged it.
 pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     let bytes = files::optional(fs::read(path)).at("reading", path)?.unwrap_or_default();

@@ -109,7 +109,7 @@ impl Handover {
     }
 
     pub fn save_identity(&self, identity: Identity) -> Result<()> {
-        records::write_json(&self.0.join("monitor"), &identity)
+        records::overwrite_json(&self.0.join("monitor"), &identity)
     }
 
     pub fn records(&self) -> Result<Vec<Record>> {
@@ -119,7 +119,7 @@ impl Handover {
     }
 
     pub fn save(&self, record: &Record) -> Result<()> {
-        records::write_json(&self.path(record.process, "json"), record)
+        records::overwrite_json(&self.path(record.process, "json"), record)
     }
 
     /// Does nothing for a process that has no record.
@@ -203,6 +203,26 @@ mod tests {
         for (name, text) in samples {
             assert_eq!(fs::read_to_string(handover.0.join(name)).unwrap(), text);
         }
+    }
+
+    #[test]
+    fn a_successor_saves_its_records_on_a_full_disk() {
+        if !prerequisites::has_root() {
+            return;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let handover = Handover(directory.path().to_owned());
+        let identity = |pid| {
+            let process = ProcessId { pid, start_ticks: 1 };
+            Identity { monitor: process, reaper: process }
+        };
+        linux::mount::mount("tmpfs", &handover.0, "tmpfs", nix::mount::MsFlags::empty(), "size=4k").unwrap();
+        let read = [100, 1, 10_000]
+            .map(|pid| handover.save_identity(identity(pid)).and_then(|()| handover.identity()));
+        let is_full = fs::write(handover.0.join("other"), "x").is_err();
+        linux::mount::unmount_lazily(&handover.0).unwrap();
+        assert!(is_full);
+        assert_eq!(read.map(Result::unwrap), [100, 1, 10_000].map(|pid| Some(identity(pid))));
     }
 
     #[test]
