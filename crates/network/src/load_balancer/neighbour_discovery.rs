@@ -3,11 +3,16 @@
 //! An advertisement has its [`Claim`] in an option, which other machines ignore.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::io::{self, IoSliceMut};
+use std::net::{IpAddr, Ipv6Addr, SocketAddrV6};
+use std::os::fd::AsRawFd as _;
 
 use linux::arp::Mac;
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
+use nix::sys::socket::{
+    AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6, recvmsg,
+    setsockopt, socket, sockopt,
+};
+use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 use super::election::{Advertisement, AdvertisementKind, Claim};
@@ -45,6 +50,7 @@ impl Responder {
             setsockopt(&raw, sockopt::BindToDevice, &name.into())?;
             setsockopt(&raw, sockopt::Ipv6Ttl, &HOP_LIMIT)?;
             setsockopt(&raw, sockopt::Ipv6MulticastHops, &HOP_LIMIT)?;
+            setsockopt(&raw, sockopt::Ipv6RecvHopLimit, &true)?;
             let socket = UdpSocket::from_std(raw.into())?;
             socket.set_multicast_loop_v6(false)?;
             for group in BTreeSet::from_iter(addresses.iter().map(|address| solicited_node_group(*address))) {
@@ -85,10 +91,10 @@ impl Responder {
     ) -> linux::Result<(u32, Advertisement)> {
         let mut message = [0; 64];
         loop {
-            let received = self.socket.recv_from(&mut message).await;
-            let (length, from) =
+            let received = self.socket.async_io(Interest::READABLE, || self.read(&mut message)).await;
+            let received =
                 received.map_err(|error| linux::Error::new("receiving an ICMPv6 packet", error))?;
-            let SocketAddr::V6(from) = from else { continue };
+            let Some((length, from)) = received else { continue };
             if let Some(advertisement) = parse_advertisement(&message[..length], *from.ip()) {
                 return Ok((self.index, advertisement));
             }
@@ -101,6 +107,19 @@ impl Responder {
                 let _ = self.advertise(target, claim, to).await;
             }
         }
+    }
+
+    /// `None` for a packet that has been routed (RFC 4861, section 7.1).
+    fn read(&self, message: &mut [u8]) -> io::Result<Option<(usize, SocketAddrV6)>> {
+        let (mut buffers, mut control) = ([IoSliceMut::new(message)], nix::cmsg_space!(i32));
+        let packet = recvmsg::<SockaddrIn6>(
+            self.socket.as_raw_fd(),
+            &mut buffers,
+            Some(&mut control),
+            MsgFlags::empty(),
+        )?;
+        let is_local = packet.cmsgs()?.any(|control| control == ControlMessageOwned::Ipv6HopLimit(HOP_LIMIT));
+        Ok(packet.address.filter(|_| is_local).map(|from| (packet.bytes, from.into())))
     }
 
     async fn advertise(&self, target: Ipv6Addr, claim: Claim, to: Ipv6Addr) -> io::Result<()> {
