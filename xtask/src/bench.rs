@@ -127,7 +127,7 @@ fn node(bed: &mut Testbed, is_selected: &dyn Fn(&str) -> bool, report: &mut Repo
     }
     if is_selected("memory") {
         idle()?;
-        let (all, anonymous) = memory_mib(bed.cluster_pid()?)?;
+        let (all, anonymous) = node_memory_mib(bed)?;
         let here = format!("{all:.1} MiB ({anonymous:.1} of it anonymous)");
         report.add(
             "VmRSS after 60 s idle, whole process, no pods (more than the control plane in one process)",
@@ -152,7 +152,7 @@ fn node(bed: &mut Testbed, is_selected: &dyn Fn(&str) -> bool, report: &mut Repo
         bed.load(&["hold", "--image", image])?;
         idle()?;
         let pid = bed.cluster_pid()?;
-        let (all, anonymous) = memory_mib(pid)?;
+        let (all, anonymous) = node_memory_mib(bed)?;
         let here = format!("{all:.1} MiB ({anonymous:.1} of it anonymous)");
         report.add("VmRSS after 60 s idle, whole process, 10 pods", here, "–");
         let (before, begin) = (cpu_seconds(pid)?, Instant::now());
@@ -161,6 +161,13 @@ fn node(bed: &mut Testbed, is_selected: &dyn Fn(&str) -> bool, report: &mut Repo
         report.add("CPU, idle with 10 pods, over 60 s", format!("{share:.2} %"), "–");
     }
     Ok(())
+}
+
+/// The root process's, and the anonymous memory of the traffic process, which shares the rest with it.
+fn node_memory_mib(bed: &Testbed) -> Result<(f64, f64)> {
+    let ((all, anonymous), (_, of_traffic)) =
+        (memory_mib(bed.cluster_pid()?)?, memory_mib(bed.traffic_pid()?)?);
+    Ok((all + of_traffic, anonymous + of_traffic))
 }
 
 /// Waits for the idle period.
