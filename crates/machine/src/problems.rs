@@ -109,8 +109,11 @@ impl Problems {
 
     /// Removes the subject's problem.
     pub fn clear(&self, subject: &str) {
-        // Usually there is none.
-        let _ = std::fs::remove_file(self.file(subject));
+        // Usually there is none, and on a stalled disk even the attempt to remove it would block.
+        let file = self.file(subject);
+        if file.exists() {
+            let _ = std::fs::remove_file(file);
+        }
     }
 
     pub fn clear_all(&self) {

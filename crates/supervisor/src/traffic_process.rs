@@ -1,24 +1,22 @@
 //! Starts and stops `corten traffic`, which serves the DNS and the Ingress.
 
-use std::io::Write as _;
+use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use anyhow::{Context, Result};
-use components::logging::{MAX_FILE_SIZE, RotatingLog};
+use components::logging::{LogQueue, MAX_FILE_SIZE, RotatingLog};
 use ingress::data_plane::AccessLog;
 use machine::Directory;
 use machine::problems::{Problem, Problems};
 use machine::service::units::machine_is_stopping;
 use tasks::Tasks;
-use tokio::sync::mpsc;
 use traffic::{Config, Traffic};
 
 /// The hidden command that runs the process.
 pub const COMMAND: &str = "traffic";
 const SUBJECT: &str = "DNS and Ingress";
-/// The batches of the access log that may wait for the disk.
-const ACCESS_LOG_BACKLOG: usize = 64;
+const SAVING_SUBJECT: &str = "saving traffic.json";
 
 fn run_directory(directory: &Directory) -> PathBuf {
     format!("/run/corten-traffic-{}", directory.id()).into()
@@ -27,13 +25,27 @@ fn run_directory(directory: &Directory) -> PathBuf {
 pub async fn start(directory: &Directory, tasks: &Tasks) -> Traffic {
     let (problems, tasks) = (Problems::of(directory), tasks.named("traffic"));
     let remedy = format!("Corten keeps starting it; `corten logs{}` has its errors", directory.as_flag());
+    let of_saving = problems.clone();
     let config = Config {
         program: components::environment::own_program(),
         arguments: vec![COMMAND.into()],
         run_directory: run_directory(directory),
         data_directory: directory.root.clone(),
         saved: directory.traffic_configuration(),
-        access_log: access_log(directory, &tasks),
+        access_log: access_log(directory),
+        report_saving: Box::new(move |reason| match reason {
+            Some(reason) => {
+                let message = format!(
+                    "after a boot without a server, older names and routes would be served: {reason}"
+                );
+                of_saving.report(&Problem::warning(
+                    SAVING_SUBJECT,
+                    message,
+                    "free space in the data directory",
+                ));
+            }
+            None => of_saving.clear(SAVING_SUBJECT),
+        }),
         report: Box::new(move |reason| match reason {
             Some(reason) => {
                 problems.report(&Problem::error(
@@ -63,21 +75,31 @@ pub async fn stop_until_boot(directory: &Directory) -> Result<()> {
     traffic::stop(&run_directory(directory), None).await.context("stopping the DNS and the Ingress")
 }
 
-/// The file is opened with its first line. Lines are dropped while the disk is full or stalled.
-fn access_log(directory: &Directory, tasks: &Tasks) -> AccessLog {
-    let (sender, mut batches) = mpsc::channel::<String>(ACCESS_LOG_BACKLOG);
+/// Its thread and its file start with the first line.
+fn access_log(directory: &Directory) -> AccessLog {
     let path = directory.logs().join("ingress.log");
-    tasks.job("access-log", async move {
-        let mut file = None;
-        while let Some(lines) = batches.recv().await {
-            let path = path.clone();
-            let write = move || {
-                let mut file = file.map_or_else(|| RotatingLog::open(&path, MAX_FILE_SIZE), Ok)?;
-                file.write_all(lines.as_bytes()).map(|()| file)
-            };
-            let result = linux::run_blocking(write).await;
-            file = result.inspect_err(|error| tracing::debug!(%error, "writing the access log")).ok();
-        }
+    let queue = LazyLock::new(move || {
+        let report = |_| {
+            tracing::warn!("lines of the Ingress's access log were dropped, because the disk is too slow")
+        };
+        LogQueue::start(LazyLog { path, file: None }, report)
     });
-    Arc::new(move |lines| _ = sender.try_send(lines.to_owned()))
+    Arc::new(move |lines| queue.iter().for_each(|queue| queue.push(lines.as_bytes())))
+}
+
+/// It is opened on the queue's thread, since that can wait for the disk too.
+struct LazyLog {
+    path: PathBuf,
+    file: Option<RotatingLog>,
+}
+
+impl Write for LazyLog {
+    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
+        let file = self.file.take().map_or_else(|| RotatingLog::open(&self.path, MAX_FILE_SIZE), Ok)?;
+        self.file.insert(file).write(lines)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }

@@ -31,6 +31,8 @@ use state::State;
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 
+pub type Reporter = Box<dyn Fn(Option<String>) + Send + Sync>;
+
 pub struct Config {
     /// With `arguments`, the command that calls [`crate::process::main`].
     pub program: PathBuf,
@@ -44,7 +46,9 @@ pub struct Config {
     /// It must not block.
     pub access_log: AccessLog,
     /// Gets the reason while no process can be kept running, and `None` when one serves.
-    pub report: Box<dyn Fn(Option<String>) + Send + Sync>,
+    pub report: Reporter,
+    /// Gets the reason while the file cannot be written, and `None` when it has been.
+    pub report_saving: Reporter,
 }
 
 /// The configuration and the sockets of this node's traffic process. Cheap to clone.
@@ -212,7 +216,7 @@ impl Traffic {
     async fn save_changes(self, shutdown: CancellationToken) {
         let mut revision = self.0.revision.subscribe();
         // The first revision has the saved listeners, if there were any.
-        let (mut saved, mut has_failed) = (u64::from(!self.listeners().0.is_empty()), false);
+        let mut saved = u64::from(!self.listeners().0.is_empty());
         loop {
             shutdown.run_until_cancelled(revision.wait_for(|now| *now != saved)).await;
             // A start changes several things within a moment.
@@ -220,11 +224,9 @@ impl Traffic {
             let (is_last, now) = (shutdown.is_cancelled(), *revision.borrow());
             if now != saved {
                 let (path, all) = (self.0.config.saved.clone(), lock(&self.0.state).configuration.clone());
-                match linux::run_blocking(move || saved::write(&path, &all)).await {
-                    Ok(()) => (saved, has_failed) = (now, false),
-                    Err(_) if std::mem::replace(&mut has_failed, true) => {}
-                    Err(error) => tracing::warn!(%error, "failed to save {}", self.0.config.saved.display()),
-                }
+                let result = linux::run_blocking(move || saved::write(&path, &all)).await;
+                saved = if result.is_ok() { now } else { saved };
+                (self.0.config.report_saving)(result.err().map(|error| error.to_string()));
             }
             if is_last {
                 return;

@@ -70,6 +70,7 @@ impl Node {
             data_directory: self.path("data"),
             saved: self.path("data/traffic.json"),
             access_log: Arc::new(move |text| lines.lock().unwrap().push_str(text)),
+            report_saving: Box::new(|reason| assert_eq!(reason, None)),
             report: Box::new(move |reason| *problem.lock().unwrap() = reason),
         };
         let _ = tracing_subscriber::fmt().with_writer(io::stderr).try_init();
