@@ -49,7 +49,7 @@ pub fn start(
         Some(handle)
     } else {
         tasks.graceful().job("network-policy/cleanup", async move {
-            if let Err(error) = cleanup(&config.table).await {
+            if let Err(error) = cleanup(&config.table, &config.bridge).await {
                 let message = format!("it is disabled, but its rules may be left: {}", error.chain());
                 let remedy = format!("if it exists, run `nft delete table inet {}`", config.table);
                 status.report(Part::NetworkPolicy, Some(Failure::warning(message, remedy)));
@@ -66,14 +66,14 @@ pub fn start(
 
 /// Removes the rules.
 pub async fn remove(directory: &Directory) -> Result<()> {
-    let table = policy::table_name(&cni::names(&directory.root));
-    cleanup(&table).await.context("removing the NetworkPolicy rules")
+    let names = cni::names(&directory.root);
+    cleanup(&policy::table_name(&names), &names.bridge).await.context("removing the NetworkPolicy rules")
 }
 
-async fn cleanup(table: &str) -> linux::Result<()> {
+async fn cleanup(table: &str, bridge: &str) -> linux::Result<()> {
     // It exists only while the cluster has a policy.
     let _ = std::fs::remove_file(checkpoint(table));
-    policy::cleanup(table).await
+    policy::cleanup(table, bridge).await
 }
 
 fn checkpoint(table: &str) -> PathBuf {

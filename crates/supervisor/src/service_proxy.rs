@@ -8,6 +8,7 @@ use components::proxy::{health as pages, in_process as proxy_args};
 use components::world::World;
 use machine::configs::{component_options, configure};
 use machine::problems::{Problem, Problems};
+use machine::settings::options::Feature;
 use machine::{Directory, Settings};
 use tasks::Tasks;
 
@@ -16,6 +17,11 @@ pub async fn proxy(directory: &Directory, settings: &Settings, default: proxy::C
     let setup = configure(directory, &proxy_args::COMPONENT, || {
         proxy_args::setup(&component_options::proxy(settings), default)
     })?;
+    let bit = setup.config.masquerade_bit;
+    anyhow::ensure!(
+        !settings.is_enabled(Feature::NetworkPolicy) || network::policy::MARK_BITS & (1 << bit) == 0,
+        "--kube-proxy-arg: NetworkPolicy uses bit {bit} of the packet mark; choose another masquerade bit"
+    );
     setup.conntrack.apply().await.context("--kube-proxy-arg: setting up conntrack")?;
     Ok(setup)
 }

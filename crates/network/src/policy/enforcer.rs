@@ -16,6 +16,7 @@ use tokio_util::sync::DropGuard;
 use super::Config;
 use super::endpoints::Snapshot;
 use super::handle::{Handle, Outcome, SharedState, TableSummary};
+use super::interlock::Interlock;
 use super::kernel::KernelTable;
 use super::objects::{self, Namespace, NetworkPolicy, Node, Pod};
 use super::plan::plan;
@@ -68,6 +69,7 @@ impl Enforcer {
     async fn enforce(self: Arc<Self>, tasks: Tasks) {
         let shared = &*self.shared;
         let mut kernel = KernelTable::new(&shared.config.table, shared.config.checkpoint.clone());
+        let mut interlock = Interlock::new(&shared.config.bridge);
         let mut reloads = kernel.watch_reloads();
         let mut peers = tokio::select! {
             peers = self.first_lists(&tasks) => peers,
@@ -90,8 +92,10 @@ impl Enforcer {
             let requests = shared.requests.load(Ordering::SeqCst);
             let policies = shared.policies.store().list();
             let result = match &peers {
-                _ if policies.is_empty() => self.remove(&mut kernel).await.map(|()| None),
-                Some(peers) => self.apply(&mut kernel, self.snapshot(policies, peers)).await.map(Some),
+                _ if policies.is_empty() => self.remove(&mut kernel, &mut interlock).await.map(|()| None),
+                Some(peers) => {
+                    self.apply(&mut kernel, &mut interlock, self.snapshot(policies, peers)).await.map(Some)
+                }
                 None => continue,
             };
             let has_failed = result.is_err();
@@ -176,7 +180,12 @@ impl Enforcer {
         }
     }
 
-    async fn apply(&self, kernel: &mut KernelTable, snapshot: Snapshot) -> Result<TableSummary, String> {
+    async fn apply(
+        &self,
+        kernel: &mut KernelTable,
+        interlock: &mut Interlock,
+        snapshot: Snapshot,
+    ) -> Result<TableSummary, String> {
         let dns_port = Some(self.shared.dns_port.load(Ordering::SeqCst)).filter(|port| *port != 0);
         let plan = plan(&Config { dns_port, ..self.shared.config.clone() }, &snapshot);
         let summary = TableSummary { addresses: plan.addresses, counters: plan.table.counters.clone() };
@@ -197,6 +206,12 @@ impl Enforcer {
             self.status.report(Part::NetworkPolicy, Some(Failure::error(message, remedy)));
             return Err(message.to_owned());
         }
+        if let Err(error) = interlock.apply(plan.isolation).await {
+            let message = format!("pods would not stay isolated in a firewall reload: {}", error.chain());
+            let remedy = "install the kernel modules sch_ingress and cls_bpf, and run `corten restart`";
+            self.status.report(Part::NetworkPolicy, Some(Failure::error(&message, remedy)));
+            return Err(message);
+        }
         self.status.report(Part::NetworkPolicy, None);
         Ok(summary)
     }
@@ -208,9 +223,13 @@ impl Enforcer {
         self.shared.unprotected.send_if_modified(|old| std::mem::replace(old, addresses) != *old);
     }
 
-    async fn remove(&self, kernel: &mut KernelTable) -> Result<(), String> {
+    async fn remove(&self, kernel: &mut KernelTable, interlock: &mut Interlock) -> Result<(), String> {
         self.set_unprotected(BTreeSet::new());
-        let result = kernel.remove().await.map_err(|error| error.chain());
+        let removal = async {
+            interlock.remove().await?;
+            kernel.remove().await
+        };
+        let result = removal.await.map_err(|error| error.chain());
         let failure = result.as_ref().err().map(|error| {
             let remedy = format!("if it exists, run `nft delete table inet {}`", self.shared.config.table);
             Failure::warning(format!("rules of deleted policies may be left: {error}"), remedy)

@@ -77,6 +77,10 @@ impl Handle {
             let is_known =
                 |address| claims.get(address).is_some_and(|(old, is_admitted)| *is_admitted && *old == claim);
             if addresses.iter().all(is_known) {
+                // They may be those of a new sandbox, whose interface has no filter yet.
+                if !self.0.policies.store().is_empty() {
+                    self.0.wake.notify_one();
+                }
                 return Ok(());
             }
             claims.retain(|_, (old, _)| old.pod != claim.pod);

@@ -8,10 +8,12 @@
 //! - The table keeps the previous run's content until every informer has synced, and stays when the process
 //!   stops.
 //! - While the table exists, an address on the bridge that belongs to no known pod gets no connection.
+//! - While the table is missing, no packet passes in a direction in which its pod is isolated (`interlock`).
 
 mod endpoints;
 mod enforcer;
 mod handle;
+mod interlock;
 mod kernel;
 mod objects;
 mod plan;
@@ -26,8 +28,9 @@ use linux::netlink::IpNet;
 
 pub use enforcer::Enforcer;
 pub use handle::Handle;
-pub use kernel::cleanup;
 
+/// The bits of the packet mark that show which packets were checked.
+pub const MARK_BITS: u32 = interlock::EGRESS_CHECKED | interlock::INGRESS_CHECKED;
 /// The user and group ID of `corten traffic`. Neither systemd nor a distribution gives it to an account.
 pub const TRAFFIC_USER: u32 = 61000;
 /// The socket priority of the built-in Ingress's connections to its backends, which tells them from the DNS's. Unlike
@@ -78,6 +81,12 @@ impl Config {
             checkpoint: None,
         }
     }
+}
+
+/// Stops enforcing policies for the pods on a bridge.
+pub async fn cleanup(table: &str, bridge: &str) -> linux::Result<()> {
+    interlock::Interlock::new(bridge).remove().await?;
+    kernel::cleanup(table).await
 }
 
 /// The name of a cluster's table, in the family `inet`.

@@ -16,6 +16,8 @@
 //!
 //! Both IP families share the chains. A set for IPv6 has the name of that for IPv4, with `-ipv6` appended.
 
+mod marks;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -23,6 +25,7 @@ use client::{Object as _, key_of};
 use sha2::{Digest as _, Sha256};
 
 use super::endpoints::{DNS_PORT, Endpoint, Endpoints, Snapshot};
+use super::interlock::Isolation;
 use super::objects::NetworkPolicy;
 use super::rules::{Direction, Range, Rule};
 use super::table::{Chain, Set, Table};
@@ -39,6 +42,7 @@ pub struct Plan {
     pub addresses: Vec<IpAddr>,
     /// Those that a policy isolates.
     pub isolated: BTreeSet<IpAddr>,
+    pub isolation: Isolation,
 }
 
 /// The whole table, from scratch. Pure.
@@ -54,9 +58,15 @@ pub fn plan(config: &Config, snapshot: &Snapshot) -> Plan {
     planner.hooks();
     planner.dns();
     planner.built_in_ingress();
-    let isolated = [Direction::Ingress, Direction::Egress].map(|direction| planner.pods(direction));
-    let addresses = endpoints.local_pods().map(|pod| pod.address).collect();
-    Plan { table: planner.table, addresses, isolated: isolated.into_iter().flatten().collect() }
+    let [ingress, egress] = [Direction::Ingress, Direction::Egress].map(|direction| planner.pods(direction));
+    planner.marks(&ingress, &egress);
+    let addresses = Vec::from_iter(endpoints.local_pods().map(|pod| pod.address));
+    let isolated = &ingress | &egress;
+    let open = addresses.iter().copied().filter(|address| !ingress.contains(address));
+    let allowed_destinations = (!ingress.is_empty()).then(|| open.collect());
+    let gateways = endpoints.gateways.iter().copied().filter(|_| !egress.is_empty()).collect();
+    let isolation = Isolation { denied_sources: egress, gateways, allowed_destinations };
+    Plan { table: planner.table, addresses, isolated, isolation }
 }
 
 struct Planner<'a> {
@@ -110,9 +120,9 @@ impl<'a> Planner<'a> {
     }
 
     /// The chain that dispatches on the pod's address. Returns the addresses that are isolated.
-    fn pods(&mut self, direction: Direction) -> Vec<IpAddr> {
+    fn pods(&mut self, direction: Direction) -> BTreeSet<IpAddr> {
         let (name, endpoints) = (direction.name(), self.endpoints);
-        let (has_ipv6, mut isolated) = (self.families.contains(&IpFamily::V6), Vec::new());
+        let (has_ipv6, mut isolated) = (self.families.contains(&IpFamily::V6), BTreeSet::new());
         let own_address = if direction == Direction::Ingress { "daddr" } else { "saddr" };
         let first = match has_ipv6 {
             // The counterpart of ARP. The hop limit shows that it was not routed.
@@ -215,8 +225,8 @@ impl<'a> Planner<'a> {
                 masquerade.push(format!("{ip} saddr {gateway} {to_other_nodes} masquerade fully-random"));
             }
         }
+        self.base_chain("output-ingress", "filter hook output priority -5", to_pods);
         for (name, hook, rules) in [
-            ("output-ingress", "filter hook output priority -5", to_pods),
             ("output-egress", "filter hook output priority -6", egress),
             ("nat-postrouting", "nat hook postrouting priority 101", masquerade),
         ] {

@@ -19,6 +19,8 @@ use tree::{Value, json};
 
 use crate::world::{Api, EchoServers, World, ask, ask_udp, ip, saved_ruleset, service, slice};
 
+mod reload;
+
 const TABLE: &str = "corten-test-policy";
 const GATEWAY: &str = "10.244.3.1";
 /// `pod0`'s ports.
@@ -342,7 +344,7 @@ fn rules_outlast_a_restart_and_other_programs() {
         is_dropped(client, TCP);
 
         drop(node);
-        policy::cleanup(TABLE).await.unwrap();
+        policy::cleanup(TABLE, "crt0").await.unwrap();
         assert_eq!(nftables::list_table(Family::Inet, TABLE).await.unwrap(), None);
     });
 }

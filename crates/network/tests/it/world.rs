@@ -45,11 +45,15 @@ impl World {
     /// Creates `pods` pods, each of which replies with its name on TCP 8080 and UDP 5353. The real `bridge`
     /// plugin creates their interfaces, from the configuration that the node would write.
     pub fn new(pods: usize) -> World {
+        World::with_cidrs(pods, &["10.244.3.0/24"])
+    }
+
+    pub fn with_cidrs(pods: usize, cidrs: &[&str]) -> World {
         let dir = tempfile::tempdir().unwrap();
         let network = cni::Config {
             network: "test".into(),
             bridge: "crt0".into(),
-            pod_cidrs: vec!["10.244.3.0/24".parse().unwrap()],
+            pod_cidrs: cidrs.iter().map(|cidr| cidr.parse().unwrap()).collect(),
             service_cidrs: ["10.96.0.0/16", "10.112.0.0/16"].map(|c| c.parse().unwrap()).to_vec(),
             conf_dir: dir.path().join("net.d"),
             state_dir: dir.path().join("state"),

@@ -55,6 +55,7 @@ fn run(table: &Table, chain: &str, packet: &Packet, counters: &mut BTreeSet<Stri
                     return Some(verdict);
                 }
             }
+            ("meta", statement) if statement.starts_with("mark set ") => {}
             ("counter", name) => {
                 let name = name.strip_prefix("name ").unwrap().trim_matches('"');
                 assert!(table.counters.contains_key(name));

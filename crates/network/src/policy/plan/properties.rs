@@ -235,6 +235,9 @@ fn send(tables: &[Table; 2], source: Ipv4Addr, destination: Ipv4Addr, protocol: 
         } else if to == Some(node) && is_gateway(destination) {
             (hook, packet.output, packet.original_destination, packet.port) = ("input", "", DNS, 40_000);
         }
+        if hook != "output" {
+            filter(&tables[node], "prerouting", &packet)?;
+        }
         filter(&tables[node], hook, &packet)?;
     }
     Ok(())

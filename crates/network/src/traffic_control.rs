@@ -1,0 +1,138 @@
+//! Attaches a classic BPF filter to an interface, beside its source filter.
+
+use std::io;
+
+use futures::StreamExt as _;
+use nix::libc;
+use rtnetlink::packet_core::{
+    DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+};
+use rtnetlink::packet_route::RouteNetlinkMessage::{
+    self, DelQueueDiscipline, DelTrafficFilter, NewQueueDiscipline, NewTrafficFilter,
+};
+use rtnetlink::packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
+
+const TCA_BPF_OPS_LEN: u16 = 4;
+const TCA_BPF_OPS: u16 = 5;
+const TCA_BPF_FLAGS: u16 = 8;
+const TCA_BPF_FLAG_ACT_DIRECT: u32 = 1;
+/// The source filter has 1.
+const PRIORITY: u32 = 2;
+
+#[derive(Clone, Copy)]
+pub enum Hook {
+    Ingress,
+    Egress,
+}
+
+#[derive(Clone, Copy)]
+pub struct Instruction {
+    pub code: u32,
+    /// The number of instructions that a comparison skips if it holds, and if it does not.
+    pub skips: [u8; 2],
+    pub operand: u32,
+}
+
+impl Instruction {
+    /// As a `struct sock_filter`.
+    fn bytes(&self) -> [u8; 8] {
+        let ([a, b], [c, d, e, f]) = ((self.code as u16).to_ne_bytes(), self.operand.to_ne_bytes());
+        [a, b, self.skips[0], self.skips[1], c, d, e, f]
+    }
+}
+
+pub struct TrafficControl(rtnetlink::Handle);
+
+impl TrafficControl {
+    pub fn connect() -> linux::Result<TrafficControl> {
+        let (connection, handle, _) = rtnetlink::new_connection()
+            .map_err(|error| linux::Error::new("opening a netlink socket", error))?;
+        tokio::spawn(connection);
+        Ok(TrafficControl(handle))
+    }
+
+    /// Gives the interface the qdisc `clsact`, which has both hooks. The qdisc `ingress` takes the same place, and
+    /// is deleted with its filters.
+    pub async fn replace_qdisc(&self, index: u32) -> linux::Result<()> {
+        let replaced = async {
+            match self.ensure_qdisc(index).await {
+                Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
+                    self.request(DelQueueDiscipline(qdisc(index, "ingress")), 0).await?;
+                    self.ensure_qdisc(index).await
+                }
+                result => result,
+            }
+        };
+        let doing = || format!("adding the qdisc clsact to interface {index} (kernel module sch_ingress)");
+        replaced.await.map_err(|error| linux::Error::new(doing(), error))
+    }
+
+    /// Adds the filter, or replaces it atomically. An interface that was deleted needs none.
+    pub async fn set_filter(&self, index: u32, hook: Hook, program: &[Instruction]) -> linux::Result<()> {
+        let options = [
+            (TCA_BPF_OPS_LEN, (program.len() as u16).to_ne_bytes().to_vec()),
+            (TCA_BPF_OPS, program.iter().flat_map(Instruction::bytes).collect()),
+            (TCA_BPF_FLAGS, TCA_BPF_FLAG_ACT_DIRECT.to_ne_bytes().to_vec()),
+        ];
+        let options = options.map(|(kind, value)| TcOption::Other(DefaultNla::new(kind, value)));
+        let mut message = filter(index, hook);
+        message.attributes.push(TcAttribute::Options(options.into()));
+        let added = async {
+            // Fails on the qdisc `ingress`, which would take a filter for egress and run it on ingress.
+            self.ensure_qdisc(index).await?;
+            self.request(NewTrafficFilter(message), NLM_F_CREATE).await
+        };
+        ignore(added.await, &[libc::ENODEV])
+            .map_err(|error| linux::Error::new(format!("adding a tc filter to interface {index}"), error))
+    }
+
+    /// Deletes the filter, if there is one.
+    pub async fn delete_filter(&self, index: u32, hook: Hook) -> linux::Result<()> {
+        let deleted = self.request(DelTrafficFilter(filter(index, hook)), 0).await;
+        // There is no such filter, no qdisc, no interface, or no traffic control in the kernel.
+        ignore(deleted, &[libc::ENOENT, libc::EINVAL, libc::ENODEV, libc::EOPNOTSUPP])
+            .map_err(|error| linux::Error::new(format!("deleting a tc filter of interface {index}"), error))
+    }
+
+    async fn ensure_qdisc(&self, index: u32) -> io::Result<()> {
+        self.request(NewQueueDiscipline(qdisc(index, "clsact")), NLM_F_CREATE).await
+    }
+
+    async fn request(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<()> {
+        let mut request = NetlinkMessage::from(message);
+        request.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
+        let mut replies = self.0.clone().request(request).map_err(io::Error::other)?;
+        match replies.next().await.map(|reply| reply.payload) {
+            Some(NetlinkPayload::Error(error)) if error.code.is_some() => Err(error.to_io()),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn qdisc(index: u32, kind: &str) -> TcMessage {
+    let mut message = TcMessage::with_index(index as i32);
+    message.header.parent = TcHandle::INGRESS;
+    message.header.handle = TcHandle { major: u16::MAX, minor: 0 };
+    message.attributes.push(TcAttribute::Kind(kind.into()));
+    message
+}
+
+fn filter(index: u32, hook: Hook) -> TcMessage {
+    let minor = match hook {
+        Hook::Ingress => TcHandle::MIN_INGRESS,
+        Hook::Egress => TcHandle::MIN_EGRESS,
+    };
+    let mut message = TcMessage::with_index(index as i32);
+    message.header.parent = TcHandle { major: u16::MAX, minor };
+    message.header.handle = TcHandle { major: 0, minor: 1 };
+    message.header.info = (PRIORITY << 16) | u32::from((libc::ETH_P_ALL as u16).to_be());
+    message.attributes.push(TcAttribute::Kind("bpf".into()));
+    message
+}
+
+fn ignore(result: io::Result<()>, codes: &[i32]) -> io::Result<()> {
+    match result {
+        Err(error) if error.raw_os_error().is_some_and(|code| codes.contains(&code)) => Ok(()),
+        result => result,
+    }
+}
