@@ -15,7 +15,7 @@ use linux::netlink::Netlink;
 use linux::netns::Namespace;
 use linux::time::SystemEntropy;
 use network::status::{Part, Status};
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use tokio::net::UdpSocket;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tree::json;
@@ -103,6 +103,7 @@ async fn repliers() -> [BTreeSet<u8>; 2] {
         SockProtocol::IcmpV6,
     );
     let icmp_socket = UdpSocket::from_std(raw.unwrap().into()).unwrap();
+    setsockopt(&icmp_socket, sockopt::Ipv6MulticastHops, &255).unwrap();
     let solicitation = [&[135, 0, 0, 0, 0, 0, 0, 0][..], &IPV6.octets()].concat();
     let group = SocketAddrV6::new("ff02::1:ff00:50".parse().unwrap(), 0, 0, index);
     // It fails while the interface is coming up.
