@@ -119,14 +119,7 @@ impl Cluster {
     pub fn join(&self, machine: MachineId, server: &Machine) -> Result<()> {
         let role = if machine.is_server() { "--control-plane" } else { "" };
         let command = server.run(&format!("corten token create {role}"))?;
-        if !machine.is_server() {
-            return self.start_with_image(machine, command.trim());
-        }
-        // `corten join` refuses a configuration with the servers' settings. It copies them from the cluster.
-        self.machine(machine).run(&format!("mv {SETTINGS}/server-* /run"))?;
-        let result = self.start_with_image(machine, command.trim());
-        self.machine(machine).run(&format!("mv /run/server-* {SETTINGS}"))?;
-        result
+        self.start_with_image(machine, command.trim())
     }
 
     fn start_with_image(&self, machine: MachineId, command: &str) -> Result<()> {

@@ -187,7 +187,7 @@ mod tests {
         let [up, join] = ["up", "join"].map(|name| corten.find_subcommand(name).unwrap());
         let mut page = format!(
             "# Configuration keys\n\nThe keys of the [configuration file](../configuration.md). `D` is the data directory. \
-             {GENERATED}\n\n| key | value | also for `join` | meaning |\n| --- | --- | --- | --- |\n"
+             {GENERATED}\n\n| key | value | also for a worker | meaning |\n| --- | --- | --- | --- |\n"
         );
         let mut flags: Vec<&Arg> = up.get_arguments().collect();
         flags.sort_by_key(|flag| flag.get_long());

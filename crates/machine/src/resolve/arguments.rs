@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches as _};
 
 use super::data_dir_flag::DataDirFlag;
 use super::up_flags;
@@ -71,7 +71,7 @@ pub fn command<F: Args>(name: &'static str) -> Command {
 ///
 /// # Errors
 /// A [`clap::Error`] for the command line and for `--help`; other errors for the file.
-pub fn parse<F: FromArgMatches>(command: Command, words: &[OsString]) -> Result<(F, Sources)> {
+pub fn parse(command: Command, words: &[OsString]) -> Result<(ArgMatches, Sources)> {
     let command = command.no_binary_name(true);
     let typed = without_requirements(&command).try_get_matches_from(words)?;
     let mut settings = typed_settings(&command, &typed)?;
@@ -99,8 +99,7 @@ pub fn parse<F: FromArgMatches>(command: Command, words: &[OsString]) -> Result<
         });
     }
     all.extend_from_slice(words);
-    let flags = F::from_arg_matches(&command.try_get_matches_from(all)?)?;
-    Ok((flags, Sources { settings, config }))
+    Ok((command.try_get_matches_from(all)?, Sources { settings, config }))
 }
 
 /// A flag that another one requires may be in the file.
@@ -203,7 +202,7 @@ fn as_words(command: &Command, key: &str, values: &[String]) -> Vec<String> {
 
 fn unknown_key(own: &Command, key: &str) -> anyhow::Error {
     if find(&command::<up_flags::Flags>("up"), key).is_some() {
-        return anyhow!("{key} is not a setting of corten join: the control plane decides it");
+        return anyhow!("{key} is a setting of servers, and corten join takes it only with --control-plane");
     }
     anyhow!("unknown key {key:?}; the nearest known key is {}", nearest(own, key))
 }
@@ -238,8 +237,8 @@ mod tests {
         }
         let line = format!("--data-dir {0}/d --config {0}/c.yaml {line}", root.display());
         let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        let (flags, sources) = parse(command::<up_flags::Flags>("up"), &words)?;
-        Ok((flags, sources, root.to_owned()))
+        let flags = up_flags::Flags::parse(&words)?;
+        Ok((flags.clone(), flags.sources, root.to_owned()))
     }
 
     #[test]
@@ -292,6 +291,6 @@ mod tests {
         for key in join.get_arguments().filter_map(Arg::get_long) {
             assert!(find(&up, key).is_some() != JOIN_ONLY.contains(&key), "{key}");
         }
-        assert!(unknown_key(&join, "tls-san").to_string().contains("not a setting of corten join"));
+        assert!(unknown_key(&join, "tls-san").to_string().contains("only with --control-plane"));
     }
 }

@@ -1,5 +1,11 @@
 //! The settings that a machine takes from the cluster that it joins. Its own flags apply on top of them.
 
+use std::fmt::Display;
+
+use anyhow::{Result, bail};
+
+use super::arguments::Source;
+use super::up_flags::Flags;
 use crate::settings::options::{ControlPlaneOptions, NodeOptions, PodNetworkMode};
 use crate::settings::{Replication, Settings};
 
@@ -31,6 +37,48 @@ impl Joining {
             }
             Joining::Member { cluster, replication } => adopt(own, cluster, replication),
         }
+    }
+}
+
+/// Refuses an external etcd for a server that joins.
+pub fn check_store(flags: &Flags) -> Result<()> {
+    if flags.etcd.mirror().is_some() {
+        let key = with_place(flags, "etcd-servers");
+        bail!("{key}: a server that joins replicates the built-in store; remove this setting");
+    }
+    Ok(())
+}
+
+/// Refuses a server whose own settings differ from the cluster's where all servers must agree.
+pub fn check_agreement(flags: &Flags, cluster: &Settings) -> Result<()> {
+    check_key(flags, "cluster-cidr", flags.cluster_cidr, cluster.ranges.pods)?;
+    check_key(flags, "service-cluster-ip-range", flags.service_cluster_ip_range, cluster.ranges.services)?;
+    check_key(flags, "cluster-domain", flags.cluster_domain.as_ref(), &cluster.cluster_domain)?;
+    check_key(flags, "secure-port", flags.secure_port, cluster.secure_port)?;
+    check_key(flags, "pod-network", flags.control_plane.pod_network, cluster.pod_network())
+}
+
+fn check_key<T: PartialEq + Display>(
+    flags: &Flags,
+    key: &str,
+    given: Option<T>,
+    of_cluster: T,
+) -> Result<()> {
+    if let Some(given) = given.filter(|given| *given != of_cluster) {
+        bail!(
+            "{} is {of_cluster} in this cluster, and not {given}: correct or remove this setting, and run the same \
+             command again",
+            with_place(flags, key)
+        );
+    }
+    Ok(())
+}
+
+/// The key after its file and line, or the flag.
+fn with_place(flags: &Flags, key: &str) -> String {
+    match flags.sources.settings.get(key).map(|setting| &setting.source) {
+        Some(Source::File(place)) => format!("{place}: {key}"),
+        _ => format!("--{key}"),
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use clap::Args;
+use clap::{Args, FromArgMatches as _};
 use components::flags::etcd::EtcdFlags;
 use components::flags::eviction::EvictionFlags;
 
@@ -131,8 +131,8 @@ impl Flags {
     /// Parses the arguments after `up`, and the configuration file.
     pub fn parse(words: &[OsString]) -> Result<Flags> {
         let command = arguments::command::<Flags>("corten up").about(ABOUT).after_help(SETTINGS_HELP);
-        let (flags, sources) = arguments::parse(command, words)?;
-        Ok(Flags { sources, ..flags })
+        let (matches, sources) = arguments::parse(command, words)?;
+        Ok(Flags { sources, ..Flags::from_arg_matches(&matches)? })
     }
 }
 

@@ -16,7 +16,7 @@ use kubeadm::token::JoinToken;
 use machine::certificates::API_SERVER_NAME;
 use machine::data_dir::kept::KeptFolder;
 use machine::preflight::require_root;
-use machine::resolve::joining::Joining;
+use machine::resolve::joining::{self, Joining};
 use machine::resolve::{self, up_flags};
 use machine::settings::options::NodeOptions;
 use machine::settings::{Replication, stored};
@@ -54,6 +54,7 @@ pub fn prepare(
             "a server and a witness cannot change roles: remove this machine, purge its data, and join again"
         );
     }
+    joining::check_store(&flags)?;
     let (runtime, witness) = (&flags.runtime, role == Role::Witness);
     let has_runtime_flags = runtime.container_runtime_endpoint.is_some()
         || !runtime.registry_mirror.is_empty()
@@ -95,6 +96,7 @@ pub fn prepare(
     };
     let cluster = stored::decode(&response.settings)
         .context("reading the server's settings: install its version of Corten here")?;
+    joining::check_agreement(&flags, &cluster)?;
     (flags.node_name, flags.node_ip) = (Some(name), given_address.or(Some(address.into())));
     (flags.cluster_cidr, flags.service_cluster_ip_range) =
         (Some(cluster.ranges.pods), Some(cluster.ranges.services));
@@ -194,6 +196,7 @@ impl ServerMembership {
         {
             return Ok(());
         }
+        crate::saved_state::remove(directory).context("removing the saved state")?;
         let kept = KeptFolder::create(directory, "join", World::real().clock.now())?;
         kept.take_store()?;
         println!("this machine's former store is kept in {}", kept.path.display());
