@@ -19,6 +19,7 @@ use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::service::Service;
 use machine::{Directory, Role, Settings, check, snapshots};
 use membership::replication::survey::{self, Server};
+use membership::saved_state;
 use serde::Serialize;
 
 use super::{Output, logs};
@@ -137,6 +138,7 @@ fn observe(directory: &Directory) -> Result<Status> {
         Log::StandardError => "the process's standard error".to_owned(),
     });
     status.problems = Problems::of(directory).list_with(machine::check::host(directory, Some(&settings)));
+    status.problems.splice(0..0, check::stalled_disk(pid));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match runtime.block_on(survey::of_local_member(directory, MemberConfig::of(&settings).as_ref())) {
         Ok(servers) => status.servers = servers,
@@ -156,6 +158,8 @@ fn observe(directory: &Directory) -> Result<Status> {
     });
     match outcome {
         Ok(()) => status.ready = !status.nodes.is_empty() && status.nodes.iter().all(|node| node.ready),
+        // The process has said why.
+        Err(_) if status.problems.iter().any(|problem| problem.subject == saved_state::SUBJECT) => {}
         Err(error) => {
             let remedy = format!("see corten logs{}", directory.as_flag());
             status.problems.insert(0, Problem::error("API server", format!("{error:#}"), remedy));

@@ -13,6 +13,7 @@ mod name_servers;
 mod network;
 mod pod_network;
 mod programs;
+mod stall;
 
 use api::core::v1::{Node, NodeCondition};
 
@@ -21,6 +22,8 @@ use crate::ip::routing;
 use crate::problems::{Problem, Problems, Severity};
 use crate::settings::Settings;
 use crate::{cgroups, container_runtime};
+
+pub use stall::stalled_disk;
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,11 +11,14 @@ use machine::Directory;
 use machine::certificates::rotate::look_every;
 use machine::configs::membership::MemberConfig;
 use pki::identity::{Identity, authorities};
-use pki::issue::Subject;
+use pki::issue::{CertKeyPair, Subject};
 use rustls::{ClientConfig, ServerConfig};
 
 /// The name of the CA's files in `D/pki`, and its common name.
 pub const CA: &str = "peer-ca";
+
+/// The name of this member's files there.
+const OWN: &str = "peer";
 
 type Configs = (Arc<ClientConfig>, Arc<ServerConfig>);
 
@@ -69,19 +72,36 @@ impl PeerTls {
 fn configs(pki: &pki::store::Store, subject: &Subject) -> Result<Configs> {
     let now = World::real().clock.now();
     let authority = pki.authority(CA, CA, now)?;
-    let identity = Identity::new(&pki.leaf("peer", &authority, subject, now)?.0)?;
+    let identity = Identity::new(&pki.leaf(OWN, &authority, subject, now)?.0)?;
     let (roots, provider) = (authorities(&authority.pair.certificate)?, Arc::new(tls::provider()));
-    let mut client = ClientConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(tls::server_verifier(roots.clone()))
-        .with_client_cert_resolver(identity.clone());
+    let client = client_config(identity.clone(), &authority.pair.certificate)?;
     let verifier =
         tls::client_verifier(roots, Vec::new()).map_err(anyhow::Error::msg).context("reading the peer CA")?;
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(identity);
-    (client.alpn_protocols, server.alpn_protocols) = (vec![b"h2".to_vec()], vec![b"h2".to_vec()]);
-    Ok((Arc::new(client), Arc::new(server)))
+    server.alpn_protocols = vec![b"h2".to_vec()];
+    Ok((client, Arc::new(server)))
+}
+
+fn client_config(identity: Arc<Identity>, ca: &str) -> Result<Arc<ClientConfig>> {
+    let mut client = ClientConfig::builder_with_provider(Arc::new(tls::provider()))
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(tls::server_verifier(authorities(ca)?))
+        .with_client_cert_resolver(identity);
+    client.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(Arc::new(client))
+}
+
+/// A client with the certificate of this machine's running member. It only reads: on a stalled disk, even a
+/// `mkdir` of an existing directory blocks.
+pub fn client_of_running_member(directory: &Directory) -> Result<ClientTls> {
+    let read = |name: &str, extension: &str| {
+        components::text::read(&directory.pki().join(name).with_extension(extension))
+    };
+    let identity = Identity::new(&CertKeyPair { certificate: read(OWN, "crt")?, key: read(OWN, "key")? })?;
+    let config = client_config(identity, &read(CA, "crt")?)?;
+    Ok(Arc::new(move || config.clone()))
 }

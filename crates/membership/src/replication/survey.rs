@@ -8,7 +8,7 @@ use machine::configs::membership::MemberConfig;
 use machine::problems::Problem;
 use serde::Serialize;
 
-use super::peer_tls::PeerTls;
+use super::peer_tls;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -63,7 +63,7 @@ pub async fn survey(members: &[Member], tls: &ClientTls) -> Vec<Server> {
 /// The members that this machine's running member knows; empty if the store is not replicated.
 pub async fn of_local_member(directory: &Directory, config: Option<&MemberConfig>) -> Result<Vec<Server>> {
     let Some(config) = config else { return Ok(Vec::new()) };
-    let (tls, url) = (PeerTls::load(directory, config)?.client(), &config.peer_url);
+    let (tls, url) = (peer_tls::client_of_running_member(directory)?, &config.peer_url);
     let own = probe(url, Some(&tls)).await.map_err(|error| anyhow!("asking the store at {url}: {error}"))?;
     Ok(survey(&own.members, &tls).await)
 }
