@@ -1,5 +1,5 @@
 //! How machines become and stay part of a cluster: tokens, [`join`], the approval of nodes, [`replication`]
-//! among the servers, a worker's [`failover`] between them and its [`saved_state`] without them, and the [`restore`]
+//! among the servers, a worker's [`failover`] between them, a node's [`saved_state`] without them, and the [`restore`]
 //! that leaves one server.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]

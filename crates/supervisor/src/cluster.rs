@@ -1,19 +1,31 @@
 //! Starts the parts that [`roles`] lists for this machine, and stops them in order.
 
+use std::pin::pin;
+
 use anyhow::{Context, Result, bail};
 use client::Client;
 use components::api_server::ServerHandle;
 use components::datastore::{self, Datastore};
 use components::world::World;
-use machine::{Directory, Role, Settings, pod_logs, snapshots};
+use futures::future::LocalBoxFuture;
+use machine::{Directory, Role, Settings, configs, pod_logs, snapshots};
+use membership::saved_state::SERVER_TIMEOUT;
 use tasks::Tasks;
 
+use crate::node_link::NodeLink;
 use crate::progress::Progress;
 use crate::roles::{self, Part};
 use crate::{edge, network, network_status, node, node_metadata, node_ready, runtime, server, store};
 
 /// A running cluster. [`Cluster::run`] waits for shutdown, and stops its parts in order.
-pub struct Cluster {
+pub struct Cluster<'a> {
+    /// Resolves at once, unless the node runs from its saved state while the control plane has yet to start.
+    parts: LocalBoxFuture<'a, Result<Parts>>,
+    tasks: &'a Tasks,
+}
+
+/// The parts that are stopped in order.
+struct Parts {
     /// `None` on a worker and on a witness.
     server: Option<ServerHandle>,
     /// `None` on a worker.
@@ -32,21 +44,22 @@ struct Startup<'a> {
     runtime: Option<runtime::Runtime>,
     edge: Option<edge::Edge>,
     certificates: Option<server::Certificates>,
+    link: Option<NodeLink>,
     store: Option<Datastore>,
     server: Option<server::Server>,
     clients: Option<node::Clients>,
-    /// Reads the Node, once the node has started.
+    /// Reads the Node.
     node_client: Option<Client>,
 }
 
-/// Starts all parts, and waits until the node is Ready or until shutdown. If one fails to start, the others
-/// are stopped.
-pub async fn start(
-    directory: &Directory,
-    settings: &Settings,
-    progress: &Progress,
-    tasks: &Tasks,
-) -> Result<Cluster> {
+/// Starts all parts, and waits until the node is Ready, runs from its saved state, or until shutdown. If one fails
+/// to start, the others are stopped.
+pub async fn start<'a>(
+    directory: &'a Directory,
+    settings: &'a Settings,
+    progress: &'a Progress,
+    tasks: &'a Tasks,
+) -> Result<Cluster<'a>> {
     if settings.role().runs_pods() {
         machine::cgroups::prepare(settings)?;
     }
@@ -59,36 +72,119 @@ pub async fn start(
         runtime: None,
         edge: None,
         certificates: None,
+        link: None,
         store: None,
         server: None,
         clients: None,
         node_client: None,
     };
-    let started = startup.run().await;
-    if started.is_err() {
-        tasks.shutdown().cancel();
-        tasks.wait().await;
-        // A start fails when a vital task does.
-        tasks.result()?;
+    match startup.run().await {
+        Ok(parts) => Ok(Cluster { parts, tasks }),
+        Err(error) => Err(abort(tasks, error).await),
     }
-    started
 }
 
-impl Startup<'_> {
-    async fn run(mut self) -> Result<Cluster> {
+/// Stops all tasks after a failed start, and returns the cause.
+async fn abort(tasks: &Tasks, error: anyhow::Error) -> anyhow::Error {
+    tasks.shutdown().cancel();
+    tasks.wait().await;
+    // A start fails when a vital task does.
+    tasks.result().map_or_else(Into::into, |()| error)
+}
+
+type Opening<'a> = LocalBoxFuture<'a, Result<Datastore>>;
+
+impl<'a> Startup<'a> {
+    async fn run(mut self) -> Result<LocalBoxFuture<'a, Result<Parts>>> {
         for part in roles::parts(self.settings.role()) {
             // Before the parts are dropped: a task that ends with them would hide this error.
-            self.start(part).await.inspect_err(|_| self.tasks.shutdown().cancel())?;
+            if let Some(opening) = self.start(part).await.inspect_err(|_| self.tasks.shutdown().cancel())? {
+                return Box::pin(self.start_node_first(opening)).await;
+            }
         }
-        let Startup { directory, settings, progress, world, tasks, store, server, node_client, .. } = self;
-        let cluster = Cluster { server: server.map(|server| server.handle), store, tasks: tasks.clone() };
-        match node_client {
-            Some(client) => cluster.ready(client, directory, settings, &world, progress, tasks).await,
-            None => Ok(cluster),
+        Ok(Box::pin(std::future::ready(Ok(self.finish().await?))))
+    }
+
+    fn open_store(&self) -> Opening<'a> {
+        let &Startup { directory, settings, progress, tasks, .. } = self;
+        let world = self.world.clone();
+        Box::pin(async move { store::open(directory, settings, &world, progress, tasks).await })
+    }
+
+    /// Returns the unfinished wait for the store, if the node is to run from its saved state meanwhile.
+    async fn open_store_unless_replaying(&mut self) -> Result<Option<Opening<'a>>> {
+        let mut opening = self.open_store();
+        if let Some(state) = self.link.as_ref().and_then(|link| link.saved_state.as_ref()) {
+            if let Ok(opened) = tokio::time::timeout(SERVER_TIMEOUT, &mut opening).await {
+                self.store = Some(opened?);
+                return Ok(None);
+            }
+            let (cause, remedy) = store::cause_of_wait(self.settings);
+            if state.replay_now(cause, &remedy).await {
+                return Ok(Some(opening));
+            }
+        }
+        self.store = Some(opening.await?);
+        Ok(None)
+    }
+
+    /// Starts the node beside the control plane, and returns the rest of the start.
+    async fn start_node_first(mut self, opening: Opening<'a>) -> Result<LocalBoxFuture<'a, Result<Parts>>> {
+        let Startup { directory, settings, progress, tasks, .. } = self;
+        let world = self.world.clone();
+        let (link, parts) = (self.link.as_ref().zip(self.runtime.take().zip(self.edge.clone())))
+            .context("the store is listed before a part that the node needs")?;
+        let (snapshots, _) = configs::snapshots(directory, settings, settings.cluster_id.clone())?;
+        let clients = link.clients(settings, snapshots);
+        let mut node = pin!(start_node(directory, settings, clients, parts, &world, tasks, progress));
+        let mut control_plane = Box::pin(async move {
+            self.start_control_plane(opening).await.inspect_err(|_| tasks.shutdown().cancel())?;
+            anyhow::Ok(self)
+        });
+        tokio::select! {
+            biased;
+            startup = &mut control_plane => {
+                let startup = startup?;
+                node.await.inspect_err(|_| tasks.shutdown().cancel())?;
+                Ok(Box::pin(std::future::ready(Ok(startup.finish().await?))))
+            }
+            started = &mut node => {
+                started.inspect_err(|_| tasks.shutdown().cancel())?;
+                progress.report("kubelet, proxy and DNS, from the saved state");
+                Ok(Box::pin(async move { control_plane.await?.finish().await }))
+            }
         }
     }
 
-    async fn start(&mut self, part: Part) -> Result<()> {
+    /// Starts the parts from the store on, without the node.
+    async fn start_control_plane(&mut self, mut opening: Opening<'a>) -> Result<()> {
+        self.store = Some(loop {
+            match opening.await {
+                // An exit would take the node along.
+                Err(error) if store::is_unreachable(&error) => self.progress.report(&format!("{error:#}")),
+                opened => break opened?,
+            }
+            opening = self.open_store();
+        });
+        let rest = roles::parts(self.settings.role()).skip_while(|part| *part != Part::Store).skip(1);
+        for part in rest.filter(|part| *part != Part::Node) {
+            self.start(part).await?;
+        }
+        self.progress.report("controllers and scheduler; the node no longer runs from its saved state");
+        Ok(())
+    }
+
+    async fn finish(self) -> Result<Parts> {
+        let Startup { directory, settings, progress, world, tasks, store, server, node_client, .. } = self;
+        let parts = Parts { server: server.map(|server| server.handle), store, tasks: tasks.clone() };
+        match node_client {
+            Some(client) => parts.ready(client, directory, settings, &world, progress, tasks).await,
+            None => Ok(parts),
+        }
+    }
+
+    /// Only the store may leave a wait unfinished.
+    async fn start(&mut self, part: Part) -> Result<Option<Opening<'a>>> {
         let (directory, progress, tasks) = (self.directory, self.progress, self.tasks);
         let (settings, world) = (self.settings, &self.world);
         let too_early = || format!("{part:?} is listed before a part that it needs");
@@ -100,7 +196,8 @@ impl Startup<'_> {
             Part::Certificates => {
                 self.certificates = Some(server::prepare_certificates(directory, settings, world)?)
             }
-            Part::Store => self.store = Some(store::open(directory, settings, world, progress, tasks).await?),
+            Part::NodeLink => self.link = Some(NodeLink::new(directory, settings)?),
+            Part::Store => return self.open_store_unless_replaying().await,
             Part::ApiServer => {
                 let (store, certificates) = (store?, self.certificates.take().with_context(too_early)?);
                 let feed = edge?.route_feed();
@@ -117,18 +214,19 @@ impl Startup<'_> {
                 server::start_snapshots(settings, server, &store?.store, world, tasks)?;
             }
             Part::Controllers => {
-                let server = self.server.as_ref().with_context(too_early)?;
-                self.clients =
-                    Some(server::start_controllers(directory, settings, server, world, tasks).await?);
+                let (server, link) = self.server.as_ref().zip(self.link.as_ref()).with_context(too_early)?;
+                server::start_controllers(directory, settings, server, link, world, tasks).await?;
+                self.clients = Some(link.clients(settings, server.snapshots.clone()));
+                self.node_client = Some(server.admin.clone());
             }
             Part::ServerConnection => {
-                self.clients = Some(node::Clients::invited(directory, settings, world, tasks, progress)?);
+                let clients = node::Clients::invited(directory, settings, world, tasks, progress)?;
+                self.node_client = Some(clients.kubelet.clone());
+                self.clients = Some(clients);
             }
             Part::Node => {
                 let (clients, runtime) =
                     self.clients.take().zip(self.runtime.take()).with_context(too_early)?;
-                self.node_client =
-                    Some(self.server.as_ref().map_or(&clients.kubelet, |server| &server.admin).clone());
                 start_node(directory, settings, clients, (runtime, edge?.clone()), world, tasks, progress)
                     .await?;
                 progress.report(&match settings.role() {
@@ -139,7 +237,7 @@ impl Startup<'_> {
                 });
             }
         }
-        Ok(())
+        Ok(None)
     }
 }
 
@@ -177,7 +275,24 @@ async fn start_node(
     }
 }
 
-impl Cluster {
+impl Cluster<'_> {
+    /// Waits for shutdown, which the failure of a vital task begins too. Then stops the API clients, the API server and the
+    /// store, in that order.
+    pub async fn run(self) -> Result<()> {
+        let parts = match self.parts.await {
+            Ok(parts) => parts,
+            Err(error) => {
+                let error = abort(self.tasks, error).await;
+                return if error.is::<store::Stopped>() { Ok(()) } else { Err(error) };
+            }
+        };
+        self.tasks.shutdown().cancelled().await;
+        parts.stop().await;
+        Ok(self.tasks.result()?)
+    }
+}
+
+impl Parts {
     /// Waits until the node is Ready and has its labels and taints. Stops everything if that fails.
     async fn ready(
         self,
@@ -187,7 +302,7 @@ impl Cluster {
         world: &World,
         progress: &Progress,
         tasks: &Tasks,
-    ) -> Result<Cluster> {
+    ) -> Result<Parts> {
         let shutdown = tasks.shutdown();
         let node = async {
             let is_ready =
@@ -215,15 +330,6 @@ impl Cluster {
                 Err(error)
             }
         }
-    }
-
-    /// Waits for shutdown, which the failure of a vital task begins too. Then stops the API clients, the API server and the
-    /// store, in that order.
-    pub async fn run(self) -> Result<()> {
-        let tasks = self.tasks.clone();
-        tasks.shutdown().cancelled().await;
-        self.stop().await;
-        Ok(tasks.result()?)
     }
 
     async fn stop(self) {

@@ -61,9 +61,10 @@ pub fn start_scheduler(
     directory: &Directory,
     settings: &Settings,
     server: &Arc<ApiServer>,
+    active: ActiveScheduler,
     world: &World,
     tasks: &Tasks,
-) -> Result<ActiveScheduler> {
+) -> Result<()> {
     const NAME: &str = "kube-scheduler";
     let config = configs::configure(directory, &scheduler_args::COMPONENT, || {
         scheduler_args::config(&component_options::scheduler(settings))
@@ -74,11 +75,9 @@ pub fn start_scheduler(
         let informers = SharedInformers::new(own_client.clone(), entropy.clone());
         Ok(Scheduler::build(config.clone(), own_client.clone(), clock.clone(), entropy.clone(), informers)?)
     };
-    let active = ActiveScheduler::default();
-    let shared = active.clone();
-    let start = per_term(build, move |scheduler, term| shared.run(scheduler, term))?;
+    let start = per_term(build, move |scheduler, term| active.run(scheduler, term))?;
     leases::hold(NAME, settings, client, world, tasks, start);
-    Ok(active)
+    Ok(())
 }
 
 /// Each term as leader gets a new instance, without the caches of the last one. The first is built at once, so
@@ -97,7 +96,10 @@ fn per_term<T: Send + 'static>(
 /// For the parts of a server's node that write cluster-wide objects.
 #[derive(Clone)]
 pub struct Admin {
+    /// Its requests wait until the control plane has started.
     pub client: Client,
+    /// For what a worker does with its kubelet's client. It passes through the saved state.
+    pub node_client: Client,
     /// Whether this server is the one that does the work of which there must be one instance.
     pub leads: tokio::sync::watch::Receiver<bool>,
     pub scheduler: ActiveScheduler,

@@ -20,7 +20,7 @@ use traffic::{INGRESS_SETTINGS, IngressSettings, Section, Traffic, entry};
 use crate::control_plane::Admin;
 use crate::ingress_nodes::{self, IngressNodes};
 use crate::network_status::status;
-use crate::{route_feed, traffic_process};
+use crate::{route_feed, saved_state, traffic_process};
 
 /// What exists before the API server does. Cheap to clone.
 #[derive(Clone)]
@@ -141,7 +141,7 @@ fn start_load_balancer(
     let (name, address) = (settings.node_name.clone(), settings.advertise_address);
     // Whatever this node's settings are: the server decides which node announces an address.
     let (client, status) =
-        (node.admin.map_or(node.informers.client(), |admin| &admin.client), status(directory));
+        (node.admin.map_or(node.informers.client(), |admin| &admin.node_client), status(directory));
     let (informers, client, entropy) = (node.informers.clone(), client.clone(), world.entropy.clone());
     tasks.restarting("address-announcer", move |tasks| {
         let shutdown = tasks.shutdown().clone();
@@ -157,8 +157,13 @@ fn start_load_balancer(
     let (informers, World { clock, entropy }) = (node.informers.clone(), world.clone());
     crate::leases::while_leading("load-balancer", leads.clone(), tasks, move |term| {
         let config = load_balancer::Config { mode, pool: pool.clone() };
-        load_balancer::Controller::build(config, client.clone(), &informers, clock.clone(), entropy.clone())
-            .run(term)
+        let (client, informers, clock, entropy) =
+            (client.clone(), informers.clone(), clock.clone(), entropy.clone());
+        async move {
+            // The saved Services may lack an address that another server has given out since.
+            term.shutdown().run_until_cancelled(saved_state::until_replaced(&informers)).await;
+            load_balancer::Controller::build(config, client, &informers, clock, entropy).run(term).await
+        }
     });
     Ok(())
 }

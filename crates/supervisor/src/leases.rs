@@ -62,13 +62,14 @@ fn shared<T>(start: impl FnMut(Tasks) -> T + Send) -> impl Fn(Tasks) -> T + Clon
     move |tasks| start.lock().unwrap_or_else(PoisonError::into_inner)(tasks)
 }
 
-/// Whether this server holds Corten's own lease. A lone server always does, without a Lease object.
+/// Tells `sender` whether this server holds Corten's own lease. A lone server always does, without a Lease object.
 pub fn leadership(
     settings: &Settings,
     admin: &Client,
+    sender: watch::Sender<bool>,
     world: &World,
     tasks: &Tasks,
-) -> watch::Receiver<bool> {
+) {
     struct Term(watch::Sender<bool>);
     // The elector drops the work when the lease is lost.
     impl Drop for Term {
@@ -76,11 +77,11 @@ pub fn leadership(
             self.0.send_replace(false);
         }
     }
-    let (sender, receiver) = watch::channel(!settings.is_replicated());
     if !settings.is_replicated() {
+        sender.send_replace(true);
         // A dropped sender would read as the end of the term.
         std::mem::forget(sender);
-        return receiver;
+        return;
     }
     hold(OWN_LEASE, settings, admin.clone(), world, tasks, move |tasks| {
         sender.send_replace(true);
@@ -90,7 +91,6 @@ pub fn leadership(
             drop(term);
         })
     });
-    receiver
 }
 
 /// Runs what `start` returns during each term of a [`leadership`]. Its tasks shut down when the term ends.

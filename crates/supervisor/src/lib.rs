@@ -18,6 +18,7 @@ mod network_mode;
 mod network_policy;
 mod network_status;
 mod node;
+mod node_link;
 mod node_metadata;
 mod node_ready;
 mod pod_network;

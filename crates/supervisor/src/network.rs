@@ -78,6 +78,7 @@ pub async fn start(
     tasks: &Tasks,
 ) -> Result<()> {
     let informers = SharedInformers::new(client.clone(), world.entropy.clone());
+    let node_client = admin.as_ref().map_or(&client, |admin| &admin.node_client).clone();
     let status = status(directory);
     let setup = crate::service_proxy::proxy(directory, settings, proxy_config(directory, settings)).await?;
     let proxy = proxy::Proxy::build(setup.config.clone(), &informers, world.entropy.clone())
@@ -91,8 +92,7 @@ pub async fn start(
     proxy.start(tasks);
     if let Some(config) = routes_config(directory, settings) {
         // On a server, the proxy may not write to the Node.
-        let client =
-            admin.as_ref().map_or(&client, |admin| &admin.client).with_user_agent("corten-wireguard");
+        let client = node_client.with_user_agent("corten-wireguard");
         let keys =
             routes::KeyEnvironment { client, clock: world.clock.clone(), entropy: world.entropy.clone() };
         routes::start(config, informers.clone(), keys, status.clone(), tasks);
@@ -109,6 +109,7 @@ pub async fn start(
         services,
         traffic: edge.traffic,
         admin: admin.map(|admin| admin.client),
+        node_client,
         sandboxes,
         policies,
         informers,

@@ -15,6 +15,7 @@ use network::{cni, policy};
 use tasks::Tasks;
 use tree::{Value, json};
 
+use crate::control_plane::Admin;
 use crate::network_status::status;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -29,14 +30,14 @@ pub fn start(
     directory: &Directory,
     settings: &Settings,
     node_client: &Client,
-    admin: Option<&Client>,
+    admin: Option<&Admin>,
     kubelet: &Kubelet,
     world: &World,
     tasks: &Tasks,
 ) -> Option<policy::Handle> {
     let (config, status) = (config(directory, settings), status(directory));
     let handle = if settings.is_enabled(Feature::NetworkPolicy) {
-        let client = admin.unwrap_or(node_client).with_user_agent("network-policy");
+        let client = admin.map_or(node_client, |admin| &admin.node_client).with_user_agent("network-policy");
         let enforcer = policy::Enforcer::build(config, client, status, world.entropy.clone());
         let handle = enforcer.handle();
         kubelet.add_network_gate(gate(handle.clone()));
@@ -58,7 +59,8 @@ pub fn start(
         None
     };
     if let Some(admin) = admin {
-        let grants = Grants { admin: admin.clone(), directory: directory.clone(), world: world.clone() };
+        let grants =
+            Grants { admin: admin.client.clone(), directory: directory.clone(), world: world.clone() };
         tasks.job("network-policy/permissions", grants.run(handle.clone()));
     }
     handle

@@ -31,7 +31,7 @@ pub struct Clients {
     pub admin: Option<Admin>,
     /// Only a worker has it.
     pub servers: Option<crate::tunnel::Servers>,
-    /// Only a worker has it.
+    /// A server has none if its store needs no other machine.
     pub saved_state: Option<SavedState>,
 }
 
@@ -110,7 +110,7 @@ pub async fn start(
         let (scheduler, snapshots) = (admin.scheduler.clone(), admin.snapshots.clone());
         crate::metrics::add_server(&handles.1, directory, settings, scheduler, snapshots, world);
     }
-    let admin = clients.admin.as_ref().map(|admin| &admin.client);
+    let admin = clients.admin.as_ref();
     crate::network::guard_pods(directory, settings, &kubelet, other_runtime, tasks).await;
     if let Some(state) = clients.saved_state {
         crate::saved_state::start(directory, settings, state, &kubelet, tasks);

@@ -29,6 +29,8 @@ pub struct PodNetwork {
     pub policies: Option<policy::Handle>,
     /// Only on the control plane's machine.
     pub admin: Option<Client>,
+    /// Reads `coredns-custom`.
+    pub node_client: Client,
     pub informers: SharedInformers,
     pub status: Status,
     pub world: World,
@@ -64,8 +66,7 @@ impl PodNetwork {
 
     /// Follows the ConfigMap `coredns-custom` until the shutdown.
     fn follow_custom(&self) -> Informer<ConfigMap> {
-        let client = self.admin.as_ref().unwrap_or(self.informers.client());
-        let custom = dns_objects::custom_informer(client.clone(), &self.world);
+        let custom = dns_objects::custom_informer(self.node_client.clone(), &self.world);
         if let Some(admin) = self.admin.clone() {
             let own = (self.config.cluster_domain.as_str(), self.config.ranges.dns_address());
             dns_objects::warn_of_unsupported(&custom, admin, own, &self.world, &self.tasks);

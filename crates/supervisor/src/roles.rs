@@ -4,11 +4,12 @@ use machine::Role::{self, Server, Witness, Worker};
 
 /// The parts in start order, with the roles that run them. `--disable` turns off features within a part.
 #[rustfmt::skip]
-const PARTS: [(Part, &[Role]); 10] = [
+const PARTS: [(Part, &[Role]); 11] = [
     // containerd takes longest, so it begins first.
     (Part::ContainerRuntime, &[Server, Worker         ]),
     (Part::Traffic,          &[Server, Worker         ]),
     (Part::Certificates,     &[Server                 ]),
+    (Part::NodeLink,         &[Server                 ]),
     (Part::Store,            &[Server,         Witness]),
     (Part::ApiServer,        &[Server                 ]),
     (Part::StoreSocket,      &[Server,         Witness]),
@@ -26,7 +27,10 @@ pub enum Part {
     Traffic,
     /// The cluster's CAs and certificates, and the administrator's kubeconfigs.
     Certificates,
-    /// The built-in store, alone or as a Raft member, or the mirror of an external etcd.
+    /// What a server's node uses of its control plane.
+    NodeLink,
+    /// The built-in store, alone or as a Raft member, or the mirror of an external etcd. If a boot has to wait for
+    /// it, the node starts first, from its saved state.
     Store,
     /// With the history, the renewal of certificates, and the admission of further servers.
     ApiServer,

@@ -1,11 +1,18 @@
-//! Connects a worker's saved state to its kubelet and its pod network.
+//! Connects a node's saved state to its kubelet and its pod network.
 
+use std::time::Duration;
+
+use api::core::v1::{Node, Service};
+use api::discovery::v1::EndpointSlice;
+use client::SharedInformers;
 use kubelet::Kubelet;
 use machine::configs::network::cni_config;
 use machine::{Directory, Settings};
 use membership::saved_state::SavedState;
 use network::cni::AddressRequest;
 use tasks::Tasks;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Call it before the kubelet runs.
 pub fn start(
@@ -24,4 +31,16 @@ pub fn start(
     kubelet.add_network_gate(Box::new(move |pod, ips| {
         Box::pin(std::future::ready(state.check_addresses(pod.uid.as_deref().unwrap_or_default(), &ips)))
     }));
+}
+
+/// Waits until the informers have no saved objects, which lack a resourceVersion. A list replaces them all.
+pub async fn until_replaced(informers: &SharedInformers) {
+    let services = informers.get::<Service>();
+    let (slices, nodes) = (informers.get::<EndpointSlice>(), informers.get::<Node>());
+    while services.store().list().iter().any(|it| it.metadata.resource_version.is_none())
+        || slices.store().list().iter().any(|it| it.metadata.resource_version.is_none())
+        || nodes.store().list().iter().any(|it| it.metadata.resource_version.is_none())
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }

@@ -26,10 +26,9 @@ use membership::replication::encryption_config::SharedConfig;
 use membership::replication::stand_in;
 use tasks::{Finished, Tasks};
 
-use crate::{add_ons, control_plane, leases, node, transport};
-
-const ADMIN: &str = "system:admin";
-const ADMIN_GROUPS: [&str; 1] = ["system:masters"];
+use crate::node_link::NodeLink;
+use crate::transport::{self, ADMIN, ADMIN_GROUPS};
+use crate::{add_ons, control_plane, leases};
 
 /// The cluster's certificates, before anything renews them.
 pub struct Certificates {
@@ -159,44 +158,30 @@ pub async fn start_api_server(
     Ok(Server { handle, admin, snapshots, bundle, signing, root_ca })
 }
 
-/// Returns the clients for this server's node.
+/// Then connects this server's node.
 pub async fn start_controllers(
     directory: &Directory,
     settings: &Settings,
     server: &Server,
+    link: &NodeLink,
     world: &World,
     tasks: &Tasks,
-) -> Result<node::Clients> {
+) -> Result<()> {
     let authority = (&server.bundle, server.signing.clone(), server.root_ca.clone());
-    let snapshots = server.snapshots.clone();
     let (admin, server) = (&server.admin, &server.handle.server);
     control_plane::start_controllers(directory, settings, server, authority, world, tasks)?;
-    let scheduler = control_plane::start_scheduler(directory, settings, server, world, tasks)?;
-    let node_user = format!("system:node:{}", settings.node_name);
+    control_plane::start_scheduler(directory, settings, server, link.scheduler.clone(), world, tasks)?;
     let elector = transport::client(server, ADMIN, &ADMIN_GROUPS, "corten");
-    let leads = leases::leadership(settings, &elector, world, tasks);
+    leases::leadership(settings, &elector, link.leads.clone(), world, tasks);
     storage_class::prepare(directory, settings.is_enabled(Feature::LocalStorage), admin).await?;
-    add_ons::start(directory, settings, admin, leads.clone(), world, tasks).await?;
+    add_ons::start(directory, settings, admin, link.leads.subscribe(), world, tasks).await?;
     let own = (directory.clone(), JoinedNodesConfig::of(settings), admin.clone(), world.clone());
     tasks.restarting("node-approver", move |tasks| {
         let (directory, config, admin, world) = own.clone();
         joined_nodes::run(directory, config, admin, world, tasks.shutdown().clone())
     });
-    Ok(node::Clients {
-        kubelet: transport::node_client(server, &node_user, &["system:nodes"], "kubelet"),
-        renewals: Default::default(),
-        proxy: transport::node_client(server, "system:kube-proxy", &[], "kube-proxy"),
-        // It provisions volumes as upstream's binder does with in-tree plugins, so it uses that account.
-        volumes: transport::node_client(
-            server,
-            "system:serviceaccount:kube-system:persistent-volume-binder",
-            &["system:serviceaccounts", "system:serviceaccounts:kube-system"],
-            "local-path-provisioner",
-        ),
-        admin: Some(control_plane::Admin { client: admin.clone(), leads, scheduler, snapshots }),
-        servers: None,
-        saved_state: None,
-    })
+    link.connect(server);
+    Ok(())
 }
 
 pub fn start_snapshots(

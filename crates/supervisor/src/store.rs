@@ -1,14 +1,47 @@
 //! Opens the cluster's store, alone or as one of several members.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use components::datastore::Datastore;
 use components::world::World;
+use etcd::mirror::MirrorError;
 use machine::configs::membership::MemberConfig;
 use machine::{Directory, Settings, cluster_store};
 use membership::replication::{member, members};
 use tasks::Tasks;
 
 use crate::progress::Progress;
+
+const LOST_SERVERS: &str = "if they are lost for good, see corten recover --help";
+
+/// The error of a wait that the shutdown has ended.
+#[derive(Debug)]
+pub struct Stopped;
+
+impl std::fmt::Display for Stopped {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("stopped before the store was ready")
+    }
+}
+
+impl std::error::Error for Stopped {}
+
+/// Why there is no API server while [`open`] waits for other machines, and the remedy.
+pub fn cause_of_wait(settings: &Settings) -> (&'static str, String) {
+    let (cause, remedy) = match settings.is_replicated() {
+        true => {
+            ("it waits for a majority of the servers", format!("start the other servers; {LOST_SERVERS}"))
+        }
+        false => {
+            ("it waits for etcd", "start etcd, or repair the network; corten logs shows the error".to_owned())
+        }
+    };
+    (cause, remedy)
+}
+
+/// Whether [`open`] has given up on an external etcd that may yet respond.
+pub fn is_unreachable(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(MirrorError::Unreachable { .. }))
+}
 
 /// Returns when the store has every write that the cluster has acknowledged.
 pub async fn open(
@@ -19,9 +52,9 @@ pub async fn open(
     tasks: &Tasks,
 ) -> Result<Datastore> {
     let Some(config) = MemberConfig::of(settings) else {
-        return cluster_store::of_cluster(directory, settings, world)
-            .await
-            .inspect(|opened| opened.supervise(tasks));
+        let opening =
+            tasks.shutdown().run_until_cancelled(cluster_store::of_cluster(directory, settings, world));
+        return opening.await.ok_or(Stopped)?.inspect(|opened| opened.supervise(tasks));
     };
     let replication = &config.replication;
     let peers = || format!("they are {}", replication.peers.join(", "));
@@ -31,26 +64,21 @@ pub async fn open(
         None,
         member::open(directory, &config, world, tasks),
     );
-    let Some(opened) = tasks.shutdown().run_until_cancelled(opening).await else {
-        bail!("stopped before the store was open")
-    };
-    let (opened, tls) = opened??;
+    let (opened, tls) = tasks.shutdown().run_until_cancelled(opening).await.ok_or(Stopped)???;
     opened.supervise(tasks);
     let caught_up = async {
         while opened.store.linearizable().await.is_err() {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
     };
-    let advice = || format!("{}; if they are lost for good, see corten recover --help", peers());
+    let advice = || format!("{}; {LOST_SERVERS}", peers());
     let waiting =
         opened.during(progress.wait_with_notices("a majority of the servers", advice, None, caught_up));
     match tasks.shutdown().run_until_cancelled(waiting).await {
         Some(Ok(())) => {}
         ended => {
             opened.close();
-            return Err(ended
-                .and_then(Result::err)
-                .unwrap_or_else(|| anyhow::anyhow!("stopped before the store was ready")));
+            return Err(ended.and_then(Result::err).unwrap_or_else(|| Stopped.into()));
         }
     }
     let (directory, store, is_witness) = (directory.clone(), opened.store.clone(), replication.witness);

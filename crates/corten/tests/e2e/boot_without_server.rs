@@ -1,4 +1,4 @@
-//! Tests a worker that boots after a power cut, while its server does not run.
+//! Tests a node that boots after a power cut, while the first server does not run.
 
 use std::fs;
 
@@ -73,18 +73,30 @@ fn add_image(machine: &IsolatedMachine) {
 
 #[test]
 fn a_worker_that_boots_without_its_server_runs_what_it_safely_can() {
+    boot_without_first_server("", "max-pods: 50");
+}
+
+#[test]
+fn a_server_that_boots_without_a_majority_runs_what_it_safely_can() {
+    boot_without_first_server("--control-plane", "snapshot-retention: 7");
+}
+
+/// `role` is a flag of `corten token create`, and `config` the configuration file of the node that joins.
+fn boot_without_first_server(role: &str, config: &str) {
     let Some(switch) = Switch::new().filter(|_| prerequisites::has_builtin_store()) else { return };
-    let [server, worker] = [1, 2].map(|number| switch.boot(number));
+    let [server, node] = [1, 2].map(|number| switch.boot(number));
     let kubectl =
         |words: &str| server.sh(&format!("KUBECONFIG=/var/lib/corten/admin.conf corten kubectl {words}"));
     let until = |machine: &IsolatedMachine, script: &str, expected: &str| {
         eventually(&format!("`{script}` prints {expected}"), || machine.sh(script).is(expected));
     };
     add_image(&server);
-    add_image(&worker);
+    add_image(&node);
     server.sh("corten up --detach").ok();
-    let join = server.sh("corten token create").ok().out;
-    worker.sh(&format!("corten {} --detach", join.split_once("corten ").unwrap().1.trim())).ok();
+    node.sh(&format!("mkdir /etc/corten; echo '{config}' > /etc/corten/config.yaml")).ok();
+    server.sh(&format!("test ! -e {STATE}")).ok();
+    let join = server.sh(&format!("corten token create {role}")).ok().out;
+    node.sh(&format!("corten {} --detach", join.split_once("corten ").unwrap().1.trim())).ok();
     let workloads = [
         ("Deployment", "web", "persistentVolumeClaim: {claimName: data}"),
         ("DaemonSet", "client", "emptyDir: {}"),
@@ -97,48 +109,48 @@ fn a_worker_that_boots_without_its_server_runs_what_it_safely_can() {
     });
     fs::write(server.path("all.yaml"), OBJECTS.to_owned() + &workloads.concat()).unwrap();
     kubectl("apply -f all.yaml").ok();
-    until(&worker, "ls /run/out/*.starts | wc -l", "5");
-    until(&worker, "cat /run/out/client", "reached");
+    until(&node, "ls /run/out/*.starts | wc -l", "5");
+    until(&node, "cat /run/out/client", "reached");
     kubectl("wait pod --all --for=condition=Ready --timeout=60s").ok();
     kubectl("exec database-0 -- touch /own/kept").ok();
     // Changes of a policy are saved with all earlier ones.
     kubectl("label networkpolicy web last=change").ok();
-    until(&worker, &format!("grep -c '\"last\":\"change\"' {STATE}"), "1");
+    until(&node, &format!("grep -c '\"last\":\"change\"' {STATE}"), "1");
     let starts = "cd /run/out; cat client.starts stranger.starts web.starts";
-    let addresses = worker.sh(starts).ok().out;
-    assert!(!worker.sh(&format!("cat {STATE}")).ok().out.contains("/secrets"));
+    let addresses = node.sh(starts).ok().out;
+    assert!(!node.sh(&format!("cat {STATE}")).ok().out.contains("/secrets"));
 
     step("after the boot the replicas have their addresses, Services, names and policies");
     server.sh("corten stop").ok();
-    let worker = switch.cut_power_and_boot(worker, 2);
-    worker.sh("corten up --detach").ok().has(&["runs from its saved state"]);
-    until(&worker, "cat /run/out/client", "reached");
-    until(&worker, "cat /run/out/stranger", "failed with 28");
-    until(&worker, "curl -s --max-time 2 http://192.168.77.2:30080/", "reached");
-    until(&worker, starts, addresses.trim());
-    worker.sh("ls /run/out/*.starts | wc -l").is("3").unwrap();
-    worker.sh("corten status").has(&["runs from its saved state"]);
+    let node = switch.cut_power_and_boot(node, 2);
+    node.sh("corten up --detach").ok().has(&["runs from its saved state"]);
+    until(&node, "cat /run/out/client", "reached");
+    until(&node, "cat /run/out/stranger", "failed with 28");
+    until(&node, "curl -s --max-time 2 http://192.168.77.2:30080/", "reached");
+    until(&node, starts, addresses.trim());
+    node.sh("ls /run/out/*.starts | wc -l").is("3").unwrap();
+    node.sh("corten status").has(&["runs from its saved state"]);
 
     step("with the server the other pods start, and the restored ones go on and get their tokens");
     server.sh("corten up --detach").ok();
-    until(&worker, "ls /run/out/*.starts | wc -l", "5");
+    until(&node, "ls /run/out/*.starts | wc -l", "5");
     eventually("web has a token", || {
         kubectl("exec deployment/web -- test -s /var/run/secrets/kubernetes.io/serviceaccount/token").done()
     });
     eventually("the emptyDir is kept", || kubectl("exec database-0 -- test -e /own/kept").done());
-    worker.sh(starts).is(addresses.trim()).unwrap();
-    assert!(!worker.sh("corten status").out.contains("saved state"));
+    node.sh(starts).is(addresses.trim()).unwrap();
+    assert!(!node.sh("corten status").out.contains("saved state"));
 
     step("a pod that was deleted meanwhile is stopped");
-    worker.sh("corten stop").ok();
+    node.sh("corten stop").ok();
     kubectl("delete daemonset client").ok();
     kubectl("delete pod --selector app=client --force --ignore-not-found").ok();
     server.sh("corten stop").ok();
-    let worker = switch.cut_power_and_boot(worker, 2);
-    worker.sh("corten up --detach").ok();
-    until(&worker, "cat /run/out/client", "reached");
+    let node = switch.cut_power_and_boot(node, 2);
+    node.sh("corten up --detach").ok();
+    until(&node, "cat /run/out/client", "reached");
     server.sh("corten up --detach").ok();
-    until(&worker, "pgrep -fc 'out/client[.]starts' || true", "0");
+    until(&node, "pgrep -fc 'out/client[.]starts' || true", "0");
 
-    worker.sh(&format!("corten down --grace-period 0; test ! -e {STATE}")).ok();
+    node.sh(&format!("corten down --grace-period 0; test ! -e {STATE}")).ok();
 }

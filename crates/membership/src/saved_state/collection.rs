@@ -100,6 +100,10 @@ impl Kind {
                 undo_pending_resize(&mut object);
                 object["status"] = only(&object["status"], &["phase", "startTime", "podIP", "podIPs"]);
             }
+            // A server reads whole pods, whose environment may hold passwords.
+            Kind::Peers if !object["spec"]["containers"].is_null() => {
+                object = apiserver::network_peer::reduce("Pod", &object);
+            }
             Kind::Nodes => {
                 let conditions =
                     items(&object["status"]["conditions"]).map(|it| only(it, &["type", "status"]));

@@ -10,7 +10,7 @@ use futures::channel::mpsc;
 use http_body_util::{BodyExt as _, StreamBody};
 use tree::{Value, json};
 
-use super::collection::{Collections, Kind, POLICIES, named, own_node, own_pods};
+use super::collection::{Kind, POLICIES, named, own_node, own_pods};
 use super::*;
 
 const SAMPLE: &str = include_str!("saved-state-v1.jsonl");
@@ -396,4 +396,41 @@ fn no_pod_gets_the_rights_of_another() {
         assert_eq!(plan::foreign_address(&all, "own", &addresses).is_some(), is_refused, "{uid} {phase}");
         assert_eq!(plan::to_remember(&all, "n"), BTreeSet::new(), "peers are of use only with a policy");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_replays_only_what_a_boot_finds_and_keeps_its_own_cause() {
+    let node = Worker::new();
+    let new_state = || SavedState::with_files(Arc::new(node.1.clone()), node.files(), node.problems(), "n");
+    assert!(!new_state().replay_now("no majority", "").await, "nothing is saved");
+    node.boot(Health::Streaming).await.stop().await;
+    assert!(!new_state().replay_now("no majority", "").await, "a restart is no boot");
+    assert_eq!(node.problems().list(), []);
+
+    std::fs::remove_file(node.files().contact).unwrap();
+    node.1.set_health(Health::Silent);
+    let (state, tasks, is_shutting_down) = (new_state(), Tasks::default(), watch::Sender::new(false));
+    assert!(state.replay_now("no majority", "").await);
+    state.start(is_shutting_down.subscribe(), &tasks);
+    assert_eq!(state.pods().await.len(), 1);
+    sleep(PAUSE).await;
+    assert!(node.problems().list()[0].message.starts_with("no majority, so the node runs"));
+
+    // The state's own transport stays silent.
+    let client = Client::new(Arc::new(state.with_servers(Arc::new(FakeServer::new()))), "test");
+    assert!(client.list::<ConfigMap>("shop", &ListParams::default()).await.is_err());
+    state.go_live();
+    client.list::<ConfigMap>("shop", &ListParams::default()).await.unwrap();
+    sleep(PAUSE).await;
+    assert_eq!(node.problems().list(), []);
+}
+
+#[test]
+fn of_other_pods_a_server_keeps_only_what_a_worker_may_see() {
+    let mut whole = pod("web", "ReplicaSet", json!([]));
+    whole["spec"]["containers"] = json!([{"env": [{"value": "password"}], "ports": [{"containerPort": 80}]}]);
+    let of_worker = apiserver::network_peer::reduce("Pod", &whole);
+    let (_, kept) = Kind::Peers.reduce(whole).unwrap();
+    assert!(!kept.to_string().contains("password") && kept.to_string().contains("containerPort"), "{kept}");
+    assert_eq!(Kind::Peers.reduce(of_worker).unwrap().1, kept);
 }
