@@ -87,6 +87,7 @@ pub fn role(lease: &Lease, node_name: &str) -> Option<(IpAddr, Role)> {
         claim: Claim { term, rank },
         has_rivals: nodes.len() > 1 || spec.lease_transitions.is_some_and(|count| count > 0),
         holder_ip: annotation(lease, HOLDER_IP).and_then(|text| text.parse().ok()),
+        is_saved: lease.metadata.resource_version.is_none(),
     };
     Some((address, role))
 }
@@ -238,7 +239,7 @@ mod tests {
         let (mut lease, at) = (Lease::default(), |second| Timestamp::from_second(second).unwrap());
         lease.metadata.labels = Some([(LEASE_LABEL.to_owned(), label(address))].into());
         let expect = |term, rank, has_rivals| {
-            Some((address, Role { claim: Claim { term, rank }, has_rivals, holder_ip }))
+            Some((address, Role { claim: Claim { term, rank }, has_rivals, holder_ip, is_saved: true }))
         };
         assert!(assign(&mut lease, "a", holder_ip, &[], at(1000)));
         assert_eq!([role(&lease, "a"), role(&lease, "b")], [expect(1000, 0, false), None]);

@@ -65,6 +65,8 @@ pub struct Role {
     pub has_rivals: bool,
     /// The holder's node IP, for which its kernel replies.
     pub holder_ip: Option<IpAddr>,
+    /// The node has booted without a server, and the Lease is its saved one. So nothing will name another holder.
+    pub is_saved: bool,
 }
 
 impl Role {
@@ -111,7 +113,7 @@ enum State {
         announcements: u32,
     },
     Watching {
-        /// `None` until one is heard: this node may be on another network, and then must not take over.
+        /// `None` until one is heard: this node may be on another network, and then leaves it to the Lease.
         active: Option<Mac>,
         /// The probes since the address has last replied, and since it or the holder's kernel has.
         missed: u32,
@@ -157,7 +159,7 @@ impl Participant {
 
     /// It counts probes and not time, so a node that was stalled does not take over for that.
     pub fn tick(&mut self, now: Instant) -> Vec<Action> {
-        let Role { claim, has_rivals, holder_ip } = self.role;
+        let Role { claim, has_rivals, holder_ip, is_saved } = self.role;
         match &mut self.state {
             State::Active { announcements } => {
                 *announcements = announcements.saturating_add(1);
@@ -170,8 +172,13 @@ impl Participant {
                 vec![Action::Announce(claim)]
             }
             State::Watching { active: None, missed, .. } => {
+                if is_saved && *missed >= MAX_MISSED_DURING_RESTART + u32::from(claim.rank) {
+                    self.activate(now);
+                    return self.tick(now);
+                }
                 *missed = missed.saturating_add(1);
-                self.due = now + if *missed <= MAX_MISSED { PROBE_INTERVAL } else { QUIET_INTERVAL };
+                self.due =
+                    now + if is_saved || *missed <= MAX_MISSED { PROBE_INTERVAL } else { QUIET_INTERVAL };
                 vec![Action::Probe { address: self.address, to: None }]
             }
             State::Watching { active: Some(mac), missed, missed_by_kernel } => {

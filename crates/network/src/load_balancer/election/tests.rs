@@ -34,7 +34,7 @@ impl Simulation {
     fn deliver_lease(&mut self, term: u32, holder: usize, to: &[usize]) {
         for &node in to {
             let claim = Claim { term, rank: ((node + 3 - holder) % 3) as u8 };
-            let role = Role { claim, has_rivals: true, holder_ip: Some(node_ip(holder)) };
+            let role = Role { claim, has_rivals: true, holder_ip: Some(node_ip(holder)), is_saved: false };
             let participant =
                 self.participants[node].get_or_insert_with(|| Participant::new(ADDRESS, role, self.now));
             participant.set_role(role, self.now);
@@ -133,6 +133,24 @@ fn a_standby_on_another_network_stays_out() {
     simulation.cut_power(1);
     simulation.deliver_lease(1, 0, &[1]);
     assert_eq!(simulation.run(120), [0]);
+}
+
+#[test]
+fn after_a_boot_without_a_server_a_standby_takes_over_from_a_holder_that_it_has_never_heard() {
+    for (is_holder_up, expect) in [(true, 0), (false, 1)] {
+        let mut simulation = Simulation::new();
+        if !is_holder_up {
+            simulation.cut_power(0);
+        }
+        for standby in simulation.participants[1..].iter_mut().flatten() {
+            *standby = Participant::new(ADDRESS, Role { is_saved: true, ..standby.role() }, simulation.now);
+        }
+        assert_eq!(simulation.run(20), [expect]);
+        assert_eq!(simulation.run(60), [expect]);
+        simulation.networks[0] = 0;
+        simulation.deliver_lease(1, 0, &[0, 1, 2]);
+        assert_eq!(simulation.run(1), [0]);
+    }
 }
 
 #[test]
