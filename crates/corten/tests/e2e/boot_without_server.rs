@@ -118,7 +118,9 @@ fn boot_without_first_server(role: &str, config: &str) {
     until(&node, &format!("grep -c '\"last\":\"change\"' {STATE}"), "1");
     let starts = "cd /run/out; cat client.starts stranger.starts web.starts";
     let addresses = node.sh(starts).ok().out;
-    assert!(!node.sh(&format!("cat {STATE}")).ok().out.contains("/secrets"));
+    let state = node.sh(&format!("cat {STATE}")).ok().out;
+    // The key of a watched Secret, and the value of `key` in base64.
+    assert!(!state.contains("/secrets?") && !state.contains("aGlkZGVu"), "{state}");
 
     step("after the boot the replicas have their addresses, Services, names and policies");
     server.sh("corten stop").ok();
