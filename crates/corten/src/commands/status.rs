@@ -158,7 +158,7 @@ fn observe(directory: &Directory) -> Result<Status> {
     });
     match outcome {
         Ok(()) => status.ready = !status.nodes.is_empty() && status.nodes.iter().all(|node| node.ready),
-        // The process has said why.
+        // The process has reported why.
         Err(_) if status.problems.iter().any(|problem| problem.subject == saved_state::SUBJECT) => {}
         Err(error) => {
             let remedy = format!("see corten logs{}", directory.as_flag());
