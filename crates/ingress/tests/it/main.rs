@@ -7,6 +7,7 @@ mod external_auth;
 mod failover;
 mod filters;
 mod front_proxies;
+mod golden;
 mod harness;
 mod protocols;
 mod rate_limits;
