@@ -100,7 +100,7 @@ fn boot_without_first_server(role: &str, config: &str) {
     let workloads = [
         ("Deployment", "web", "persistentVolumeClaim: {claimName: data}"),
         ("DaemonSet", "client", "emptyDir: {}"),
-        ("Deployment", "stranger", "emptyDir: {}"),
+        ("Deployment", "outsider", "emptyDir: {}"),
         ("Deployment", "with-secret", "secret: {secretName: key}"),
         ("StatefulSet", "database", "emptyDir: {}"),
     ];
@@ -116,7 +116,7 @@ fn boot_without_first_server(role: &str, config: &str) {
     // Changes of a policy are saved with all earlier ones.
     kubectl("label networkpolicy web last=change").ok();
     until(&node, &format!("grep -c '\"last\":\"change\"' {STATE}"), "1");
-    let starts = "cd /run/out; cat client.starts stranger.starts web.starts";
+    let starts = "cd /run/out; cat client.starts outsider.starts web.starts";
     let addresses = node.sh(starts).ok().out;
     let state = node.sh(&format!("cat {STATE}")).ok().out;
     // The key of a watched Secret, and the value of `key` in base64.
@@ -127,7 +127,7 @@ fn boot_without_first_server(role: &str, config: &str) {
     let node = switch.cut_power_and_boot(node, 2);
     node.sh("corten up --detach").ok().has(&["runs from its saved state"]);
     until(&node, "cat /run/out/client", "reached");
-    until(&node, "cat /run/out/stranger", "failed with 28");
+    until(&node, "cat /run/out/outsider", "failed with 28");
     until(&node, "curl -s --max-time 2 http://192.168.77.2:30080/", "reached");
     until(&node, starts, addresses.trim());
     node.sh("ls /run/out/*.starts | wc -l").is("3").unwrap();

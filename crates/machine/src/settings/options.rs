@@ -234,7 +234,7 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "NAMESPACE/NAME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ingress_default_certificate: Option<String>,
-    /// Let Ingresses publish machines outside the cluster through ExternalName Services
+    /// Let Ingresses reach machines outside the cluster, through ExternalName Services and auth-url
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ingress_external_names: Option<bool>,
