@@ -3,6 +3,8 @@
 //! Each problem is a file in `D/corten.state/problems`, so that another process can read it. A start clears
 //! them all.
 
+mod writer;
+
 use std::path::PathBuf;
 
 use components::component_args::Warning;
@@ -10,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::data_dir::Directory;
+use writer::WRITER;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -96,23 +99,18 @@ impl Problems {
     /// Records a problem, replacing any earlier one with the same subject, and logs it if it is new.
     pub fn report(&self, problem: &Problem) {
         let (file, text) = (self.file(&problem.subject), serde_json::to_vec(problem).unwrap_or_default());
-        if std::fs::read(&file).is_ok_and(|old| old == text) {
+        if WRITER.content(&file).is_some_and(|old| old == text) {
             return;
         }
         tracing::warn!("{}: {}; {}", problem.subject, problem.message, problem.remedy);
-        // No fsync: the next start clears it anyway.
-        let written = std::fs::create_dir_all(&self.folder).and_then(|()| std::fs::write(&file, text));
-        if let Err(error) = written {
-            tracing::warn!("writing {}: {error}", file.display());
-        }
+        WRITER.set(file, Some(text));
     }
 
     /// Removes the subject's problem.
     pub fn clear(&self, subject: &str) {
-        // Usually there is none, and on a stalled disk even the attempt to remove it would block.
         let file = self.file(subject);
-        if file.exists() {
-            let _ = std::fs::remove_file(file);
+        if WRITER.content(&file).is_some() {
+            WRITER.set(file, None);
         }
     }
 
