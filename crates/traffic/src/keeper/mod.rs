@@ -114,12 +114,24 @@ impl Traffic {
         })
     }
 
-    /// Moves the DNS to a free port of `address`, and returns that.
+    /// Moves the DNS to a port of `address`, and returns that. It is a free one, unless an earlier process has handed
+    /// over its own, which the file may not know.
     pub fn listen_for_dns(&self, address: IpAddr) -> io::Result<SocketAddr> {
-        let (udp, tcp) = network::dns::bind(SocketAddr::new(address, 0))?;
-        let address = tcp.local_addr()?;
-        let sockets = [(SocketName::Udp(address), udp.into()), (SocketName::Tcp(address), tcp.into())];
-        lock(&self.0.sockets).extend(sockets.map(|(name, socket)| (name, Arc::new(socket))));
+        let inherited = lock(&self.0.sockets).keys().find_map(|name| match name {
+            SocketName::Udp(own) if own.ip() == address => Some(*own),
+            _ => None,
+        });
+        let address = match inherited {
+            Some(address) => address,
+            None => {
+                let (udp, tcp) = network::dns::bind(SocketAddr::new(address, 0))?;
+                let address = tcp.local_addr()?;
+                let sockets =
+                    [(SocketName::Udp(address), udp.into()), (SocketName::Tcp(address), tcp.into())];
+                lock(&self.0.sockets).extend(sockets.map(|(name, socket)| (name, Arc::new(socket))));
+                address
+            }
+        };
         let failure = self.set_listeners(is_dns, [Listener::Dns(address)].into()).pop();
         failure.map_or(Ok(address), |(_, error)| Err(error))
     }

@@ -62,3 +62,20 @@ fn a_file_that_is_damaged_or_of_a_later_release_is_not_served() {
     let root = node.start();
     assert!(resolves(node.configure(&root)) && node.serves());
 }
+
+#[test]
+fn the_dns_keeps_its_port_through_a_restart_without_the_file() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let node = Node::new();
+    let root = node.start();
+    let dns = node.configure(&root);
+    assert!(resolves(dns));
+    root.stop();
+    std::fs::remove_file(node.path("data/traffic.json")).unwrap();
+    let (old, root) = (node.successor_of(0), node.start());
+    assert_eq!(node.configure(&root), dns);
+    node.successor_of(old);
+    assert!(resolves(dns));
+}
