@@ -17,9 +17,10 @@ use crate::runtime::removal::{
 /// or `max_grace` at most.
 pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<Duration>) -> Result<()> {
     // OpenRC runs this at a shutdown, and the next boot may find no server.
-    if !machine::service::units::machine_is_stopping() {
-        membership::saved_state::remove(directory).context("removing the saved state")?;
-    }
+    let saved_state = match machine::service::units::machine_is_stopping() {
+        true => Ok(()),
+        false => membership::saved_state::remove(directory).context("removing the saved state"),
+    };
     network::cni::sweep(&machine::configs::network::cni_config(directory, settings));
     if uses_own_containerd(directory, settings) {
         remove_containerd_pods(directory, settings, max_grace).await?;
@@ -35,13 +36,14 @@ pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<D
         remove_sandbox_files(client.path(), removed.iter());
     }
     // After the pods, which may need it while they stop.
-    crate::traffic_process::stop(directory).await?;
+    let traffic = crate::traffic_process::stop(directory).await;
     runtime::remove_cni_file(directory)?;
     crate::network::remove(directory, settings).await?;
     unmount_volumes(directory).context("unmounting the pods' volumes")?;
     machine::kubelet_root::remove(directory)?;
     cgroups::remove_cgroups(settings).context("removing the pods' cgroups")?;
-    Ok(())
+    // A file that cannot be deleted must not leave the machine half torn down.
+    saved_state.and(traffic)
 }
 
 /// Unmounts the volumes of pods that are gone.
