@@ -80,6 +80,7 @@ impl Edge {
                 traffic: self.traffic.clone(),
                 client: node.informers.client().with_user_agent("corten-ingress"),
                 node_name: settings.node_name.clone(),
+                is_enabled: settings.is_enabled(Feature::Ingress),
                 bind_address: settings.ranges.wildcard_address(),
                 reserved_ports: reserved_ports(settings),
                 problems: Problems::of(directory),
@@ -97,7 +98,8 @@ impl Edge {
 
         hold_virtual_ip(directory, settings, leads, tasks);
         let (sender, node_addresses) = watch::channel(NodeAddresses::default());
-        let config = ingress_config(settings, &self.traffic, node_addresses, leads.clone(), world)?;
+        let config =
+            ingress_config(directory, settings, &self.traffic, node_addresses, leads.clone(), world)?;
         let (admin, informers, entropy) = (admin.clone(), node.informers.clone(), world.entropy.clone());
         let has_vip = settings.control_plane.vip.is_some();
         tasks.restarting("ingress", move |tasks| {
@@ -208,6 +210,7 @@ fn warn_of_idle_settings(directory: &Directory, settings: &Settings) {
 }
 
 fn ingress_config(
+    directory: &Directory,
     settings: &Settings,
     traffic: &Traffic,
     node_addresses: watch::Receiver<NodeAddresses>,
@@ -223,6 +226,7 @@ fn ingress_config(
     };
     let (of_routes, of_ports, bind_address) =
         (traffic.clone(), traffic.clone(), settings.ranges.wildcard_address());
+    let problems = Problems::of(directory);
     Ok(controller::Config {
         mode: match settings.is_enabled(Feature::Ingress) {
             true => controller::Mode::Enabled,
@@ -242,6 +246,13 @@ fn ingress_config(
                 let settings = is_complete.then(|| entry(INGRESS_SETTINGS, Some(&of_proxy)));
                 let changes = changes.into_iter().map(|(key, value)| (key, value.map(Arc::from)));
                 of_routes.publish(Section::Ingress, is_complete, changes.chain(settings).collect());
+            }),
+            report: Arc::new(move |reason| match reason {
+                Some(reason) => {
+                    let remedy = "until then, this server does not serve the Ingress on it";
+                    problems.report(&Problem::warning(route_feed::PORTS_SUBJECT, reason, remedy));
+                }
+                None => problems.clear(route_feed::PORTS_SUBJECT),
             }),
             open_ports: Arc::new(move |ports| of_ports.set_ingress_ports(bind_address, ports)),
         },

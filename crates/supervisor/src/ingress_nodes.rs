@@ -9,12 +9,17 @@ use client::{Event, Informer};
 use ingress::controller::NodeAddresses;
 use tokio::sync::watch;
 
+/// With `true`, a worker says that it has the routes, and has opened the Ingress's ports.
+pub const SERVING_ANNOTATION: &str = "corten.dev/serves-ingress";
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// A Gateway's status takes no more.
 const MAX_ADDRESSES: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IngressNode {
     is_ready: bool,
+    /// A worker may have the label and not serve.
+    is_serving: bool,
     external: Vec<IpAddr>,
     internal: Vec<IpAddr>,
 }
@@ -30,13 +35,15 @@ impl IngressNode {
 pub type IngressNodes = BTreeMap<String, IngressNode>;
 
 fn of_node(node: &Node) -> Option<IngressNode> {
-    node.metadata.labels.as_ref().filter(|labels| network::policy::serves_ingress(labels))?;
+    let labels = node.metadata.labels.as_ref().filter(|labels| network::policy::serves_ingress(labels))?;
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let of_type = |name: &str| -> Vec<IpAddr> {
         let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
         all.filter(|it| it.type_ == name).filter_map(|it| it.address.parse().ok()).collect()
     };
+    let annotation = node.metadata.annotations.as_ref().and_then(|all| all.get(SERVING_ANNOTATION));
     Some(IngressNode {
+        is_serving: labels.contains_key(CONTROL_PLANE) || annotation.is_some_and(|value| value == "true"),
         is_ready: conditions.into_iter().any(|it| it.type_ == "Ready" && it.status == "True"),
         external: of_type("ExternalIP"),
         internal: of_type("InternalIP"),
@@ -57,8 +64,9 @@ pub fn follow(nodes: &Informer<Node>, sender: Arc<watch::Sender<IngressNodes>>) 
 /// The public ones are those of the nodes that are Ready. If none is, an empty list would only remove the cluster's
 /// names from the DNS.
 pub fn addresses(nodes: &IngressNodes) -> NodeAddresses {
-    let is_any_ready = nodes.values().any(|node| node.is_ready);
-    let listed = nodes.values().filter(|node| node.is_ready || !is_any_ready);
+    let serving = || nodes.values().filter(|node| node.is_serving);
+    let is_any_ready = serving().any(|node| node.is_ready);
+    let listed = serving().filter(|node| node.is_ready || !is_any_ready);
     let public = BTreeSet::from_iter(listed.flat_map(IngressNode::public).copied());
     let all = nodes.values().flat_map(|node| node.external.iter().chain(&node.internal));
     NodeAddresses { public: public.into_iter().take(MAX_ADDRESSES).collect(), all: all.copied().collect() }
@@ -81,7 +89,8 @@ mod tests {
                 addresses.extend(external.map(|address| json!({"type": "ExternalIP", "address": address})));
                 let status =
                     json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": ready}]});
-                let node = json!({"metadata": {"labels": {*label: value}}, "status": status});
+                let annotations = json!({SERVING_ANNOTATION: external.is_some().to_string()});
+                let node = json!({"metadata": {"labels": {*label: value}, "annotations": annotations}, "status": status});
                 Some((format!("n{number}"), of_node(&serde_json::from_value(node).unwrap())?))
             });
             let NodeAddresses { public, all } = addresses(&nodes.collect());
@@ -95,6 +104,7 @@ mod tests {
             ("other", "true", "True", None),
         ];
         assert_eq!(list(&nodes), "[10.0.0.1, 192.0.2.3] of {10.0.0.1, 10.0.0.2, 10.0.0.3, 192.0.2.3}");
+        assert_eq!(list(&[nodes[0], (WORKER, "true", "True", None)]), "[10.0.0.1] of {10.0.0.1, 10.0.0.2}");
         assert_eq!(list(&nodes[1..2]), "[10.0.0.1] of {10.0.0.1}");
     }
 }

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use apimachinery::clock::Entropy;
 use apiserver::proxy::node_feed::{NodeFeed, PATH};
 use bytes::Bytes;
-use client::{Backoff, Client};
+use client::{Backoff, Client, Patch};
 use futures::StreamExt as _;
 use http_body_util::BodyExt as _;
 use ingress::controller::PORTS_KEY;
@@ -21,14 +21,14 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use traffic::{Changes, Section, Traffic};
 
-use crate::ingress_nodes::IngressNodes;
+use crate::ingress_nodes::{IngressNodes, SERVING_ANNOTATION};
 
 const HEARTBEAT: Duration = Duration::from_secs(5);
 const MAX_SILENCE: Duration = Duration::from_secs(15);
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
 const PORT_RETRY: Duration = Duration::from_secs(3);
 const ROUTES_SUBJECT: &str = "Ingress routes";
-const PORTS_SUBJECT: &str = "Ingress ports";
+pub const PORTS_SUBJECT: &str = "Ingress ports";
 
 /// A node's stream ends when it loses its label.
 pub fn serve(traffic: Traffic, nodes: watch::Receiver<IngressNodes>) -> NodeFeed {
@@ -56,6 +56,8 @@ pub struct Follower {
     pub traffic: Traffic,
     pub client: Client,
     pub node_name: String,
+    /// This machine's `--disable` beats the label.
+    pub is_enabled: bool,
     pub bind_address: IpAddr,
     /// This machine's, which can be more than the server's.
     pub reserved_ports: BTreeMap<TransportPort, &'static str>,
@@ -68,17 +70,42 @@ impl Follower {
     pub async fn run(self, mut nodes: watch::Receiver<IngressNodes>) {
         let is_listed = |all: &IngressNodes| all.contains_key(&self.node_name);
         loop {
-            if !is_listed(&nodes.borrow()) {
+            if !self.is_enabled || !is_listed(&nodes.borrow()) {
                 self.traffic.set_ingress_ports(self.bind_address, &[]);
                 self.traffic.publish(Section::Ingress, true, Vec::new());
                 [ROUTES_SUBJECT, PORTS_SUBJECT].into_iter().for_each(|subject| self.problems.clear(subject));
                 drop(nodes.wait_for(is_listed).await);
             }
-            let (sender, ports) = watch::channel(Vec::new());
+            let ((sender, ports), (is_serving, serving)) =
+                (watch::channel(Vec::new()), watch::channel(false));
+            if !self.is_enabled {
+                is_serving.send_replace(false);
+            }
             tokio::select! {
                 () = async { drop(nodes.wait_for(|all| !is_listed(all)).await) } => {}
-                () = self.keep_copying(&sender) => {}
-                () = self.keep_ports_open(ports) => {}
+                () = self.keep_copying(&sender), if self.is_enabled => {}
+                () = self.keep_ports_open(ports, &is_serving) => {}
+                () = self.keep_annotation(serving) => {}
+            }
+        }
+    }
+
+    /// Writes each value that is sent to the Node, so that statuses list it only while it serves.
+    async fn keep_annotation(&self, mut serving: watch::Receiver<bool>) {
+        let mut written = None;
+        while serving.changed().await.is_ok() {
+            loop {
+                let is_serving = *serving.borrow_and_update();
+                if written == Some(is_serving) {
+                    break;
+                }
+                let annotations = tree::json!({SERVING_ANNOTATION: is_serving.to_string()});
+                let patch = Patch::Merge(tree::json!({"metadata": {"annotations": annotations}}));
+                let write = self.client.patch::<api::core::v1::Node>("", &self.node_name, &patch);
+                match timeout(MAX_SILENCE, write).await {
+                    Ok(Ok(_)) => written = Some(is_serving),
+                    _ => sleep(PORT_RETRY).await,
+                }
             }
         }
     }
@@ -140,7 +167,11 @@ impl Follower {
     }
 
     /// The saved ports stay open until a server has named its own.
-    async fn keep_ports_open(&self, mut ports: watch::Receiver<Vec<ListenPort>>) {
+    async fn keep_ports_open(
+        &self,
+        mut ports: watch::Receiver<Vec<ListenPort>>,
+        is_serving: &watch::Sender<bool>,
+    ) {
         let mut has_failed = false;
         loop {
             tokio::select! {
@@ -151,6 +182,7 @@ impl Follower {
             let of_binding = self.traffic.set_ingress_ports(self.bind_address, &free);
             has_failed = !of_binding.is_empty();
             failures.extend(of_binding.into_iter().map(|(port, error)| (port, error.to_string())));
+            is_serving.send_replace(!failures.iter().any(|(port, _)| port.has_ingresses));
             match failures.first() {
                 Some((port, error)) => {
                     let message = format!("port {} cannot be opened: {error}", port.transport_port());

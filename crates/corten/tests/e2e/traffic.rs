@@ -83,7 +83,17 @@ fn dns_and_the_ingress_outlive_the_control_plane() {
     a.kubectl(&[&as_worker, "label", "node/w", &label], "").fails().has(&["not allowed to modify labels"]);
 
     step("a worker with the label serves too");
+    let squatter =
+        linux::netns::Namespace::open(format!("/run/netns/lan{}w", std::process::id()).as_ref()).unwrap();
+    let squatter = squatter.run(|| std::net::TcpListener::bind("0.0.0.0:80").unwrap()).unwrap();
     a.kubectl(&["label", "node/w", &label], "").ok();
+    eventually("its status names the taken port", || {
+        Some(w.corten(&["status"], &[]))
+            .filter(|it| !it.out.contains("port 80 cannot be opened"))
+            .map_or(Ok(()), Err)
+    });
+    addresses().is(&a.address).unwrap();
+    drop(squatter);
     eventually("the worker serves", || get(w).is("web"));
     eventually("both are listed", || addresses().is(&format!("{} {}", a.address, w.address)));
     let as_admin = ["get", "--raw=/corten/v1/routes", "--as=system:node:w", "--as-group=system:nodes"];

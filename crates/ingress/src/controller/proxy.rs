@@ -14,6 +14,7 @@ use crate::model::{EncodedChanges, ListenPort, TableUpdate, TransportPort, Updat
 pub const PORTS_KEY: &str = "ports";
 
 pub type TakenPorts = BTreeMap<TransportPort, &'static str>;
+pub type Report = Arc<dyn Fn(Option<&str>) + Send + Sync>;
 pub type Publish = Arc<dyn Fn(bool, EncodedChanges) + Send + Sync>;
 pub type OpenPorts = Arc<dyn Fn(&[ListenPort]) -> Vec<(ListenPort, io::Error)> + Send + Sync>;
 
@@ -24,6 +25,8 @@ pub struct ProxyLink {
     pub publish: Publish,
     /// Opens these ports and closes all others. Returns those that cannot be opened.
     pub open_ports: OpenPorts,
+    /// Gets the reason while the HTTP or the HTTPS port cannot be opened, which only an administrator can fix.
+    pub report: Report,
 }
 
 pub struct Proxy {
@@ -60,9 +63,10 @@ impl Proxy {
     pub fn set_ports(&mut self, desired: &[ListenPort], [reserved, diverted]: [&TakenPorts; 2]) -> bool {
         let allowed =
             Vec::from_iter(desired.iter().filter(|port| !reserved.contains_key(&port.transport_port())));
+        let is_first = !self.has_table();
         {
             let mut held = lock(&self.held);
-            let (is_first, mut changes) = (held.is_some(), held.take().unwrap_or_default());
+            let mut changes = held.take().unwrap_or_default();
             changes.push((PORTS_KEY.to_owned(), serde_json::value::to_raw_value(&allowed).ok()));
             (self.link.publish)(is_first, changes);
         }
@@ -74,7 +78,14 @@ impl Proxy {
         let failed = (self.link.open_ports)(&free).into_iter().map(|(port, error)| (port, error.to_string()));
         let failures =
             taken.chain(failed).map(|(port, cause)| (port.transport_port(), port_failure(port, &cause)));
-        std::mem::replace(&mut self.failures, failures.collect()) != self.failures
+        let has_changed = std::mem::replace(&mut self.failures, failures.collect()) != self.failures;
+        if has_changed || is_first {
+            let mut of_ingresses = desired.iter().filter(|port| port.has_ingresses);
+            (self.link.report)(
+                of_ingresses.find_map(|port| self.failures.get(&port.transport_port())).map(|it| &**it),
+            );
+        }
+        has_changed
     }
 }
 
@@ -85,4 +96,31 @@ fn port_failure(port: ListenPort, cause: &str) -> String {
         (true, true) => "set --ingress-https-port",
     };
     format!("port {} of the server cannot be opened: {cause}; free it, or {remedy}", port.transport_port())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::PortProtocol;
+
+    #[test]
+    fn updates_wait_for_the_whole_table_and_a_taken_port_is_reported() {
+        let calls = Arc::<Mutex<Vec<String>>>::default();
+        let (batches, reports) = (calls.clone(), calls.clone());
+        let mut proxy = Proxy::new(ProxyLink {
+            publish: Arc::new(move |is_whole, changes| {
+                lock(&batches).push(format!("{is_whole} {}", changes.len()))
+            }),
+            open_ports: Arc::new(|_| Vec::new()),
+            report: Arc::new(move |reason| lock(&reports).push(reason.unwrap_or("fine").to_owned())),
+        });
+        proxy.sink()(TableUpdate { challenges: vec![("token".into(), None)], ..TableUpdate::default() });
+        assert!(lock(&calls).is_empty());
+        let http = [ListenPort { number: 80, protocol: PortProtocol::Http, has_ingresses: true }];
+        let (none, taken) = (TakenPorts::new(), [(TransportPort::Tcp(80), "a pod")].into());
+        assert!(proxy.set_ports(&http, [&none, &taken]) && proxy.set_ports(&http, [&none, &none]));
+        let reason =
+            "port 80 of the server cannot be opened: a pod has it; free it, or set --ingress-http-port";
+        assert_eq!(*lock(&calls), ["true 2", reason, "false 1", "fine"]);
+    }
 }
