@@ -69,6 +69,8 @@ enum Window {
     OnsetWithoutRefusal(Duration),
     /// While the work moves to another machine, and while it moves back.
     Failover,
+    /// For a moment after it has ended.
+    Return,
     /// Until the machine has recovered.
     Whole,
     /// The same, counted from the end of all the step's faults, because the recovery needs the API.
@@ -93,6 +95,8 @@ fn window(client: Client, disturbance: &Disturbance) -> Window {
         }
         (Dns(_) | Database(_), RulesFlushed) if is_own => Window::Onset(RULE_REPAIR),
         (Database(_), Unplug | FullDisk | StalledDisk) if is_own => Window::Whole,
+        // The pods of a node that is NotReady leave their Services, and its proxy learns that before it is Ready again.
+        (Database(_), RootDown) if is_own => Window::Return,
 
         (Ingress(_), Unplug | Partition) if is_own => Window::Whole,
         (VirtualIp, PowerCut | Unplug | Partition | RootDown | FullDisk | StalledDisk) if is_server => {
@@ -128,6 +132,7 @@ fn covers(window: Window, disturbance: &Disturbance, request: &Request) -> bool 
         Window::Onset(grace) => overlaps(begin, applied + grace),
         Window::OnsetWithoutRefusal(grace) => !is_refused && overlaps(begin, applied + grace),
         Window::Failover => overlaps(begin, applied + FAILOVER) || overlaps(end, end + RECOVERY),
+        Window::Return => overlaps(end, end + FAILOVER),
         Window::Whole => overlaps(begin, end + RECOVERY),
         Window::WholeStep => overlaps(begin, step_end + RECOVERY),
     }

@@ -70,6 +70,7 @@ fn faults_lie_on_paths_for_their_windows() {
         (Client::ClusterBalancer, vec![fault(PowerCut, W)], "-xxx-"),
         (Client::Database(W), vec![fault(Partition, W), fault(PowerCut, A)], "-----"),
         (Client::Database(W), vec![fault(StalledDisk, W)], "-xxx-"),
+        (Client::Database(W), vec![fault(Stop(Process::Root), W)], "---x-"),
         (Client::Api(A), vec![fault(PowerCut, W)], "-----"),
         (Client::Api(A), vec![fault(FullDisk, B)], "-x-x-"),
         (Client::Api(A), vec![absent], "-----"),
