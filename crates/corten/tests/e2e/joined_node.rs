@@ -212,6 +212,10 @@ fn another_machine_joins() {
 
 #[test]
 fn a_joined_machine_renews_its_certificates() {
+    // It mostly waits for certificates to expire.
+    if !prerequisites::is_full_run() {
+        return;
+    }
     let here = here(78);
     let flags = ["--node-name", "first", "--node-ip", &here, "--certificate-validity-period=40s"];
     let Some(c) = Cluster::prepare(&flags) else { return };
