@@ -34,6 +34,8 @@ pub fn dnsperf(bed: &Testbed, server: SocketAddr, names: &[String]) -> Result<Co
 pub fn counts(report: &str) -> Result<(u64, u64)> {
     let after = |label: &str| report.split_once(label)?.1.split_whitespace().next()?.parse::<u64>().ok();
     let sent = after("Queries sent:").with_context(|| format!("dnsperf has reported:\n{report}"))?;
+    // Those that were on their way when it was stopped.
+    let sent = sent - after("Queries interrupted:").unwrap_or(0);
     Ok((sent, sent - after("NOERROR").unwrap_or(0)))
 }
 
