@@ -145,9 +145,11 @@ fn start_load_balancer(
     let (client, status) =
         (node.admin.map_or(node.informers.client(), |admin| &admin.node_client), status(directory));
     let (informers, client, entropy) = (node.informers.clone(), client.clone(), world.entropy.clone());
-    tasks.restarting("address-announcer", move |tasks| {
-        let shutdown = tasks.shutdown().clone();
-        load_balancer::speak(name.clone(), address, &informers, &client, status.clone(), &entropy, shutdown)
+    let shutdown = tasks.shutdown().clone();
+    // It replies until the process exits, however long the rest takes to stop.
+    tasks.independent().restarting("address-announcer", move |tasks| {
+        let node = (name.clone(), address);
+        load_balancer::speak(node, &informers, &client, status.clone(), &entropy, shutdown.clone(), tasks)
     });
     let Some(Admin { client: admin, leads, .. }) = node.admin else { return Ok(()) };
 

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use linux::arp::{BROADCAST, Mac, Packet, Socket};
 
-use super::election::{Advertisement, AdvertisementKind, Claim};
+use super::election::{Advertisement, AdvertisementKind, Claim, Participant};
 
 /// Asks one machine, or all. Without a sender's address, it changes no neighbour's cache.
 pub fn probe(
@@ -19,11 +19,11 @@ pub fn probe(
     socket.send(index, to.unwrap_or(BROADCAST), &packet)
 }
 
-/// Replies to requests until an advertisement arrives, which it returns with its interface's index. `active_mac`
-/// has this node's MAC address, if it replies for an address on an interface. Cancel-safe.
-pub async fn receive(
+/// Replies to requests until an advertisement arrives, which it returns with its interface's index. `find` has this
+/// node's MAC address and its part for an address on an interface. Cancel-safe.
+pub async fn receive<'a>(
     socket: &Socket,
-    active_mac: impl Fn(u32, IpAddr) -> Option<Mac>,
+    find: impl Fn(u32, IpAddr) -> Option<(Mac, &'a Participant)>,
 ) -> linux::Result<(u32, Advertisement)> {
     loop {
         let (index, Packet { is_request, sender, target }) = socket.receive().await?;
@@ -32,7 +32,9 @@ pub async fn receive(
         } else if sender.1 == target.1 {
             AdvertisementKind::Announcement(Claim::decode(target.0))
         } else {
-            if let Some(mac) = active_mac(index, target.1.into()) {
+            if let Some((own_mac, participant)) = find(index, target.1.into())
+                && let Some(mac) = participant.reply(own_mac, sender.1.is_unspecified())
+            {
                 let reply = Packet { is_request: false, sender: (mac, target.1), target: sender };
                 // If the send queue is full, the neighbour asks again.
                 let _ = socket.send(index, sender.0, &reply);

@@ -2,7 +2,8 @@
 //!
 //! The address's Lease names a holder and some standbys, but a node's copy of it may be old, and no server may be
 //! running. So one node is *active*, and announces the address with its [`Claim`]. The others probe the address as
-//! any neighbour would, and take over in their order when it stays silent.
+//! any neighbour would, and take over in their order when it stays silent. While only the active node's process is
+//! away, they give clients its MAC address in its place.
 //!
 //! **Invariant:** of two active nodes that hear each other, exactly the one with the weaker claim gives way.
 
@@ -145,6 +146,16 @@ impl Participant {
     /// Its claim, while it is the one that replies.
     pub fn active_claim(&self) -> Option<Claim> {
         matches!(self.state, State::Active { .. }).then_some(self.role.claim)
+    }
+
+    /// The MAC address with which to reply to a request. A standby gives that of the active node, while that node's
+    /// kernel replies and its process does not. A probe does not get it: other standbys would never take over.
+    pub fn reply(&self, own_mac: Mac, is_probe: bool) -> Option<Mac> {
+        match self.state {
+            State::Active { .. } => Some(own_mac),
+            State::Watching { active, missed: 2.., missed_by_kernel: 0 } if !is_probe => active,
+            State::Watching { .. } => None,
+        }
     }
 
     /// When to call [`Participant::tick`].

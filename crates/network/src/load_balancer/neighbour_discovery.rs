@@ -1,6 +1,7 @@
 //! Speaks neighbour discovery (RFC 4861) for IPv6 addresses that no interface has.
 //!
-//! An advertisement has its [`Claim`] in an option, which other machines ignore.
+//! An advertisement has its [`Claim`] in an option, which other machines ignore. That option also marks a standby's
+//! solicitation as a probe.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSliceMut};
@@ -15,7 +16,7 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-use super::election::{Advertisement, AdvertisementKind, Claim};
+use super::election::{Advertisement, AdvertisementKind, Claim, Participant};
 
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
@@ -70,24 +71,21 @@ impl Responder {
 
     /// Tells all neighbours that the address is here.
     pub async fn announce(&self, address: Ipv6Addr, claim: Claim) -> linux::Result<()> {
-        let sent = self.advertise(address, claim, ALL_NODES).await;
+        let sent = self.advertise(address, self.mac, claim, ALL_NODES).await;
         sent.map_err(|error| linux::Error::new(format!("announcing {address}"), error))
     }
 
     /// Asks who has the address.
-    pub async fn probe(&self, address: Ipv6Addr) -> linux::Result<()> {
-        let message =
-            [&[SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &address.octets(), &SOURCE_MAC_OPTION, &self.mac]
-                .concat();
-        let sent = self.send(&message, solicited_node_group(address)).await;
+    pub async fn probe(&self, address: Ipv6Addr, claim: Claim) -> linux::Result<()> {
+        let sent = self.send(&encode_probe(address, self.mac, claim), solicited_node_group(address)).await;
         sent.map_err(|error| linux::Error::new(format!("probing {address}"), error))
     }
 
     /// Replies to solicitations until an advertisement arrives, which it returns with the interface's index.
-    /// `active_claim` has this node's claim, if it replies for an address.
-    pub async fn receive(
+    /// `find` has this node's part for an address.
+    pub async fn receive<'a>(
         &self,
-        active_claim: impl Fn(IpAddr) -> Option<Claim>,
+        find: impl Fn(IpAddr) -> Option<&'a Participant>,
     ) -> linux::Result<(u32, Advertisement)> {
         let mut message = [0; 64];
         loop {
@@ -98,13 +96,15 @@ impl Responder {
             if let Some(advertisement) = parse_advertisement(&message[..length], *from.ip()) {
                 return Ok((self.index, advertisement));
             }
-            if let Some(target) = solicited_target(&message[..length])
-                && let Some(claim) = active_claim(target.into())
+            // A machine that checks whether the address is free has no source address.
+            let is_checking = from.ip().is_unspecified();
+            if let Some((target, is_probe)) = parse_solicitation(&message[..length])
+                && let Some(participant) = find(target.into())
+                && let Some(mac) = participant.reply(self.mac, is_probe || is_checking)
             {
-                // A machine that checks whether the address is free has no source address.
-                let to = if from.ip().is_unspecified() { ALL_NODES } else { *from.ip() };
+                let to = if is_checking { ALL_NODES } else { *from.ip() };
                 // If this fails, the neighbour asks again.
-                let _ = self.advertise(target, claim, to).await;
+                let _ = self.advertise(target, mac, participant.role().claim, to).await;
             }
         }
     }
@@ -122,9 +122,9 @@ impl Responder {
         Ok(packet.address.filter(|_| is_local).map(|from| (packet.bytes, from.into())))
     }
 
-    async fn advertise(&self, target: Ipv6Addr, claim: Claim, to: Ipv6Addr) -> io::Result<()> {
+    async fn advertise(&self, target: Ipv6Addr, mac: Mac, claim: Claim, to: Ipv6Addr) -> io::Result<()> {
         let flags = if to.is_multicast() { OVERRIDE } else { OVERRIDE | SOLICITED };
-        self.send(&encode_advertisement(flags, target, self.mac, claim), to).await
+        self.send(&encode_advertisement(flags, target, mac, claim), to).await
     }
 
     async fn send(&self, message: &[u8], to: Ipv6Addr) -> io::Result<()> {
@@ -137,18 +137,24 @@ fn encode_advertisement(flags: u8, target: Ipv6Addr, mac: Mac, claim: Claim) -> 
     [&header[..], &target.octets(), &TARGET_MAC_OPTION, &mac, &CLAIM_OPTION, &claim.encode()].concat()
 }
 
+fn encode_probe(target: Ipv6Addr, mac: Mac, claim: Claim) -> Vec<u8> {
+    let header = [SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
+    [&header[..], &target.octets(), &SOURCE_MAC_OPTION, &mac, &CLAIM_OPTION, &claim.encode()].concat()
+}
+
+fn find_option(mut options: &[u8], header: [u8; 2]) -> Option<[u8; 6]> {
+    while !options.starts_with(&header) {
+        let units = options.get(1).filter(|units| **units > 0)?;
+        options = options.get(usize::from(*units) * 8..)?;
+    }
+    options[2..].first_chunk::<6>().copied()
+}
+
 /// An announcement counts only from a link-local address, which no router forwards.
 fn parse_advertisement(message: &[u8], from: Ipv6Addr) -> Option<Advertisement> {
     let (&[ADVERTISEMENT, 0, _, _, flags, ..], rest) = message.split_first_chunk::<8>()? else { return None };
     let (target, options) = rest.split_first_chunk::<16>()?;
-    let option = |header: [u8; 2]| {
-        let mut rest = options;
-        while !rest.starts_with(&header) {
-            let units = rest.get(1).filter(|units| **units > 0)?;
-            rest = rest.get(usize::from(*units) * 8..)?;
-        }
-        rest[2..].first_chunk::<6>().copied()
-    };
+    let option = |header| find_option(options, header);
     let kind = match flags & SOLICITED {
         0 if from.is_unicast_link_local() => {
             AdvertisementKind::Announcement(option(CLAIM_OPTION).and_then(Claim::decode))
@@ -164,10 +170,10 @@ fn solicited_node_group(address: Ipv6Addr) -> Ipv6Addr {
     Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | high, low)
 }
 
-/// The address that an ICMPv6 message asks for, if it is a neighbour solicitation.
-fn solicited_target(message: &[u8]) -> Option<Ipv6Addr> {
-    let target = message.strip_prefix(&[SOLICITATION, 0])?.get(6..)?.first_chunk::<16>()?;
-    Some(Ipv6Addr::from(*target))
+/// The address that a neighbour solicitation asks for, and whether it is a standby's probe.
+fn parse_solicitation(message: &[u8]) -> Option<(Ipv6Addr, bool)> {
+    let (target, options) = message.strip_prefix(&[SOLICITATION, 0])?.get(6..)?.split_first_chunk::<16>()?;
+    Some((Ipv6Addr::from(*target), find_option(options, CLAIM_OPTION).is_some()))
 }
 
 #[cfg(test)]
@@ -203,8 +209,10 @@ mod tests {
         let address: Ipv6Addr = "2001:db8::abcd:1234".parse().unwrap();
         assert_eq!(solicited_node_group(address).to_string(), "ff02::1:ffcd:1234");
         let message = |kind: u8| [&[kind, 0, 9, 9, 0, 0, 0, 0][..], &address.octets()].concat();
-        assert_eq!(solicited_target(&message(SOLICITATION)), Some(address));
-        assert_eq!(solicited_target(&message(ADVERTISEMENT)), None);
-        assert!((0..24).all(|length| solicited_target(&message(SOLICITATION)[..length]).is_none()));
+        assert_eq!(parse_solicitation(&message(SOLICITATION)), Some((address, false)));
+        let probe = encode_probe(address, [2; 6], Claim { term: 1, rank: 1 });
+        assert_eq!(parse_solicitation(&probe), Some((address, true)));
+        assert_eq!(parse_solicitation(&message(ADVERTISEMENT)), None);
+        assert!((0..24).all(|length| parse_solicitation(&message(SOLICITATION)[..length]).is_none()));
     }
 }

@@ -16,6 +16,7 @@ use client::{Client, SharedInformers};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use linux::arp::{Mac, Socket};
 use linux::netlink::Netlink;
+use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -30,17 +31,18 @@ use crate::status::{Failure, Part, Status};
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs until `shutdown`. It watches Leases only from the first Service with a pool address on. The caller
-/// starts the `informers`; `client` must be able to list and watch the Leases.
+/// Starts with the first Service that has a pool address, and then replies until `tasks` stop. It follows the Leases
+/// until `shutdown`, which may be earlier. The caller starts the `informers`; `client` must be able to list and watch
+/// the Leases.
 pub fn speak(
-    node_name: String,
-    node_address: IpAddr,
+    (node_name, node_address): (String, IpAddr),
     informers: &SharedInformers,
     client: &Client,
     status: Status,
     entropy: &Arc<dyn Entropy>,
     shutdown: CancellationToken,
-) -> impl Future<Output = ()> + use<> {
+    tasks: Tasks,
+) -> impl Future<Output = std::io::Result<()>> + use<> {
     let (is_needed, changed) = (CancellationToken::new(), Arc::new(Notify::new()));
     let (need, notify) = (is_needed.clone(), changed.clone());
     informers.get::<Service>().add_handler(move |event| {
@@ -51,32 +53,45 @@ pub fn speak(
     let leases = announcers::informer(client, entropy);
     leases.add_handler(move |_| notify.notify_one());
     async move {
-        let follow_leases = async {
-            let mut speaker = Speaker::default();
-            loop {
-                let all = leases.store().list();
-                speaker
-                    .set_roles(all.iter().filter_map(|lease| announcers::role(lease, &node_name)).collect());
-                let is_idle = speaker.addresses.is_empty();
-                if is_idle {
-                    speaker.close_sockets();
-                    status.report(Part::LoadBalancer, None);
-                }
-                tokio::select! {
-                    () = changed.notified() => {}
-                    Err(error) = speaker.serve(node_address, &status), if !is_idle => {
-                        speaker.close_sockets();
-                        status.report(Part::LoadBalancer, Some(failure(&error)));
-                        sleep(RETRY_INTERVAL).await;
-                    }
-                }
+        is_needed.cancelled().await;
+        let (informer, stop) = (leases.clone(), tasks.shutdown().clone());
+        let roles = move || {
+            informer.store().list().iter().filter_map(|lease| announcers::role(lease, &node_name)).collect()
+        };
+        // A stalled disk can block all other threads.
+        tasks.thread("speaker", move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(stop.run_until_cancelled(follow_roles(roles, &changed, node_address, &status)));
+            std::io::Result::Ok(())
+        })?;
+        Box::pin(leases.run(shutdown)).await;
+        tasks.shutdown().cancelled().await;
+        Ok(())
+    }
+}
+
+async fn follow_roles(
+    roles: impl Fn() -> BTreeMap<IpAddr, Role>,
+    changed: &Notify,
+    node_address: IpAddr,
+    status: &Status,
+) -> Infallible {
+    let mut speaker = Speaker::default();
+    loop {
+        speaker.set_roles(roles());
+        let is_idle = speaker.addresses.is_empty();
+        if is_idle {
+            speaker.close_sockets();
+            status.report(Part::LoadBalancer, None);
+        }
+        tokio::select! {
+            () = changed.notified() => {}
+            Err(error) = speaker.serve(node_address, status), if !is_idle => {
+                speaker.close_sockets();
+                status.report(Part::LoadBalancer, Some(failure(&error)));
+                sleep(RETRY_INTERVAL).await;
             }
-        };
-        let work = async {
-            is_needed.cancelled().await;
-            tokio::join!(leases.run(shutdown.clone()), follow_leases);
-        };
-        shutdown.run_until_cancelled(Box::pin(work)).await;
+        }
     }
 }
 
@@ -203,7 +218,7 @@ impl Speaker {
                         arp::probe(socket, interface, target, to)
                     }
                     (Action::Probe { address: IpAddr::V6(target), .. }, _, _, Some(responder)) => {
-                        responder.probe(target).await
+                        responder.probe(target, entry.participant.role().claim).await
                     }
                     _ => continue,
                 };
@@ -214,18 +229,20 @@ impl Speaker {
 
     /// Replies to requests until an advertisement arrives, which it returns with its interface's index.
     async fn receive(&self) -> linux::Result<(u32, Advertisement)> {
-        let active = |index: u32, address: IpAddr| {
+        let find = |index: u32, address: IpAddr| {
             let entry = self.addresses.get(&address)?;
             let (_, mac) = entry.interface.filter(|(own, _)| *own == index)?;
-            Some((mac, entry.participant.active_claim()?))
+            Some((mac, &entry.participant))
         };
         let over_ipv4 = async {
             let socket = self.arp_socket.as_ref()?;
-            Some(arp::receive(socket, |index, address| active(index, address).map(|(mac, _)| mac)).await)
+            Some(arp::receive(socket, find).await)
         };
         let mut over_ipv6 = FuturesUnordered::new();
         for (&index, responder) in &self.responders {
-            over_ipv6.push(responder.receive(move |address| active(index, address).map(|(_, claim)| claim)));
+            over_ipv6.push(
+                responder.receive(move |address| find(index, address).map(|(_, participant)| participant)),
+            );
         }
         tokio::select! {
             Some(received) = over_ipv4 => received,

@@ -41,14 +41,17 @@ fn machine(switch: &Namespace, n: u8) -> Namespace {
 
 struct Node {
     api: Api,
-    _stop: DropGuard,
+    /// Its kernel, which outlives the speaker.
+    _machine: Arc<Namespace>,
+    stop: DropGuard,
 }
 
 impl Node {
     /// Returns once it has its role in the Leases of node 1, and its sockets.
     fn start(switch: &Namespace, n: u8) -> Node {
-        let (machine, api, shutdown) = (machine(switch, n), Api::default(), CancellationToken::new());
-        let node = Node { api: api.clone(), _stop: shutdown.clone().drop_guard() };
+        let (machine, api, shutdown) =
+            (Arc::new(machine(switch, n)), Api::default(), CancellationToken::new());
+        let node = Node { api: api.clone(), _machine: machine.clone(), stop: shutdown.clone().drop_guard() };
         let condition = json!({"type": "corten.dev/LoadBalancer", "status": "True", "reason": "PoolAddress",
             "message": "", "lastTransitionTime": "2020-01-01T00:00:00Z"});
         let metadata = json!({"namespace": "n", "name": "web"});
@@ -61,10 +64,11 @@ impl Node {
             let informers = client::SharedInformers::new(client.clone(), entropy.clone());
             let (name, address, tasks) =
                 (format!("n{n}"), [192, 0, 2, n].into(), tasks::Tasks::new(shutdown.clone()));
+            let (node, own) = ((name, address), tasks.clone());
             let speaker =
-                network::load_balancer::speak(name, address, &informers, &client, status, &entropy, shutdown);
+                network::load_balancer::speak(node, &informers, &client, status, &entropy, shutdown, own);
             informers.start(&tasks);
-            speaker.await;
+            speaker.await.unwrap();
         };
         std::thread::spawn(move || machine.run_async(run).unwrap());
         while !results.borrow().contains_key(&Part::LoadBalancer) {
@@ -157,5 +161,10 @@ fn one_node_replies_for_an_address_whatever_their_leases_say() {
 
     // Now the second does not learn that it has been replaced.
     first.set_leases(3, 1);
+    until_only(1);
+
+    // Without the first node's process, the second gives that node's address.
+    second.set_leases(3, 1);
+    drop(first.stop);
     until_only(1);
 }

@@ -47,6 +47,10 @@ impl Simulation {
         (0..3).filter(is_active).collect()
     }
 
+    fn reply(&self, node: usize, is_probe: bool) -> Option<Mac> {
+        self.participants[node].as_ref()?.reply(mac(node), is_probe)
+    }
+
     fn send(&mut self, from: usize, to: usize, address: IpAddr, kind: AdvertisementKind) {
         if self.networks[from] == self.networks[to]
             && let Some(participant) = &mut self.participants[to]
@@ -62,7 +66,7 @@ impl Simulation {
             }
             Action::Probe { address, to } => {
                 let has_it =
-                    address == node_ip(other) || (address == ADDRESS && self.active().contains(&other));
+                    address == node_ip(other) || (address == ADDRESS && self.reply(other, true).is_some());
                 if has_it && to.is_none_or(|to| to == mac(other)) {
                     self.send(other, node, address, AdvertisementKind::Reply);
                 }
@@ -113,6 +117,27 @@ fn a_restart_of_the_holder_moves_nothing_but_a_stop_does() {
     assert_eq!(simulation.run(18), [1]);
     simulation.deliver_lease(1, 0, &[0]);
     assert_eq!(simulation.run(1), [0]);
+}
+
+#[test]
+fn standbys_reply_for_a_holder_only_while_its_kernel_runs_without_its_process() {
+    let mut simulation = Simulation::new();
+    let replies = |simulation: &Simulation| {
+        Vec::from_iter((1..3).filter_map(|node| simulation.reply(node, false).filter(|it| *it != mac(node))))
+    };
+    assert!(replies(&simulation).is_empty());
+    simulation.participants[0] = None;
+    for seconds in [2, 5, 5] {
+        simulation.run(seconds);
+        assert_eq!(replies(&simulation), [mac(0); 2]);
+    }
+    simulation.deliver_lease(1, 0, &[0]);
+    assert_eq!((simulation.run(1), replies(&simulation)), (vec![0], vec![]));
+    simulation.cut_power(0);
+    for _ in 0..10 {
+        simulation.run(1);
+        assert!(replies(&simulation).is_empty());
+    }
 }
 
 #[test]
