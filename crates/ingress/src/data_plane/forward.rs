@@ -201,11 +201,13 @@ pub async fn send(
         upload.activity.touch();
         let Timeouts { send, read, .. } = timeouts;
         let timeout = || if upload.is_complete.load(Relaxed) { read } else { send };
+        let pending = health::PendingRequest::new(state, &endpoint);
         let result = tokio::select! {
             biased;
             result = lease.send(request) => result,
             () = upload.activity.stalled(send.min(read), timeout) => return Err(StatusCode::GATEWAY_TIMEOUT),
         };
+        pending.complete();
         let error = match result {
             Ok(response) => {
                 state.health.record_success(&endpoint);

@@ -98,3 +98,31 @@ async fn probe(state: Arc<State>, endpoint: Endpoint) {
         state.health.record_success(&endpoint);
     }
 }
+
+/// A request that waits for its response. An open connection to a dead machine takes long to fail, and a client may
+/// give up before that. So the endpoint is probed then, or each idle connection to it would cost a request.
+pub struct PendingRequest<'a> {
+    state: &'a Arc<State>,
+    endpoint: &'a Endpoint,
+    sent: Instant,
+}
+
+impl<'a> PendingRequest<'a> {
+    pub fn new(state: &'a Arc<State>, endpoint: &'a Endpoint) -> Self {
+        PendingRequest { state, endpoint, sent: Instant::now() }
+    }
+
+    /// It has a response or an error.
+    pub fn complete(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for PendingRequest<'_> {
+    fn drop(&mut self) {
+        if self.sent.elapsed() >= PROBE_INTERVAL {
+            let (state, endpoint) = (self.state.clone(), self.endpoint.clone());
+            tokio::spawn(async move { pool::dial(&state, &endpoint, PROBE_INTERVAL).await.map(drop) });
+        }
+    }
+}

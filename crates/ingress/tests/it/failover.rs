@@ -48,6 +48,39 @@ async fn an_unreachable_endpoint_is_avoided_although_clients_give_up_and_is_used
 }
 
 #[tokio::test]
+async fn idle_connections_to_a_dead_endpoint_do_not_cost_a_request_each() {
+    const IDLE: usize = 8;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let proxy = Proxy::with(&[], "/", address);
+    let respond_together = async {
+        let mut streams = Vec::new();
+        while streams.len() < IDLE {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            read_until(&mut stream, "\r\n\r\n").await;
+            streams.push(stream);
+        }
+        for stream in &mut streams {
+            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+        }
+        streams
+    };
+    let two = || async { tokio::join!(proxy.send("GET /", ""), proxy.send("GET /", "")) };
+    let requests = async { tokio::join!(two(), two(), two(), two()) };
+    // Its connections stay open and silent, and it takes no new one.
+    let (_silent, _) = tokio::join!(respond_together, requests);
+    drop(listener);
+
+    let backend = Backend::start().await;
+    proxy.set_endpoints("web", &[address, backend.address]);
+    let mut abandoned = 0;
+    for _ in 0..40 {
+        abandoned += usize::from(timeout(Duration::from_secs(2), proxy.send("GET /", "")).await.is_err());
+    }
+    assert!((1..IDLE / 2).contains(&abandoned), "{abandoned}");
+}
+
+#[tokio::test]
 async fn an_endpoint_that_drops_requests_is_avoided_unless_it_is_the_last_and_gets_no_post_twice() {
     let (listener, count) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicUsize::new(0)));
     let (address, requests) = (listener.local_addr().unwrap(), count.clone());
