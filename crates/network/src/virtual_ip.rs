@@ -1,7 +1,7 @@
 //! The control plane's virtual IP, which the leading server has on its interface.
 //!
 //! The address is added with a short lifetime, and renewed. If the process is killed or hangs, the kernel removes
-//! it before the leader's lease runs out, so two machines never answer for it.
+//! it before the leader's lease runs out, so two machines never reply for it.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -18,11 +18,13 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_ANNOUNCEMENTS: u64 = 3;
 const ANNOUNCE_EVERY: u64 = 30;
 
-/// Holds the address until `ended`. `report` gets the result of each renewal.
+/// Holds the address until `ended`, and then leaves it for as many seconds as `linger` returns. `report` gets the
+/// result of each renewal.
 pub async fn hold(
     address: Ipv4Addr,
     node_address: IpAddr,
     ended: CancellationToken,
+    linger: impl Future<Output = u32>,
     report: impl Fn(Option<&linux::Error>),
 ) {
     let (prefix, mut held_on) = (IpNet::from(IpAddr::V4(address)), None);
@@ -49,6 +51,9 @@ pub async fn hold(
     report(None);
     if let (Some(index), Ok(netlink)) = (held_on, Netlink::connect()) {
         // If this fails, the address expires.
-        let _ = netlink.delete_address(index, prefix).await;
+        let _ = match linger.await {
+            0 => netlink.delete_address(index, prefix).await,
+            seconds => netlink.lease_address(index, prefix, seconds).await,
+        };
     }
 }

@@ -96,7 +96,7 @@ impl Edge {
             return Ok(());
         };
 
-        hold_virtual_ip(directory, settings, leads, tasks);
+        crate::virtual_ip::hold(directory, settings, admin, leads, world, tasks);
         let (sender, node_addresses) = watch::channel(NodeAddresses::default());
         let config =
             ingress_config(directory, settings, &self.traffic, node_addresses, leads.clone(), world)?;
@@ -170,23 +170,6 @@ fn start_load_balancer(
         }
     });
     Ok(())
-}
-
-fn hold_virtual_ip(directory: &Directory, settings: &Settings, leads: &watch::Receiver<bool>, tasks: &Tasks) {
-    const SUBJECT: &str = "--vip";
-    let Some(address) = settings.control_plane.vip else { return };
-    let (node_address, problems) = (settings.advertise_address, Problems::of(directory));
-    crate::leases::while_leading("virtual-ip", leads.clone(), tasks, move |term| {
-        let problems = problems.clone();
-        network::virtual_ip::hold(address, node_address, term.shutdown().clone(), move |error| match error {
-            Some(error) => problems.report(&Problem::error(
-                SUBJECT,
-                error.chain(),
-                "give an address on the network of an Ethernet interface",
-            )),
-            None => problems.clear(SUBJECT),
-        })
-    });
 }
 
 fn warn_of_idle_settings(directory: &Directory, settings: &Settings) {

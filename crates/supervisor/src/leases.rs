@@ -3,10 +3,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use api::coordination::v1::Lease;
+use api::meta::v1::MicroTime;
 use client::{Client, LeaderConfig, LeaderElector};
 use components::world::World;
-use futures::future::BoxFuture;
-use machine::Settings;
+use futures::future::{BoxFuture, FutureExt as _};
+use machine::data_dir::restart_notice::RestartNotice;
+use machine::{Directory, Settings};
 use tasks::{Exit, Tasks};
 use tokio::sync::watch;
 
@@ -14,6 +17,8 @@ use tokio::sync::watch;
 const OWN_LEASE: &str = "corten";
 /// The pause before a new election, in case the work ends at once.
 const PAUSE: Duration = Duration::from_secs(1);
+/// How long [`extend_leadership`] may take.
+const EXTENSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn config(name: &str, settings: &Settings) -> LeaderConfig {
     // The same at every start, so that a server takes its own lease back without waiting for it to expire. The PID
@@ -41,15 +46,31 @@ pub fn hold(
     tasks: &Tasks,
     start: impl FnMut(Tasks) -> BoxFuture<'static, ()> + Send + 'static,
 ) {
-    let (config, world, start) = (config(name, settings), world.clone(), shared(start));
-    tasks.graceful().restarting(name, move |tasks| {
-        let (config, client, World { clock, entropy }, start) =
-            (config.clone(), client.clone(), world.clone(), start.clone());
+    elect(config(name, settings), client, || false, world, tasks, start);
+}
+
+/// At shutdown the lease is released, unless it `is_kept`.
+fn elect(
+    config: LeaderConfig,
+    client: Client,
+    is_kept: impl Fn() -> bool + Clone + Send + Sync + 'static,
+    world: &World,
+    tasks: &Tasks,
+    start: impl FnMut(Tasks) -> BoxFuture<'static, ()> + Send + 'static,
+) {
+    let (world, start) = (world.clone(), shared(start));
+    tasks.graceful().restarting(&config.name.clone(), move |tasks| {
+        let (config, client, World { clock, entropy }, start, is_kept) =
+            (config.clone(), client.clone(), world.clone(), start.clone(), is_kept.clone());
         async move {
             while !tasks.shutdown().is_cancelled() {
                 let elector =
                     LeaderElector::new(config.clone(), client.clone(), clock.clone(), entropy.clone());
-                elector.run(tasks.shutdown().clone(), |term| start(tasks.until(term))).await;
+                tokio::select! {
+                    biased;
+                    true = async { tasks.shutdown().cancelled().await; is_kept() } => {}
+                    () = elector.run(tasks.shutdown().clone(), |term| start(tasks.until(term))) => {}
+                }
                 tasks.shutdown().run_until_cancelled(tokio::time::sleep(PAUSE)).await;
             }
         }
@@ -63,7 +84,9 @@ fn shared<T>(start: impl FnMut(Tasks) -> T + Send) -> impl Fn(Tasks) -> T + Clon
 }
 
 /// Tells `sender` whether this server holds Corten's own lease. A lone server always does, without a Lease object.
+/// With a virtual IP it is kept through a restart, because a move of the address breaks its connections.
 pub fn leadership(
+    directory: &Directory,
     settings: &Settings,
     admin: &Client,
     sender: watch::Sender<bool>,
@@ -83,7 +106,9 @@ pub fn leadership(
         std::mem::forget(sender);
         return;
     }
-    hold(OWN_LEASE, settings, admin.clone(), world, tasks, move |tasks| {
+    let (directory, has_vip) = (directory.clone(), settings.control_plane.vip.is_some());
+    let is_kept = move || has_vip && RestartNotice::is_posted_for_this_process(&directory);
+    elect(config(OWN_LEASE, settings), admin.clone(), is_kept, world, tasks, move |tasks| {
         sender.send_replace(true);
         let term = Term(sender.clone());
         Box::pin(async move {
@@ -91,6 +116,35 @@ pub fn leadership(
             drop(term);
         })
     });
+}
+
+/// Returns whether no other server can lead for at least `seconds` from then on.
+pub fn extend_leadership(
+    seconds: u32,
+    settings: &Settings,
+    admin: &Client,
+    world: &World,
+) -> impl Future<Output = bool> + Clone + use<> {
+    let (config, admin, clock) = (config(OWN_LEASE, settings), admin.clone(), world.clock.clone());
+    let duration = i32::try_from(u64::from(seconds) + EXTENSION_TIMEOUT.as_secs() + 1).ok();
+    let extend = async move {
+        loop {
+            let Ok(mut lease) = admin.get::<Lease>(&config.namespace, &config.name).await else {
+                return false;
+            };
+            let spec = lease.spec.get_or_insert_default();
+            if spec.holder_identity.as_ref() != Some(&config.identity) {
+                return false;
+            }
+            (spec.lease_duration_seconds, spec.renew_time) = (duration, Some(MicroTime(clock.now())));
+            match admin.update(&lease).await {
+                // With the last renewal.
+                Err(error) if error.is_conflict() => {}
+                result => return result.is_ok(),
+            }
+        }
+    };
+    async { tokio::time::timeout(EXTENSION_TIMEOUT, extend).await.unwrap_or(false) }.shared()
 }
 
 /// Runs what `start` returns during each term of a [`leadership`]. Its tasks shut down when the term ends.

@@ -35,5 +35,6 @@ pub mod teardown;
 mod traffic_process;
 mod transport;
 mod tunnel;
+mod virtual_ip;
 mod volumes;
 pub use traffic_process::COMMAND as TRAFFIC_COMMAND;

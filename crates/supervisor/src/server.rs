@@ -172,7 +172,7 @@ pub async fn start_controllers(
     control_plane::start_controllers(directory, settings, server, authority, world, tasks)?;
     control_plane::start_scheduler(directory, settings, server, link.scheduler.clone(), world, tasks)?;
     let elector = transport::client(server, ADMIN, &ADMIN_GROUPS, "corten");
-    leases::leadership(settings, &elector, link.leads.clone(), world, tasks);
+    leases::leadership(directory, settings, &elector, link.leads.clone(), world, tasks);
     storage_class::prepare(directory, settings.is_enabled(Feature::LocalStorage), admin).await?;
     add_ons::start(directory, settings, admin, link.leads.subscribe(), world, tasks).await?;
     let own = (directory.clone(), JoinedNodesConfig::of(settings), admin.clone(), world.clone());

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use machine::Directory;
 use machine::data_dir::pid_file;
+use machine::data_dir::restart_notice::RestartNotice;
 use machine::data_dir::run_record::{Outcome, RunRecord};
 use machine::preflight::{self, require_root};
 use machine::resolve::data_dir_flag::DataDirFlag;
@@ -47,7 +48,7 @@ pub fn restart(flags: Flags) -> Result<ExitCode> {
     require_root("corten restart")?;
     let which = flags.which.or_service()?;
     let directory = which.directory()?;
-    let service = Service::of(&directory);
+    let (service, _notice) = (Service::of(&directory), RestartNotice::post(&directory));
     if service.is_none()
         && let Some(unit) = pid_file::running(&directory.pid_file())?.and_then(units::supervising)
     {

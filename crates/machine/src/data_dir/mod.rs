@@ -9,6 +9,7 @@ mod migration;
 pub mod missing_data;
 pub mod pid_file;
 pub mod reserve;
+pub mod restart_notice;
 pub mod run_record;
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
