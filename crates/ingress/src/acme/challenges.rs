@@ -3,29 +3,26 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use client::{Client, Key, WorkQueue};
 use tokio::sync::Mutex;
 
 use super::record::{StoreError, StoredRecord};
+use super::self_check::{self, ProxyAddresses};
 use crate::model::{TableUpdate, UpdateSink};
-
-/// The time that the other servers get to see a record's change.
-pub const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 
 pub struct Challenges {
     client: Client,
     routing: UpdateSink,
-    propagation_delay: Duration,
+    proxies: ProxyAddresses,
     /// By record, the responses that the proxy has, by token. It stays locked while a record is read, so that
     /// an older state cannot replace a newer one.
     served: Mutex<BTreeMap<Key, BTreeMap<String, String>>>,
 }
 
 impl Challenges {
-    pub fn new(client: Client, routing: UpdateSink, propagation_delay: Duration) -> Challenges {
-        Challenges { client, routing, propagation_delay, served: Mutex::default() }
+    pub fn new(client: Client, routing: UpdateSink, proxies: ProxyAddresses) -> Challenges {
+        Challenges { client, routing, proxies, served: Mutex::default() }
     }
 
     /// `queue` has the records that have changed.
@@ -45,7 +42,13 @@ impl Challenges {
     /// Returns when the CA may be asked to validate the challenges of a record that was just saved.
     pub async fn publish(&self, record: Key) -> Result<(), StoreError> {
         self.refresh(&record).await?;
-        tokio::time::sleep(self.propagation_delay).await;
+        let challenges = self.served.lock().await.get(&record).cloned().unwrap_or_default();
+        let missing = self_check::wait_for((self.proxies)(), challenges).await;
+        if !missing.is_empty() {
+            tracing::info!(
+                "{missing:?} did not respond to the challenges of {record}; the CA is asked anyway"
+            );
+        }
         Ok(())
     }
 

@@ -14,6 +14,7 @@ mod order;
 mod plan;
 mod record;
 mod renewal_info;
+mod self_check;
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -29,10 +30,11 @@ use tasks::Tasks;
 
 use crate::lock;
 use crate::model::UpdateSink;
-use challenges::{Challenges, PROPAGATION_DELAY};
+use challenges::Challenges;
 pub use plan::{Request, requests};
 use record::StoreError;
 use renewal_info::RenewalSchedule;
+pub use self_check::ProxyAddresses;
 use worker::{CHANGE_DELAY, CertificateSpec, Worker};
 
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -70,6 +72,7 @@ impl Acme {
         config: Config,
         client: Client,
         routing: UpdateSink,
+        proxies: ProxyAddresses,
         recorder: Recorder,
         clock: Arc<dyn Clock>,
         tasks: &Tasks,
@@ -80,7 +83,7 @@ impl Acme {
             queue: WorkQueue::with_delays(CHANGE_DELAY, MAX_API_RETRY),
             changed_records: WorkQueue::new(),
         };
-        let challenges = Arc::new(Challenges::new(client.clone(), routing, PROPAGATION_DELAY));
+        let challenges = Arc::new(Challenges::new(client.clone(), routing, proxies));
         tasks.vital("acme-challenges", challenges.clone().follow(acme.changed_records.clone()));
         tasks.vital("acme-cleanup", clean_up(client.clone(), clock.clone()));
         tasks.vital("acme", acme.clone().run(Worker { config, client, challenges, recorder, clock }));

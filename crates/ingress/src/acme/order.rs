@@ -25,6 +25,7 @@ const ACCOUNT: &str = "corten-acme-account";
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(90));
 /// Orders are made one at a time, so none may hang.
 const TIMEOUT: Duration = Duration::from_secs(300);
+const MALFORMED: &str = "urn:ietf:params:acme:error:malformed";
 const NO_HTTP_01: &str = "the server does not offer HTTP-01";
 
 /// One try at an order. If it fails, the record keeps the order unless nothing can come of it.
@@ -92,7 +93,9 @@ impl Attempt<'_> {
 
     async fn resume(&mut self, account: &Account, url: String) -> Result<Order, Error> {
         let result = account.order(url).await;
-        if self.transport.is_refused() {
+        // This is how step-ca says that it has no such order.
+        let is_unknown = matches!(&result, Err(Error::Api(it)) if it.r#type.as_deref() == Some(MALFORMED));
+        if is_unknown || self.transport.is_refused() {
             self.stored.record.order = None;
         }
         result

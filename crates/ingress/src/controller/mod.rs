@@ -131,8 +131,18 @@ impl Controller {
         let own =
             config.addresses.iter().flat_map(|address| ports.map(|port| SocketAddr::new(*address, port)));
         let own = Vec::from_iter(own);
-        let start_acme =
-            |acme| Acme::start(acme, client.clone(), routing.clone(), recorder.clone(), clock.clone(), tasks);
+        let start_acme = |acme| {
+            let proxies = proxy_addresses(&config);
+            Acme::start(
+                acme,
+                client.clone(),
+                routing.clone(),
+                proxies,
+                recorder.clone(),
+                clock.clone(),
+                tasks,
+            )
+        };
         Controller {
             observer: Observer::start(client.clone(), informers, entropy, config.mode, tasks),
             classes: Classes::default(),
@@ -393,6 +403,12 @@ impl Controller {
         }
         self.events.set_for_others(warnings);
     }
+}
+
+fn proxy_addresses(config: &Config) -> acme::ProxyAddresses {
+    let (nodes, port) = (config.node_addresses.clone(), config.http_port);
+    let own = BTreeSet::from_iter(config.addresses.iter().copied());
+    Arc::new(move || own.union(&nodes.borrow().all).map(|address| SocketAddr::new(*address, port)).collect())
 }
 
 fn host_conflict(host: &str) -> Warning {

@@ -129,7 +129,8 @@ async fn serve(
     if kind == "renewalInfo" && result.is_ok() {
         response = response.header("retry-after", "7200");
     }
-    let (status, body) = result.map_or_else(|status| (status, json!({"status": status})), |body| (200, body));
+    let problem = |status| json!({"status": status, "type": (status == 400).then_some("urn:ietf:params:acme:error:malformed")});
+    let (status, body) = result.map_or_else(|status| (status, problem(status)), |body| (200, body));
     let text = body.as_str().map_or_else(|| body.to_string(), str::to_owned);
     Ok(response.status(status).body(text.into()).unwrap())
 }

@@ -72,7 +72,8 @@ impl Fixture {
     }
 
     fn worker(&self) -> Worker {
-        let challenges = Arc::new(Challenges::new(self.client(), sink(self.routing.clone()), Duration::ZERO));
+        let challenges =
+            Arc::new(Challenges::new(self.client(), sink(self.routing.clone()), Arc::new(Vec::new)));
         let (config, recorder) = (self.config.clone(), Recorder::idle(self.clock.clone()));
         Worker { config, client: self.client(), challenges, recorder, clock: self.clock.clone() }
     }
@@ -156,9 +157,9 @@ async fn an_order_is_resumed_after_an_error_at_any_step() {
 
 #[tokio::test]
 async fn an_order_that_the_server_has_forgotten_is_given_up() {
-    for step in ["order", "certificate"] {
+    for (step, status) in [("order", 404), ("order", 400), ("certificate", 404)] {
         let f = Fixture::new().await;
-        f.ca().errors.insert(step, (404, ""));
+        f.ca().errors.insert(step, (status, ""));
         f.advance(f.settle().await.unwrap());
         f.advance(f.settle().await.unwrap());
         f.ca().errors.clear();
@@ -314,15 +315,47 @@ async fn the_record_of_an_order_that_was_cut_off_is_deleted_after_a_week() {
     }
 }
 
+/// Starts a worker's proxy, which copies a challenge from `server` only after it has been asked for it three times.
+async fn start_slow_proxy(server: Arc<Routing>, own: Arc<Routing>) -> std::net::SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        for count in 1.. {
+            let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            let token = head.split([' ', '/']).nth(4).unwrap();
+            if count > 3 {
+                let challenges = vec![(token.to_owned(), server.challenge(token))];
+                own.apply(crate::model::TableUpdate { challenges, ..Default::default() });
+            }
+            let (status, text) = own.challenge(token).map_or((404, String::new()), |text| (200, text));
+            let response = format!("HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n{text}", text.len());
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    address
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_down_does_not_hold_up_an_order() {
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let (addresses, challenges) = (vec![closed.local_addr().unwrap()], [("a".into(), "b".into())].into());
+    assert_eq!(self_check::wait_for(addresses.clone(), challenges).await, addresses);
+}
+
 #[tokio::test]
-async fn a_server_that_does_not_lead_responds_to_the_challenge() {
+async fn the_ca_is_asked_once_the_proxy_of_a_server_that_does_not_lead_has_the_challenge() {
     let (f, tasks, other) = (Fixture::new().await, Tasks::default(), Arc::<Routing>::default());
+    let slow = Arc::<Routing>::default();
+    let address = start_slow_proxy(other.clone(), slow.clone()).await;
     let [leader, follower] = [f.routing.clone(), other.clone()].map(|routing| {
         let recorder = Recorder::idle(f.clock.clone());
-        Acme::start(f.config.clone(), f.client(), sink(routing), recorder, f.clock.clone(), &tasks)
+        let proxies = Arc::new(move || vec![address]);
+        Acme::start(f.config.clone(), f.client(), sink(routing), proxies, recorder, f.clock.clone(), &tasks)
     });
     f.api().watchers = vec![leader.clone(), follower];
-    f.ca().routing = other.clone();
+    f.ca().routing = slow;
     let (secret, hosts) = (f.spec.secret.clone(), Vec::from_iter(f.spec.hosts.clone()));
     leader
         .set_requests(&Key::new("shop", "web"), vec![Request { secret, hosts, ingress: Default::default() }]);
