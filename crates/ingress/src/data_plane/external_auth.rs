@@ -19,7 +19,7 @@ use super::filters::{self, Effects, RoutedRequest, redirect_to};
 use super::forward::{self, Delivery};
 use super::pool::Lease;
 use super::request::{Target, normalize, respond};
-use super::{headers, request_id, variables};
+use super::{auth_cache, headers, request_id, variables};
 use crate::lock;
 use crate::model::{AuthCaching, Backend, ExternalAuth, Piece, RequestView, Timeouts, sha256};
 
@@ -122,7 +122,8 @@ async fn find_verdict(
     }
     let verdict = Arc::new(read_verdict(auth, response.status, &response.headers));
     if let Some((caching, key)) = caching
-        && let Some(duration) = cache_duration(caching, &verdict, &response.headers)
+        && let Some(duration) =
+            cache_duration(caching, &verdict, &response.headers, connection.state.config.clock.now())
     {
         lock(cache).insert(key, verdict.clone(), Instant::now() + duration);
     }
@@ -153,6 +154,7 @@ fn subrequest(
     headers::prepare_request(headers, origin, &HeaderValue::from_str(host.as_str()).ok()?);
     headers.remove(header::CONTENT_LENGTH);
     for (name, template) in &auth.request_headers {
+        headers::remove_lookalikes(headers, std::slice::from_ref(name));
         match variables::header_value(template, request, client_headers) {
             value if value.is_empty() => headers.remove(name),
             value => headers.insert(name, value),
@@ -242,21 +244,15 @@ fn cache_key(
     values.iter().any(|value| !value.is_empty()).then(|| sha256(format!("{parts:?}").as_bytes()))
 }
 
-/// As in nginx, a response that sets a cookie or forbids caching is not kept.
-fn cache_duration(caching: &AuthCaching, verdict: &Verdict, headers: &HeaderMap) -> Option<Duration> {
-    let forbids = |item: &[u8]| {
-        ["no-cache", "no-store", "private", "max-age=0"]
-            .iter()
-            .any(|it| item.eq_ignore_ascii_case(it.as_bytes()))
-    };
+fn cache_duration(
+    caching: &AuthCaching,
+    verdict: &Verdict,
+    headers: &HeaderMap,
+    now: jiff::Timestamp,
+) -> Option<Duration> {
     let size: usize = verdict.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-    let is_cacheable = verdict.cookies.is_empty()
-        && size <= MAX_ENTRY_SIZE
-        && !headers::items(headers, header::CACHE_CONTROL).any(forbids);
     let applies = |status: &Option<u16>| status.is_none_or(|it| verdict.status == it);
-    caching
-        .durations
-        .iter()
-        .find(|(status, _)| is_cacheable && applies(status))
-        .map(|(_, duration)| *duration)
+    let (_, longest) =
+        caching.durations.iter().find(|(status, _)| size <= MAX_ENTRY_SIZE && applies(status))?;
+    auth_cache::lifetime(headers, &caching.key, *longest, now)
 }

@@ -5,6 +5,7 @@
 //! Other protocols than HTTP go through `tcp` or `udp`.
 
 mod access;
+mod auth_cache;
 mod backend_tls;
 mod body;
 mod canary;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use client::Key;
 
 use super::Warning;
-use super::routes::HostClaim;
-use crate::model::{ACME_CHALLENGES, ANY_HOST, Certificate, Filter, Route, VirtualHost};
+use super::routes::{HostClaim, regex};
+use crate::model::{ACME_CHALLENGES, ANY_HOST, Certificate, Filter, PathMatch, Route, VirtualHost};
 
 /// `claims` are ordered from the oldest Ingress, which wins every conflict. A warning never names an object
 /// of another namespace.
@@ -25,8 +25,15 @@ pub fn merge(
     let mut paths = HashMap::new();
     let owner = claims.first().map(|(key, _)| &key.namespace);
     let is_admitted = |key: &Key| is_shared || Some(&key.namespace) == owner;
-    let has_rules = claims.iter().any(|(key, claim)| !claim.is_alias && is_admitted(key));
-    let has_tls = claims.iter().any(|(key, claim)| claim.has_tls && is_admitted(key));
+    // An alias stays while its certificate is ordered.
+    let is_solver =
+        |claim: &HostClaim| !claim.routes.is_empty() && claim.routes.iter().all(|it| is_challenge(it));
+    let has_rules =
+        claims.iter().any(|(key, claim)| !claim.is_alias && !is_solver(claim) && is_admitted(key));
+    let mut first_alias = None;
+    let has_tls = claims
+        .iter()
+        .any(|(key, claim)| claim.has_tls && is_admitted(key) && !(has_rules && claim.alias_of.is_some()));
     let https_paths = https_paths(claims);
     // As in ingress-nginx, client certificates protect the whole host. But no namespace imposes them on another.
     let mut client_certificates = HashMap::new();
@@ -43,13 +50,23 @@ pub fn merge(
             );
             continue;
         }
+        let annotation = if claim.alias_of.is_some() { "server-alias" } else { "from-to-www-redirect" };
         if claim.is_alias && has_rules {
-            warn(
-                key,
-                "HostConflict",
-                format!("from-to-www-redirect has no effect: {host} has rules of its own"),
-            );
+            warn(key, "HostConflict", format!("{annotation} has no effect: {host} has rules of its own"));
             continue;
+        }
+        if claim.is_alias {
+            let (first, target) = *first_alias.get_or_insert((key, &claim.alias_of));
+            if first != key {
+                if first.namespace != key.namespace || *target != claim.alias_of {
+                    warn(
+                        key,
+                        "HostConflict",
+                        format!("{annotation} has no effect: an older Ingress has {host}"),
+                    );
+                }
+                continue;
+            }
         }
         if claim.passthrough.is_some() && !routes.is_empty() {
             warn(
@@ -93,6 +110,11 @@ pub fn merge(
             routes.push(client_certificate.map_or_else(|| route.clone(), |filter| protect(route, filter)));
         }
     }
+    let with_regex = claims.iter().filter(|(_, claim)| claim.uses_regex).map(|(key, _)| &key.namespace);
+    let with_regex = HashSet::<&String>::from_iter(with_regex);
+    let affected = routes.iter().filter(|route| with_regex.contains(&route.source.key.namespace));
+    let widened = Vec::from_iter(affected.filter_map(|route| widen(route)));
+    routes.extend(widened);
     certificates.append(&mut unrequested);
     let asks_for_client_certificates =
         routes.iter().flat_map(|route| &route.filters).any(|it| matches!(it, Filter::ClientCertificate(_)));
@@ -100,16 +122,42 @@ pub fn merge(
     (VirtualHost { has_tls, certificates, passthrough, asks_for_client_certificates, ..host }, warnings)
 }
 
-/// Puts `filter` before all but those that choose between HTTP and HTTPS. An ACME server has no certificate, so a
-/// rule for its challenges is left as it is.
+fn is_challenge(route: &Route) -> bool {
+    route.matches.iter().all(|it| format!("{}/", it.path.identity().1).starts_with(ACME_CHALLENGES))
+}
+
+/// In ingress-nginx, one Ingress with regular expressions makes all paths of its host such, and case-insensitive. A
+/// route that keeps clients out gets a copy that matches so, or a shorter path would let them in.
+fn widen(route: &Route) -> Option<Arc<Route>> {
+    use Filter::{AllowSources, AnyOf, BasicAuth, DenySources, ExternalAuth, Unavailable};
+    let keeps_out = |it: &Filter| {
+        matches!(
+            it,
+            Unavailable | AllowSources(_) | DenySources(_) | BasicAuth { .. } | ExternalAuth(_) | AnyOf(_)
+        )
+    };
+    let (path, end) = match &route.matches.first().filter(|_| route.filters.iter().any(keeps_out))?.path {
+        PathMatch::Exact(path) => (path, "$"),
+        PathMatch::SegmentPrefix(path) => (path, "(?:/|$)"),
+        PathMatch::StringPrefix(path) => (path, ""),
+        PathMatch::Regex { .. } | PathMatch::Fallback => return None,
+    };
+    let compile = |text: &str| regex(&format!("^(?:{text}){end}"));
+    let pattern = compile(path).or_else(|_| compile(&regex::escape(path))).ok().filter(|_| path.len() > 1)?;
+    let matches = vec![PathMatch::Regex { pattern, length: path.len() }.into()];
+    Some(Arc::new(Route { matches, ..route.clone() }))
+}
+
+/// Puts `filter` before all but those that choose between HTTP and HTTPS, or add headers. An ACME server has no
+/// certificate, so a rule for its challenges is left as it is.
 fn protect(route: &Arc<Route>, filter: &Filter) -> Arc<Route> {
-    let is_challenge = |path: &str| format!("{path}/").starts_with(ACME_CHALLENGES);
-    if route.matches.iter().all(|it| is_challenge(it.path.identity().1)) {
+    if is_challenge(route) {
         return route.clone();
     }
     let mut route = Route::clone(route);
-    let first =
-        route.filters.iter().take_while(|it| matches!(it, Filter::HttpOnly | Filter::RedirectToHttps(_)));
+    let first = route.filters.iter().take_while(|it| {
+        matches!(it, Filter::HttpOnly | Filter::ResponseHeaders(_) | Filter::RedirectToHttps(_))
+    });
     route.filters.insert(first.count(), filter.clone());
     Arc::new(route)
 }

@@ -4,6 +4,7 @@
 //! The [`Planner`] caches the translation of each Ingress. A change redoes only the Ingresses, hosts and
 //! backends that it touches.
 
+mod aliases;
 mod annotations;
 mod auth_servers;
 mod canaries;
@@ -33,8 +34,8 @@ use crate::model::{ANY_HOST, Port, ServicePort, Source, TableUpdate, VirtualHost
 use external_names::ExternalNames;
 pub use external_names::{ExternalNamePolicy, Lookup};
 pub use objects::{Ingress, IngressClass, References, service_of};
-use routes::Translation;
 pub use routes::config_maps_of;
+use routes::{HostClaim, Translation};
 pub use secrets::trim as trim_secret;
 
 /// Whether several namespaces may use a host. `*` in `shared_hosts` stands for all.
@@ -166,13 +167,15 @@ impl Planner {
             let ingress = self.ingress(&key).cloned();
             self.plan_ingress(key, ingress, references, &mut outdated, &mut plan);
         }
-        let Outdated { hosts, mut backends } = outdated;
+        let Outdated { mut hosts, mut backends } = outdated;
         if let Some(new) = gateway_backends {
             let old = std::mem::replace(&mut self.gateway_backends, new.clone());
             set_user(&mut self.backends, old.difference(&new), &Key::default(), false);
             set_user(&mut self.backends, new.difference(&old), &Key::default(), true);
             backends.extend(old.symmetric_difference(&new).cloned());
         }
+        let aliases = Vec::from_iter(hosts.iter().flat_map(|host| self.aliases_of(host)).cloned());
+        hosts.extend(aliases);
         for host in hosts {
             self.plan_host(host, &mut plan);
         }
@@ -317,9 +320,16 @@ impl Planner {
         })
     }
 
+    fn claim(&self, key: &Key, host: &str) -> Option<&HostClaim> {
+        self.ingresses.get(key)?.1.hosts.get(host)
+    }
+
     fn merge_host(&self, host: &str) -> (VirtualHost, Vec<(Key, Warning)>) {
         let by_age = self.users_by_age(host);
-        let claims = by_age.iter().filter_map(|key| Some((key, self.ingresses.get(key)?.1.hosts.get(host)?)));
+        let claims = Vec::from_iter(by_age.iter().filter_map(|key| Some((key, self.claim(key, host)?))));
+        let aliases = Vec::from_iter(claims.iter().map(|(key, claim)| self.resolve_alias(key, host, claim)));
+        let claims =
+            claims.iter().zip(&aliases).map(|(&(key, own), alias)| (key, alias.as_ref().unwrap_or(own)));
         let (merged, warnings) =
             hosts::merge(host, &Vec::from_iter(claims), is_shared(host, &self.config.shared_hosts));
         (VirtualHost { created: by_age.first().map_or(0, |key| self.created(key)), ..merged }, warnings)

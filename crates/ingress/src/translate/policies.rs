@@ -28,8 +28,7 @@ impl Translator<'_> {
         }
         self.client_certificate = self.read_client_certificate();
         self.authentication = [self.read_users(), self.read_external_auth()].into_iter().flatten().collect();
-        let custom_headers = self.read_custom_headers();
-        self.options.header_filters.extend(custom_headers);
+        self.response_headers = self.read_custom_headers();
     }
 
     fn or_refuse<T>(&mut self, reason: &'static str, subject: &str, result: Result<T, String>) -> Option<T> {

@@ -147,3 +147,84 @@ fn on_a_shared_host_client_certificates_bind_only_their_own_namespace() {
     assert_eq!([reasons(&cluster, "n", "b"), reasons(&cluster, "o", "c")], ["HostConflict", ""]);
     assert!(cluster.planner.needs_https());
 }
+
+#[test]
+fn a_protected_path_matches_as_in_ingress_nginx_if_its_host_has_regular_expressions() {
+    let protected = "Prefix:/admin=in ImplementationSpecific:/v[0-9]/keys=in Exact:/metrics=in Prefix:/a(=in";
+    for (annotation, expect) in
+        [("use-regex=true", "in"), ("rewrite-target=/b", "in"), ("limit-rps=1", "web")]
+    {
+        let mut cluster = Cluster::default();
+        cluster.add("Ingress", "n/a", &annotated(annotation, &simple("x.test", "Prefix:/=web")));
+        cluster.add(
+            "Ingress",
+            "n/b",
+            &annotated("allowlist-source-range=192.0.2.1", &simple("x.test", protected)),
+        );
+        cluster.add("Ingress", "n/c", &simple("x.test", "Prefix:/admin/help=help"));
+        for path in ["/Admin/a", "/v1/keys", "/METRICS", "/A("] {
+            cluster.check(&[(&format!("x.test{path}"), expect)]);
+        }
+        cluster.check(&[("x.test/admin", "in"), ("x.test/admins", "web"), ("x.test/admin/help", "help")]);
+        assert_eq!(reasons(&cluster, "n", "b"), "");
+    }
+}
+
+#[test]
+fn an_alias_has_all_routes_of_its_host_and_yields_to_a_rule() {
+    let mut cluster = Cluster::default();
+    let alias = "server-alias=Y.test, *.y.test, x.test";
+    cluster.add("Ingress", "n/a", &annotated(alias, &simple("x.test", "Prefix:/=web")));
+    cluster.check(&[("x.test/", "web"), ("y.test/admin", "web"), ("a.y.test/", "web"), ("z.test/", "404")]);
+    cluster.add("Ingress", "n/b", &annotated("auth-type=basic", &simple("x.test", "Prefix:/admin=admin")));
+    cluster.add("Ingress", "n/c", &annotated(alias, &simple("x.test", "Prefix:/c=c")));
+    cluster.add("Ingress", "n/solver", &simple("y.test", "Exact:/.well-known/acme-challenge/a=solver"));
+    cluster.add("Ingress", "o/a", &annotated("server-alias=o.test", &simple("x.test", "Prefix:/o=o")));
+    cluster.check(&[
+        ("y.test/admin", "503"),
+        ("y.test/c", "c"),
+        ("y.test/o", "web"),
+        ("y.test/.well-known/acme-challenge/a", "solver"),
+        ("o.test/", "404"),
+    ]);
+    assert_eq!([reasons(&cluster, "n", "a"), reasons(&cluster, "n", "c")], ["", ""]);
+    remove(&mut cluster, "n", "b");
+    cluster.check(&[("y.test/admin", "web")]);
+    cluster.add("Ingress", "n/own", &simple("y.test", "Prefix:/own=own"));
+    cluster.check(&[("y.test/own", "own"), ("y.test/", "404"), ("a.y.test/", "web")]);
+    assert_eq!(reasons(&cluster, "n", "a"), "HostConflict");
+    for name in ["a", "c"] {
+        remove(&mut cluster, "n", name);
+    }
+    cluster.check(&[("a.y.test/", "404")]);
+    for (host, alias) in [("z.test", "~^a"), ("", "b.test")] {
+        cluster.add(
+            "Ingress",
+            "n/z",
+            &annotated(&format!("server-alias={alias}"), &simple(host, "Prefix:/=z")),
+        );
+        assert_eq!(reasons(&cluster, "n", "z"), "InvalidAnnotation");
+    }
+}
+
+#[test]
+fn an_alias_has_its_host_s_certificate_if_that_is_valid_for_it() {
+    let mut cluster = Cluster::default();
+    let certificate = cluster.add_certificate("n/tls", "*.x.test");
+    let rules = super::tests::rule("a.x.test", "Prefix:/=web");
+    let spec = format!("spec: {{tls: [{{hosts: [a.x.test], secretName: tls}}], rules: [{rules}]}}");
+    cluster.add("Ingress", "n/a", &annotated("server-alias=b.x.test,y.test", &spec));
+    assert_eq!([cluster.certificate("b.x.test"), cluster.certificate("y.test")], [Some(certificate), None]);
+    cluster.check(&[("b.x.test/", "308"), ("b.x.test:443/", "web"), ("y.test/", "web")]);
+    cluster.add("Ingress", "n/own", &simple("b.x.test", "Prefix:/=own"));
+    cluster.check(&[("b.x.test/", "own")]);
+}
+
+#[test]
+fn an_invalid_rewrite_does_not_leave_its_requests_to_a_shorter_path() {
+    let mut cluster = Cluster::default();
+    cluster.add("Ingress", "n/open", &simple("x.test", "Prefix:/=open"));
+    let admin = simple("x.test", "ImplementationSpecific:/admin(/|$)(.*)=admin");
+    cluster.add("Ingress", "n/admin", &annotated("rewrite-target=/$host/$2", &admin));
+    cluster.check(&[("x.test/admin/a", "503"), ("x.test/a", "open")]);
+}

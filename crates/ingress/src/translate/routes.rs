@@ -45,8 +45,13 @@ pub struct HostClaim {
     pub passthrough: Option<Arc<Route>>,
     /// The filter for client certificates, which the routes do not have yet.
     pub client_certificate: Option<Filter>,
-    /// It is only the other name of `from-to-www-redirect`, and yields to any rule for that host.
+    /// It is only another name, from `from-to-www-redirect` or `server-alias`, and yields to any rule for that host.
     pub is_alias: bool,
+    /// With `server-alias`, the host whose routes it gets.
+    pub alias_of: Option<String>,
+    /// The names whose `alias_of` is this host.
+    pub aliases: Vec<String>,
+    pub uses_regex: bool,
 }
 
 /// What a translation needs beside the Ingress.
@@ -62,6 +67,7 @@ pub struct Translator<'a> {
     pub context: Context<'a>,
     pub client_certificate: Option<Filter>,
     pub authentication: Vec<Filter>,
+    pub response_headers: Option<Filter>,
     pub result: Translation,
 }
 
@@ -83,6 +89,7 @@ pub fn translate(ingress: &Ingress, context: Context<'_>) -> Translation {
         context,
         client_certificate: None,
         authentication: Vec::new(),
+        response_headers: None,
         result: Translation::default(),
     };
     if let Some(canary) = translator.options.canary.take() {
@@ -188,6 +195,7 @@ impl Translator<'_> {
             let claim = self.claim(host, paths, spec.default_backend.as_ref(), may_redirect);
             self.result.hosts.insert((*host).to_owned(), claim);
         }
+        self.add_aliases();
         // A host that only `tls` names is served by the rules without a host.
         if let Some(any) = self.result.hosts.get(ANY_HOST).cloned() {
             for host in tls.iter().flat_map(tls_hosts) {
@@ -205,6 +213,21 @@ impl Translator<'_> {
         }
     }
 
+    fn add_aliases(&mut self) {
+        let aliases = std::mem::take(&mut self.options.aliases);
+        let Some((host, claim)) = self.result.hosts.iter_mut().find(|(host, _)| *host != ANY_HOST) else {
+            if !aliases.is_empty() {
+                self.warn("InvalidAnnotation", "server-alias needs a rule with a host".to_owned());
+            }
+            return;
+        };
+        claim.aliases.clone_from(&aliases);
+        let claim = HostClaim { is_alias: true, alias_of: Some(host.clone()), ..HostClaim::default() };
+        for alias in aliases {
+            self.result.hosts.entry(alias).or_insert_with(|| claim.clone());
+        }
+    }
+
     fn claim(
         &mut self,
         host: &str,
@@ -215,7 +238,7 @@ impl Translator<'_> {
         if self.options.passthrough {
             return self.passthrough(host, paths, default);
         }
-        let mut claim = HostClaim::default();
+        let mut claim = HostClaim { uses_regex: self.options.use_regex, ..HostClaim::default() };
         if self.options.asks_for_client_certificates {
             let own = self.client_certificate.clone().filter(|_| !self.options.unavailable);
             claim.client_certificate = Some(own.unwrap_or(Filter::Unavailable));
@@ -305,6 +328,8 @@ impl Translator<'_> {
             filters.push(Filter::Unavailable);
             return filters;
         }
+        // First, so that redirects and refusals get them too.
+        filters.extend(self.response_headers.clone());
         if let Some(redirect) = &options.redirect {
             filters.push(redirect.clone());
             return filters;
@@ -346,8 +371,7 @@ impl Translator<'_> {
                 query: it.query.clone(),
             })
         };
-        let condition =
-            path_match(path, path_type, self.options.use_regex || self.options.rewrite.is_some())?;
+        let condition = path_match(path, path_type, self.options.use_regex)?;
         let rewrite = match &condition {
             PathMatch::Regex { pattern, .. } => rewrite(pattern),
             _ if target.is_some() => rewrite(&regex("^")?),
@@ -426,6 +450,6 @@ impl Translator<'_> {
 }
 
 /// Case-insensitive, as in ingress-nginx.
-fn regex(pattern: &str) -> Result<Regex, regex::Error> {
+pub fn regex(pattern: &str) -> Result<Regex, regex::Error> {
     super::compile_regex(&format!("(?i){pattern}"))
 }

@@ -24,6 +24,7 @@ async fn start_server() -> (SocketAddr, UnboundedReceiver<String>) {
             let verdict = match session {
                 Some("ann") => "202 Accepted\r\nremote-user: ann\r\nx-forwarded-groups: a\r\nx-secret: 1",
                 Some("nameless") => "200 OK",
+                Some("varying") => "200 OK\r\nvary: x-api-key",
                 Some("old") => "200 OK\r\nset-cookie: a=1\r\nset-cookie: b=2",
                 Some("banned") => "403 Forbidden\r\nset-cookie: a=1",
                 Some("moved") => "302 Found\r\nlocation: /",
@@ -73,8 +74,9 @@ async fn the_server_learns_the_request_and_the_backend_gets_its_body() {
     let more =
         [("auth-method", "HEAD"), ("auth-proxy-set-headers", "more"), ("auth-request-redirect", "/home")];
     let (mut proxy, _backend, mut requests) = start(&[&[URL], &more[..]].concat()).await;
-    proxy.set_config_map("more", "X-Forwarded-Method: $request_method, X-Real-IP: forged");
-    let headers = format!("{SESSION}x-original-url: forged\r\ncontent-length: 6\r\n\r\nbody");
+    proxy.set_config_map("more", "X-Forwarded-Method: $request_method, X-Real-IP: forged, X-Tenant: a");
+    let headers =
+        format!("{SESSION}x-original-url: forged\r\nx_tenant: forged\r\ncontent-length: 6\r\n\r\nbody");
     assert_has(
         &proxy.send("POST /a?b", &headers).await,
         &["200 OK", "POST /a?b ", "body", "!x-original-url"],
@@ -154,6 +156,7 @@ async fn a_verdict_is_cached_only_for_its_own_key() {
         ("$cookie_session", "ann", "> remote-user: ann", 1),
         ("$cookie_session", "ann", "> remote-user: ann", 0),
         ("$cookie_session", "banned", "403 Forbidden", 2),
+        ("$cookie_session", "varying", "200 OK", 2),
         ("$cookie_session", "old", "set-cookie: a=1", 2),
         ("$remote_user$http_authorization", "ann", "> remote-user: ann", 2),
     ] {

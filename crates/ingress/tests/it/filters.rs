@@ -56,7 +56,7 @@ async fn redirects_and_headers() {
     let cookies =
         "echo-set-cookie: path=/a; Domain=.Web.local; Path=/a/b\r\necho-set-cookie: b=1; path=/b\r\n";
     type Row<'a> = (&'a [(&'a str, &'a str)], &'a str, &'a str, &'a [&'a str]);
-    let table: [Row<'_>; 13] = [
+    let table: [Row<'_>; 17] = [
         (&[moved], "/api/a?b", "", &["301", "location: https://y.test/api/a?b\r"]),
         (&[moved, ("permanent-redirect-code", "308")], "/api", "", &["308"]),
         (
@@ -66,6 +66,25 @@ async fn redirects_and_headers() {
             &["302", "location: https://z.test\r"],
         ),
         (&[("temporal-redirect", "/$2"), ("use-regex", "true")], "/api/%0Aa", "", &["location: /%0Aa\r"]),
+        (
+            &[("rewrite-target", "https://y.test/$2")],
+            "/api/a?b",
+            "",
+            &["302", "location: https://y.test/a?b\r"],
+        ),
+        (
+            &[("rewrite-target", "https://y.test/?p=$2?")],
+            "/api/a?b",
+            "",
+            &["location: https://y.test/?p=a\r"],
+        ),
+        (&[("rewrite-target", "https://y.test/?p=$2")], "/api/a?b", "", &["503"]),
+        (
+            &[("enable-cors", "true"), ("cors-allow-origin", "null, https://a.test")],
+            "/api",
+            "origin: https://a.test\r\n",
+            &["\naccess-control-allow-origin: https://a.test\r"],
+        ),
         (&[("app-root", "/api/")], "/?a", "", &["302", "location: http://x.test/api/\r"]),
         (&[("app-root", "/api/"), ("relative-redirects", "true")], "/", "", &["location: /api/\r"]),
         (&[("app-root", "/api/")], "/api/", "", &["200 OK"]),
@@ -228,4 +247,18 @@ async fn weights_share_requests_also_with_an_invalid_backend() {
     proxy.set_endpoints("other", &[other.address]);
     proxy.set_route("{backendRefs: [{name: other, port: 80, weight: 0}, {name: web, port: 80, weight: 2}, {name: missing, port: 80}]}");
     assert_eq!(reached(&proxy, "").await, [0, web.address.port()].into());
+}
+
+#[tokio::test]
+async fn redirects_and_refusals_have_the_custom_headers() {
+    let mut proxy = Proxy::start(crate::harness::LIMITS);
+    proxy.set_config_map("headers", "X-Frame-Options: DENY");
+    for (annotation, status) in [
+        (("permanent-redirect", "https://y.test"), "301"),
+        (("force-ssl-redirect", "true"), "308"),
+        (("allowlist-source-range", "192.0.2.1"), "403"),
+    ] {
+        proxy.set_ingress(&[annotation, ("custom-headers", "headers")], "/");
+        assert_has(&proxy.send("GET /", "").await, &[status, "\nx-frame-options: DENY\r"]);
+    }
 }

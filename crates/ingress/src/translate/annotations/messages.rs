@@ -22,6 +22,17 @@ impl Reader<'_> {
         };
         let permanent = redirect("permanent-redirect", StatusCode::MOVED_PERMANENTLY);
         self.options.redirect = redirect("temporal-redirect", StatusCode::FOUND).or(permanent);
+        // Only a URL is left unread. As in nginx, the client's query is appended unless the URL ends with `?`.
+        let expected = "a URL with known variables, which ends with `?` if it has a query";
+        let location = self.read("rewrite-target", expected, |value| match value.strip_suffix('?') {
+            Some(whole) => url(whole),
+            None => url(&format!("{value}$is_args$args")).filter(|_| !value.contains('?')),
+        });
+        if let Some(location) = location {
+            self.options
+                .redirect
+                .get_or_insert(Filter::RedirectToUrl { status: StatusCode::FOUND, location });
+        }
         let base = if self.flag("relative-redirects") == Some(true) { "" } else { "$scheme://$http_host" };
         self.options.app_root = self.read("app-root", "a path other than /", |path| {
             let location = url(&format!("{base}{path}")).filter(|_| path.starts_with('/') && path != "/")?;

@@ -33,6 +33,7 @@ pub struct Options {
     /// A protection is asked for that cannot be given.
     pub unavailable: bool,
     pub canary: Option<Canary>,
+    /// A `rewrite-target` implies it.
     pub use_regex: bool,
     pub rewrite: Option<RewriteTarget>,
     /// Plain HTTP is redirected if the host is in a `tls` entry.
@@ -45,6 +46,8 @@ pub struct Options {
     /// It is to be served on the HTTPS port, even without a `tls` entry.
     pub names_https: bool,
     pub www_redirect: bool,
+    /// Other names of its first host.
+    pub aliases: Vec<String>,
     pub passthrough: bool,
     /// Takes the place of the backend.
     pub redirect: Option<Filter>,
@@ -217,15 +220,31 @@ impl<'a> Reader<'a> {
     }
 
     fn routing(&mut self) {
-        self.options.use_regex = self.flag("use-regex").unwrap_or(false);
+        // Also if the target is invalid: a path that did not match would leave its requests to a shorter one.
+        self.options.use_regex =
+            self.flag("use-regex") == Some(true) || self.unread.contains_key("rewrite-target");
         let (redirect, forced) = (self.flag("ssl-redirect"), self.flag("force-ssl-redirect"));
         self.options.ssl_redirect = redirect.unwrap_or(true);
         self.options.https_only = forced == Some(true);
         self.options.https_unless_forwarded = redirect == Some(true);
         self.options.www_redirect = self.flag("from-to-www-redirect").unwrap_or(false);
         self.options.passthrough = self.flag("ssl-passthrough").unwrap_or(false);
-        self.options.rewrite =
-            self.read("rewrite-target", "a path, with no variables but $1 to $9", rewrite_target);
+        if !self.unread.get("rewrite-target").is_some_and(|target| is_absolute(target)) {
+            self.options.rewrite = self.read(
+                "rewrite-target",
+                "a URL, or a path with no variables but $1 to $9",
+                rewrite_target,
+            );
+        }
+        let aliases =
+            self.read("server-alias", "a list of host names, without regular expressions", |value| {
+                let is_valid =
+                    |name: &String| is_dns1123_subdomain(name.strip_prefix("*.").unwrap_or(name)).is_empty();
+                list(value)
+                    .map(|name| Some(name.to_ascii_lowercase()).filter(is_valid))
+                    .collect::<Option<Vec<_>>>()
+            });
+        self.options.aliases = aliases.unwrap_or_default();
     }
 
     fn backend(&mut self) {
@@ -305,8 +324,9 @@ impl<'a> Reader<'a> {
         }
         self.unread.entry("cors-allow-origin").or_insert("*");
         let origins = self.read("cors-allow-origin", "* or a list such as https://a.example", |value| {
-            let origin =
-                |text: &str| (text == "*" || text.contains("://")).then(|| text.to_ascii_lowercase());
+            let origin = |text: &str| {
+                (["*", "null"].contains(&text) || text.contains("://")).then(|| text.to_ascii_lowercase())
+            };
             list(value).map(origin).collect::<Option<Vec<_>>>()
         });
         let cors = Cors { origins: origins.unwrap_or_default(), headers };
@@ -336,6 +356,10 @@ impl<'a> Reader<'a> {
 
 pub fn list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn is_absolute(url: &str) -> bool {
+    ["http://", "https://", "$scheme://"].iter().any(|scheme| url.starts_with(scheme))
 }
 
 /// Or a part of one.
