@@ -183,7 +183,7 @@ async fn a_stand_in_serves_the_api_and_decides_who_may_use_it() {
     for (headers, code) in [
         (&[jane][..], 200),
         (&[jane, ("impersonate-user", "root")], 403),
-        (&[jane, ("x-corten-forwarded", "true")], 403),
+        (&[jane, ("x-corten-forwarded", "true")], 503),
         (&[("authorization", "Bearer unknown")], 401),
         (&[("x-remote-user", "jane")], 403),
     ] {

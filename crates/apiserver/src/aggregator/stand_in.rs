@@ -21,7 +21,8 @@ use crate::request::{Peer, RequestInfo, UserInfo};
 use crate::response;
 use crate::state::ApiServer;
 
-/// Marks a forwarded request, which is not forwarded again. A client that sets it harms only its own request.
+/// Marks a forwarded request, which is not forwarded again. Any client can set it, so it must not lead to the
+/// stale store either.
 const FORWARDED: &str = "x-corten-forwarded";
 /// Longer than the peer's own check of its store.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,7 +71,7 @@ pub(crate) fn route(
         || info.path == crate::history::PATH;
     let may_be_forwarded = match peer {
         Peer::Identity(_) => request.extensions().get::<MayBeForwarded>().is_some(),
-        Peer::Tls { .. } | Peer::Plain => !request.headers().contains_key(FORWARDED),
+        Peer::Tls { .. } | Peer::Plain => true,
     };
     (is_api && may_be_forwarded).then(|| stand_in.route.load_full())
 }
@@ -84,6 +85,9 @@ pub(crate) async fn forward(
     request: Request<Body>,
 ) -> Response<Body> {
     let Some(stand_in) = &server.stand_in else { return response::not_found() };
+    if request.headers().contains_key(FORWARDED) {
+        return response::text(503, "this API server's store cannot serve, so it stands in for no other");
+    }
     let (connections, mut credentials) = (stand_in.connections.load_full(), HeaderMap::new());
     for (name, value) in request.headers() {
         let has_token = [header::AUTHORIZATION, header::SEC_WEBSOCKET_PROTOCOL].contains(name);
