@@ -13,7 +13,7 @@ use super::collection::{
     Collections, Kind, Objects, PEER_PODS, POLICIES, SERVICES, items, named, own_node, own_pods,
 };
 
-/// `true` or `false` on a pod overrides the default.
+/// On a pod, it overrides the default. Whatever is not clearly true is false: the pod may be one that must not run twice.
 const ANNOTATION: &str = "corten.dev/start-without-server";
 
 fn objects<'a>(all: &'a Collections, key: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
@@ -67,10 +67,8 @@ fn starts_without_server(all: &Collections, pod: &Pod) -> bool {
     if !is_running || pod.metadata.deletion_timestamp.is_some() || spec::is_mirror(pod) {
         return false;
     }
-    if let Some(Ok(choice)) =
-        pod.metadata.annotations.as_ref().and_then(|it| it.get(ANNOTATION)).map(|it| it.parse())
-    {
-        return choice;
+    if let Some(choice) = pod.metadata.annotations.as_ref().and_then(|it| it.get(ANNOTATION)) {
+        return go_compat::parse_bool(choice.trim()) == Some(true);
     }
     let is_replica = pod.metadata.owner_references.iter().flatten().any(|owner| {
         owner.controller == Some(true)

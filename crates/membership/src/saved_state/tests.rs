@@ -349,6 +349,9 @@ fn by_default_only_pods_that_may_run_twice_start() {
         ("ReplicaSet", &secret, "local", plain.clone(), false),
         ("ReplicaSet", &secret, "local", annotated("true"), true),
         ("ReplicaSet", &none, "local", annotated("false"), false),
+        ("ReplicaSet", &secret, "local", annotated("True"), true),
+        ("ReplicaSet", &none, "local", annotated("False"), false),
+        ("ReplicaSet", &none, "local", annotated("no"), false),
         ("ReplicaSet", &none, "local", ("status", "phase", json!("Pending")), false),
         ("ReplicaSet", &none, "local", ("status", "phase", json!("Failed")), false),
         (
