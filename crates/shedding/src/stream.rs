@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::{Admission, Usage};
+use crate::{Admission, Request, Usage};
 
 /// An admitted connection. Its server runs within [`Usage::until_shed`]. A tunnel outlives that server, so its
 /// reads and writes fail once it is shed.
@@ -20,6 +20,9 @@ pub struct Stream {
     peer: SocketAddr,
     admission: Admission,
     is_data_activity: bool,
+    /// While a write waits for the client. hyper drops a response's body once it has buffered the last piece, which
+    /// may be all of a long list.
+    blocked_write: Option<Request>,
     /// For each [`Direction`], since two tasks may wait.
     shed: [Option<Pin<Box<WaitForCancellationFutureOwned>>>; 2],
 }
@@ -31,7 +34,7 @@ enum Direction {
 
 impl Stream {
     pub(crate) fn new(socket: TcpStream, peer: SocketAddr, admission: Admission) -> Stream {
-        Stream { socket, peer, admission, is_data_activity: false, shed: [None, None] }
+        Stream { socket, peer, admission, is_data_activity: false, blocked_write: None, shed: [None, None] }
     }
 
     pub fn socket(&self) -> &TcpStream {
@@ -58,6 +61,9 @@ impl Stream {
         operation: impl FnOnce(Pin<&mut TcpStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let (result, usage) = (operation(Pin::new(&mut self.socket), context), &self.admission.usage);
+        if matches!(direction, Direction::Write) && result.is_pending() != self.blocked_write.is_some() {
+            self.blocked_write = result.is_pending().then(|| usage.request());
+        }
         if result.is_pending() && usage.is_tunnel.load(Relaxed) {
             let shed = &mut self.shed[direction as usize];
             let waiting = shed.get_or_insert_with(|| Box::pin(usage.shed.clone().cancelled_owned()));

@@ -103,6 +103,26 @@ async fn tunnels_keep_their_places_but_lock_no_client_out() {
     timeout(60 * SECOND, pool.closed()).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_connection_is_not_idle_while_its_response_waits_for_the_client() {
+    let (pool, listener) = (Pool::new(1), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (mut client, mut stream) = connect(&pool, &listener, 2).await;
+    let (usage, mut piece) = (stream.usage(), vec![0; 1 << 20]);
+    while timeout(SECOND / 10, stream.write(&piece)).await.is_ok() {}
+    tokio::time::pause();
+    sleep(10 * SECOND).await;
+    assert!(timeout(SECOND, pool.admit_now([127, 0, 0, 3].into())).await.unwrap().is_none());
+    assert!(!usage.shed.is_cancelled());
+
+    tokio::time::resume();
+    tokio::spawn(async move { while client.read(&mut piece).await.is_ok_and(|length| length > 0) {} });
+    stream.write_u8(7).await.unwrap();
+    tokio::spawn(usage.until_shed(async move { stream.read_u8().await }));
+    tokio::time::pause();
+    sleep(10 * SECOND).await;
+    assert!(pool.admit_now([127, 0, 0, 3].into()).await.is_some());
+}
+
 #[test]
 fn an_ipv6_network_is_one_client_and_mapped_addresses_are_not() {
     let key = |address: &str| client_key(address.parse::<IpAddr>().unwrap());
