@@ -37,4 +37,4 @@ mod transport;
 mod tunnel;
 mod virtual_ip;
 mod volumes;
-pub use traffic_process::COMMAND as TRAFFIC_COMMAND;
+pub use traffic_process::{COMMAND as TRAFFIC_COMMAND, serving as served_traffic};

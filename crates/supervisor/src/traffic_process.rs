@@ -11,7 +11,7 @@ use machine::Directory;
 use machine::problems::{Problem, Problems};
 use machine::service::units::machine_is_stopping;
 use tasks::Tasks;
-use traffic::{Config, Traffic};
+use traffic::{Config, Serving, Traffic};
 
 /// The hidden command that runs the process.
 pub const COMMAND: &str = "traffic";
@@ -60,6 +60,11 @@ pub async fn start(directory: &Directory, tasks: &Tasks) -> Traffic {
     // A joined node of Corten 0.2 kept its DNS records there.
     let _ = std::fs::remove_file(directory.root.join("dns.json"));
     Traffic::start(config, &tasks).await
+}
+
+/// What is served while the cluster's process is stopped.
+pub async fn serving(directory: &Directory) -> Serving {
+    traffic::serving(&run_directory(directory)).await
 }
 
 /// Also deletes the saved configuration, unless the machine is shutting down.

@@ -21,8 +21,8 @@ mod protocol;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use keeper::{Config, Subscription, Traffic, stop};
-pub use protocol::{Changes, INGRESS_SETTINGS, IngressSettings, SOURCE_ADDRESSES, Section, entry};
+pub use keeper::{Config, Subscription, Traffic, serving, stop};
+pub use protocol::{Changes, INGRESS_SETTINGS, IngressSettings, SOURCE_ADDRESSES, Section, Serving, entry};
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

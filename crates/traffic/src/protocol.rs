@@ -1,8 +1,8 @@
 //! What the two processes say to each other.
 //!
 //! A root process configures only the process that it has started, which is of its own release. With those that it
-//! finds running it uses [`Command::Ping`], [`Command::HandOver`], their reports, [`Report::AccessLog`] and
-//! [`DRAIN_SIGNAL`]. These must never change.
+//! finds running it uses [`Command::Ping`], [`Command::HandOver`], [`Command::Status`], their reports,
+//! [`Report::AccessLog`] and [`DRAIN_SIGNAL`]. These must never change.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -23,9 +23,11 @@ pub const INGRESS_SETTINGS: &str = "settings";
 /// The key in [`Section::Node`] of the addresses from which the Ingress connects to backends.
 pub const SOURCE_ADDRESSES: &str = "source-addresses";
 
+pub const SOCKET_EXTENSION: &str = "sock";
+
 /// Where later root processes reach the process `pid`.
 pub fn control_socket_path(run_directory: &Path, pid: u32) -> PathBuf {
-    run_directory.join(format!("{pid}.sock"))
+    run_directory.join(format!("{pid}.{SOCKET_EXTENSION}"))
 }
 
 /// A part of the configuration, which has one publisher.
@@ -89,6 +91,14 @@ impl Listener {
     }
 }
 
+/// What a process has ports for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Serving {
+    pub dns: bool,
+    /// Or a Gateway.
+    pub ingress: bool,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Command {
     /// Takes effect as a whole.
@@ -99,6 +109,8 @@ pub enum Command {
     Ping,
     /// Asks for the sockets. The process goes on serving them.
     HandOver,
+    /// From `corten status`, which gets no other report.
+    Status,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -109,6 +121,7 @@ pub enum Report {
     Pong,
     /// With the sockets, of which a process that drains has none.
     Sockets,
+    Status(Serving),
     /// Whole lines.
     AccessLog(String),
 }

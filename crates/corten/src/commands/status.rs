@@ -21,6 +21,7 @@ use machine::{Directory, Role, Settings, check, snapshots};
 use membership::replication::survey::{self, Server};
 use membership::saved_state;
 use serde::Serialize;
+use traffic::Serving;
 
 use super::{Output, logs};
 
@@ -52,6 +53,8 @@ struct Status {
     data_dir: PathBuf,
     /// The unit or script that starts it at boot.
     service: Option<PathBuf>,
+    /// What the traffic process serves while the cluster is stopped.
+    traffic: Option<Serving>,
     pid: Option<i32>,
     resident_bytes: Option<u64>,
     /// The version of the running process, which may be older than this binary after an upgrade.
@@ -118,7 +121,9 @@ fn observe(directory: &Directory) -> Result<Status> {
     require_root("corten status")?;
     status.last_snapshot = last_snapshot(directory, &settings);
     status.pid = pid_file::running(&directory.pid_file())?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let Some(pid) = status.pid else {
+        status.traffic = Some(runtime.block_on(supervisor::served_traffic(directory)));
         let remedy = format!("see corten logs{}", directory.as_flag());
         let error = RunRecord::read(directory).and_then(|record| record.error);
         status.problems.extend(error.map(|error| Problem::error("last exit", error, remedy)));
@@ -139,7 +144,6 @@ fn observe(directory: &Directory) -> Result<Status> {
     });
     status.problems = Problems::of(directory).list_with(machine::check::host(directory, Some(&settings)));
     status.problems.splice(0..0, check::stalled_disk(pid));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match runtime.block_on(survey::of_local_member(directory, MemberConfig::of(&settings).as_ref())) {
         Ok(servers) => status.servers = servers,
         Err(error) => status.problems.push(Problem::error(
@@ -240,7 +244,18 @@ fn print(status: &Status, directory: &Directory) {
         State::Stopped => println!("stopped; corten up{which} starts it"),
         State::Running => print_running(status, &which),
     }
+    status.traffic.iter().for_each(|serving| print_traffic(*serving, &which));
     status.problems.iter().for_each(|problem| println!("{problem}"));
+}
+
+fn print_traffic(Serving { dns, ingress }: Serving, which: &str) {
+    let served = match (dns, ingress) {
+        (true, true) => "the DNS and the Ingress",
+        (true, false) => "the DNS",
+        (false, true) => "the Ingress",
+        (false, false) => return println!("neither the DNS nor the Ingress is served"),
+    };
+    println!("the traffic process still serves {served}; corten down{which} stops it");
 }
 
 fn print_running(status: &Status, which: &str) {

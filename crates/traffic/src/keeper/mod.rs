@@ -1,5 +1,6 @@
 //! The root process's side: the configuration, the sockets, and the file that keeps the configuration.
 
+mod journal;
 mod peer;
 mod saved;
 mod sockets;
@@ -23,7 +24,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::lock;
-use crate::protocol::{Changes, Command, Listener, Section, SocketName};
+use crate::protocol::{Changes, Command, Listener, Section, Serving, SocketName};
+use journal::Journal;
 use peer::Peer;
 use state::State;
 
@@ -37,7 +39,7 @@ pub struct Config {
     /// With `arguments`, the command that calls [`crate::process::main`].
     pub program: PathBuf,
     pub arguments: Vec<OsString>,
-    /// Has a socket for each process. It must be in memory, so that a stalled disk delays no restart.
+    /// Has the journal, and a socket for each process. It must be in memory, so that a stalled disk delays no restart.
     pub run_directory: PathBuf,
     /// A process that is alone exits when this is deleted.
     pub data_directory: PathBuf,
@@ -58,6 +60,8 @@ pub struct Traffic(Arc<Shared>);
 struct Shared {
     config: Config,
     state: Mutex<State>,
+    /// It is written while `state` is locked, so that no reader is ahead of it.
+    journal: Mutex<Journal>,
     /// Those of the listeners. It is locked before `state`.
     sockets: Mutex<BTreeMap<SocketName, Arc<OwnedFd>>>,
     /// Counts the changes of the configuration. It is also sent, unchanged, when a section becomes live.
@@ -71,15 +75,22 @@ impl Traffic {
     /// Takes over from the processes that run, or else serves the saved configuration. A process outlives the
     /// shutdown of `tasks`; [`stop`] ends it.
     pub async fn start(config: Config, tasks: &Tasks) -> Traffic {
-        let mut saved = saved::read(&config.saved).unwrap_or_else(|error| {
+        let (found, journal) = (Peer::find(&config.run_directory).await, Journal::new(&config.run_directory));
+        // Without a process, it may be that of a deleted cluster.
+        let current = (!found.is_empty()).then(|| journal.read()).and_then(|result| {
+            result.inspect_err(|error| tracing::warn!(%error, "failed to read the journal")).ok()
+        });
+        let is_saved = current.is_none();
+        let mut saved = current.map_or_else(|| saved::read(&config.saved), Ok).unwrap_or_else(|error| {
             tracing::warn!(%error, "DNS and the Ingress wait for a server: {} is unusable", config.saved.display());
             Default::default()
         });
-        let (predecessors, inherited) = succession::inherit(&config, tasks).await;
+        let (predecessors, inherited) = succession::inherit(found, &config, tasks).await;
         let listeners = std::mem::take(&mut saved.listeners);
         let traffic = Traffic(Arc::new(Shared {
             config,
             state: Mutex::new(State::new(saved)),
+            journal: Mutex::new(journal),
             sockets: Mutex::new(inherited),
             revision: watch::Sender::new(0),
             connected: CancellationToken::new(),
@@ -88,14 +99,25 @@ impl Traffic {
         for (listener, error) in traffic.set_listeners(|_| false, listeners) {
             tracing::warn!(%error, "failed to open the saved listener {listener:?}");
         }
+        let saved_revision = is_saved.then(|| *traffic.0.revision.borrow());
         tasks.vital("process", succession::keep(traffic.clone(), predecessors, tasks.clone()));
-        tasks.graceful().vital("save", traffic.clone().save_changes(tasks.shutdown().clone()));
+        tasks
+            .graceful()
+            .vital("save", traffic.clone().save_changes(saved_revision, tasks.shutdown().clone()));
         traffic
     }
 
     /// A complete batch replaces the section, including what was saved of it.
     pub fn publish(&self, section: Section, is_complete: bool, changes: Changes) {
-        let has_changed = lock(&self.0.state).publish(section, is_complete, changes);
+        let mut state = lock(&self.0.state);
+        let partial = (!is_complete).then(|| changes.clone());
+        let has_changed = state.publish(section, is_complete, changes);
+        match partial {
+            _ if !has_changed => {}
+            Some(changes) => lock(&self.0.journal).append(section, &changes, &state.configuration),
+            None => lock(&self.0.journal).rewrite(&state.configuration),
+        }
+        drop(state);
         if has_changed || is_complete {
             self.0.revision.send_modify(|revision| *revision += u64::from(has_changed));
         }
@@ -177,7 +199,10 @@ impl Traffic {
             sockets.remove(name);
         }
         if listeners != old {
-            lock(&self.0.state).configuration.listeners = listeners;
+            let mut state = lock(&self.0.state);
+            state.configuration.listeners = listeners;
+            lock(&self.0.journal).rewrite(&state.configuration);
+            drop(state);
             self.0.revision.send_modify(|revision| *revision += 1);
         }
         failures
@@ -199,6 +224,18 @@ impl Traffic {
         let state = lock(&self.0.state);
         let used = BTreeSet::from_iter(state.configuration.listeners.iter().flat_map(|it| it.sockets()));
         sockets.retain(|name, _| used.contains(name));
+    }
+
+    /// A faulty process can shut a socket down for all that share it.
+    fn replace_dead_sockets(&self) {
+        for (name, socket) in lock(&self.0.sockets).iter_mut().filter(|(_, socket)| sockets::is_dead(socket))
+        {
+            tracing::warn!("replacing the socket {name:?}, which no longer listens");
+            match sockets::bind_in_place_of(socket, *name) {
+                Ok(new) => *socket = Arc::new(new),
+                Err(error) => tracing::warn!(%error, "failed to replace the socket {name:?}"),
+            }
+        }
     }
 
     /// Returns when the state satisfies `condition`.
@@ -224,16 +261,14 @@ impl Traffic {
         if timeout(METRICS_TIMEOUT, ask).await == Ok(true) { metrics.borrow().clone() } else { String::new() }
     }
 
-    /// Writes the file after changes, and at the shutdown.
-    async fn save_changes(self, shutdown: CancellationToken) {
+    /// Writes the file after changes, and at the shutdown. `saved` is the revision that it has.
+    async fn save_changes(self, mut saved: Option<u64>, shutdown: CancellationToken) {
         let mut revision = self.0.revision.subscribe();
-        // The first revision has the saved listeners, if there were any.
-        let mut saved = u64::from(!self.listeners().0.is_empty());
         loop {
-            shutdown.run_until_cancelled(revision.wait_for(|now| *now != saved)).await;
+            shutdown.run_until_cancelled(revision.wait_for(|now| Some(*now) != saved)).await;
             // A start changes several things within a moment.
             shutdown.run_until_cancelled(sleep(SAVE_INTERVAL / 10)).await;
-            let (is_last, now) = (shutdown.is_cancelled(), *revision.borrow());
+            let (is_last, now) = (shutdown.is_cancelled(), Some(*revision.borrow()));
             if now != saved {
                 let (path, all) = (self.0.config.saved.clone(), lock(&self.0.state).configuration.clone());
                 let result = linux::run_blocking(move || saved::write(&path, &all)).await;
@@ -284,6 +319,16 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         lock(&self.traffic.0.state).remove_reader(self.reader);
     }
+}
+
+/// What the processes serve. They respond only while no [`Traffic`] runs.
+pub async fn serving(run_directory: &Path) -> Serving {
+    let mut all = Serving::default();
+    for peer in Peer::find(run_directory).await {
+        let Serving { dns, ingress } = peer.serving().await.unwrap_or_default();
+        all = Serving { dns: all.dns || dns, ingress: all.ingress || ingress };
+    }
+    all
 }
 
 /// Kills all processes, and deletes the `saved` configuration. No [`Traffic`] may run meanwhile.

@@ -19,7 +19,7 @@ use tracing::level_filters::LevelFilter;
 
 use super::Config;
 use crate::channel::Channel;
-use crate::protocol::{Command, Report, control_socket_path};
+use crate::protocol::{Command, Report, SOCKET_EXTENSION, Serving, control_socket_path};
 
 const PING_INTERVAL: Duration = Duration::from_secs(3);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,8 +74,9 @@ impl Peer {
     /// The processes that run. Removes the sockets of those that are gone.
     pub async fn find(run_directory: &Path) -> Vec<Peer> {
         let mut found = Vec::new();
-        for path in std::fs::read_dir(run_directory).into_iter().flatten().flatten().map(|entry| entry.path())
-        {
+        let paths =
+            std::fs::read_dir(run_directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        for path in paths.filter(|path| path.extension().is_some_and(|it| it == SOCKET_EXTENSION)) {
             match UnixSeqpacket::connect(&path).await {
                 Ok(socket) => {
                     let pid = socket.peer_cred().ok().and_then(|peer| peer.pid());
@@ -101,6 +102,18 @@ impl Peer {
                     (Report::Sockets, sockets) => return Ok(sockets),
                     (report, _) => self.record(report, access_log),
                 }
+            }
+        };
+        timeout(HANDOVER_TIMEOUT, exchange).await?
+    }
+
+    /// Asks a process that was found what it serves.
+    pub async fn serving(&self) -> io::Result<Serving> {
+        let exchange = async {
+            self.channel.send(&Command::Status, &[]).await?;
+            match self.channel.receive(MAX_REPORT_SIZE).await? {
+                (Report::Status(serving), _) => Ok(serving),
+                _ => Err(io::ErrorKind::InvalidData.into()),
             }
         };
         timeout(HANDOVER_TIMEOUT, exchange).await?
@@ -142,7 +155,7 @@ impl Peer {
             Report::Listening => _ = self.is_listening.send_replace(true),
             Report::Metrics(text) => _ = self.metrics.send_replace(text),
             Report::AccessLog(lines) => access_log(&lines),
-            Report::Pong | Report::Sockets => {}
+            Report::Pong | Report::Sockets | Report::Status(_) => {}
         }
     }
 

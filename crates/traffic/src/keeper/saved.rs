@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::state::Configuration;
 
-/// It covers the entries too. An entry may gain a field that has a default; any other change needs a new format.
+/// It covers the entries and the journal too. An entry may gain a field that has a default; any other change needs a new format.
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -18,19 +18,26 @@ struct File<T> {
 
 /// Empty if there is no file.
 pub fn read(path: &Path) -> io::Result<Configuration> {
-    let text = match std::fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Configuration::default()),
-        text => text?,
-    };
-    match serde_json::from_slice::<File<serde::de::IgnoredAny>>(&text)?.format {
-        FORMAT => Ok(serde_json::from_slice::<File<Configuration>>(&text)?.configuration),
+    match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Configuration::default()),
+        text => decode(&text?),
+    }
+}
+
+pub fn write(path: &Path, configuration: &Configuration) -> io::Result<()> {
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    linux::file::replace(path, encode(configuration)?.as_bytes(), 0o600)
+}
+
+pub fn decode(text: &[u8]) -> io::Result<Configuration> {
+    match serde_json::from_slice::<File<serde::de::IgnoredAny>>(text)?.format {
+        FORMAT => Ok(serde_json::from_slice::<File<Configuration>>(text)?.configuration),
         other => {
             Err(io::Error::other(format!("it has format {other}, and this release reads format {FORMAT}")))
         }
     }
 }
 
-pub fn write(path: &Path, configuration: &Configuration) -> io::Result<()> {
-    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    linux::file::replace(path, &serde_json::to_vec(&File { format: FORMAT, configuration })?, 0o600)
+pub fn encode(configuration: &Configuration) -> io::Result<String> {
+    Ok(serde_json::to_string(&File { format: FORMAT, configuration })?)
 }

@@ -2,14 +2,26 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 
+use nix::libc;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, sockopt};
 
 use crate::protocol::SocketName;
 
 /// The address need not exist yet: after a boot, the pod bridge comes later.
 pub fn bind(name: SocketName) -> io::Result<OwnedFd> {
+    bind_with(name, false)
+}
+
+/// Other processes may still have `dead` open. Of two UDP sockets on one port, the newer gets the datagrams.
+pub fn bind_in_place_of(dead: &OwnedFd, name: SocketName) -> io::Result<OwnedFd> {
+    socket::setsockopt(dead, sockopt::ReuseAddr, &true)?;
+    bind_with(name, true)
+}
+
+fn bind_with(name: SocketName, shares_port: bool) -> io::Result<OwnedFd> {
     let (address, kind) = match name {
         SocketName::Udp(address) => (address, SockType::Datagram),
         SocketName::Tcp(address) => (address, SockType::Stream),
@@ -18,12 +30,20 @@ pub fn bind(name: SocketName) -> io::Result<OwnedFd> {
     let socket = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
     socket::setsockopt(&socket, sockopt::IpFreebind, &true)?;
     // For UDP it would let two programs have the port.
-    socket::setsockopt(&socket, sockopt::ReuseAddr, &(kind == SockType::Stream))?;
+    socket::setsockopt(&socket, sockopt::ReuseAddr, &(shares_port || kind == SockType::Stream))?;
     socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(address))?;
-    if kind == SockType::Stream {
-        socket::listen(&socket, Backlog::MAXALLOWABLE)?;
+    match name {
+        SocketName::Udp(_) => socket::setsockopt(&socket, sockopt::ReuseAddr, &false)?,
+        SocketName::Tcp(_) => socket::listen(&socket, Backlog::MAXALLOWABLE)?,
     }
     Ok(socket)
+}
+
+/// Whether it has been shut down, or connected to one peer.
+pub fn is_dead(socket: &OwnedFd) -> bool {
+    let hangup = PollFd::new(socket.as_fd(), PollFlags::from_bits_retain(libc::POLLRDHUP));
+    poll(&mut [hangup], PollTimeout::ZERO) == Ok(1)
+        || socket::getpeername::<SockaddrStorage>(socket.as_raw_fd()).is_ok()
 }
 
 /// `None` for anything that [`bind`] cannot have returned.

@@ -32,10 +32,10 @@ const SECTIONS: [Section; 3] = [Section::Node, Section::Dns, Section::Ingress];
 
 type Sockets = BTreeMap<SocketName, Arc<OwnedFd>>;
 
-/// The processes of earlier starts that still serve, and their sockets.
-pub async fn inherit(config: &Config, tasks: &Tasks) -> (Vec<Arc<Peer>>, Sockets) {
+/// Those of the `found` processes that still serve, and their sockets.
+pub async fn inherit(found: Vec<Peer>, config: &Config, tasks: &Tasks) -> (Vec<Arc<Peer>>, Sockets) {
     let (mut serving, mut sockets) = (Vec::new(), Sockets::new());
-    for peer in Peer::find(&config.run_directory).await.into_iter().map(Arc::new) {
+    for peer in found.into_iter().map(Arc::new) {
         match peer.take_sockets(&config.access_log).await {
             Ok(own) => {
                 attend(&peer, config, tasks);
@@ -71,7 +71,7 @@ async fn failure(peer: &Peer) -> String {
 
 /// Runs until it is dropped. `predecessors` serve until a successor does.
 pub async fn keep(traffic: Traffic, mut predecessors: Vec<Arc<Peer>>, tasks: Tasks) {
-    // The saved configuration may be older than the one that a running process has.
+    // Its configuration is as good as the journal, and the saved file may be older.
     if let Some(peer) = predecessors.last() {
         tokio::select! {
             _ = failure(peer) => {}
@@ -109,6 +109,7 @@ fn retire(traffic: &Traffic, predecessors: &mut Vec<Arc<Peer>>) {
 /// Starts a process, and returns when it must be replaced. If it has begun to serve, it is a predecessor then.
 async fn run_one(traffic: &Traffic, predecessors: &mut Vec<Arc<Peer>>, tasks: &Tasks) -> Result<(), String> {
     let config = &traffic.0.config;
+    traffic.replace_dead_sockets();
     let peer = Peer::start(config, tasks)
         .map_err(|error| format!("starting {}: {error}", config.program.display()))?;
     let peer = Arc::new(peer);

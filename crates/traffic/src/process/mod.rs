@@ -19,6 +19,7 @@ use std::time::Duration;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use tasks::Tasks;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_seqpacket::{UnixSeqpacket, UnixSeqpacketListener};
 use tokio_util::sync::CancellationToken;
@@ -139,10 +140,10 @@ impl Process {
     async fn serve_root_processes(&self, mut control: UnixSeqpacketListener) -> io::Result<()> {
         let mut has_listened = false;
         loop {
-            let channel = self.channel.borrow().clone();
+            let (channel, is_root) = (self.channel.borrow().clone(), Notify::new());
             tokio::select! {
-                result = self.obey(&channel, &mut has_listened) => result?,
-                () = self.send_access_log(&channel) => {}
+                result = self.obey(&channel, &is_root, &mut has_listened) => result?,
+                () = async { is_root.notified().await; self.send_access_log(&channel).await } => {}
             }
             if !has_listened {
                 return Ok(());
@@ -152,7 +153,7 @@ impl Process {
                     Ok(Ok(next)) => break next,
                     // Such as for lack of descriptors.
                     Ok(Err(_)) => sleep(ORPHAN_CHECK_INTERVAL / 20).await,
-                    Err(_) if nix::sys::stat::fstat(&self.data_directory)?.st_nlink == 0 => return Ok(()),
+                    Err(_) if sandbox::is_deleted(&self.data_directory)? => return Ok(()),
                     Err(_) => {}
                 }
             };
@@ -161,8 +162,11 @@ impl Process {
     }
 
     /// Returns when the root process is gone.
-    async fn obey(&self, channel: &Channel, has_listened: &mut bool) -> io::Result<()> {
+    async fn obey(&self, channel: &Channel, is_root: &Notify, has_listened: &mut bool) -> io::Result<()> {
         while let Ok((command, sockets)) = channel.receive(usize::MAX).await {
+            if !matches!(command, Command::Status) {
+                is_root.notify_one();
+            }
             let (report, sockets) = match command {
                 Command::Apply(section, changes) => {
                     self.services.borrow_mut().apply(section, &changes);
@@ -179,6 +183,7 @@ impl Process {
                     ping.await;
                     (Report::Pong, Vec::new())
                 }
+                Command::Status => (Report::Status(self.services.borrow().serving()), Vec::new()),
                 Command::HandOver => (Report::Sockets, self.services.borrow().sockets()),
             };
             // The next receive notices a failure.

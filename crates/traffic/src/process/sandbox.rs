@@ -2,6 +2,7 @@
 //! UDP sockets. It cannot open a file or a Unix socket, start a program, or signal another process.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 
 use network::policy::TRAFFIC_USER;
@@ -44,6 +45,11 @@ pub fn enter() -> io::Result<()> {
     seccompiler::apply_filter_all_threads(&filter().map_err(io::Error::other)?).map_err(io::Error::other)
 }
 
+/// The C library's `fstat` is the system call `newfstatat`, which also takes paths and is refused. rustix's is not.
+pub fn is_deleted(file: &File) -> io::Result<bool> {
+    Ok(rustix::fs::fstat(file)?.st_nlink == 0)
+}
+
 fn filter() -> Result<BpfProgram, seccompiler::BackendError> {
     let condition = |index: u8, operator: SeccompCmpOp, value: libc::c_int| {
         SeccompCondition::new(index, Dword, operator, value.cast_unsigned().into())
@@ -73,10 +79,28 @@ fn filter() -> Result<BpfProgram, seccompiler::BackendError> {
         (libc::SYS_prctl, vec![rule(0, Eq, libc::PR_SET_NAME)?]),
         (libc::SYS_ioctl, vec![rule(1, Eq, libc::FIONBIO as libc::c_int)?]),
         (libc::SYS_tgkill, vec![rule(0, Eq, getpid().as_raw())?]),
-        // The C library's `fstat`.
-        (libc::SYS_newfstatat, vec![rule(3, Eq, libc::AT_EMPTY_PATH)?]),
     ]);
     // With this error the C library tries an older call, such as `clone` after `clone3`.
     let refusal = SeccompAction::Errno(libc::ENOSYS.cast_unsigned());
     SeccompFilter::new(rules, refusal, SeccompAction::Allow, std::env::consts::ARCH.try_into()?)?.try_into()
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::errno::Errno;
+    use nix::fcntl::{AT_FDCWD, AtFlags};
+
+    use super::*;
+
+    #[test]
+    fn only_open_files_can_be_examined() {
+        let (kept, deleted) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempfile().unwrap());
+        let examine = || {
+            seccompiler::apply_filter(&filter().unwrap()).unwrap();
+            let by_path = nix::sys::stat::fstatat(AT_FDCWD, kept.path(), AtFlags::AT_EMPTY_PATH);
+            (by_path.err(), [kept.as_file(), &deleted].map(|file| is_deleted(file).ok()))
+        };
+        let results = std::thread::scope(|scope| scope.spawn(examine).join().unwrap());
+        assert_eq!(results, (Some(Errno::ENOSYS), [Some(false), Some(true)]));
+    }
 }

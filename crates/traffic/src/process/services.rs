@@ -18,7 +18,9 @@ use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
 use super::access_log::PendingLines;
-use crate::protocol::{Changes, INGRESS_SETTINGS, IngressSettings, Listener, SOURCE_ADDRESSES, Section};
+use crate::protocol::{
+    Changes, INGRESS_SETTINGS, IngressSettings, Listener, SOURCE_ADDRESSES, Section, Serving,
+};
 
 /// What the process has found out about the machine while it could.
 #[derive(Clone, Copy)]
@@ -149,6 +151,13 @@ impl Services {
 
     pub fn sockets(&self) -> Vec<Arc<OwnedFd>> {
         self.listeners.values().flat_map(|(_, sockets)| sockets.iter().cloned()).collect()
+    }
+
+    pub fn serving(&self) -> Serving {
+        Serving {
+            dns: self.listeners.keys().any(|it| matches!(it, Listener::Dns(_))),
+            ingress: self.listeners.keys().any(|it| matches!(it, Listener::Ingress(..))),
+        }
     }
 
     pub fn metrics(&self) -> String {

@@ -99,6 +99,11 @@ impl Node {
                 entries.iter().map(|(key, value)| entry(key, Some(value))).collect(),
             );
         }
+        self.open_ports(root)
+    }
+
+    /// Returns the DNS's address.
+    pub fn open_ports(&self, root: &Root) -> SocketAddr {
         let port = ListenPort { number: self.http.port(), protocol: PortProtocol::Http, has_ingresses: true };
         assert!(root.traffic.set_ingress_ports(LOOPBACK, &[port]).is_empty());
         root.traffic.dns_address().unwrap_or_else(|| root.traffic.listen_for_dns(LOOPBACK).unwrap())
@@ -106,10 +111,15 @@ impl Node {
 
     /// The traffic processes that run.
     pub fn processes(&self) -> Vec<i32> {
-        let names = std::fs::read_dir(self.path("run")).into_iter().flatten().map(|it| it.unwrap().path());
-        let pids = names.map(|path| path.file_stem().unwrap().to_str().unwrap().parse::<i32>().unwrap());
-        pids.filter(|pid| std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| !it.is_empty()))
-            .collect()
+        let runs = |pid: &i32| std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| !it.is_empty());
+        self.control_sockets().into_iter().filter(runs).collect()
+    }
+
+    /// By process ID.
+    pub fn control_sockets(&self) -> Vec<i32> {
+        let names =
+            std::fs::read_dir(self.path("run")).into_iter().flatten().map(|it| it.unwrap().file_name());
+        names.filter_map(|name| name.to_str()?.strip_suffix(".sock")?.parse().ok()).collect()
     }
 
     /// Waits until there is one process, which is not `old`.

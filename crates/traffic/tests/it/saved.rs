@@ -1,6 +1,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use nix::sys::signal::Signal;
+use traffic::{Section, entry};
 
 use crate::node::{Node, resolves, signal, until};
 
@@ -64,7 +65,7 @@ fn a_file_that_is_damaged_or_of_a_later_release_is_not_served() {
 }
 
 #[test]
-fn the_dns_keeps_its_port_through_a_restart_without_the_file() {
+fn the_dns_keeps_its_port_through_a_restart_without_the_files() {
     if !prerequisites::has_root() {
         return;
     }
@@ -73,9 +74,34 @@ fn the_dns_keeps_its_port_through_a_restart_without_the_file() {
     let dns = node.configure(&root);
     assert!(resolves(dns));
     root.stop();
-    std::fs::remove_file(node.path("data/traffic.json")).unwrap();
+    for file in ["data/traffic.json", "run/journal.jsonl"] {
+        std::fs::remove_file(node.path(file)).unwrap();
+    }
     let (old, root) = (node.successor_of(0), node.start());
-    assert_eq!(node.configure(&root), dns);
+    assert_eq!(node.open_ports(&root), dns);
+    node.configure(&root);
     node.successor_of(old);
     assert!(resolves(dns));
+}
+
+#[test]
+fn a_stale_file_does_not_replace_what_a_process_has() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let node = Node::new();
+    let (root, file) = (node.start(), node.path("data/traffic.json"));
+    let dns = node.configure(&root);
+    root.traffic.publish(Section::Node, false, vec![entry("latest", Some(1))]);
+    assert!(node.serves() && resolves(dns));
+    drop(root);
+    let stale = r#"{"format": 1, "configuration": {"sections": {}, "listeners": []}}"#;
+    std::fs::write(&file, stale).unwrap();
+
+    // No section is published, and the old process fails.
+    let (old, _root) = (node.successor_of(0), node.start());
+    signal(old, Signal::SIGKILL);
+    node.successor_of(old);
+    assert!(node.serves() && resolves(dns));
+    until("the file has caught up", || std::fs::read_to_string(&file).unwrap().contains("latest"));
 }

@@ -2,7 +2,8 @@ use std::io::{Read as _, Write as _};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use nix::sys::signal::Signal;
-use traffic::{INGRESS_SETTINGS, Section, entry};
+use nix::sys::socket::{Shutdown, SockaddrIn, getsockname, shutdown};
+use traffic::{INGRESS_SETTINGS, Section, Serving, entry};
 
 use crate::node::{Node, resolves, signal, until};
 
@@ -95,7 +96,7 @@ fn a_process_that_crashes_or_hangs_is_replaced_and_its_clients_wait() {
     assert!(node.serves() && resolves(dns));
     signal(second, Signal::SIGCONT);
     node.successor_of(second);
-    until("only its socket is left", || std::fs::read_dir(node.path("run")).unwrap().count() == 1);
+    until("only its socket is left", || node.control_sockets().len() == 1);
     let metrics = root.runtime.block_on(root.traffic.metrics());
     assert!(
         metrics.contains("corten_dns_requests_total 1\n")
@@ -159,4 +160,45 @@ fn no_process_runs_without_a_port() {
     until("the port is closed", || node.connect().is_err());
     root.traffic.close_dns();
     until("the process has exited", || node.processes().is_empty());
+}
+
+#[test]
+fn sockets_that_were_shut_down_are_replaced_with_their_process() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let node = Node::new();
+    let root = node.start();
+    let dns = node.configure(&root);
+    assert!(node.serves() && resolves(dns));
+    let old = node.successor_of(0);
+    // It keeps its copies open.
+    signal(old, Signal::SIGSTOP);
+    let is_listener = |descriptor: &i32| {
+        getsockname::<SockaddrIn>(*descriptor).is_ok_and(|it| [node.http, dns].contains(&it.into()))
+    };
+    // For UDP it takes effect, and reports that the socket is not connected.
+    (0..4096).filter(is_listener).for_each(|descriptor| _ = shutdown(descriptor, Shutdown::Both));
+    assert!(node.connect().is_err());
+    until("a new process serves", || node.serves());
+    assert!(resolves(dns) && std::net::TcpStream::connect(dns).is_ok());
+}
+
+#[test]
+fn a_process_that_is_alone_says_what_it_serves_and_keeps_its_access_log() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let (node, runtime) = (Node::new(), tokio::runtime::Runtime::new().unwrap());
+    let serving = || runtime.block_on(traffic::serving(&node.path("run")));
+    assert_eq!(serving(), Serving::default());
+    let root = node.start();
+    node.configure(&root);
+    assert!(node.serves());
+    root.stop();
+    assert_eq!(serving(), Serving { dns: true, ingress: true });
+    node.connect().unwrap().get("/alone").unwrap();
+    assert_eq!(serving(), Serving { dns: true, ingress: true });
+    let _root = node.start();
+    until("the request is logged", || node.access_log.lock().unwrap().contains("/alone"));
 }
