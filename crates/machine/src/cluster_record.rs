@@ -85,7 +85,7 @@ impl ClusterRecord {
             node.metadata
                 .labels
                 .as_ref()
-                .is_some_and(|all| all.contains_key("node-role.kubernetes.io/control-plane"))
+                .is_some_and(|all| all.contains_key(network::policy::CONTROL_PLANE_LABEL))
         });
         let ranges = own.as_ref().map(|own| own.ranges);
         Ok(ClusterRecord {

@@ -19,6 +19,7 @@ use traffic::{INGRESS_SETTINGS, IngressSettings, Section, Traffic, entry};
 
 use crate::control_plane::Admin;
 use crate::ingress_nodes::{self, IngressNodes};
+use crate::ingress_ports::{self, WorkerPorts};
 use crate::network_status::status;
 use crate::{route_feed, saved_state, traffic_process};
 
@@ -76,21 +77,30 @@ impl Edge {
         };
         let listed = self.nodes.subscribe();
         let Some(Admin { client: admin, leads, .. }) = node.admin else {
+            let client = node.informers.client().with_user_agent("corten-ingress");
             let follower = route_feed::Follower {
                 traffic: self.traffic.clone(),
-                client: node.informers.client().with_user_agent("corten-ingress"),
+                client: client.clone(),
+                problems: Problems::of(directory),
+                entropy: world.entropy.clone(),
+            };
+            let ports = WorkerPorts {
+                traffic: self.traffic.clone(),
+                client,
+                informers: node.informers.clone(),
                 node_name: settings.node_name.clone(),
-                is_enabled: settings.is_enabled(Feature::Ingress),
                 bind_address: settings.ranges.wildcard_address(),
                 reserved_ports: reserved_ports(settings),
                 problems: Problems::of(directory),
                 entropy: world.entropy.clone(),
             };
-            tasks.restarting("ingress-routes", move |_| {
-                let (has_nodes, follower, listed) = (has_nodes(), follower.clone(), listed.clone());
+            let is_enabled = settings.is_enabled(Feature::Ingress);
+            tasks.restarting("ingress-routes", move |tasks| {
+                let (has_nodes, follower, ports, listed) =
+                    (has_nodes(), follower.clone(), ports.clone(), listed.clone());
                 async move {
                     has_nodes.await;
-                    follower.run(listed).await;
+                    serve_while_labelled(is_enabled, follower, ports, listed, tasks).await;
                 }
             });
             return Ok(());
@@ -130,6 +140,34 @@ impl Edge {
         });
         warn_of_idle_settings(directory, settings);
         Ok(())
+    }
+}
+
+/// On a worker, whose `--disable` beats the label. `nodes` must have synced. Runs until it is dropped.
+async fn serve_while_labelled(
+    is_enabled: bool,
+    follower: route_feed::Follower,
+    ports: WorkerPorts,
+    mut nodes: watch::Receiver<IngressNodes>,
+    tasks: Tasks,
+) {
+    let is_listed = |all: &IngressNodes| all.contains_key(&ports.node_name);
+    loop {
+        if !is_enabled || !is_listed(&nodes.borrow()) {
+            ports.close();
+            follower.clear();
+            drop(nodes.wait_for(is_listed).await);
+        }
+        if !is_enabled {
+            ports.annotate(false).await;
+        }
+        let (sender, desired) = watch::channel(Vec::new());
+        let keep_open = ports.run(desired, nodes.clone(), &tasks);
+        tokio::select! {
+            () = async { drop(nodes.wait_for(|all| !is_listed(all)).await) } => {}
+            () = follower.run(&sender), if is_enabled => {}
+            () = keep_open, if is_enabled => {}
+        }
     }
 }
 
@@ -235,9 +273,9 @@ fn ingress_config(
             report: Arc::new(move |reason| match reason {
                 Some(reason) => {
                     let remedy = "until then, this server does not serve the Ingress on it";
-                    problems.report(&Problem::warning(route_feed::PORTS_SUBJECT, reason, remedy));
+                    problems.report(&Problem::warning(ingress_ports::SUBJECT, reason, remedy));
                 }
-                None => problems.clear(route_feed::PORTS_SUBJECT),
+                None => problems.clear(ingress_ports::SUBJECT),
             }),
             open_ports: Arc::new(move |ports| of_ports.set_ingress_ports(bind_address, ports)),
         },

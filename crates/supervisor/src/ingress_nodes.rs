@@ -7,11 +7,11 @@ use std::sync::Arc;
 use api::core::v1::Node;
 use client::{Event, Informer};
 use ingress::controller::NodeAddresses;
+use network::policy::CONTROL_PLANE_LABEL;
 use tokio::sync::watch;
 
 /// With `true`, a worker says that it has the routes, and has opened the Ingress's ports.
 pub const SERVING_ANNOTATION: &str = "corten.dev/serves-ingress";
-const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// A Gateway's status takes no more.
 const MAX_ADDRESSES: usize = 16;
 
@@ -25,6 +25,10 @@ pub struct IngressNode {
 }
 
 impl IngressNode {
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        [&self.external[..], &self.internal].concat()
+    }
+
     /// As in k3s.
     fn public(&self) -> &[IpAddr] {
         if self.external.is_empty() { &self.internal } else { &self.external }
@@ -43,7 +47,8 @@ fn of_node(node: &Node) -> Option<IngressNode> {
     };
     let annotation = node.metadata.annotations.as_ref().and_then(|all| all.get(SERVING_ANNOTATION));
     Some(IngressNode {
-        is_serving: labels.contains_key(CONTROL_PLANE) || annotation.is_some_and(|value| value == "true"),
+        is_serving: labels.contains_key(CONTROL_PLANE_LABEL)
+            || annotation.is_some_and(|value| value == "true"),
         is_ready: conditions.into_iter().any(|it| it.type_ == "Ready" && it.status == "True"),
         external: of_type("ExternalIP"),
         internal: of_type("InternalIP"),
@@ -68,8 +73,8 @@ pub fn addresses(nodes: &IngressNodes) -> NodeAddresses {
     let is_any_ready = serving().any(|node| node.is_ready);
     let listed = serving().filter(|node| node.is_ready || !is_any_ready);
     let public = BTreeSet::from_iter(listed.flat_map(IngressNode::public).copied());
-    let all = nodes.values().flat_map(|node| node.external.iter().chain(&node.internal));
-    NodeAddresses { public: public.into_iter().take(MAX_ADDRESSES).collect(), all: all.copied().collect() }
+    let all = nodes.values().flat_map(IngressNode::addresses).collect();
+    NodeAddresses { public: public.into_iter().take(MAX_ADDRESSES).collect(), all }
 }
 
 #[cfg(test)]
@@ -80,7 +85,7 @@ mod tests {
 
     #[test]
     fn statuses_list_the_ready_servers_and_labelled_workers_by_their_external_ips() {
-        const SERVER: &str = "node-role.kubernetes.io/control-plane";
+        const SERVER: &str = CONTROL_PLANE_LABEL;
         const WORKER: &str = network::policy::INGRESS_LABEL;
         let list = |nodes: &[(&str, &str, &str, Option<&str>)]| {
             let nodes = nodes.iter().zip(1..).filter_map(|((label, value, ready, external), number)| {

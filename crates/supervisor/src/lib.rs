@@ -11,6 +11,7 @@ mod control_plane;
 mod edge;
 mod history;
 mod ingress_nodes;
+mod ingress_ports;
 mod leases;
 mod metrics;
 mod network;

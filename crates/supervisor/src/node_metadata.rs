@@ -14,13 +14,13 @@ use linux::netlink::IpNet;
 use machine::configs::kubelet::{is_allowed_for_kubelet, is_same_slot};
 use machine::problems::{Problem, Problems};
 use machine::{Directory, Role, Settings};
+use network::policy::CONTROL_PLANE_LABEL;
 use serde::{Deserialize, Serialize};
 use tasks::Tasks;
 use tree::json;
 
 const ANNOTATION: &str = "corten.dev/configured-metadata";
 const RECORD_VERSION: u32 = 1;
-const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const SUBJECT: &str = "node labels and taints";
 
 /// An admission webhook may hold a write up for longer than a start should wait.
@@ -65,7 +65,7 @@ fn plan(node: &Node, desired: &Record, is_admin: bool) -> (Node, Vec<String>) {
         }
     }
     if is_admin {
-        labels.insert(CONTROL_PLANE.to_owned(), "true".to_owned());
+        labels.insert(CONTROL_PLANE_LABEL.to_owned(), "true".to_owned());
     }
     for (key, value) in &desired.labels {
         if may_change(key) {
@@ -271,7 +271,7 @@ mod tests {
 
     fn has(node: &Node) -> Record {
         let mut labels = node.metadata.labels.clone().unwrap();
-        labels.remove(CONTROL_PLANE);
+        labels.remove(CONTROL_PLANE_LABEL);
         Record { version: RECORD_VERSION, labels, taints: node.spec.clone().unwrap().taints.unwrap() }
     }
 
@@ -312,7 +312,7 @@ mod tests {
                 (record(expect), commands.to_owned()),
                 "{present} to {desired}"
             );
-            assert_eq!(after.metadata.labels.as_ref().unwrap().contains_key(CONTROL_PLANE), is_admin);
+            assert_eq!(after.metadata.labels.as_ref().unwrap().contains_key(CONTROL_PLANE_LABEL), is_admin);
             let (again, still_left) = plan(&after, &record(desired), is_admin);
             assert!(patch(&after, &again).is_none() && still_left == left, "{present} to {desired}");
         }

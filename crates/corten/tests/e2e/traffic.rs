@@ -34,6 +34,17 @@ spec:
     http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 8080}}}}]}
 "#;
 
+const HOST_PORT_POD: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: port}
+spec:
+  nodeName: w
+  terminationGracePeriodSeconds: 0
+  containers:
+  - {name: c, image: e2e.local/busybox:1, command: [sleep, "1000"], ports: [{containerPort: 80, hostPort: 80}]}
+"#;
+
 fn saved(host: &Host) -> String {
     std::fs::read_to_string(host.dir.join("corten.state/traffic.json")).unwrap_or_default()
 }
@@ -93,7 +104,14 @@ fn dns_and_the_ingress_outlive_the_control_plane() {
             .map_or(Ok(()), Err)
     });
     addresses().is(&a.address).unwrap();
+    a.kubectl(&["apply", "-f", "-"], HOST_PORT_POD).ok();
+    eventually("its status names the pod's port", || {
+        Some(w.corten(&["status"], &[]))
+            .filter(|it| !it.out.contains("a pod's hostPort has it"))
+            .map_or(Ok(()), Err)
+    });
     drop(squatter);
+    a.kubectl(&["delete", "pod/port"], "").ok();
     eventually("the worker serves", || get(w).is("web"));
     eventually("both are listed", || addresses().is(&format!("{} {}", a.address, w.address)));
     let as_admin = ["get", "--raw=/corten/v1/routes", "--as=system:node:w", "--as-group=system:nodes"];
@@ -111,6 +129,7 @@ fn dns_and_the_ingress_outlive_the_control_plane() {
         get(host).is("web").unwrap();
         look_up(host).ok().has(&[&web]);
     }
+    a.corten(&["status"], &[]).fails().has(&["stopped", "still serves the DNS and the Ingress"]);
 
     step("the worker serves from its file without a server");
     run(Command::new("kill").arg("-KILL").args(processes(w)), "").ok();
@@ -137,4 +156,5 @@ fn dns_and_the_ingress_outlive_the_control_plane() {
     step("down ends it");
     a.corten(&["down"], &[]).ok();
     assert_eq!((processes(a), saved(a), get(a).code), (Vec::new(), String::new(), 7));
+    a.corten(&["status"], &[]).fails().has(&["neither the DNS nor the Ingress is served"]);
 }

@@ -1,4 +1,4 @@
-//! Finds the ports of the server that lead to pods. They can be bound, but get no connection.
+//! Finds the ports of a node that lead to pods. They can be bound, but get no connection.
 
 use std::net::IpAddr;
 
@@ -30,9 +30,10 @@ struct Container {
 }
 
 impl Pod {
-    /// A field selector for the pods whose host ports are in force on a node.
+    /// A field selector for the pods whose host ports are in force on a node. It does not begin with the node's name,
+    /// since a node's saved state would take that for the kubelet's list of all its pods.
     pub fn selector(node: &str) -> String {
-        format!("spec.nodeName={node},spec.hostNetwork=false,status.phase!=Succeeded,status.phase!=Failed")
+        format!("spec.hostNetwork=false,spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed")
     }
 
     /// Drops what [`Pod::host_ports`] does not read.

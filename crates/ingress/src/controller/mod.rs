@@ -4,6 +4,7 @@
 
 mod classes;
 mod config_maps;
+mod diverted_ports;
 mod events;
 mod gateway_informers;
 mod host_ports;
@@ -33,12 +34,13 @@ use crate::translate::gateway::{self, objects::Objects};
 use crate::translate::{self, Changes, Ingress, Lookup, Planner, Warning};
 use classes::Classes;
 pub use classes::mark_new_cluster;
+pub use diverted_ports::DivertedPorts;
 use events::Events;
 use name_resolver::NameResolver;
 use observer::{Dirty, Observer};
 use ownership::Ownership;
 use proxy::Proxy;
-pub use proxy::{PORTS_KEY, ProxyLink};
+pub use proxy::{PORTS_KEY, ProxyLink, TakenPorts, open_free_ports};
 use status_writer::StatusWriter;
 
 /// The name of the built-in IngressClass and GatewayClass.
@@ -305,6 +307,7 @@ impl Controller {
             self.resolved.extend(self.lookups.iter().map(|(name, _)| name.clone()));
         }
         changes.lookups = std::mem::take(&mut self.lookups);
+        changes.node_addresses = Some(self.config.node_addresses.borrow().all.clone());
         let mut plan = self.planner.plan(changes, self.observer.references());
         self.resolver.set_names(&self.planner.external_names());
         plan.update.gateways = table;

@@ -1,6 +1,6 @@
 //! Runs the informers, and collects the keys of what has changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
@@ -13,16 +13,14 @@ use tokio::sync::Notify;
 
 use super::Mode;
 use super::config_maps::ConfigMaps;
+use super::diverted_ports::DivertedPorts;
 use super::gateway_informers::GatewayInformers;
-use super::host_ports::Pod;
+use super::proxy::TakenPorts;
 use crate::lock;
-use crate::model::TransportPort;
 use crate::translate::gateway::{self, objects::Objects};
 use crate::translate::{Ingress, IngressClass, References, service_of, trim_secret};
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// An index of pods, whose only value is empty.
-const WITH_HOST_PORTS: &str = "host-ports";
 
 #[derive(Default)]
 pub struct Dirty {
@@ -98,10 +96,8 @@ pub struct Observer {
     config_maps: ConfigMaps,
     /// Whether the Gateways must be planned, once their informers have synced.
     needs_gateway_plan: bool,
-    /// By Service, the addresses and ports that it has as a load balancer. A node port has every address.
-    balanced_ports: BTreeMap<Key, Vec<(Option<IpAddr>, TransportPort)>>,
-    /// The server's own, for their host ports. It starts with the `references`.
-    pods: Option<Informer<Pod>>,
+    /// The server's own. It starts with the `references`.
+    diverted_ports: Option<DivertedPorts>,
     watcher: Watcher,
     tasks: Tasks,
 }
@@ -132,8 +128,7 @@ impl Observer {
             has_references: false,
             needs_gateway_plan: mode != Mode::Disabled,
             config_maps: ConfigMaps::default(),
-            balanced_ports: BTreeMap::new(),
-            pods: None,
+            diverted_ports: None,
             watcher,
             tasks: tasks.clone(),
         }
@@ -153,9 +148,6 @@ impl Observer {
         if dirty.classes {
             dirty.ingresses.extend(self.ingresses.store().keys());
         }
-        for key in &dirty.services {
-            self.update_balanced_ports(key);
-        }
         dirty
     }
 
@@ -165,17 +157,9 @@ impl Observer {
             return;
         }
         let (Watcher { client, entropy, .. }, tasks) = (&self.watcher, &self.tasks);
-        let own = ListParams::fields(Pod::selector(node));
-        let pods = Informer::compact(client.clone(), Pod::gvr(), own, Pod::trim, entropy.clone());
-        pods.store().add_index(WITH_HOST_PORTS, |pod| Vec::from_iter(pod.has_host_ports().then(String::new)));
         let wake = self.watcher.wake.clone();
-        pods.add_handler(move |event| {
-            if event.object().has_host_ports() {
-                wake.notify_one();
-            }
-        });
-        pods.start(tasks);
-        self.pods = Some(pods);
+        self.diverted_ports =
+            Some(DivertedPorts::start(client.clone(), node, &self.services, entropy.clone(), wake, tasks));
         // Helm's are large, and many.
         let some = ListParams::fields("type!=helm.sh/release.v1");
         let secrets = Informer::compact(client.clone(), Secret::gvr(), some, trim_secret, entropy.clone());
@@ -193,9 +177,6 @@ impl Observer {
             self.services.store().clone(),
             self.slices.store().clone(),
         );
-        for key in self.services.store().keys() {
-            self.update_balanced_ports(&key);
-        }
     }
 
     /// Brings the `needed` ConfigMaps into the references, and the changes of earlier ones.
@@ -239,40 +220,8 @@ impl Observer {
         Some(objects)
     }
 
-    fn update_balanced_ports(&mut self, key: &Key) {
-        self.balanced_ports.remove(key);
-        let Some(service) = self.services.store().get_key(key) else { return };
-        let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-        let entries = status.into_iter().flat_map(|status| status.ingress.iter().flatten());
-        let addresses = Vec::from_iter(entries.filter_map(|entry| entry.ip.as_deref()?.parse().ok()));
-        let mut taken = Vec::new();
-        for port in service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()) {
-            let with_number = |number| TransportPort::of_api(port.protocol.as_deref(), number);
-            taken.extend(
-                addresses.iter().filter_map(|address| Some((Some(*address), with_number(port.port)?))),
-            );
-            taken.extend(port.node_port.and_then(with_number).map(|port| (None, port)));
-        }
-        if !taken.is_empty() {
-            self.balanced_ports.insert(key.clone(), taken);
-        }
-    }
-
-    /// The ports of these addresses that can be bound but get no connection, each with what takes those.
-    pub fn diverted_ports(&self, addresses: &[IpAddr]) -> BTreeMap<TransportPort, &'static str> {
-        let mut ports =
-            BTreeMap::from_iter(self.balanced_ports.values().flatten().filter_map(|(address, port)| {
-                match address {
-                    Some(address) => {
-                        addresses.contains(address).then_some((*port, "a Service of type LoadBalancer"))
-                    }
-                    None => Some((*port, "a Service's nodePort")),
-                }
-            }));
-        for pod in self.pods.iter().flat_map(|pods| pods.store().by_index(WITH_HOST_PORTS, "")) {
-            ports.extend(pod.host_ports(addresses).map(|port| (port, "a pod's hostPort")));
-        }
-        ports
+    pub fn diverted_ports(&self, addresses: &[IpAddr]) -> TakenPorts {
+        self.diverted_ports.as_ref().map(|ports| ports.of(addresses)).unwrap_or_default()
     }
 }
 

@@ -70,14 +70,9 @@ impl Proxy {
             changes.push((PORTS_KEY.to_owned(), serde_json::value::to_raw_value(&allowed).ok()));
             (self.link.publish)(is_first, changes);
         }
-        let owner = |port: &ListenPort| {
-            [reserved, diverted].into_iter().find_map(|it| it.get(&port.transport_port()))
-        };
-        let free = Vec::from_iter(desired.iter().copied().filter(|port| owner(port).is_none()));
-        let taken = desired.iter().filter_map(|port| Some((*port, format!("{} has it", owner(port)?))));
-        let failed = (self.link.open_ports)(&free).into_iter().map(|(port, error)| (port, error.to_string()));
+        let failures = open_free_ports(desired, [reserved, diverted], &*self.link.open_ports);
         let failures =
-            taken.chain(failed).map(|(port, cause)| (port.transport_port(), port_failure(port, &cause)));
+            failures.into_iter().map(|(port, cause)| (port.transport_port(), port_failure(port, &cause)));
         let has_changed = std::mem::replace(&mut self.failures, failures.collect()) != self.failures;
         if has_changed || is_first {
             let mut of_ingresses = desired.iter().filter(|port| port.has_ingresses);
@@ -87,6 +82,19 @@ impl Proxy {
         }
         has_changed
     }
+}
+
+/// Calls `open` with those of the `desired` ports that are not `taken`. Returns the ports that stay closed, each with
+/// the cause.
+pub fn open_free_ports(
+    desired: &[ListenPort],
+    taken: [&TakenPorts; 2],
+    open: impl FnOnce(&[ListenPort]) -> Vec<(ListenPort, io::Error)>,
+) -> Vec<(ListenPort, String)> {
+    let owner = |port: &ListenPort| taken.into_iter().find_map(|it| it.get(&port.transport_port()));
+    let free = Vec::from_iter(desired.iter().copied().filter(|port| owner(port).is_none()));
+    let refused = desired.iter().filter_map(|port| Some((*port, format!("{} has it", owner(port)?))));
+    refused.chain(open(&free).into_iter().map(|(port, error)| (port, error.to_string()))).collect()
 }
 
 fn port_failure(port: ListenPort, cause: &str) -> String {
@@ -102,6 +110,20 @@ fn port_failure(port: ListenPort, cause: &str) -> String {
 mod tests {
     use super::*;
     use crate::model::PortProtocol;
+
+    #[test]
+    fn only_free_ports_are_opened() {
+        let port = |number, protocol| ListenPort { number, protocol, has_ingresses: false };
+        let [tcp, udp, http] =
+            [port(53, PortProtocol::Tcp), port(53, PortProtocol::Udp), port(80, PortProtocol::Http)];
+        let reserved = [(TransportPort::Udp(53), "the resolver")].into();
+        let diverted = [(TransportPort::Tcp(80), "a pod")].into();
+        let refuse = |free: &[ListenPort]| free.iter().map(|it| (*it, io::Error::other("in use"))).collect();
+        assert_eq!(
+            open_free_ports(&[tcp, udp, http], [&reserved, &diverted], refuse),
+            [(udp, "the resolver has it".into()), (http, "a pod has it".into()), (tcp, "in use".into())]
+        );
+    }
 
     #[test]
     fn updates_wait_for_the_whole_table_and_a_taken_port_is_reported() {

@@ -22,7 +22,7 @@ struct Counts {
 pub struct Metrics {
     /// The empty source has the requests that match no route.
     sources: Mutex<HashMap<Source, Counts>>,
-    /// Only while the proxy runs.
+    /// `None` until the proxy starts.
     connections: Mutex<Option<Pool>>,
 }
 
@@ -34,8 +34,8 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    pub fn set_connections(&self, connections: Option<Pool>) {
-        *lock(&self.connections) = connections;
+    pub fn set_connections(&self, connections: Pool) {
+        *lock(&self.connections) = Some(connections);
     }
 
     pub fn set_sources(&self, changes: &[(Source, bool)]) {

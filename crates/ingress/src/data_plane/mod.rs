@@ -221,7 +221,7 @@ impl DataPlane {
             _drained: drained.clone().drop_guard(),
             config,
         });
-        state.routing.metrics.set_connections(Some(state.clients.connections.clone()));
+        state.routing.metrics.set_connections(state.clients.connections.clone());
         let (sweeper, tasks) = (state.clone(), tasks.until(state.stop.clone()));
         let _context = runtime.enter();
         tasks.vital("idle-connections", async move {

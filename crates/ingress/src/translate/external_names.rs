@@ -1,8 +1,8 @@
 //! The addresses of ExternalName Services.
 //!
 //! The owner of a Service chooses its name, and the proxy connects with the Ingress's identity. A name could so
-//! lead past another namespace's NetworkPolicy (CVE-2021-25740), or to the server's own ports. Therefore the
-//! resolved addresses are checked here, and the proxy gets only those and never resolves a name.
+//! lead past another namespace's NetworkPolicy (CVE-2021-25740), or to the ports of the node that serves.
+//! Therefore the resolved addresses are checked here, and the proxy gets only those and never resolves a name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -39,6 +39,8 @@ struct Resolution {
 #[derive(Default)]
 pub struct ExternalNames {
     policy: ExternalNamePolicy,
+    /// Those of all nodes that serve the table.
+    node_addresses: BTreeSet<IpAddr>,
     users: BTreeMap<ServicePort, String>,
     resolutions: BTreeMap<String, Resolution>,
 }
@@ -58,6 +60,12 @@ impl ExternalNames {
             Some(name) => self.users.insert(user.clone(), name.to_owned()),
             None => self.users.remove(user),
         };
+    }
+
+    /// Returns the backends that may have changed.
+    pub fn set_node_addresses(&mut self, addresses: BTreeSet<IpAddr>) -> Vec<ServicePort> {
+        let has_changed = std::mem::replace(&mut self.node_addresses, addresses) != self.node_addresses;
+        if has_changed { self.users.keys().cloned().collect() } else { Vec::new() }
     }
 
     /// Returns the backends that have the name.
@@ -95,12 +103,13 @@ impl ExternalNames {
             return (Vec::new(), None);
         };
         let is_outside = |address: &IpAddr| {
-            let is_in_cluster = self.policy.cluster_cidrs.iter().any(|cidr| cidr.contains(address));
+            let is_in_cluster = self.node_addresses.contains(address)
+                || self.policy.cluster_cidrs.iter().any(|cidr| cidr.contains(address));
             is_allowed(*address) && !METADATA.contains(address) && !is_in_cluster
         };
         let (usable, refused): (Vec<_>, Vec<_>) =
             addresses.iter().map(IpAddr::to_canonical).partition(is_outside);
-        let kinds = "pods, Services, the server, loopback, link-local and metadata addresses";
+        let kinds = "pods, Services, the Ingress's nodes, loopback, link-local and metadata addresses";
         let refusal =
             refused.first().map(|it| format!("and {name} has the address {it}; refused are {kinds}"));
         let failure = error.as_ref().map(|error| format!("and the server cannot resolve {name}: {error}"));

@@ -25,7 +25,7 @@ mod secrets;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use client::Key;
@@ -69,6 +69,8 @@ pub struct Changes {
     pub gateway_backends: Option<BTreeSet<ServicePort>>,
     /// Of [`Planner::external_names`].
     pub lookups: Vec<(String, Lookup)>,
+    /// Those of the nodes that serve, to which no external name may lead.
+    pub node_addresses: Option<BTreeSet<IpAddr>>,
 }
 
 pub struct Plan {
@@ -146,7 +148,15 @@ impl Planner {
     }
 
     pub fn plan(&mut self, changes: Changes, references: &References) -> Plan {
-        let Changes { mut ingresses, secrets, config_maps, services, gateway_backends, lookups } = changes;
+        let Changes {
+            mut ingresses,
+            secrets,
+            config_maps,
+            services,
+            gateway_backends,
+            lookups,
+            node_addresses,
+        } = changes;
         let of_secrets = secrets.iter().filter_map(|secret| self.secrets.get(secret));
         let of_maps = config_maps.iter().filter_map(|map| self.config_maps.get(map));
         for user in of_secrets.chain(of_maps).flat_map(Users::keys) {
@@ -154,6 +164,9 @@ impl Planner {
         }
         let mut plan = Plan { update: TableUpdate::default(), affected: BTreeSet::new() };
         let mut outdated = Outdated::default();
+        if let Some(addresses) = node_addresses {
+            outdated.backends.extend(self.external_names.set_node_addresses(addresses));
+        }
         for (name, lookup) in lookups {
             outdated.backends.extend(self.external_names.record(name, lookup));
         }

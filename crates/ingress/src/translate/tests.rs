@@ -489,6 +489,14 @@ fn an_external_name_leads_only_outside_the_cluster_and_only_if_it_is_allowed() {
     ] {
         assert_eq!(resolve(&mut cluster, addresses), expect, "{addresses}");
     }
+    resolve(&mut cluster, "192.0.2.7");
+    for (worker, expect) in
+        [("192.0.2.7", ["", "InvalidBackend"]), ("192.0.2.8", ["http://192.0.2.7:80", ""])]
+    {
+        let node_addresses = Some([worker.parse().unwrap()].into());
+        cluster.apply(Changes { node_addresses, ..Changes::default() });
+        assert_eq!([urls(&cluster), reasons(&cluster, "n", "i")], expect, "{worker}");
+    }
     cluster.apply(Changes { ingresses: [(Key::new("n", "i"), None)].into(), ..Changes::default() });
     assert!(cluster.planner.external_names().is_empty());
 }

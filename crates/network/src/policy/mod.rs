@@ -36,13 +36,14 @@ pub const TRAFFIC_USER: u32 = 61000;
 /// The socket priority of the built-in Ingress's connections to its backends, which tells them from the DNS's. Unlike
 /// a mark it needs no privilege, and the kernel's default queues treat it like none.
 pub const INGRESS_PRIORITY: i32 = 4;
+/// A server's Node has it, with any value.
+pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// Makes a worker serve the Ingress, with the value `true`. A kubelet may not set labels with this prefix.
 pub const INGRESS_LABEL: &str = "node-restriction.kubernetes.io/ingress";
 
 /// Whether a node with these labels serves the Ingress.
 pub fn serves_ingress(labels: &std::collections::BTreeMap<String, String>) -> bool {
-    labels.contains_key("node-role.kubernetes.io/control-plane")
-        || labels.get(INGRESS_LABEL).is_some_and(|value| value == "true")
+    labels.contains_key(CONTROL_PLANE_LABEL) || labels.get(INGRESS_LABEL).is_some_and(|value| value == "true")
 }
 
 /// The configuration of one node.
