@@ -49,9 +49,15 @@ pub async fn guard_pods(
     });
     status(directory).report(Part::SourceFilter, failure);
     let Some(runtime) = other_runtime else { return };
-    kubelet.add_network_gate(Box::new(move |_, _| {
-        let guard = guard.clone();
-        Box::pin(async move { guard.filter_new_pods().await.map_err(|error| error.chain()) })
+    let host_ports = Arc::new(cni::HostPortGuard::new(config.clone(), Vec::new()));
+    kubelet.add_network_gate(Box::new(move |_, addresses| {
+        let (guard, host_ports) = (guard.clone(), host_ports.clone());
+        Box::pin(async move {
+            if let Err(error) = host_ports.spare_resolver(&addresses).await {
+                tracing::warn!("keeping a host port off the machine's resolver: {}", error.chain());
+            }
+            guard.filter_new_pods().await.map_err(|error| error.chain())
+        })
     }));
     tasks.restarting("host-ports", move |_| {
         let (config, runtime) = (config.clone(), runtime.clone());
@@ -93,8 +99,12 @@ pub async fn start(
     if let Some(config) = routes_config(directory, settings) {
         // On a server, the proxy may not write to the Node.
         let client = node_client.with_user_agent("corten-wireguard");
-        let keys =
-            routes::KeyEnvironment { client, clock: world.clock.clone(), entropy: world.entropy.clone() };
+        let keys = routes::KeyEnvironment {
+            client,
+            file: directory.wireguard_key(),
+            clock: world.clock.clone(),
+            entropy: world.entropy.clone(),
+        };
         routes::start(config, informers.clone(), keys, status.clone(), tasks);
     } else {
         status.report(Part::NodeRoutes, None);

@@ -273,6 +273,9 @@ impl Directory {
     pub fn traffic_configuration(&self) -> PathBuf {
         self.state().join("traffic.json")
     }
+    pub fn wireguard_key(&self) -> PathBuf {
+        self.state().join("wireguard-key.json")
+    }
     /// The persistent volumes that are directories of this node.
     pub fn volumes(&self) -> PathBuf {
         self.root.join("volumes")

@@ -1,10 +1,12 @@
-//! Restores the host ports of pods on another runtime than the built-in one, after a reload of the firewall.
+//! Restores the host ports of pods on another runtime than the built-in one, after a reload of the firewall, and
+//! keeps them off the machine's own resolver.
 //!
 //! The `portmap` plugin is run again with what the runtime gave it, which libcni keeps in its cache. So this
 //! also restores rules that were removed while Corten was stopped.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use linux::nftables::Watch;
 use tokio::time::{sleep, timeout};
 use tree::{Value, json};
 
-use super::host_ports::{DISPATCH, conditions, pod_removal, published};
+use super::host_ports::{DISPATCH, pod_removal, published, resolver_exemptions};
 use super::{Config, leases, sweep};
 use crate::ip_family::IpFamily;
 use crate::{iptables, program};
@@ -68,6 +70,26 @@ impl HostPortGuard {
         }
     }
 
+    /// Call it when a sandbox has got these addresses, before its images are pulled.
+    pub async fn spare_resolver(&self, addresses: &[IpAddr]) -> linux::Result<()> {
+        let mut leases = leases::read(&self.config).into_iter();
+        if leases.any(|(address, id)| {
+            address.is_ipv4() && addresses.contains(&address) && self.cached_with_ports(&id).is_some()
+        }) {
+            self.add_exemptions(&iptables::list(IpFamily::V4, "nat").await?).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether any was missing.
+    async fn add_exemptions(&self, listing: &str) -> linux::Result<bool> {
+        let lines = resolver_exemptions(&self.config.network, listing);
+        if lines.is_empty() {
+            return Ok(false);
+        }
+        iptables::apply(IpFamily::V4, "nat", &lines).await.map(|()| true)
+    }
+
     /// Returns whether anything changed.
     async fn restore(&self, family: IpFamily) -> linux::Result<bool> {
         if !self.config.service_cidrs.iter().any(|cidr| family.has(cidr.addr())) {
@@ -91,17 +113,24 @@ impl HostPortGuard {
             let added = self.run_plugin(id, cached).await;
             result = result.and(added).map(|()| true);
         }
+        // After a change the listing is outdated, and another pass follows.
+        if family == IpFamily::V4 && matches!(result, Ok(false)) {
+            return self.add_exemptions(&listing).await;
+        }
         result
+    }
+
+    /// The cache entry of a sandbox, if it has host ports.
+    fn cached_with_ports(&self, id: &str) -> Option<Value> {
+        let path = self.results_dir.join(format!("{}-{id}-{INTERFACE}", self.config.network));
+        let cached: Value = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
+        let has_ports = !cached["capabilityArgs"]["portMappings"].as_array()?.is_empty();
+        has_ports.then_some(cached)
     }
 
     /// The ID and the cache entry of each sandbox that has host ports and an address of this family.
     async fn running_sandboxes(&self, family: IpFamily) -> linux::Result<Vec<(String, Value)>> {
-        let with_ports = |(_, id): (_, String)| {
-            let path = self.results_dir.join(format!("{}-{id}-{INTERFACE}", self.config.network));
-            let cached: Value = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
-            let has_ports = !cached["capabilityArgs"]["portMappings"].as_array()?.is_empty();
-            has_ports.then_some((id, cached))
-        };
+        let with_ports = |(_, id): (_, String)| self.cached_with_ports(&id).map(|cached| (id, cached));
         let leases = leases::read(&self.config).into_iter().filter(|(address, _)| family.has(*address));
         let mut sandboxes = Vec::from_iter(leases.filter_map(with_ports));
         if !sandboxes.is_empty() {
@@ -123,7 +152,6 @@ impl HostPortGuard {
             "cniVersion": cached["result"]["cniVersion"].clone(),
             "name": self.config.network,
             "type": "portmap",
-            "conditionsV4": conditions(),
             "runtimeConfig": {"portMappings": cached["capabilityArgs"]["portMappings"].clone()},
             "prevResult": cached["result"].clone(),
         });

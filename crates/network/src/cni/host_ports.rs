@@ -15,10 +15,20 @@ const SET_MARK: &str = "CNI-HOSTPORT-SETMARK";
 const MASQUERADE: &str = "CNI-HOSTPORT-MASQ";
 const SHARED: [&str; 3] = [DISPATCH, SET_MARK, MASQUERADE];
 
-/// The plugin's `conditionsV4`, which apply to all ports. They spare the addresses of systemd-resolved: without its
-/// resolver, the node could not pull the image of a pod that has taken port 53.
-pub(super) fn conditions() -> tree::Value {
-    tree::json!(["!", "-d", "127.0.0.52/30"])
+/// The lines for `iptables-restore` that leave port 53 of the loopback addresses to the machine's own resolver, unless
+/// a `hostIP` names one. Without its resolver, the node could not pull the image of the pod that has taken the port.
+/// The plugin's `conditionsV4` would apply to all ports.
+pub(super) fn resolver_exemptions(network: &str, listing: &str) -> String {
+    let chains: BTreeSet<&str> = pod_rules(network, listing).map(|(.., chain)| chain).collect();
+    let present: BTreeSet<&str> = rules(listing).map(|(_, rule, _)| rule).collect();
+    let exemption = |(chain, rule, _): (&str, &str, &str)| {
+        let (matches, _) = rule.strip_prefix(chain)?.split_once(" -j DNAT")?;
+        // An address would come first.
+        let takes_resolver = matches.starts_with(" -p ") && matches.ends_with(" --dport 53");
+        takes_resolver.then(|| format!("{chain} -d 127.0.0.0/8{matches} -j RETURN"))
+    };
+    let exemptions = rules(listing).filter(|(chain, ..)| chains.contains(chain)).filter_map(exemption);
+    exemptions.filter(|rule| !present.contains(rule.as_str())).map(|rule| format!("-I {rule}\n")).collect()
 }
 
 /// The sandboxes of a network whose host ports are reached, according to a listing of the table.

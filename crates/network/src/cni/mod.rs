@@ -134,8 +134,7 @@ pub fn conflist(config: &Config) -> Result<Value, Error> {
     Ok(json!({
         "cniVersion": "0.4.0",
         "name": config.network,
-        "plugins": [bridge, {"type": "portmap", "capabilities": {"portMappings": true},
-            "conditionsV4": host_ports::conditions()}],
+        "plugins": [bridge, {"type": "portmap", "capabilities": {"portMappings": true}}],
     }))
 }
 

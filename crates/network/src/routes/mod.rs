@@ -20,6 +20,7 @@ mod wireguard;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,7 @@ pub(crate) use self::peers::Peer;
 use self::plan::{Path, PodRoute};
 use self::vxlan::Vxlan;
 use self::wireguard::WireGuard;
+pub use self::wireguard::key_file::remove as remove_saved_key;
 use crate::firewall;
 use crate::ip_family::IpFamily;
 use crate::status::{Failure, Part, Status};
@@ -102,6 +104,8 @@ impl Config {
 pub struct KeyEnvironment {
     /// May patch this node's Node.
     pub client: Client,
+    /// Keeps the private key for the next boot.
+    pub file: PathBuf,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
 }

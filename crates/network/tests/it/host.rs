@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use tree::json;
 
-use crate::world::{PLUGINS, World, ask, ip, until};
+use crate::world::{EchoServers, PLUGINS, World, ask, ip, until};
 
 /// Adds a host port for the first pod under a network name, as a container runtime does.
 fn add_host_port(world: &World, network: &str, port: u16) {
@@ -81,6 +81,46 @@ fn host_ports_outlast_a_reload_but_not_their_pod() {
         }
     };
     world.host.run_async(run).unwrap();
+}
+
+#[test]
+fn host_port_53_takes_a_loopback_address_only_on_request() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    for (host_ip, expect) in [("", ["resolver", "pod0", "pod0"]), ("127.0.0.1", ["pod0", "resolver", "pod0"])]
+    {
+        let (world, cache) = (World::new(1), tempfile::tempdir().unwrap());
+        let port = |number: u16| json!({"HostPort": number, "ContainerPort": 8080, "Protocol": "tcp", "HostIP": host_ip});
+        let (ports, result) = (json!([port(53), port(5300)]), world.pods[0].result.clone());
+        let cached = json!({"capabilityArgs": {"portMappings": ports}, "result": result});
+        std::fs::write(cache.path().join("test-pod0-eth0"), cached.to_string()).unwrap();
+        EchoServers::serve(&world.host, "0.0.0.0:53", "resolver");
+        let guard = || cni::HostPortGuard {
+            results_dir: cache.path().to_owned(),
+            ..cni::HostPortGuard::new(world.network.clone(), vec![PLUGINS.into()])
+        };
+        let replies = || {
+            ["127.0.0.1:53", "10.244.3.1:53", "127.0.0.1:5300"]
+                .map(|to| ask(&world.host, to).unwrap_or_default())
+        };
+        let run = async || {
+            tokio::select! {
+                () = guard().run() => unreachable!(),
+                () = until("the restored rules are right", async || replies() == expect) => {}
+            }
+            // As a runtime does for a new sandbox.
+            nftables::apply("flush ruleset").await.unwrap();
+            add_host_port(&world, "test", 53);
+            assert_eq!(replies()[..2], ["pod0", "pod0"]);
+            for _ in 0..2 {
+                guard().spare_resolver(&[world.pods[0].address]).await.unwrap();
+                assert_eq!(replies()[..2], ["resolver", "pod0"]);
+                assert_eq!(nat().await.matches("-j RETURN").count(), 1);
+            }
+        };
+        world.host.run_async(run).unwrap();
+    }
 }
 
 #[test]

@@ -22,7 +22,12 @@ pub fn config(node_name: &str, node_ip: IpAddr, mode: Mode) -> Config {
 pub async fn run(config: Config, api: &Api, shutdown: CancellationToken) {
     let entropy = Arc::new(SystemEntropy::new());
     let informers = client::SharedInformers::new(api.client(), entropy.clone());
-    let keys = KeyEnvironment { client: api.client(), clock: Arc::new(SystemClock), entropy };
+    let keys = KeyEnvironment {
+        client: api.client(),
+        file: "/nonexistent".into(),
+        clock: Arc::new(SystemClock),
+        entropy,
+    };
     let tasks = tasks::Tasks::new(shutdown);
     routes::start(config, informers, keys, Status::default(), &tasks);
     tasks.wait().await;

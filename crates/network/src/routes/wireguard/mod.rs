@@ -1,6 +1,7 @@
-//! The WireGuard tunnel. The private key exists only in the kernel, so a reboot brings a new one. The public
-//! key and its age are annotations of the Node.
+//! The WireGuard tunnel. The private key is in the kernel, and in a file for the next boot. The public key and its age
+//! are annotations of the Node.
 
+pub(super) mod key_file;
 mod netlink;
 mod plan;
 
@@ -18,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use tree::json;
 
 use self::netlink::{Device, DeviceState};
-use self::plan::{KernelPeer, KeyState};
+use self::plan::{KernelPeer, Key, KeyCopy, KeyState};
 use super::kernel::{Kernel, explain};
 use super::peers::{KEY_CREATED, PUBLIC_KEY, Peer};
 use super::{Config, KeyEnvironment};
@@ -38,6 +39,8 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(50);
 pub struct WireGuard {
     pub interface: String,
     environment: KeyEnvironment,
+    /// What the file has; `None` until it has been read.
+    saved_key: Option<Option<Key>>,
     /// When a key was last tried, and the failure if it could not be published.
     last_attempt: Option<(Instant, Option<Failure>)>,
     /// Since when each Ready node has been without a session.
@@ -49,6 +52,7 @@ impl WireGuard {
         WireGuard {
             interface: config.interface(PREFIX),
             environment,
+            saved_key: None,
             last_attempt: None,
             silent: BTreeMap::new(),
         }
@@ -65,7 +69,12 @@ impl WireGuard {
         // Up first, with any port: the routes need it so, even if our port is taken.
         kernel.configure(&link, mtu, &own.pod_cidrs).await.map_err(failure)?;
         let device = Device::open(link.index).await.map_err(device_failure)?;
-        let state = device.read().await.map_err(device_failure)?;
+        let mut state = device.read().await.map_err(device_failure)?;
+        let copy = plan::key_copy(state.private_key, self.saved_key().await);
+        if let Some(KeyCopy::ToKernel(key)) = copy {
+            device.set_private_key(&key).await.map_err(device_failure)?;
+            state = device.read().await.map_err(device_failure)?;
+        }
         if state.port != PORT {
             device.set_port(PORT).await.map_err(device_failure)?;
         }
@@ -76,7 +85,32 @@ impl WireGuard {
             outcome = outcome.and_then(|warning| changed.map(|()| warning));
         }
         let silent = self.silent_peers(own, peers, &state.peers);
-        outcome.map(|warning| silent.or(warning))
+        // A key that was just published changes the Node, and is saved by the sync that follows.
+        let unsaved = match copy {
+            Some(KeyCopy::ToFile(key)) => self.save_key(key).await,
+            _ => None,
+        };
+        outcome.map(|warning| silent.or(warning).or(unsaved))
+    }
+
+    async fn saved_key(&mut self) -> Option<Key> {
+        if self.saved_key.is_none() {
+            let path = self.environment.file.clone();
+            self.saved_key = Some(linux::run_blocking(move || key_file::read(&path)).await);
+        }
+        self.saved_key.flatten()
+    }
+
+    /// Returns a warning if it fails.
+    async fn save_key(&mut self, key: Key) -> Option<Failure> {
+        let path = self.environment.file.clone();
+        let Err(error) = linux::run_blocking(move || key_file::write(&path, &key)).await else {
+            self.saved_key = Some(Some(key));
+            return None;
+        };
+        let path = self.environment.file.display();
+        let message = format!("after a boot, the tunnel would wait for a server: writing {path}: {error}");
+        Some(Failure::warning(message, "free space in the data directory"))
     }
 
     async fn ensure_link(&self, kernel: &Kernel) -> linux::Result<Link> {
@@ -108,6 +142,10 @@ impl WireGuard {
         }
         // The informer may lag behind our own write. And without the API server, the old key has to stay.
         let (key_state, result) = match in_time(client.get::<Node>("", &own.name)).await {
+            // It is from the node's saved state.
+            Ok(node) if node.metadata.resource_version.is_none() => {
+                (judge(own), Some(unpublished("no server responds")))
+            }
             Ok(node) => match judge(&Peer::of(&node)) {
                 KeyState::Current => return Ok(None),
                 key_state => {
@@ -131,7 +169,7 @@ impl WireGuard {
         old: &DeviceState,
         name: &str,
     ) -> Result<Option<Failure>, Failure> {
-        let KeyEnvironment { client, clock, entropy } = &self.environment;
+        let KeyEnvironment { client, clock, entropy, .. } = &self.environment;
         let mut private_key = [0; 32];
         entropy.fill(&mut private_key);
         device.set_private_key(&private_key).await.map_err(device_failure)?;

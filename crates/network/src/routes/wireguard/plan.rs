@@ -54,6 +54,21 @@ pub enum KeyState {
     Unusable,
 }
 
+/// Not `Debug`, because it has the private key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyCopy {
+    ToKernel(Key),
+    ToFile(Key),
+}
+
+/// The kernel's private key is the one in use. It has none after a boot.
+pub fn key_copy(in_kernel: Option<Key>, in_file: Option<Key>) -> Option<KeyCopy> {
+    match in_kernel {
+        None => in_file.map(KeyCopy::ToKernel),
+        Some(key) => (in_file != in_kernel).then_some(KeyCopy::ToFile(key)),
+    }
+}
+
 pub fn public_key(peer: &Peer) -> Option<Key> {
     STANDARD.decode(peer.public_key.as_ref()?).ok()?.try_into().ok()
 }
@@ -136,6 +151,20 @@ mod tests {
                 expect,
                 "{in_kernel:?} {age:?}"
             );
+        }
+    }
+
+    #[test]
+    fn the_key_in_use_is_saved_and_comes_back_after_a_boot() {
+        let (old, new) = ([1; 32], [2; 32]);
+        for (case, in_kernel, in_file, expect) in [
+            ("first start", None, None, None),
+            ("first key", Some(old), None, Some(KeyCopy::ToFile(old))),
+            ("restart", Some(old), Some(old), None),
+            ("rotation", Some(new), Some(old), Some(KeyCopy::ToFile(new))),
+            ("boot", None, Some(new), Some(KeyCopy::ToKernel(new))),
+        ] {
+            assert!(key_copy(in_kernel, in_file) == expect, "{case}");
         }
     }
 
