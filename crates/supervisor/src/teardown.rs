@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use machine::problems::Problems;
 use machine::{Directory, Settings, cgroups};
 
 use crate::runtime;
@@ -19,7 +20,11 @@ pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<D
     // OpenRC runs this at a shutdown, and the next boot may find no server.
     let saved_state = match machine::service::units::machine_is_stopping() {
         true => Ok(()),
-        false => membership::saved_state::remove(directory).context("removing the saved state"),
+        false => {
+            let key = network::routes::remove_saved_key(&directory.wireguard_key());
+            let state = membership::saved_state::remove(directory).context("removing the saved state");
+            state.and(key.context("removing the WireGuard key"))
+        }
     };
     network::cni::sweep(&machine::configs::network::cni_config(directory, settings));
     if uses_own_containerd(directory, settings) {
@@ -42,6 +47,7 @@ pub async fn run(directory: &Directory, settings: &Settings, max_grace: Option<D
     unmount_volumes(directory).context("unmounting the pods' volumes")?;
     machine::kubelet_root::remove(directory)?;
     cgroups::remove_cgroups(settings).context("removing the pods' cgroups")?;
+    Problems::remove(directory);
     // A file that cannot be deleted must not leave the machine half torn down.
     saved_state.and(traffic)
 }

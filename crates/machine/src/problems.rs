@@ -1,18 +1,18 @@
 //! The problems of a running cluster. Its parts report them here, and `up`, `status` and `check` print them.
 //!
-//! Each problem is a file in `D/corten.state/problems`, so that another process can read it. A start clears
-//! them all.
+//! Each problem is a file in `D/corten.state/problems`, so that another process can read it. A start makes that a
+//! link to an empty directory in `/run`: a full or stalled disk is just when parts have something to report.
 
-mod writer;
-
-use std::path::PathBuf;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, symlink};
+use std::path::{Path, PathBuf};
 
 use components::component_args::Warning;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::data_dir::Directory;
-use writer::WRITER;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -88,7 +88,21 @@ pub struct Problems {
 
 impl Problems {
     pub fn of(directory: &Directory) -> Problems {
-        Problems { folder: directory.state().join("problems") }
+        let link = link(directory);
+        Problems { folder: fs::read_link(&link).unwrap_or(link) }
+    }
+
+    /// For a start: clears all problems, and keeps them in memory from now on.
+    pub fn reset(directory: &Directory) {
+        if let Err(error) = reset_to(&link(directory), &memory_folder(directory)) {
+            tracing::warn!("problems cannot be recorded while the disk is full: {error}");
+        }
+    }
+
+    /// Removes what [`Problems::reset`] has led to outside the data directory.
+    pub fn remove(directory: &Directory) {
+        // There may have been no problem.
+        let _ = fs::remove_dir_all(memory_folder(directory));
     }
 
     fn file(&self, subject: &str) -> PathBuf {
@@ -99,29 +113,26 @@ impl Problems {
     /// Records a problem, replacing any earlier one with the same subject, and logs it if it is new.
     pub fn report(&self, problem: &Problem) {
         let (file, text) = (self.file(&problem.subject), serde_json::to_vec(problem).unwrap_or_default());
-        if WRITER.content(&file).is_some_and(|old| old == text) {
+        if fs::read(&file).is_ok_and(|old| old == text) {
             return;
         }
         tracing::warn!("{}: {}; {}", problem.subject, problem.message, problem.remedy);
-        WRITER.set(file, Some(text));
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
+        if let Err(error) = created.and_then(|()| fs::write(&file, text)) {
+            tracing::warn!("writing {}: {error}", file.display());
+        }
     }
 
     /// Removes the subject's problem.
     pub fn clear(&self, subject: &str) {
-        let file = self.file(subject);
-        if WRITER.content(&file).is_some() {
-            WRITER.set(file, None);
-        }
-    }
-
-    pub fn clear_all(&self) {
-        let _ = std::fs::remove_dir_all(&self.folder);
+        // There may be none.
+        let _ = fs::remove_file(self.file(subject));
     }
 
     /// All problems, errors first.
     pub fn list(&self) -> Vec<Problem> {
-        let files = std::fs::read_dir(&self.folder).into_iter().flatten().flatten();
-        let read = |file: std::fs::DirEntry| serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok();
+        let files = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        let read = |file: fs::DirEntry| serde_json::from_slice(&fs::read(file.path()).ok()?).ok();
         let mut all: Vec<Problem> = files.filter_map(read).collect();
         all.sort();
         all
@@ -135,6 +146,24 @@ impl Problems {
         all.sort();
         all
     }
+}
+
+fn link(directory: &Directory) -> PathBuf {
+    directory.state().join("problems")
+}
+
+fn memory_folder(directory: &Directory) -> PathBuf {
+    format!("/run/corten-problems-{}", directory.id()).into()
+}
+
+fn reset_to(link: &Path, folder: &Path) -> io::Result<()> {
+    // Neither may exist.
+    let _ = fs::remove_dir_all(folder);
+    if fs::read_link(link).is_ok_and(|old| old == folder) {
+        return Ok(());
+    }
+    let _ = fs::remove_dir_all(link);
+    symlink(folder, link)
 }
 
 impl From<Warning> for Problem {
@@ -159,7 +188,23 @@ mod tests {
         assert_eq!(problems.list(), [rules, clock.clone()]);
         problems.clear("a/../b");
         assert_eq!(problems.list(), [clock]);
-        problems.clear_all();
-        assert_eq!(problems.list(), []);
+    }
+
+    #[test]
+    fn a_start_clears_the_problems_and_later_ones_need_no_disk() {
+        let [data, run] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (directory, folder) = (Directory::new(data.path()).unwrap(), run.path().join("problems"));
+        let problem = Problem::error("store", "the disk is full", "free space");
+        for _ in 0..2 {
+            Problems::of(&directory).report(&problem);
+            assert_eq!(Problems::of(&directory).list().len(), 1);
+            reset_to(&link(&directory), &folder).unwrap();
+            assert_eq!(Problems::of(&directory).list(), []);
+        }
+        let problems = Problems::of(&directory);
+        // Nothing can be created below a file.
+        fs::remove_dir_all(directory.state()).and_then(|()| fs::write(directory.state(), "")).unwrap();
+        problems.report(&problem);
+        assert_eq!(problems.list(), [problem]);
     }
 }
