@@ -14,12 +14,14 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::client_certificate::ClientChain;
 use super::client_stream::ClientStream;
 use super::clients::{Admission, Usage};
 use super::origin::{self, Origin};
+use super::socket::Socket;
 use super::{State, request, tcp, tls_front};
 use crate::lock;
 use crate::model::{ListenPort, PortProtocol};
@@ -151,8 +153,36 @@ async fn serve(connection: Arc<Connection>, stream: TcpStream, tls: Option<Arc<S
         let Some(stream) = Box::pin(tls_front::accept(&connection, stream, tls)).await else { return };
         Box::new(stream)
     } else {
-        Box::new(stream)
+        Box::new(Socket(stream))
     };
+    // In a task of its own, or each of its wake-ups would also poll all that can end the connection.
+    let (close, closing) = oneshot::channel();
+    let mut serving = AbortOnDropHandle::new(tokio::spawn(serve_http(connection.clone(), stream, closing)));
+    // A token of its own, since all that wait on one token share its lock.
+    let stop = connection.state.stop.child_token();
+    let drain = async {
+        stop.cancelled().await;
+        tokio::time::sleep(DRAIN_GRACE).await;
+    };
+    let is_stalled = tokio::select! {
+        biased;
+        _ = &mut serving => return,
+        () = connection.stalled() => true,
+        () = drain => false,
+    };
+    let _ = close.send(());
+    if is_stalled {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, serving).await;
+        return;
+    }
+    tokio::select! {
+        _ = serving => {}
+        () = connection.stalled() => {}
+    }
+}
+
+/// After `closing`, it only finishes the requests in progress.
+async fn serve_http(connection: Arc<Connection>, stream: Box<dyn Wire>, closing: oneshot::Receiver<()>) {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -178,27 +208,12 @@ async fn serve(connection: Arc<Connection>, stream: TcpStream, tls: Option<Arc<S
             Ok::<_, Infallible>(response)
         }
     });
-    let stream = TokioIo::new(ClientStream::new(stream, connection.clone()));
+    let stream = TokioIo::new(ClientStream::new(stream, connection));
     let mut serving = pin!(builder.serve_connection_with_upgrades(stream, service));
-    // A token of its own, since all that wait on one token share its lock.
-    let stop = connection.state.stop.child_token();
-    let drain = async {
-        stop.cancelled().await;
-        tokio::time::sleep(DRAIN_GRACE).await;
-    };
-    let is_stalled = tokio::select! {
+    tokio::select! {
         biased;
         _ = &mut serving => return,
-        () = connection.stalled() => true,
-        () = drain => false,
-    };
-    serving.as_mut().graceful_shutdown();
-    if is_stalled {
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, serving).await;
-        return;
+        _ = closing => serving.as_mut().graceful_shutdown(),
     }
-    tokio::select! {
-        _ = serving => {}
-        () = connection.stalled() => {}
-    }
+    let _ = serving.await;
 }

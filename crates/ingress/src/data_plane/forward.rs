@@ -108,8 +108,12 @@ pub struct Delivery<'a> {
     pub max_body: Option<u64>,
 }
 
-fn as_header(authority: &Authority) -> Result<HeaderValue, StatusCode> {
-    HeaderValue::from_str(authority.as_str()).map_err(|_| StatusCode::BAD_REQUEST)
+/// It is usually the `Host` among the `headers`, which needs no copy.
+fn as_header(authority: &Authority, headers: &HeaderMap) -> Result<HeaderValue, StatusCode> {
+    match headers.get(header::HOST) {
+        Some(host) if host == authority.as_str() => Ok(host.clone()),
+        _ => HeaderValue::from_str(authority.as_str()).map_err(|_| StatusCode::BAD_REQUEST),
+    }
 }
 
 pub async fn forward(
@@ -128,7 +132,8 @@ pub async fn forward(
         choose_backend_for(&connection.state, route, effects, &head.headers, sticky.as_deref())
             .ok_or(route.invalid_backend)?;
     let authority = target.authority.clone().unwrap_or_else(|| Authority::from_static("localhost"));
-    headers::prepare_request(&mut head.headers, &exchange.origin, &as_header(&authority)?);
+    let host = as_header(&authority, &head.headers)?;
+    headers::prepare_request(&mut head.headers, &exchange.origin, &host);
     head.headers.insert(request_id::HEADER, exchange.request_id.clone());
     effects.change_request(&mut head.headers);
     let delivery = Delivery {
@@ -251,7 +256,7 @@ fn backend_request(
         uri.authority = Some(authority.clone());
         headers.remove(header::HOST);
     } else {
-        headers.insert(header::HOST, as_header(authority)?);
+        headers.insert(header::HOST, as_header(authority, &head.headers)?);
     }
     if !protocol.http2 && body.size_hint().exact().is_none() {
         // Otherwise hyper would send a GET without its body.

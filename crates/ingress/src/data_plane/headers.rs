@@ -4,6 +4,12 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
 use super::origin::Origin;
 
+const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
 const HOP_BY_HOP: [&str; 8] = [
     "connection",
     "keep-alive",
@@ -40,7 +46,9 @@ pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
 
 fn remove_where(headers: &mut HeaderMap, should_remove: impl Fn(&str) -> bool) {
     let mut names = Vec::from_iter(headers.keys().filter(|name| should_remove(name.as_str())).cloned());
-    names.extend(items(headers, header::CONNECTION).filter_map(|name| HeaderName::from_bytes(name).ok()));
+    // The usual one is in `HOP_BY_HOP`.
+    let listed = items(headers, header::CONNECTION).filter(|name| *name != b"keep-alive");
+    names.extend(listed.filter_map(|name| HeaderName::from_bytes(name).ok()));
     if headers.contains_key(header::TRANSFER_ENCODING) {
         names.push(header::CONTENT_LENGTH);
     }
@@ -83,11 +91,13 @@ pub fn prepare_request(headers: &mut HeaderMap, origin: &Origin, host: &HeaderVa
         }
     }
     let scheme = HeaderValue::from_static(if origin.is_https { "https" } else { "http" });
-    headers.insert("x-forwarded-for", origin.client_header.clone());
-    headers.insert("x-real-ip", origin.client_header.clone());
-    headers.insert("x-forwarded-host", origin.host.as_ref().unwrap_or(host).clone());
-    headers.insert("x-forwarded-port", origin.port.into());
-    headers.insert("x-forwarded-proto", scheme);
+    // For these and the request ID.
+    headers.reserve(6);
+    headers.insert(X_FORWARDED_FOR, origin.client_header.clone());
+    headers.insert(X_REAL_IP, origin.client_header.clone());
+    headers.insert(X_FORWARDED_HOST, origin.host.as_ref().unwrap_or(host).clone());
+    headers.insert(X_FORWARDED_PORT, origin.port_header.clone());
+    headers.insert(X_FORWARDED_PROTO, scheme);
 }
 
 /// Also removes the names that differ only in `_` for `-`, which many backends take for the same.

@@ -27,6 +27,7 @@ mod rate_limit;
 mod replacements;
 mod request;
 mod request_id;
+mod socket;
 mod tcp;
 mod tls_front;
 mod tunnel;

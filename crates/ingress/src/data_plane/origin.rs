@@ -39,6 +39,7 @@ pub struct Origin {
     pub client_header: HeaderValue,
     pub is_https: bool,
     pub port: u16,
+    pub port_header: HeaderValue,
     /// If a proxy has named one.
     pub host: Option<HeaderValue>,
 }
@@ -47,7 +48,7 @@ impl Origin {
     pub fn new(client: IpAddr, is_https: bool, port: u16) -> Origin {
         let client_header =
             HeaderValue::try_from(client.to_string()).unwrap_or(HeaderValue::from_static("unknown"));
-        Origin { client, client_header, is_https, port, host: None }
+        Origin { client, client_header, is_https, port, port_header: port.into(), host: None }
     }
 
     /// Reads a header of the PROXY protocol, and not a byte more. `None` if there is no valid one.

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 
 use super::body::RequestBody;
+use super::socket::Socket;
 use super::{BoxError, State, backend_tls};
 use crate::lock;
 use crate::model::{BackendTls, Endpoint, Protocol};
@@ -214,7 +215,7 @@ async fn connect(
         // Keep-alive probes are not sent while data is unacknowledged.
         setsockopt(&stream, sockopt::TcpUserTimeout, &(DEAD_PEER_SECONDS * 1000))?;
     }
-    let result = timeout_at(deadline, handshake(state, stream, destination, tls)).await;
+    let result = timeout_at(deadline, handshake(state, Socket(stream), destination, tls)).await;
     result
         .unwrap_or_else(|elapsed| Err(elapsed.into()))
         .inspect_err(|_| state.health.record_failure(endpoint))
@@ -222,7 +223,7 @@ async fn connect(
 
 async fn handshake(
     state: &State,
-    stream: TcpStream,
+    stream: Socket,
     destination: Destination,
     tls: Option<&Arc<BackendTls>>,
 ) -> Result<Sender, BoxError> {

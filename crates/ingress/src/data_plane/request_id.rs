@@ -22,6 +22,8 @@ impl RequestIds {
         }
         let count = self.count.fetch_add(1, Relaxed);
         let [high, low] = [true, false].map(|half| self.key.hash_one((count, half)));
-        HeaderValue::try_from(format!("{high:016x}{low:016x}")).unwrap_or(HeaderValue::from_static(""))
+        let mut digits = [0; 32];
+        let _ = hex::encode_to_slice([high.to_be_bytes(), low.to_be_bytes()].as_flattened(), &mut digits);
+        HeaderValue::from_bytes(&digits).unwrap_or(HeaderValue::from_static(""))
     }
 }

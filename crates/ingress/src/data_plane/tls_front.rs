@@ -15,6 +15,7 @@ use tokio_rustls::server::{StartHandshake, TlsStream};
 use super::Routing;
 use super::client_certificate::{self, ClientChain};
 use super::connection::Connection;
+use super::socket::Socket;
 use super::tcp::{self, ClientSide};
 use crate::model::{ANY_HOST, ListenPort, TlsAction};
 
@@ -69,7 +70,7 @@ pub async fn accept(
     connection: &Connection,
     mut stream: TcpStream,
     tls: Arc<ServerConfig>,
-) -> Option<TlsStream<TcpStream>> {
+) -> Option<TlsStream<Socket>> {
     let state = &connection.state;
     let deadline = Instant::now() + state.config.limits.client_timeout;
     let (hello, bytes) = timeout_at(deadline, read_hello(&mut stream)).await.ok()??;
@@ -99,10 +100,10 @@ async fn https_handshake(
     hello: Accepted,
     stream: TcpStream,
     tls: Arc<ServerConfig>,
-) -> Option<TlsStream<TcpStream>> {
+) -> Option<TlsStream<Socket>> {
     let name = server_name(&hello.client_hello());
     let host = connection.state.routing.table().host_with_client_certificates(connection.port, &name);
-    let start = StartHandshake::from_parts(hello, stream);
+    let start = StartHandshake::from_parts(hello, Socket(stream));
     let Some(host) = host else { return start.into_stream(tls).await.ok() };
     let stream =
         start.into_stream(Arc::new(client_certificate::server_config(&tls, &host).ok()?)).await.ok()?;

@@ -118,7 +118,7 @@ pub struct Table {
 
 /// The wildcard that covers a host in an Ingress, where `*` stands for exactly one label.
 pub fn wildcard_of(host: &str) -> Option<String> {
-    host.split_once('.').filter(|(label, _)| !label.is_empty()).map(|(_, domain)| format!("*.{domain}"))
+    host.split_once('.').filter(|(label, _)| !label.is_empty()).map(|(_, domain)| ["*.", domain].concat())
 }
 
 /// Whether a host name of Gateway API covers another. There `*` stands for one or more labels.
