@@ -11,7 +11,7 @@ mod proxy;
 mod server;
 mod servers;
 pub mod testbed;
-mod traffic;
+pub mod traffic;
 
 use std::time::{Duration, Instant};
 

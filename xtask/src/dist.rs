@@ -60,12 +60,14 @@ pub fn run(args: &[String]) -> Result<()> {
 /// Builds the instrumented binary, runs the training, and merges the profiles.
 fn count(host: &str, llvm: &str) -> Result<()> {
     let mut counts = ProfileCollector::new(host, llvm)?;
-    step("packages", || packages::install(&[packages::CLUSTER]))?;
+    packages::find("kubectl").context("the training uses kubectl")?;
+    step("packages", || packages::install(&[packages::CLUSTER, packages::TRAFFIC]))?;
     step("load generator", crate::bench::build)?;
     // Instrumentation happens before LTO, so that slow step would change no count. LTO is disabled with
     // flags, because another cargo profile would change all symbol names.
     let generate = format!("-Cprofile-generate={}", counts::raw().display());
-    let flags = [&generate, "-Clto=off", "-Clinker-plugin-lto=no", "-Cembed-bitcode=no"];
+    let flags =
+        [&generate, "--cfg=instrumented", "-Clto=off", "-Clinker-plugin-lto=no", "-Cembed-bitcode=no"];
     let program = step("the instrumented build", || build("counting", host, &flags))?;
     step("training", || training::train(&program, &mut counts))?;
     counts.write_profile()

@@ -74,7 +74,12 @@ impl Testbed {
 
     /// Stops the cluster's process, and leaves its containers running.
     pub fn stop(&self) -> Result<()> {
-        end(self.cluster_pid()?)
+        end(self.cluster_pid()?, "-TERM")
+    }
+
+    /// Makes the traffic process, which outlives [`Testbed::stop`], drain and exit.
+    pub fn stop_traffic(&self) -> Result<()> {
+        end(self.traffic_pid()?, "-USR1")
     }
 
     /// Stops the cluster and its containers. Certificates and images stay.
@@ -277,9 +282,9 @@ impl Drop for Process {
     }
 }
 
-/// Sends SIGTERM to a process, and waits for it to exit.
-fn end(pid: u32) -> Result<()> {
-    execute(&mut command("kill", &[&pid.to_string()]))?;
+/// Sends a signal to a process, and waits for it to exit.
+fn end(pid: u32, signal: &str) -> Result<()> {
+    execute(&mut command("kill", &[signal, &pid.to_string()]))?;
     let begin = Instant::now();
     while runs(pid) {
         if begin.elapsed() > Duration::from_secs(30) {

@@ -61,6 +61,13 @@ pub fn run(words: &[String]) -> Result<()> {
     measured.and(bed.clear())
 }
 
+/// A workload for profile-guided optimization.
+pub fn train(bed: &Testbed) -> Result<()> {
+    let ingress = proxies::Setup::start(bed)?;
+    step("proxied requests", || ingress.train())?;
+    step("DNS queries", || dns::train(bed))
+}
+
 fn kubectl(bed: &Testbed, args: &[&str]) -> Result<String> {
     let mut kubectl = command("kubectl", args);
     output(kubectl.arg("--kubeconfig").arg(bed.path("admin.conf")).arg("--cache-dir").arg(bed.path("cache")))

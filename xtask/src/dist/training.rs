@@ -6,14 +6,15 @@ use std::path::Path;
 use anyhow::Result;
 
 use super::counts::ProfileCollector;
-use crate::bench::{etcd, idle, testbed::Testbed};
+use crate::bench::{etcd, idle, testbed::Testbed, traffic};
 use crate::run::step;
 
 pub fn train(program: &Path, counts: &mut ProfileCollector) -> Result<()> {
     let bed = Testbed::new(program.to_owned())?;
-    let trained = [rest, pods, requests, fleet].iter().try_for_each(|stage| {
+    let trained = [rest, pods, traffic::train, requests, fleet].iter().try_for_each(|stage| {
         stage(&bed)?;
         bed.stop()?;
+        bed.stop_traffic()?;
         counts.end_stage()
     });
     bed.clear().and(trained)?;

@@ -34,7 +34,12 @@ const ALLOWED: &[libc::c_long] = &[
 ];
 
 /// For all threads, and for good.
+#[allow(unexpected_cfgs, reason = "only `cargo xtask dist` sets it")]
 pub fn enter() -> io::Result<()> {
+    // The build that is trained for profile-guided optimization writes its counts to a file when it exits.
+    if cfg!(instrumented) {
+        return Ok(());
+    }
     let (user, group) = (Uid::from_raw(TRAFFIC_USER), Gid::from_raw(TRAFFIC_USER));
     setgroups(&[])?;
     setresgid(group, group, group)?;

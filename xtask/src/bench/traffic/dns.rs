@@ -39,6 +39,16 @@ pub fn counts(report: &str) -> Result<(u64, u64)> {
     Ok((sent, sent - after("NOERROR").unwrap_or(0)))
 }
 
+/// A Service's name, and what a pod's search path makes of other names.
+pub fn train(bed: &Testbed) -> Result<()> {
+    let unknown = (0..NAMES).map(|index| format!("host{index}.default.svc.cluster.local"));
+    let names = Vec::from_iter(unknown.flat_map(|name| [name, "web.default.svc.cluster.local".to_owned()]));
+    let report = output(dnsperf(bed, address(bed)?, &names)?.args(["-q32", "-n200"]))?;
+    let (sent, failed) = counts(&report)?;
+    ensure!(failed < sent, "all DNS queries have failed:\n{report}");
+    Ok(())
+}
+
 /// CoreDNS has the names in a file, behind its cache. Corten forwards them to it.
 pub fn compare(bed: &Testbed, coredns: &Path) -> Result<()> {
     let ([port], own) = (free_ports()?, address(bed)?);

@@ -18,11 +18,12 @@ const CHANGES: u32 = 1000;
 /// One process, and as many requests on a connection as the others allow.
 const NGINX: &str = "daemon off; master_process off; pid /dev/null; error_log stderr; events {}
     http { access_log off; keepalive_requests 100000000;";
-/// The headers that the others add too.
+/// The headers that Corten and ingress-nginx add.
 const NGINX_PROXY: &str = "proxy_pass http://backend; proxy_http_version 1.1; proxy_set_header Connection '';
     proxy_set_header Host $http_host; proxy_set_header X-Real-IP $remote_addr;
     proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Host $http_host;
-    proxy_set_header X-Forwarded-Port $server_port; proxy_set_header X-Forwarded-Proto $scheme;";
+    proxy_set_header X-Forwarded-Port $server_port; proxy_set_header X-Forwarded-Proto $scheme;
+    proxy_set_header X-Request-ID $request_id;";
 
 /// A cluster with an Ingress, and an nginx behind it that responds with 1 KiB.
 pub struct Setup<'a> {
@@ -55,15 +56,15 @@ fn ingress(name: &str, host: &str, path: &str) -> Value {
         "spec": {"ingressClassName": "corten", "rules": [{"host": host, "http": {"paths": [path]}}]}})
 }
 
-/// Sends requests over 32 HTTP/1.1 connections, and returns the microseconds of CPU time for each.
-fn load(pid: u32, scheme: &str, port: u16, requests: u32) -> Result<f64> {
-    let (before, url) = (cpu_seconds(pid)?, format!("{scheme}://127.0.0.1:{port}/"));
-    let report = output(&mut command("h2load", &["--h1", "-c32", "-n", &requests.to_string(), &url]))?;
+/// Sends requests over 32 connections.
+fn h2load(scheme: &str, port: u16, requests: u32, flags: &[&str]) -> Result<()> {
+    let url = format!("{scheme}://127.0.0.1:{port}/");
+    let report = output(command("h2load", flags).args(["-c32", "-n", &requests.to_string(), &url]))?;
     ensure!(
         report.contains(&format!("status codes: {requests} 2xx")),
         "requests to {url} have failed:\n{report}"
     );
-    Ok((cpu_seconds(pid)? - before) * 1e6 / f64::from(requests))
+    Ok(())
 }
 
 impl<'a> Setup<'a> {
@@ -90,6 +91,16 @@ impl<'a> Setup<'a> {
         send(bed, "create", [service, slice, any])?;
         kubectl(bed, &["wait", "ingress/any", "--for=jsonpath={.status.loadBalancer.ingress}"])?;
         Ok(Setup { bed, ports: [http, https], backend, _backend: process })
+    }
+
+    /// HTTP/1.1 with and without TLS, HTTP/2, and uploads.
+    pub fn train(&self) -> Result<()> {
+        let ([http, https], body) = (self.ports, self.bed.path("body"));
+        std::fs::write(&body, [b'x'; 1024])?;
+        h2load("http", http, 20_000, &["--h1"])?;
+        h2load("https", https, 20_000, &["--h1"])?;
+        h2load("https", https, 20_000, &["-m4"])?;
+        h2load("https", https, 5000, &["-d", &body.to_string_lossy()])
     }
 
     fn traefik(&self, program: &Path, [http, https]: [u16; 2]) -> Result<Process> {
@@ -133,7 +144,9 @@ impl<'a> Setup<'a> {
             let mut results = vec![Vec::new(); proxies.len()];
             for _ in 0..ROUNDS {
                 for ((_, pid, ports), results) in proxies.iter().zip(&mut results) {
-                    results.push(load(*pid, scheme, ports[index], REQUESTS)?);
+                    let before = cpu_seconds(*pid)?;
+                    h2load(scheme, ports[index], REQUESTS, &["--h1"])?;
+                    results.push((cpu_seconds(*pid)? - before) * 1e6 / f64::from(REQUESTS));
                 }
             }
             let each = proxies
