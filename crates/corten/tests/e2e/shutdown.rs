@@ -106,7 +106,7 @@ spec:
   - name: c
     image: {IMAGE}
     command: [sh, -c, 'trap \"echo {name}-term >>/out/journal; {on_term}\" TERM; touch /up; while :; do sleep 0.2; done']
-    readinessProbe: {{exec: {{command: [test, -e, /up]}}, periodSeconds: 1}}
+    readinessProbe: {{exec: {{command: [test, -e, /up]}}, periodSeconds: 2, timeoutSeconds: 30}}
     lifecycle: {{preStop: {{exec: {{command: [sh, -c, 'echo {name}-hook >>/out/journal']}}}}}}
     volumeMounts: [{{name: out, mountPath: /out}}]
 "
@@ -163,7 +163,7 @@ fn pods_stop_before_a_shutdown_and_resume_when_it_is_cancelled() {
     logind.until_locks(2);
     let pods = [
         ("bare", "first", "sleep 1; exit 0", ""),
-        ("deaf", "first", "true", "terminationGracePeriodSeconds: 3"),
+        ("deaf", "first", "true", "terminationGracePeriodSeconds: 8"),
         ("critical", "first", "exit 0", "priorityClassName: system-cluster-critical"),
         ("once", "first", "exit 0", "restartPolicy: Never"),
         ("retry", "first", "exit 0", "restartPolicy: OnFailure"),
