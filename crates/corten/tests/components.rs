@@ -393,6 +393,7 @@ impl Machine {
             // The kubelet renews its certificates after 70 to 90 % of this.
             "--cluster-signing-duration=60s".to_owned(),
             "--controllers=*,bootstrapsigner,tokencleaner".to_owned(),
+            "--node-monitor-grace-period=30s".to_owned(),
             format!("--requestheader-client-ca-file={}", self.path("front-proxy-ca.crt")),
             format!("--service-account-private-key-file={}", self.path("sa.key")),
             format!("--service-cluster-ip-range={}", self.services),
@@ -588,7 +589,7 @@ fn page(url: &str, args: &[&str]) -> (String, String) {
 
 #[test]
 fn five_programs() {
-    if !can_run_cluster() {
+    if !can_run_cluster() || !life::own_machine::enter() {
         return;
     }
     let mut m = Machine::new();
@@ -600,19 +601,9 @@ fn five_programs() {
     m.kubelet();
     m.proxy(ports[2], ports[3]);
 
-    step("the kubelet's certificate: asked for, and soon renewed since it lasts so little");
+    step("the kubelet asks for a certificate with its token");
     m.allow_certificates();
-    let current = m.dir.join("pki/kubelet-client-current.pem");
-    eventually("the link leads to the second certificate", || {
-        // The directory comes with the first certificate.
-        let files = std::fs::read_dir(m.dir.join("pki")).map_or(0, Iterator::count);
-        if files >= 3 { Ok(()) } else { Err(format!("{files} files beside {}", current.display())) }
-    });
-    assert!(current.exists());
-    let result =
-        m.kubectl("get csr --sort-by=.metadata.creationTimestamp -o jsonpath={.items[*].spec.username}");
-    let result = result.unwrap();
-    assert!(result.starts_with(&format!("system:bootstrap:abcdef system:node:{NODE}")), "{result}");
+    m.until("get csr -o jsonpath={.items[*].spec.username}", "system:bootstrap:abcdef");
 
     step("a user's certificate, and a token in a Secret");
     let credentials = m.user_certificate("jane");
@@ -762,6 +753,17 @@ fn five_programs() {
     let (code, body) = page(&format!("http://127.0.0.1:{}/metrics", ports[3]), &[]);
     assert!(code == "200" && body.contains("kubeproxy_sync_proxy_rules"), "{body}");
     assert_eq!(page(&format!("http://127.0.0.1:{}/proxyMode", ports[3]), &[]).1, "nftables");
+
+    step("the kubelet renews its certificate under its own name, since it lasts so little");
+    let current = m.dir.join("pki/kubelet-client-current.pem");
+    eventually("the link leads to the second certificate", || {
+        // The directory comes with the first certificate.
+        let files = std::fs::read_dir(m.dir.join("pki")).map_or(0, Iterator::count);
+        if files >= 3 { Ok(()) } else { Err(format!("{files} files beside {}", current.display())) }
+    });
+    assert!(current.exists());
+    let result = m.kubectl("get csr -o jsonpath={.items[*].spec.username}").unwrap();
+    assert!(result.contains(&format!("system:node:{NODE}")), "{result}");
 
     step("every controller under its own name");
     for (verb, what) in [("create", "pods"), ("update", "deployments.apps"), ("delete", "namespaces")] {

@@ -7,7 +7,7 @@
 //! checks                    history -> violations                  pure
 //! ```
 //!
-//! Start reading at [`run()`]. The end-to-end tests share [`isolation`].
+//! Start reading at [`run()`]. The end-to-end tests share [`isolation`], and each runs on its [`own_machine`].
 //!
 //! **Invariant.** A run lives in namespaces of its own, and its files in a tmpfs that only they have. Each machine
 //! turns itself off when its pipe from this process closes. So nothing stays behind, however the process ends.
@@ -21,6 +21,7 @@ mod health;
 mod history;
 pub mod isolation;
 mod machine;
+pub mod own_machine;
 mod planted;
 mod protocols;
 mod run;

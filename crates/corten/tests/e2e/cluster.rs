@@ -26,12 +26,17 @@ pub static TIMEOUT: LazyLock<Duration> = LazyLock::new(|| {
     Duration::from_secs(std::env::var("CORTEN_TEST_TIMEOUT").map_or(120, |seconds| seconds.parse().unwrap()))
 });
 
-/// Prints the name of a step. The last one printed before a failure is the step that failed.
+/// Makes kubectl use less CPU time. The tests start it thousands of times.
+pub const GO_SETTINGS: [(&str, &str); 2] = [("GOGC", "400"), ("GOMAXPROCS", "1")];
+
+/// Prints the name of a step, and the seconds since the first. The last one printed before a failure is the step
+/// that failed.
 pub fn step(name: &str) {
-    eprintln!("--- {name}");
+    static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
+    eprintln!("--- {} s: {name}", FIRST.elapsed().as_secs());
 }
 
-/// Retries a check until it succeeds.
+/// Retries a check until it succeeds. The pauses grow, since a check often costs more CPU time than the cluster.
 #[track_caller]
 pub fn eventually<T, E: Display>(what: &str, mut ask: impl FnMut() -> Result<T, E>) -> T {
     let begin = Instant::now();
@@ -41,7 +46,9 @@ pub fn eventually<T, E: Display>(what: &str, mut ask: impl FnMut() -> Result<T, 
             Err(error) if begin.elapsed() > *TIMEOUT => {
                 panic!("{what}: not so after {} s; last error: {error}", TIMEOUT.as_secs())
             }
-            Err(_) => std::thread::sleep(Duration::from_millis(200)),
+            Err(_) => std::thread::sleep(
+                (begin.elapsed() / 5).clamp(Duration::from_millis(200), Duration::from_secs(1)),
+            ),
         }
     }
 }
@@ -254,8 +261,14 @@ pub fn kubectls() -> Vec<PathBuf> {
     found
 }
 
-/// Whether this machine can run a cluster. If not, a skip is recorded.
+/// Whether the test goes on. The first call runs it again on a machine of its own, and is `true` only there.
 pub fn can_run_cluster() -> bool {
+    // An external etcd is unreachable from such a machine, so those runs use the host.
+    has_prerequisites() && (etcd_servers().is_some() || life::own_machine::enter())
+}
+
+/// Whether this machine can run a cluster. If not, a skip is recorded.
+pub fn has_prerequisites() -> bool {
     if !prerequisites::has_root() || !prerequisites::has_kubectl() {
         return false;
     }
@@ -310,7 +323,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster with the test's images; `None` where this machine cannot.
+    /// Starts a cluster with the test's images; `None` unless [`can_run_cluster`].
     #[track_caller]
     pub fn start() -> Option<Cluster> {
         Cluster::with(&[])
@@ -386,6 +399,7 @@ impl Cluster {
         command
             .env("KUBECONFIG", self.kubeconfig())
             .env("HOME", &self.home)
+            .envs(GO_SETTINGS)
             .current_dir(&self.home)
             .args(args);
         // kubectl must not reach a local cluster through the machine's HTTP proxy.

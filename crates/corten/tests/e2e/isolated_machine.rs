@@ -8,7 +8,7 @@ use std::sync::Arc;
 use life::isolation::{MachineCgroups, PRIVATE_MOUNTS, is_cgroup_v2};
 use tempfile::TempDir;
 
-use super::cluster::{CORTEN, CommandOutput, can_run_cluster, eventually, run};
+use super::cluster::{CORTEN, CommandOutput, eventually, has_prerequisites, run};
 
 /// Runs as PID 1 once the mounts are private, with the machine's directory as its working directory.
 const BOOT: &str = r#"
@@ -38,7 +38,7 @@ pub struct Switch(Child);
 impl Switch {
     /// `None` where this machine cannot run such machines.
     pub fn new() -> Option<Switch> {
-        if !can_run_cluster() {
+        if !has_prerequisites() {
             return None;
         }
         let script = "ip link add lan type bridge && ip link set lan up && echo && exec cat";

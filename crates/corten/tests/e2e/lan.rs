@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::cluster::{
-    CORTEN, CommandOutput, IMAGE, TIMEOUT, busybox_archive, can_run_cluster, eventually, ip, run,
+    CORTEN, CommandOutput, GO_SETTINGS, IMAGE, TIMEOUT, busybox_archive, can_run_cluster, eventually, ip, run,
 };
 
 const NETWORK: &str = "10.203.60";
@@ -31,8 +31,8 @@ pub struct Host {
 }
 
 impl Lan {
-    /// Moves the calling thread, and so the threads and programs that it starts, onto the switch. `None` where
-    /// this machine cannot run clusters, and in the runs over an external etcd.
+    /// Moves the calling thread, and so the threads and programs that it starts, onto the switch. `None`
+    /// unless [`can_run_cluster`], and in the runs over an external etcd.
     pub fn new(names: &[&str]) -> Option<Lan> {
         if !can_run_cluster() || !prerequisites::has_builtin_store() {
             return None;
@@ -204,6 +204,7 @@ impl Host {
         let mut kubectl = Command::new("kubectl");
         kubectl
             .env_clear()
+            .envs(GO_SETTINGS)
             .env("PATH", std::env::var_os("PATH").unwrap())
             .env("HOME", self.dir.parent().unwrap());
         kubectl

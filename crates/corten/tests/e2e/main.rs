@@ -1,6 +1,6 @@
 //! End-to-end tests: the real kubectl against freshly started clusters with real containers.
 //!
-//! Each test has its own cluster and runs many steps; the last step printed is the one that failed. Start
+//! Each test has its own machine and cluster, and runs many steps; the last step printed is the one that failed. Start
 //! reading in `cluster.rs`, which starts and removes clusters and runs programs with a timeout.
 
 mod access;

@@ -24,12 +24,15 @@ struct Node {
 }
 
 impl Node {
-    /// `None` if this machine cannot run a node.
+    /// `None` if this machine cannot run a node, or once the test has passed on a machine of its own.
     fn start() -> Option<Node> {
         if !prerequisites::has_root() {
             return None;
         }
         prerequisites::require_programs(&["containerd", "runc", "nft", "busybox"]);
+        if !life::own_machine::enter() {
+            return None;
+        }
         let node = Node { dir: tempfile::Builder::new().prefix("kube").tempdir_in("/tmp").unwrap() };
         std::fs::create_dir_all(node.data().join("images")).unwrap();
         let image = oci::Image::new(IMAGE).busybox(&prerequisites::find("busybox").unwrap()).unwrap();
