@@ -109,8 +109,12 @@ fn identify(
 ) -> Identity {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext, Revoked};
     let intermediates = intermediates.get(..trust.max_intermediates).unwrap_or(intermediates);
+    let parsed = x509_parser::parse_x509_certificate(own).ok().map(|(_, parsed)| parsed);
     let failure = match trust.verifier().map(|it| it.verify_client_cert(own, intermediates, now)) {
-        Ok(Ok(_)) => None,
+        Ok(Ok(_)) => {
+            let issuer = parsed.as_ref().map(|it| it.issuer().as_raw());
+            trust.crl_failure(issuer.unwrap_or_default(), now.as_secs().cast_signed())
+        }
         Ok(Err(Error::InvalidCertificate(Expired | ExpiredContext { .. }))) => {
             Some("certificate has expired")
         }
@@ -120,8 +124,9 @@ fn identify(
         Ok(Err(Error::InvalidCertificate(Revoked))) => Some("certificate revoked"),
         _ => Some("unable to verify the first certificate"),
     };
-    let [subject, issuer] = x509_parser::parse_x509_certificate(own)
-        .map(|(_, parsed)| [parsed.subject(), parsed.issuer()].map(distinguished_name))
+    let [subject, issuer] = parsed
+        .as_ref()
+        .map(|parsed| [parsed.subject(), parsed.issuer()].map(distinguished_name))
         .unwrap_or_default();
     let lines = String::from_iter(own.chunks(48).map(|line| STANDARD.encode(line) + "\n"));
     let pem = format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n");

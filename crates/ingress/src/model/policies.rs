@@ -84,6 +84,9 @@ pub struct ClientTrust {
     pub id: [u8; 32],
     #[serde(skip)]
     verifier: OnceLock<Result<Arc<dyn ClientCertVerifier>, String>>,
+    /// Each CRL's issuer in DER, and its next update in Unix seconds.
+    #[serde(skip)]
+    updates: OnceLock<Vec<(Vec<u8>, i64)>>,
 }
 
 impl ClientTrust {
@@ -93,7 +96,14 @@ impl ClientTrust {
         max_intermediates: usize,
     ) -> ClientTrust {
         let id = super::sha256(format!("{authorities:?} {revoked:?} {max_intermediates}").as_bytes());
-        ClientTrust { authorities, revoked, max_intermediates, id, verifier: OnceLock::new() }
+        ClientTrust {
+            authorities,
+            revoked,
+            max_intermediates,
+            id,
+            verifier: OnceLock::new(),
+            updates: OnceLock::new(),
+        }
     }
 
     /// It is built on first use, because that parses every CA and CRL.
@@ -101,6 +111,19 @@ impl ClientTrust {
         self.verifier
             .get_or_init(|| tls::client_verifier(self.authorities.clone(), self.revoked.clone()))
             .as_ref()
+    }
+
+    /// Why the CRLs cannot show that a certificate of `issuer` is unrevoked, in OpenSSL's words.
+    pub fn crl_failure(&self, issuer: &[u8], now: i64) -> Option<&'static str> {
+        let update = |der: &CertificateRevocationListDer<'_>| {
+            let (_, list) = x509_parser::parse_x509_crl(der).ok()?;
+            Some((list.issuer().as_raw().to_vec(), list.next_update().map_or(i64::MAX, |it| it.timestamp())))
+        };
+        let updates = self.updates.get_or_init(|| self.revoked.iter().filter_map(update).collect());
+        match updates.iter().filter(|(own, _)| own == issuer).map(|(_, next)| *next).max() {
+            None => (!self.revoked.is_empty()).then_some("unable to get certificate CRL"),
+            Some(next) => (next < now).then_some("CRL has expired"),
+        }
     }
 }
 

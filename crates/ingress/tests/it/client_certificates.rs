@@ -48,6 +48,24 @@ fn client(name: &str, issuers: &[&Ca]) -> Arc<ClientConfig> {
     )
 }
 
+fn crl(issuer: &Ca, revoked: u64, next_year: i32) -> String {
+    let time = rcgen::date_time_ymd(2020, 1, 1);
+    let list = rcgen::CertificateRevocationListParams {
+        this_update: time,
+        next_update: rcgen::date_time_ymd(next_year, 1, 1),
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: vec![rcgen::RevokedCertParams {
+            serial_number: revoked.into(),
+            revocation_time: time,
+            reason_code: None,
+            invalidity_date: None,
+        }],
+        key_identifier_method: rcgen::KeyIdMethod::Sha256,
+    };
+    list.signed_by(issuer).unwrap().pem().unwrap()
+}
+
 async fn connect(proxy: &Proxy, client: &Arc<ClientConfig>, name: &'static str) -> TlsStream<TcpStream> {
     let stream = TcpStream::connect(proxy.https).await.unwrap();
     TlsConnector::from(client.clone()).connect(ServerName::try_from(name).unwrap(), stream).await.unwrap()
@@ -155,23 +173,21 @@ async fn a_revocation_also_ends_the_use_of_open_connections() {
     let mut open = connect(&proxy, &ann, HOST).await;
     open.write_all(b"HEAD / HTTP/1.1\r\nhost: x.test\r\n\r\n").await.unwrap();
     assert_has(&read_until(&mut open, "\r\n\r\n").await, &["200 OK"]);
-    let time = rcgen::date_time_ymd(2020, 1, 1);
-    let list = rcgen::CertificateRevocationListParams {
-        this_update: time,
-        next_update: rcgen::date_time_ymd(4000, 1, 1),
-        crl_number: 1.into(),
-        issuing_distribution_point: None,
-        revoked_certs: vec![rcgen::RevokedCertParams {
-            serial_number: SERIAL.into(),
-            revocation_time: time,
-            reason_code: None,
-            invalidity_date: None,
-        }],
-        key_identifier_method: rcgen::KeyIdMethod::Sha256,
-    };
-    let list = list.signed_by(&root).unwrap().pem().unwrap();
-    proxy.set_secret("ca", &[("ca.crt", &root.pem()), ("ca.crl", &list)]);
+    proxy.set_secret("ca", &[("ca.crt", &root.pem()), ("ca.crl", &crl(&root, SERIAL, 4000))]);
     for stream in [open, connect(&proxy, &ann, HOST).await] {
         assert_has(&exchange(stream, &get(HOST, "/")).await, &["400 Bad"]);
+    }
+}
+
+#[tokio::test]
+async fn a_crl_must_be_current_and_of_the_clients_issuer() {
+    let (mut proxy, _backend, root) = start(&[SECRET]).await;
+    let (ann, other) = (client("ann", &[&root]), ca("other", None));
+    for (issuer, next_year, expect) in
+        [(&root, 4000, "200 OK"), (&root, 2021, "400 Bad"), (&other, 4000, "400 Bad")]
+    {
+        let list = crl(issuer, SERIAL + 1, next_year);
+        proxy.set_secret("ca", &[("ca.crt", &(root.pem() + &other.pem())), ("ca.crl", &list)]);
+        assert_has(&exchange(connect(&proxy, &ann, HOST).await, &get(HOST, "/")).await, &[expect]);
     }
 }
