@@ -12,7 +12,7 @@ use linux::netns::Namespace;
 use tree::json;
 
 use crate::cluster::{CLUSTER_BALANCER, Cluster, LOCAL_BALANCER, VIRTUAL_IP, in_parallel};
-use crate::history::{ArpProbe, Breach, Client, CounterOperation, Failure, Request};
+use crate::history::{ArpProbe, Breach, Client, CounterOperation, Failure, FailureKind, Request};
 use crate::machine::{address, mac};
 use crate::protocols::{Api, TIMEOUT, expect_page, http, resolve_service};
 use crate::schedule::{MACHINES, MachineId};
@@ -98,9 +98,10 @@ impl Clients<'_> {
         let begin = recorder.now();
         let result = request();
         let failure = result.as_ref().err().map(|error| Failure {
-            is_refusal: error
-                .downcast_ref::<io::Error>()
-                .is_some_and(|it| it.kind() == io::ErrorKind::ConnectionRefused),
+            kind: match error.downcast_ref().map(io::Error::kind) {
+                Some(io::ErrorKind::ConnectionRefused) => FailureKind::Refusal,
+                _ => FailureKind::Other,
+            },
             message: format!("{error:#}"),
         });
         let mut history = recorder.history();
@@ -241,8 +242,10 @@ impl Clients<'_> {
         if !probe.holders.is_empty() {
             *last_reply = probe.at;
         } else if probe.at > *last_reply + TIMEOUT {
-            let failure =
-                Some(Failure { is_refusal: false, message: "no machine replies to ARP".to_owned() });
+            let failure = Some(Failure {
+                kind: FailureKind::NoArpReply,
+                message: "no machine replies to ARP".to_owned(),
+            });
             history.requests.push(Request {
                 client,
                 begin: *last_reply,

@@ -66,10 +66,17 @@ impl fmt::Display for Client {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureKind {
+    /// Nothing listened on the port.
+    Refusal,
+    NoArpReply,
+    Other,
+}
+
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// Nothing listened on the port.
-    pub is_refusal: bool,
+    pub kind: FailureKind,
     pub message: String,
 }
 

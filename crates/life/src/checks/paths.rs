@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::history::{Cause, Client, Disturbance, Request};
+use crate::history::{Cause, Client, Disturbance, FailureKind, Request};
 use crate::schedule::{FaultKind, MACHINES, Process};
 
 /// For an address, a leader or the Ingress's choice of endpoints to leave a failed machine.
@@ -69,6 +69,8 @@ enum Window {
     OnsetWithoutRefusal(Duration),
     /// While the work moves to another machine, and while it moves back.
     Failover,
+    /// Once it has lasted, an address may move. That breaks connections, but some machine always replies for it.
+    PlannedMove,
     /// For a moment after it has ended.
     Return,
     /// Until the machine has recovered.
@@ -108,8 +110,9 @@ fn window(client: Client, disturbance: &Disturbance) -> Window {
         // kube-proxy uses a dead node's endpoints until the node is NotReady.
         (ClusterBalancer | PodNetwork(_), PowerCut | Unplug | Partition) => Window::Whole,
         (LocalBalancer, PowerCut | Unplug | Partition) => Window::Failover,
-        (LocalBalancer | ClusterBalancer, RootDown | StalledDisk) => Window::Failover,
-        (LocalBalancer | ClusterBalancer, RulesFlushed) => Window::Onset(RULE_REPAIR),
+        (LocalBalancer | ClusterBalancer, RootDown | StalledDisk) => Window::PlannedMove,
+        // Without its rules, a node cuts its isolated pods off.
+        (LocalBalancer | ClusterBalancer | PodNetwork(_), RulesFlushed) => Window::Onset(RULE_REPAIR),
         (LocalBalancer | ClusterBalancer | PodNetwork(_), Membership | Restore) => Window::Whole,
 
         (Api(_), Unplug | Partition | RootDown | FullDisk | StalledDisk) if is_own => Window::Whole,
@@ -126,12 +129,13 @@ fn covers(window: Window, disturbance: &Disturbance, request: &Request) -> bool 
         begin <= request.end && request.begin <= end.min(disturbance.converged)
     };
     let Disturbance { begin, applied, end, step_end, .. } = *disturbance;
-    let is_refused = request.failure.as_ref().is_some_and(|failure| failure.is_refusal);
+    let is = |kind| request.failure.as_ref().is_some_and(|failure| failure.kind == kind);
     match window {
         Window::Never => false,
         Window::Onset(grace) => overlaps(begin, applied + grace),
-        Window::OnsetWithoutRefusal(grace) => !is_refused && overlaps(begin, applied + grace),
+        Window::OnsetWithoutRefusal(grace) => !is(FailureKind::Refusal) && overlaps(begin, applied + grace),
         Window::Failover => overlaps(begin, applied + FAILOVER) || overlaps(end, end + RECOVERY),
+        Window::PlannedMove => !is(FailureKind::NoArpReply) && overlaps(applied + FAILOVER, end + RECOVERY),
         Window::Return => overlaps(end, end + FAILOVER),
         Window::Whole => overlaps(begin, end + RECOVERY),
         Window::WholeStep => overlaps(begin, step_end + RECOVERY),

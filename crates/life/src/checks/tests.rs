@@ -1,5 +1,5 @@
 use super::*;
-use crate::history::{Cause, Client, CounterOperation, Defect, Failure, NEVER, Rollback};
+use crate::history::{Cause, Client, CounterOperation, Defect, Failure, FailureKind, NEVER, Rollback};
 use crate::schedule::FaultKind::*;
 use crate::schedule::{FaultKind, MACHINES, MachineId, Process, SERVERS, WORKERS};
 
@@ -26,15 +26,16 @@ fn fault(kind: FaultKind, machine: MachineId) -> Disturbance {
     disturbance(Cause::Fault(kind), machine)
 }
 
-fn failure(client: Client, second: u64, is_refusal: bool) -> Request {
-    let failure = Some(Failure { is_refusal, message: "no response".to_owned() });
+fn failure(client: Client, second: u64, kind: FailureKind) -> Request {
+    let failure = Some(Failure { kind, message: "no response".to_owned() });
     Request { client, begin: at(second), end: at(second), failure }
 }
 
 /// Whether a request may time out before, at the beginning of, amid, just after and long after the disturbances.
 fn profile(client: Client, disturbances: &[Disturbance]) -> String {
-    let mark =
-        |second| if paths::may_fail(&failure(client, second, false), disturbances) { 'x' } else { '-' };
+    let mark = |second| {
+        if paths::may_fail(&failure(client, second, FailureKind::Other), disturbances) { 'x' } else { '-' }
+    };
     [99, 102, 130, 165, 190].map(mark).iter().collect()
 }
 
@@ -84,14 +85,21 @@ fn faults_lie_on_paths_for_their_windows() {
 #[test]
 fn a_killed_traffic_process_may_reset_connections_but_refuses_none() {
     let kill = [fault(Kill(Process::Traffic), A)];
-    assert!(paths::may_fail(&failure(Client::Ingress(A), 100, false), &kill));
-    assert!(!paths::may_fail(&failure(Client::Ingress(A), 100, true), &kill));
-    assert!(!paths::may_fail(&failure(Client::Ingress(A), 101, false), &kill));
+    assert!(paths::may_fail(&failure(Client::Ingress(A), 100, FailureKind::Other), &kill));
+    assert!(!paths::may_fail(&failure(Client::Ingress(A), 100, FailureKind::Refusal), &kill));
+    assert!(!paths::may_fail(&failure(Client::Ingress(A), 101, FailureKind::Other), &kill));
+}
+
+#[test]
+fn a_pool_address_has_a_reply_while_a_root_process_is_away() {
+    let kill = [fault(Kill(Process::Root), W)];
+    assert_eq!(profile(Client::LocalBalancer, &kill), "--xx-");
+    assert!(!paths::may_fail(&failure(Client::LocalBalancer, 130, FailureKind::NoArpReply), &kill));
 }
 
 #[test]
 fn a_violation_names_its_window_and_the_faults_in_force() {
-    let requests = [120, 121, 122].map(|second| failure(Client::Dns(A), second, false)).to_vec();
+    let requests = [120, 121, 122].map(|second| failure(Client::Dns(A), second, FailureKind::Other)).to_vec();
     let earlier = Disturbance { converged: at(110), ..fault(Unplug, B) };
     let history = History { requests, disturbances: vec![earlier, fault(FullDisk, A)], ..History::default() };
     let expected = "VIOLATED: requests fail only while a fault lies on their path\n  \
