@@ -36,12 +36,16 @@ use tls_policies::TlsPolicies;
 /// The `controllerName` of our GatewayClasses.
 pub const CONTROLLER: &str = "corten.dev/gateway-controller";
 
-/// Gateway API's names for what works, sorted as it requires.
-const FEATURES: [&str; 26] = [
+/// Gateway API's names for what works, sorted as it requires. The two for timeouts are left out: they limit
+/// a whole transfer, and ours limit each pause in it. So is listener isolation: as listeners are merged,
+/// it also keeps requests from the routes of other Gateways.
+const FEATURES: [&str; 30] = [
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
     "GRPCRoute",
+    "GRPCRouteNamedRouteRule",
     "Gateway",
+    "GatewayAddressEmpty",
     "GatewayPort8080",
     "HTTPRoute",
     "HTTPRoute303RedirectStatusCode",
@@ -49,8 +53,10 @@ const FEATURES: [&str; 26] = [
     "HTTPRoute308RedirectStatusCode",
     "HTTPRouteBackendProtocolH2C",
     "HTTPRouteBackendProtocolWebSocket",
+    "HTTPRouteDestinationPortMatching",
     "HTTPRouteHostRewrite",
     "HTTPRouteMethodMatching",
+    "HTTPRouteNamedRouteRule",
     "HTTPRouteParentRefPort",
     "HTTPRoutePathRedirect",
     "HTTPRoutePathRewrite",

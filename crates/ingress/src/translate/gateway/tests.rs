@@ -69,6 +69,25 @@ fn a_gateway_may_ask_for_a_node_that_statuses_do_not_list() {
 }
 
 #[test]
+fn the_class_lists_empty_addresses_named_rules_and_parent_ports_and_they_work() {
+    let mut cluster = cluster();
+    let listed = Vec::from_iter(items(&status(&cluster, "corten")["supportedFeatures"]).cloned());
+    for name in ["GatewayAddressEmpty", "HTTPRouteNamedRouteRule", "HTTPRouteDestinationPortMatching"] {
+        assert!(listed.contains(&json!({"name": name})), "{name}");
+    }
+    let listeners = format!("[{{{HTTP}}}, {{name: more, port: 81, protocol: HTTP}}]");
+    let spec = format!(
+        "spec: {{gatewayClassName: corten, addresses: [{{type: IPAddress}}], listeners: {listeners}}}"
+    );
+    cluster.add("Gateway", "n/g", &spec);
+    route(&mut cluster, "n/named", "name: g, port: 81", "", &[to("a", "name: first")]);
+    route(&mut cluster, "n/lost", "name: g, port: 82", "", &[to("b", "")]);
+    assert_eq!(status(&cluster, "g")["addresses"][0]["value"], "192.0.2.1");
+    cluster.check(&[("x.test:81/", "a"), ("x.test/", "404")]);
+    assert_eq!(["named", "lost"].map(|name| route_problems(&cluster, name)), ["", "NoMatchingParent"]);
+}
+
+#[test]
 fn matches_have_the_specified_precedence() {
     let mut cluster = cluster();
     gateway(&mut cluster, "n/g", &[HTTP]);
