@@ -98,7 +98,7 @@ fn window(client: Client, disturbance: &Disturbance) -> Window {
         (Dns(_) | Database(_), RulesFlushed) if is_own => Window::Onset(RULE_REPAIR),
         (Database(_), Unplug | FullDisk | StalledDisk) if is_own => Window::Whole,
         // The pods of a node that is NotReady leave their Services, and its proxy learns that before it is Ready again.
-        (Database(_), RootDown) if is_own => Window::Return,
+        (Database(_), RootDown | Partition) if is_own => Window::Return,
 
         (Ingress(_), Unplug | Partition) if is_own => Window::Whole,
         (VirtualIp, PowerCut | Unplug | Partition | RootDown | FullDisk | StalledDisk) if is_server => {

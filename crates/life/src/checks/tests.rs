@@ -69,7 +69,7 @@ fn faults_lie_on_paths_for_their_windows() {
         (Client::LocalBalancer, SERVERS.map(|it| fault(PowerCut, it)).to_vec(), "-x-x-"),
         (Client::LocalBalancer, MACHINES.map(|it| fault(PowerCut, it)).to_vec(), "-xxx-"),
         (Client::ClusterBalancer, vec![fault(PowerCut, W)], "-xxx-"),
-        (Client::Database(W), vec![fault(Partition, W), fault(PowerCut, A)], "-----"),
+        (Client::Database(W), vec![fault(Partition, W), fault(PowerCut, A)], "---x-"),
         (Client::Database(W), vec![fault(StalledDisk, W)], "-xxx-"),
         (Client::Database(W), vec![fault(Stop(Process::Root), W)], "---x-"),
         (Client::Api(A), vec![fault(PowerCut, W)], "-----"),
