@@ -1,11 +1,12 @@
 //! The kernel's connection tracking table: its settings, and deleting flows whose NAT is stale.
 //!
 //! A UDP flow is never closed, so a client that keeps sending keeps its old translation forever. When the
-//! target is gone, its entries must be deleted.
+//! target is gone, its entries must be deleted. A TCP connection that got no reply leaves its translation behind for
+//! two minutes, and a new one from the same port takes it over.
 
 mod flows;
 
-pub use flows::{Flow, forget_udp};
+pub use flows::{Flow, forget_udp, forget_unreplied_tcp};
 
 use crate::{Error, Result, nftables, sysctl};
 use std::{fs, io};

@@ -5,7 +5,7 @@ use super::health::{Health, Progress, eligible};
 use super::health_checks::{self, HealthChecks};
 use super::machine_addresses::MachineAddresses;
 use super::model::{ServiceKey, ServicePort, machine, observe, service_of};
-use super::stale_flows::StaleFlows;
+use super::stale_flows::{StaleFlows, lost_tcp_endpoints};
 use super::{Config, Mode, Node, NodePortAddresses, Protocol};
 use api::core::v1::{Node as ApiNode, Service};
 use api::discovery::v1::EndpointSlice;
@@ -381,6 +381,13 @@ impl Proxy {
                 warn("the addresses for health checks could not be read; trying again", error)
             });
             failures.health_checks = result.is_err();
+        }
+        let lost = lost_tcp_endpoints(&change.old, &change.new);
+        if !lost.is_empty()
+            && let Err(error) = conntrack::forget_unreplied_tcp(move |flow| lost.contains(&flow.target)).await
+        {
+            // They expire by themselves, and `status` names the cause for UDP.
+            tracing::debug!("{}", error.chain());
         }
         let is_unknown = is_replaced || failures.udp_flows;
         let new = if is_unknown { dataplane.services.ports().collect() } else { change.new };

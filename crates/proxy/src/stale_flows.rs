@@ -1,5 +1,5 @@
-//! Finds the UDP conntrack entries to delete after a change: flows to a Service whose target is not a serving
-//! endpoint. As upstream, and as with TCP, a client keeps an endpoint that is closed to new clients only by a
+//! Finds the conntrack entries to delete after a change. For UDP, they are flows to a Service whose target is not a
+//! serving endpoint. As upstream, and as with TCP, a client keeps an endpoint that is closed to new clients only by a
 //! policy, a hint or its termination.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +62,14 @@ impl StaleFlows {
             serving => !serving.iter().any(|endpoints| endpoints.contains(&target)),
         })
     }
+}
+
+/// The TCP endpoints that no longer serve. A connection that still waits for one of them must start anew.
+pub(super) fn lost_tcp_endpoints(old: &[&ServicePort], new: &[&ServicePort]) -> BTreeSet<SocketAddr> {
+    let [old, new] = [old, new].map(|ports| {
+        BTreeSet::from_iter(ports.iter().filter(|p| p.protocol == Protocol::Tcp).flat_map(|p| serving(p)))
+    });
+    &old - &new
 }
 
 /// Whether a change makes no flow stale, as with a new hint or an additional endpoint. That saves a scan of

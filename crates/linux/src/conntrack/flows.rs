@@ -4,12 +4,14 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_netfilter::conntrack::{
-    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Tuple,
+    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Status, Tuple,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_core::{
+    DefaultNla, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+};
 use rtnetlink::sys::Socket;
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
@@ -17,8 +19,10 @@ use crate::{Error, Result};
 
 /// The maximum size of a datagram in a dump.
 const MAX_DATAGRAM: usize = 32 << 10;
+/// Makes a dump compare only some bits of the status. Linux ignores both before 5.15.
+const CTA_STATUS_MASK: u16 = 26;
 
-/// A UDP flow from one client to one port.
+/// A flow from one client to one port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
     pub client: IpAddr,
@@ -30,16 +34,35 @@ pub struct Flow {
 
 /// Deletes the stale UDP flows of both IP families, in one pass over the table.
 pub async fn forget_udp(is_stale: impl Fn(Flow) -> bool + Send + 'static) -> Result<()> {
-    let failed = |error| Error::new("deleting UDP conntrack entries", error);
+    forget(Vec::new(), move |entry| flow(entry, Protocol::Udp).is_some_and(&is_stale)).await
+}
+
+/// Likewise for the TCP connections that were translated and have had no reply. The kernel lists only those.
+pub async fn forget_unreplied_tcp(is_stale: impl Fn(Flow) -> bool + Send + 'static) -> Result<()> {
+    let (status, mask) = (Status::DstNat, Status::DstNat | Status::SeenReply);
+    let filter = vec![
+        ConntrackAttribute::CtaStatus(status),
+        ConntrackAttribute::Other(DefaultNla::new(CTA_STATUS_MASK, mask.bits().to_be_bytes().into())),
+    ];
+    let is_unreplied = move |it: &ConntrackAttribute| matches!(it, ConntrackAttribute::CtaStatus(own) if *own & mask == status);
+    forget(filter, move |entry| {
+        entry.iter().any(is_unreplied) && flow(entry, Protocol::Tcp).is_some_and(&is_stale)
+    })
+    .await
+}
+
+async fn forget(
+    filter: Vec<ConntrackAttribute>,
+    is_stale: impl Fn(&[ConntrackAttribute]) -> bool + Send + 'static,
+) -> Result<()> {
+    let failed = |error| Error::new("deleting conntrack entries", error);
     // Open the sockets on this thread, so that they belong to its network namespace.
     let open = || Socket::new(NETLINK_NETFILTER).map_err(failed);
     let (listing, deleting) = (open()?, open()?);
     let every_family = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
-    let all = NetfilterMessage::new(every_family, ConntrackMessage::Get(Vec::new()));
+    let all = NetfilterMessage::new(every_family, ConntrackMessage::Get(filter));
     let each = move |listed: NetfilterMessage| match listed.inner {
-        NetfilterMessageInner::Conntrack(ConntrackMessage::New(entry))
-            if udp_flow(&entry).is_some_and(&is_stale) =>
-        {
+        NetfilterMessageInner::Conntrack(ConntrackMessage::New(entry)) if is_stale(&entry) => {
             delete(&deleting, listed.header, entry)
         }
         _ => Ok(()),
@@ -88,12 +111,12 @@ fn ask(
     }
 }
 
-fn udp_flow(entry: &[ConntrackAttribute]) -> Option<Flow> {
+fn flow(entry: &[ConntrackAttribute], protocol: Protocol) -> Option<Flow> {
     let (mut original, mut target) = (None, None);
     for attribute in entry {
         match attribute {
-            ConntrackAttribute::CtaTupleOrig(there) => original = Some(udp_ends(there)?),
-            ConntrackAttribute::CtaTupleReply(back) => target = Some(udp_ends(back)?.0),
+            ConntrackAttribute::CtaTupleOrig(there) => original = Some(ends(there, protocol)?),
+            ConntrackAttribute::CtaTupleReply(back) => target = Some(ends(back, protocol)?.0),
             _ => {}
         }
     }
@@ -102,17 +125,15 @@ fn udp_flow(entry: &[ConntrackAttribute]) -> Option<Flow> {
 }
 
 /// Source and destination. The kernel has always written the parts in this order.
-fn udp_ends(tuple: &[Tuple]) -> Option<(SocketAddr, SocketAddr)> {
+fn ends(tuple: &[Tuple], protocol: Protocol) -> Option<(SocketAddr, SocketAddr)> {
     use IPTuple::{DestinationAddress, SourceAddress};
     use ProtoTuple::{DestinationPort, SourcePort};
     let [Tuple::Ip(addresses), Tuple::Proto(ports), ..] = tuple else { return None };
     let [SourceAddress(from), DestinationAddress(to), ..] = addresses[..] else { return None };
-    let [ProtoTuple::Protocol(Protocol::Udp), SourcePort(from_port), DestinationPort(to_port), ..] =
-        ports[..]
-    else {
+    let [ProtoTuple::Protocol(own), SourcePort(from_port), DestinationPort(to_port), ..] = ports[..] else {
         return None;
     };
-    Some(((from, from_port).into(), (to, to_port).into()))
+    (own == protocol).then(|| ((from, from_port).into(), (to, to_port).into()))
 }
 
 #[cfg(test)]

@@ -355,6 +355,32 @@ fn a_udp_client_follows_the_endpoints() {
 }
 
 #[test]
+fn a_connection_that_waits_for_a_lost_endpoint_reaches_its_successor() {
+    use tokio::io::AsyncReadExt as _;
+    if !prerequisites::has_root() {
+        return;
+    }
+    let world = World::new(1);
+    // Without a neighbour entry, the connection would fail by itself.
+    let (dead, bridge) = ("10.244.3.200", &world.network.bridge);
+    ip(&world.host, &format!("neighbour add {dead} lladdr 02:00:00:00:00:99 dev {bridge}"));
+    let run = async || {
+        let api = Api::default();
+        let ports = json!([{"name": "http", "port": 80, "protocol": "TCP"}]);
+        api.set("services", &*service("n", "web", json!({"clusterIP": "10.96.0.9", "ports": ports})));
+        api.set("endpointslices", &*slice("n", "web", &[dead.to_owned()]));
+        start_proxy(&api, proxy::Config::new("here")).await;
+        let mut connecting = std::pin::pin!(tokio::net::TcpStream::connect("10.96.0.9:80"));
+        assert!(tokio::time::timeout(Duration::from_millis(300), &mut connecting).await.is_err());
+        api.set("endpointslices", &*slice("n", "web", &[world.pods[0].address.to_string()]));
+        let mut name = [0; 4];
+        connecting.await.unwrap().read_exact(&mut name).await.unwrap();
+        assert_eq!(&name, b"pod0");
+    };
+    world.host.run_async(run).unwrap();
+}
+
+#[test]
 fn pods_send_no_longer_packets_than_the_machine() {
     if !prerequisites::has_root() {
         return;
