@@ -6,12 +6,14 @@
 mod bridge;
 mod cidr;
 mod source_filter;
+mod traffic_control;
 mod watch;
 
 pub use bridge::VethPort;
 pub use cidr::IpNetExt;
 pub use ipnet::IpNet;
 pub use source_filter::Sources;
+pub use traffic_control::{Hook, Instruction};
 pub use watch::RouteWatch;
 
 use crate::netns::Namespace;

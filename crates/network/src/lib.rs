@@ -19,7 +19,6 @@ pub mod program;
 mod protocol;
 pub mod routes;
 pub mod status;
-mod traffic_control;
 pub mod virtual_ip;
 
 pub use endpoint_slice::service_of;

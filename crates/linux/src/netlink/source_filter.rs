@@ -1,27 +1,15 @@
 //! Limits a bridge port to the frames that have its own addresses as their source.
 //!
-//! The filter is a classic BPF program on the port's ingress qdisc. Unlike an nftables rule, it needs no other
+//! The filter is a classic BPF program on the port's ingress hook. Unlike an nftables rule, it needs no other
 //! program, survives a reload of the firewall, and is deleted with its interface. It runs before the bridge
 //! learns a MAC address.
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use futures::StreamExt as _;
 use nix::libc;
-use rtnetlink::packet_core::{
-    DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
-};
-use rtnetlink::packet_route::RouteNetlinkMessage;
-use rtnetlink::packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
 
-use super::{Netlink, errno, explain};
-use crate::Result;
-
-const TCA_BPF_OPS_LEN: u16 = 4;
-const TCA_BPF_OPS: u16 = 5;
-const TCA_BPF_FLAGS: u16 = 8;
-const TCA_BPF_FLAG_ACT_DIRECT: u32 = 1;
-const PRIORITY: u32 = 1;
+use super::{Instruction, Netlink};
+use crate::{Error, Result};
 
 /// The addresses that a port may send from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,46 +22,17 @@ pub struct Sources {
 impl Netlink {
     /// Drops what the port receives from any other source. A port that has the filter keeps its sources.
     pub async fn ensure_source_filter(&self, index: u32, sources: &Sources) -> Result<()> {
-        let unless_present = |result: Result<(), rtnetlink::Error>, module: &str| match result {
-            Err(error) if errno(&error) != Some(libc::EEXIST) => {
-                let doing =
-                    format!("filtering the source addresses of interface {index} (kernel module {module})");
-                Err(explain(doing, error))
-            }
-            _ => Ok(()),
+        let doing = |module: &str| {
+            format!("filtering the source addresses of interface {index} (kernel module {module})")
         };
-        unless_present(self.handle.qdisc().add(index as i32).ingress().execute().await, "sch_ingress")?;
-        unless_present(self.add_filter(index, &program(sources)).await, "cls_bpf")
-    }
-
-    async fn add_filter(&self, index: u32, program: &[Instruction]) -> Result<(), rtnetlink::Error> {
-        let mut message = TcMessage::with_index(index as i32);
-        message.header.parent = TcHandle { major: u16::MAX, minor: TcHandle::MIN_INGRESS };
-        message.header.handle = TcHandle { major: 0, minor: 1 };
-        message.header.info = (PRIORITY << 16) | u32::from((libc::ETH_P_ALL as u16).to_be());
-        let options = [
-            (TCA_BPF_OPS_LEN, (program.len() as u16).to_ne_bytes().to_vec()),
-            (TCA_BPF_OPS, program.as_flattened().to_vec()),
-            (TCA_BPF_FLAGS, TCA_BPF_FLAG_ACT_DIRECT.to_ne_bytes().to_vec()),
-        ];
-        let options = options.map(|(kind, value)| TcOption::Other(DefaultNla::new(kind, value)));
-        message.attributes = vec![TcAttribute::Kind("bpf".into()), TcAttribute::Options(options.into())];
-        let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewTrafficFilter(message));
-        request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
-        let mut replies = self.handle.clone().request(request)?;
-        while let Some(reply) = replies.next().await {
-            if let NetlinkPayload::Error(error) = reply.payload
-                && error.code.is_some()
-            {
-                return Err(rtnetlink::Error::NetlinkError(error));
-            }
-        }
-        Ok(())
+        // NetworkPolicy needs the other hook of `clsact`, and could not replace a qdisc without losing this filter.
+        self.replace_qdisc(index).await.map_err(|error| Error::new(doing("sch_ingress"), error))?;
+        self.ensure_first_filter(index, &program(sources))
+            .await
+            .map_err(|error| Error::new(doing("cls_bpf"), error))
     }
 }
 
-/// A `struct sock_filter`.
-type Instruction = [u8; 8];
 type Program = Vec<Instruction>;
 
 // Offsets in an Ethernet frame.
@@ -149,8 +108,7 @@ fn link_local([a, b, c, d, e, f]: [u8; 6]) -> Ipv6Addr {
 
 /// `skip` is the number of instructions that a comparison skips if it holds.
 fn instruction(code: u32, skip: u8, operand: u32) -> Instruction {
-    let ([a, b], [c, d, e, f]) = ((code as u16).to_ne_bytes(), operand.to_ne_bytes());
-    [a, b, skip, 0, c, d, e, f]
+    Instruction { code, skips: [skip, 0], operand }
 }
 
 fn verdict(action: u32) -> Program {

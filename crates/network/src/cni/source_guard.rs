@@ -11,7 +11,6 @@ use linux::netlink::{Netlink, Sources};
 use tokio::sync::Mutex;
 
 use super::{Config, leases};
-use crate::traffic_control::TrafficControl;
 
 pub struct SourceGuard {
     config: Config,
@@ -47,12 +46,9 @@ impl SourceGuard {
             }
         }
         let leases = if observed.is_empty() { Vec::new() } else { leases::read(&self.config) };
-        let control = TrafficControl::connect()?;
         for (index, sources) in plan(&observed, &leases) {
             if includes_unknown || !sources.addresses.is_empty() {
-                // NetworkPolicy needs the qdisc's other hook, and could not replace it without losing this filter.
-                let qdisc = control.replace_qdisc(index).await;
-                match qdisc.and(netlink.ensure_source_filter(index, &sources).await) {
+                match netlink.ensure_source_filter(index, &sources).await {
                     Ok(()) => _ = filtered.insert(index),
                     Err(error) => failures.push((index, error)),
                 }

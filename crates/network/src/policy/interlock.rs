@@ -10,10 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use linux::netlink::Netlink;
+use linux::netlink::{Hook, Instruction, Netlink};
 use nix::libc::{self, BPF_ABS, BPF_B, BPF_H, BPF_JA, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W};
-
-use crate::traffic_control::{Hook, Instruction, TrafficControl};
 
 // Neither bit is in the marks of kube-proxy (0xc000), portmap (0x2000), Calico and Tailscale (0xffff0000), or
 // wg-quick (0xca6c).
@@ -66,7 +64,7 @@ impl Interlock {
         isolation: &Isolation,
         current: &BTreeSet<u32>,
     ) -> linux::Result<BTreeSet<u32>> {
-        let (netlink, control) = (Netlink::connect()?, TrafficControl::connect()?);
+        let netlink = Netlink::connect()?;
         let Some(bridge) = netlink.link(&self.bridge).await? else { return Ok(BTreeSet::new()) };
         let egress = isolation.egress_check(bridge.mac.try_into().unwrap_or_default());
         let to_pod = program([egress.clone(), isolation.ingress_check()].concat());
@@ -78,8 +76,8 @@ impl Interlock {
         for (index, hook, program) in filters {
             let updated = match program {
                 _ if current.contains(&index) => continue,
-                Some(program) => control.set_filter(index, hook, program).await,
-                None => control.delete_filter(index, hook).await,
+                Some(program) => netlink.set_filter(index, hook, program).await,
+                None => netlink.delete_filter(index, hook).await,
             };
             result = updated.and(result);
         }

@@ -4,15 +4,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd as _;
 
-use futures::StreamExt as _;
 use ipnet::IpNet;
 use linux::netlink::{Netlink, Route, Sources};
 use linux::netns::Namespace;
 use linux::sysctl;
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage};
-use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
-use rtnetlink::packet_route::tc::{TcAttribute, TcHandle, TcMessage};
 use rtnetlink::{LinkBridgePort, LinkUnspec, LinkVeth};
 
 use super::conflist::BridgeNetwork;
@@ -67,7 +63,6 @@ pub async fn connect(
     let created = handle.link().add(pair.mtu(mtu).controller(bridge).up().build()).execute().await;
     created.map_err(|error| failed(io::Error::other(error)))?;
     let port_index = node.expect_link(&name).await?.index;
-    add_clsact(handle.clone(), port_index).await.map_err(failed)?;
     node.ensure_source_filter(port_index, &Sources { mac, addresses: addresses.to_vec() }).await?;
     // Lets a pod reach itself through a Service.
     let port = LinkBridgePort::new(port_index).hairpin(true).build();
@@ -90,19 +85,6 @@ pub async fn connect(
             .ensure_route(Route { destination, gateway, index: Some(index), source: None, metric: 0 })
             .await?;
     }
-    Ok(())
-}
-
-/// Unlike the qdisc `ingress`, which the source filter would add, this one also takes NetworkPolicy's filter for
-/// the other direction. Both are in one kernel module, so the source filter reports it if that is missing.
-async fn add_clsact(mut handle: rtnetlink::Handle, index: u32) -> io::Result<()> {
-    let mut message = TcMessage::with_index(index as i32);
-    message.header.parent = TcHandle::INGRESS;
-    message.header.handle = TcHandle { major: u16::MAX, minor: 0 };
-    message.attributes.push(TcAttribute::Kind("clsact".into()));
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewQueueDiscipline(message));
-    request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
-    handle.request(request).map_err(io::Error::other)?.next().await;
     Ok(())
 }
 

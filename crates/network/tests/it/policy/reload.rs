@@ -160,7 +160,9 @@ fn isolated_pods_are_cut_off_while_the_table_is_missing() {
         // One running pod has the qdisc `ingress`, and the others have none.
         let netlink = Netlink::connect().unwrap();
         let port = netlink.veth_ports("crt0").await.unwrap().remove(0);
-        netlink.ensure_source_filter(port.index, &port.peer_addresses().await.unwrap()).await.unwrap();
+        let added =
+            std::process::Command::new("tc").args(["qdisc", "add", "dev", &port.name, "ingress"]).status();
+        assert!(added.unwrap().success());
         network::cni::SourceGuard::new(world.network.clone()).filter_running_pods().await.unwrap();
         nftables::apply(PORTS).await.unwrap();
         network.assert_open(16, |_, _| true).await;
