@@ -90,6 +90,7 @@ pub struct Context {
     /// See [`crate::Sandboxes::cut_off`].
     pub cut_off: watch::Sender<BTreeSet<String>>,
     pub network_gates: Mutex<Vec<Arc<crate::NetworkGate>>>,
+    pub search_domains: crate::search_domains::SearchDomains,
     pub restoration: crate::restoration::Restoration,
     pub more_metrics: crate::MetricsSources,
 }
@@ -162,9 +163,9 @@ impl Context {
     }
 
     /// A pod's DNS settings, with warnings.
-    pub fn dns(&self, pod: &Pod) -> Result<(cri::v1::DnsConfig, Vec<String>), String> {
+    pub async fn dns(&self, pod: &Pod) -> Result<(cri::v1::DnsConfig, Vec<String>), String> {
         let config = &self.config;
-        let host = match config.resolver_config.as_str() {
+        let mut host = match config.resolver_config.as_str() {
             "" => None,
             path => match std::fs::read_to_string(path) {
                 Ok(text) => Some(dns::parse(&text)),
@@ -173,6 +174,9 @@ impl Context {
                 Err(e) => return Err(format!("reading {path}: {e}")),
             },
         };
+        if let Some(host) = &mut host {
+            self.remove_wildcard_domains(pod, host).await;
+        }
         let cluster = dns::Cluster {
             servers: config.cluster_dns.iter().map(ToString::to_string).collect(),
             domain: config.cluster_domain.clone(),

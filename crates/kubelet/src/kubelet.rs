@@ -174,6 +174,7 @@ impl Kubelet {
             shutting_down: Default::default(),
             cut_off: Default::default(),
             network_gates: Default::default(),
+            search_domains: Default::default(),
             restoration: Default::default(),
             more_metrics: Default::default(),
             client,
@@ -193,6 +194,11 @@ impl Kubelet {
     pub fn add_network_gate(&self, gate: crate::NetworkGate) {
         let gates = self.context.network_gates.lock();
         gates.unwrap_or_else(std::sync::PoisonError::into_inner).push(Arc::new(gate));
+    }
+
+    /// Lets the kubelet find the host's search domains that have a wildcard, and keep them from pods.
+    pub fn probe_search_domains(&self, lookup: crate::DnsLookup) {
+        self.context.search_domains.lookup.get_or_init(|| lookup);
     }
 
     /// Runs the pods of `saved`, if it resolves before the API server has listed the node's pods.

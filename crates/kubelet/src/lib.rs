@@ -37,6 +37,7 @@ mod runtime;
 mod runtime_health;
 #[cfg(test)]
 mod runtime_tests;
+mod search_domains;
 mod server;
 mod shutdown;
 #[cfg(test)]
@@ -55,5 +56,6 @@ pub use images::origins::note_import;
 pub use kubelet::{Error, Kubelet, Sandboxes};
 pub use network_hooks::{MetricsSources, NetworkGate};
 pub use restoration::AddressRequest;
+pub use search_domains::DnsLookup;
 pub use server::{TlsError, log_options, query};
 pub use shutdown::offline_stop::stop_pods;

@@ -104,6 +104,9 @@ pub async fn start(
     let kubelet = build_kubelet(config, clients.kubelet, server, clients.renewals, world, tasks)
         .await
         .context("starting the kubelet")?;
+    kubelet.probe_search_domains(Box::new(|server, name| {
+        Box::pin(async move { ::network::dns::look_up(server, &name).await })
+    }));
     let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
     crate::metrics::add_node(&handles.1, directory);
     if let Some(admin) = &clients.admin {

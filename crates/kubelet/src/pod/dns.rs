@@ -52,18 +52,28 @@ fn set_options(options: &mut Vec<String>, more: impl Iterator<Item = String>) {
     }
 }
 
+fn wants_cluster_dns(pod: &Pod) -> bool {
+    match spec::spec(pod).dns_policy.as_deref().unwrap_or("ClusterFirst") {
+        "ClusterFirst" => !spec::host_network(pod),
+        "ClusterFirstWithHostNet" => true,
+        _ => false,
+    }
+}
+
+/// Whether the pod, unlike its host, appends the search domains to a name such as `example.com` first.
+pub fn searches_before_outside_names(pod: &Pod) -> bool {
+    let options = spec::spec(pod).dns_config.iter().flat_map(|own| own.options.iter().flatten());
+    let ndots = options.rev().find(|option| option.name.as_deref() == Some("ndots"));
+    wants_cluster_dns(pod) && !ndots.is_some_and(|option| matches!(option.value.as_deref(), Some("0" | "1")))
+}
+
 /// Returns a pod's DNS configuration, and warnings for its events. `host` is the node's resolv.conf, or
 /// `None` if the kubelet is configured to use none.
 pub fn pod_dns(pod: &Pod, host: Option<&DnsConfig>, cluster: &Cluster) -> (DnsConfig, Vec<String>) {
     let mut warnings = Vec::new();
-    let policy = spec::spec(pod).dns_policy.as_deref().unwrap_or("ClusterFirst");
-    let wants_cluster = match policy {
-        "ClusterFirst" => !spec::host_network(pod),
-        "ClusterFirstWithHostNet" => true,
-        _ => false,
-    };
+    let wants_cluster = wants_cluster_dns(pod);
     let mut out = host.cloned().unwrap_or_default();
-    if policy == "None" {
+    if spec::spec(pod).dns_policy.as_deref() == Some("None") {
         out = DnsConfig::default();
     } else if wants_cluster && !cluster.servers.is_empty() {
         out.servers = cluster.servers.clone();
@@ -181,6 +191,22 @@ mod tests {
                 (expect, 0),
                 "{policy} {host_network} {with_own}"
             );
+        }
+    }
+
+    #[test]
+    fn only_the_clusters_ndots_lets_a_search_domain_capture_outside_names() {
+        let ndots = |value| tree::json!({"dnsConfig": {"options": [{"name": "ndots", "value": value}]}});
+        for (mut spec, expect) in [
+            (tree::json!({}), true),
+            (ndots("2"), true),
+            (ndots("1"), false),
+            (tree::json!({"dnsPolicy": "Default"}), false),
+            (tree::json!({"hostNetwork": true}), false),
+        ] {
+            spec["containers"] = tree::json!([]);
+            let pod = tree::from_value(tree::json!({"spec": spec.clone()})).expect("a pod");
+            assert_eq!(searches_before_outside_names(&pod), expect, "{spec}");
         }
     }
 

@@ -105,7 +105,7 @@ impl Worker {
         }
 
         self.prepare_devices(pod).await?;
-        let sandbox = self.sandbox_config(pod, plan, observed)?;
+        let sandbox = self.sandbox_config(pod, plan, observed).await?;
         let (mut sandbox_id, mut ips) =
             (plan.sandbox_id.clone().unwrap_or_default(), observed.ips().to_vec());
         if plan.create_sandbox.is_some() {
@@ -386,14 +386,14 @@ impl Worker {
         Ok(config)
     }
 
-    fn sandbox_config(
+    async fn sandbox_config(
         &self,
         pod: &Pod,
         plan: &Plan,
         observed: &PodRuntimeState,
     ) -> Result<v1::PodSandboxConfig, String> {
         let context = &self.context;
-        let (dns, warnings) = context.dns(pod)?;
+        let (dns, warnings) = context.dns(pod).await?;
         for warning in warnings {
             let reason =
                 if warning.contains("ClusterDNS") { "MissingClusterDNS" } else { "DNSConfigForming" };
