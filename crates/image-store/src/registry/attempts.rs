@@ -77,13 +77,28 @@ impl<'a> Attempts<'a> {
     }
 }
 
-/// The errors of all endpoints as one. That a mirror lacks the image is no news, unless all do.
+/// The errors of all endpoints as one. That a mirror lacks the image is no news, unless all do, or the registry
+/// is out of reach, as it is for a node without internet.
 fn combine(mut errors: Vec<Error>) -> Error {
-    if !errors.iter().all(|error| matches!(error, Error::NotFound(_))) {
+    let is_last_unavailable = matches!(errors.last(), Some(Error::Unavailable(_)));
+    if !is_last_unavailable && !errors.iter().all(|error| matches!(error, Error::NotFound(_))) {
         errors.retain(|error| !matches!(error, Error::NotFound(_)));
     }
     let last = errors
         .pop()
         .unwrap_or_else(|| Error::Config("hosts.toml gives no host the needed capability".into()));
     errors.iter().rev().fold(last, |all, earlier| all.context(format!("{earlier}; the next host")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mirror_that_lacks_the_image_is_named_if_the_registry_is_out_of_reach() {
+        let after_mirror = |last| combine(vec![Error::NotFound("absent".into()), last]);
+        let error = after_mirror(Error::Unavailable("down".into()));
+        assert!(matches!(error, Error::Unavailable(text) if text == "absent; the next host: down"));
+        assert!(matches!(after_mirror(Error::Refused("no".into())), Error::Refused(text) if text == "no"));
+    }
 }

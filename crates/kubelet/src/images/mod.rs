@@ -38,6 +38,7 @@ pub struct Images {
     access: Access,
     /// Whether only pulled images may be garbage-collected.
     only_pulled: bool,
+    root_dir: std::path::PathBuf,
     /// The file with the node's own registry credentials. It need not exist.
     docker_config: std::path::PathBuf,
     providers: Providers,
@@ -69,6 +70,7 @@ impl Images {
             uses: Uses::default(),
             access,
             only_pulled,
+            root_dir: config.root_dir.clone(),
             docker_config: config.root_dir.join("config.json"),
             providers,
         }
@@ -196,7 +198,7 @@ impl Images {
                 self.announce(image).await.map_err(|e| self.failed(pod, container, key.clone(), e))?;
             (Some(before), Some(pulling))
         };
-        let had = self.client.image_status(image).await.ok().flatten().map(|had| had.id);
+        let had = self.client.image_status(image).await.ok().flatten();
         let begun = tokio::time::Instant::now();
         let mut last = None;
         for (auth, grant) in credentials {
@@ -211,7 +213,7 @@ impl Images {
                         }
                     }
                     drop(turn);
-                    if found.as_ref().map(|found| &found.id) != had.as_ref() {
+                    if found.as_ref().map(|found| &found.id) != had.as_ref().map(|had| &had.id) {
                         self.client.sync_images().await;
                     }
                     let size = found.map(|i| i.size);
@@ -232,7 +234,19 @@ impl Images {
             drop(pulling);
             self.settle().await;
         }
-        Err(self.failed(pod, container, key, last.map(|e| describe(&e)).unwrap_or_default()))
+        let mut error = last.map(|e| describe(&e)).unwrap_or_default();
+        if container.image_pull_policy.as_deref() == Some("Always")
+            && had.is_some_and(|it| self.is_imported(&it))
+        {
+            // `corten why` looks for this phrase.
+            error += "; the image was imported on this node, but imagePullPolicy is Always";
+        }
+        Err(self.failed(pod, container, key, error))
+    }
+
+    fn is_imported(&self, image: &v1::Image) -> bool {
+        origins::imported(&self.root_dir)
+            .is_ok_and(|all| origins::names(image).any(|name| all.contains(name)))
     }
 
     /// The credentials to try in turn: the pod's secrets, the node's file, then the providers'. Without any,
