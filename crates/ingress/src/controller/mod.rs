@@ -364,6 +364,7 @@ impl Controller {
             warnings.extend(problems.into_iter().filter(|_| is_served));
             acme.set_requests(key, if is_possible { requests } else { Vec::new() });
         }
+        let errors = ownership::port_errors(&warnings, self.config.http_port);
         self.events.set_for_ingress(key, reference(&*ingress), warnings);
 
         let public = self.public_addresses();
@@ -375,8 +376,10 @@ impl Controller {
             Some(_) => false,
             None => is_served && is_known,
         };
-        if may_write && !ownership::has_only(&ingress, addresses) {
-            let entries = Vec::from_iter(addresses.iter().map(|address| json!({"ip": address.to_string()})));
+        if may_write
+            && !(ownership::has_only(&ingress, addresses) && ownership::has_errors(&ingress, &errors))
+        {
+            let entries = Vec::from_iter(addresses.iter().map(|address| ownership::entry(*address, &errors)));
             let entries = if entries.is_empty() { Value::Null } else { json!(entries) };
             let version = ingress.metadata.resource_version.as_deref().unwrap_or_default();
             self.statuses.write(

@@ -1,8 +1,9 @@
 //! Decides which Ingresses are ours, by their class and by the writer of their status.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use api::networking::v1::IngressLoadBalancerIngress;
+use api::networking::v1::{IngressLoadBalancerIngress, IngressPortStatus};
 use client::{Client, Kind as _, Object as _, Store};
 
 use super::{AGENT, CLASS_NAME, CONTROLLER, Config, Mode, classes};
@@ -39,6 +40,27 @@ pub fn has_only(ingress: &Ingress, own: &[IpAddr]) -> bool {
         .iter()
         .map(|entry| entry.ip.clone())
         .eq(own.iter().map(|address| Some(address.to_string())))
+}
+
+/// The reasons for which requests fail, for the status. Events have the details, but outlast their cause.
+pub fn port_errors(warnings: &BTreeSet<Warning>, port: u16) -> Vec<IngressPortStatus> {
+    let reasons = BTreeSet::from_iter(warnings.iter().filter(|it| it.fails_requests()).map(|it| it.reason));
+    let status = |reason| IngressPortStatus {
+        error: Some(format!("corten.dev/{reason}")),
+        port: port.into(),
+        protocol: "TCP".to_owned(),
+    };
+    reasons.into_iter().map(status).collect()
+}
+
+/// Whether each address in the status has these errors and no other.
+pub fn has_errors(ingress: &Ingress, errors: &[IngressPortStatus]) -> bool {
+    addresses(ingress).iter().all(|entry| entry.ports.as_deref().unwrap_or_default() == errors)
+}
+
+pub fn entry(address: IpAddr, errors: &[IngressPortStatus]) -> IngressLoadBalancerIngress {
+    let ports = (!errors.is_empty()).then(|| errors.to_vec());
+    IngressLoadBalancerIngress { hostname: None, ip: Some(address.to_string()), ports }
 }
 
 pub fn is_empty_or(ingress: &Ingress, own: &[IpAddr]) -> bool {

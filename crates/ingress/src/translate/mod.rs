@@ -54,6 +54,11 @@ impl Warning {
     pub fn new(reason: &'static str, message: impl Into<String>) -> Warning {
         Warning { reason, message: message.into() }
     }
+
+    /// Whether requests fail because of it.
+    pub fn fails_requests(&self) -> bool {
+        self.reason == "InvalidBackend" || self.message.contains(" with 503")
+    }
 }
 
 /// What has changed since the last plan.
