@@ -11,6 +11,7 @@ use http_body_util::BodyExt;
 use tree::Value;
 
 use crate::analysis::{LOG_LINES, Step, analyze};
+use crate::fields::Fields;
 use crate::resource::{EVENTS, Resource};
 use crate::snapshot::{Listing, LogSource, Read, Response, Snapshot, reduce};
 use crate::text::printable;
@@ -20,9 +21,9 @@ const CONCURRENT_READS: usize = 8;
 const PAGE_SIZE: u32 = 500;
 const MAX_LOG_BYTES: usize = 256 << 10;
 
-/// For one request. Logs come from a node, which may be down, and a report is useful without them.
+/// For one request. Logs and usage come from a node, which may be down, and a report is useful without them.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 enum Failure {
     Request(client::Error),
@@ -88,7 +89,8 @@ async fn fetch(client: &Client, read: &Read) -> Result<Response, Failure> {
             let found = within(TIMEOUT, client.discover()).await?;
             Ok(Response::Resources(found.iter().filter(|it| it.preferred).map(Resource::from).collect()))
         }
-        Read::Log(source) => within(LOG_TIMEOUT, log(client, source)).await,
+        Read::Log(source) => within(NODE_TIMEOUT, log(client, source)).await,
+        Read::VolumeUsage(node) => within(NODE_TIMEOUT, volume_usage(client, node)).await,
     }
 }
 
@@ -120,6 +122,16 @@ async fn list(
             return Ok(Response::List(Listing::new(items)));
         }
     }
+}
+
+async fn volume_usage(client: &Client, node: &str) -> client::Result<Response> {
+    let path = ["api", "v1", "nodes", node, "proxy", "stats", "summary"];
+    let summary: Value = client.get_under(&path, &[]).await?;
+    let volumes = summary.items("pods").iter().flat_map(|pod| pod.items("volume"));
+    let of_claims = volumes.filter(|volume| !volume.at("pvcRef").is_null()).map(|volume| {
+        ((volume.text("pvcRef.namespace").to_owned(), volume.text("pvcRef.name").to_owned()), volume.clone())
+    });
+    Ok(Response::VolumeUsage(of_claims.collect()))
 }
 
 async fn log(client: &Client, source: &LogSource) -> client::Result<Response> {

@@ -5,6 +5,8 @@
 //! responses to the snapshot. When no read is missing, the report is final. So only what the rules follow is
 //! read, and a request that fails becomes a line of [`Report::unknown`] only if it mattered.
 //!
+//! [`LocalNode::diagnose`] explains a node that is cut off from the API, from what its own machine sees.
+//!
 //! **Invariants.**
 //! - The values of Secrets and ConfigMaps are dropped as they arrive.
 //! - A report's text has no control characters, and each word of its commands is quoted for a shell.
@@ -13,6 +15,7 @@
 mod analysis;
 mod fields;
 mod gather;
+mod local_node;
 mod report;
 mod resource;
 mod rules;
@@ -28,6 +31,7 @@ use apimachinery::clock::{Clock, Entropy};
 use client::{ApiResource, Client};
 use futures::future::BoxFuture;
 
+pub use local_node::{LocalNode, ServerResponse};
 pub use report::{Cause, Fix, Link, ObjectRef, Problem, Report, Severity};
 
 /// What to diagnose.

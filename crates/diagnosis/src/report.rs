@@ -9,7 +9,7 @@ use tree::Value;
 use crate::fields::Fields;
 use crate::resource::{Resource, group};
 use crate::snapshot::LogSource;
-use crate::text::{kubectl, printable};
+use crate::text::{kubectl, printable, shell};
 
 /// The most characters in a message, and in a line of a log.
 const MAX_MESSAGE: usize = 600;
@@ -74,6 +74,8 @@ pub enum Cause {
     ImageName,
     ImageCredentials,
     ImageRegistry,
+    ImageMirror,
+    ImagePullPolicy,
     ImagePull,
     CrashLoop,
     ContainerFailed,
@@ -85,6 +87,8 @@ pub enum Cause {
     MissingClaim,
     UnboundClaim,
     VolumeMount,
+    VolumeStranded,
+    VolumeFull,
     CannotStart,
     PodFailed,
     NotReady,
@@ -97,10 +101,15 @@ pub enum Cause {
     MissingService,
     NoEndpoints,
     NoAddress,
+    IngressError,
     Finalizer,
     Terminating,
     NodeNotReady,
     NodePressure,
+    ServerUnreachable,
+    ServerUntrusted,
+    NodeRejected,
+    SearchDomain,
     Cordoned,
     DrainBlocked,
     NetworkPolicy,
@@ -127,9 +136,15 @@ pub struct Link {
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Fix {
     pub text: String,
-    /// A kubectl command for a POSIX shell. Words in capitals are for the user to fill in.
+    /// A command for a POSIX shell. Words in capitals are for the user to fill in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
+    /// The machine on which root runs the command. Without it, the command is kubectl's, and runs anywhere.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
+    /// The positions in the command at which kubectl's global flags go.
+    #[serde(skip)]
+    flag_positions: Vec<usize>,
 }
 
 impl ObjectRef {
@@ -229,12 +244,30 @@ impl Problem {
     }
 
     pub(crate) fn fix(self, text: impl Into<String>) -> Problem {
-        Problem { fix: Fix { text: text.into(), command: None }, ..self }
+        Problem { fix: Fix { text: text.into(), ..Fix::default() }, ..self }
     }
 
     /// Sets the fix's command; see [`kubectl`].
     pub(crate) fn command(mut self, namespace: &str, template: &str, arguments: &[&str]) -> Problem {
         self.fix.command = kubectl(namespace, template, arguments);
+        self.fix.flag_positions = vec!["kubectl".len()];
+        self
+    }
+
+    /// Pipes the output of the fix's command into `kubectl ARGUMENTS`.
+    pub(crate) fn piped_into(mut self, arguments: &str) -> Problem {
+        if let Some(command) = &mut self.fix.command {
+            command.push_str(" | kubectl");
+            self.fix.flag_positions.push(command.len());
+            command.extend([" ", arguments]);
+        }
+        self
+    }
+
+    /// Sets the fix's command to one for a machine; see [`shell`].
+    pub(crate) fn host_command(mut self, machine: &str, template: &str, arguments: &[&str]) -> Problem {
+        self.fix.command = shell(template, arguments);
+        self.fix.machine = self.fix.command.as_ref().map(|_| machine.to_owned());
         self
     }
 
@@ -253,8 +286,9 @@ impl Report {
     /// Adds flags such as `--context=prod` to the commands, so that they reach the cluster that was diagnosed.
     pub fn add_kubectl_flags(&mut self, flags: &[String]) {
         let flags: String = flags.iter().map(|flag| format!(" {}", shell_quote(flag))).collect();
-        for command in self.problems.iter_mut().filter_map(|problem| problem.fix.command.as_mut()) {
-            command.insert_str("kubectl".len(), &flags);
+        for fix in self.problems.iter_mut().map(|problem| &mut problem.fix) {
+            let Some(command) = &mut fix.command else { continue };
+            fix.flag_positions.iter().rev().for_each(|position| command.insert_str(*position, &flags));
         }
     }
 
@@ -268,6 +302,7 @@ impl Report {
                 clean(&mut link.finding);
             }
             problem.details.iter_mut().chain([&mut problem.summary, &mut problem.fix.text]).for_each(clean);
+            problem.fix.machine.iter_mut().for_each(clean);
             problem.logs.iter_mut().for_each(|line| *line = printable(line, MAX_LOG_LINE));
         }
     }
@@ -288,6 +323,7 @@ impl fmt::Display for Problem {
         self.details.iter().try_for_each(|detail| writeln!(f, "  {detail}"))?;
         self.logs.iter().try_for_each(|line| writeln!(f, "  | {line}"))?;
         writeln!(f, "  fix: {}", self.fix.text)?;
+        self.fix.machine.iter().try_for_each(|machine| writeln!(f, "    # on {machine}"))?;
         self.fix.command.iter().try_for_each(|command| writeln!(f, "    {command}"))
     }
 }

@@ -35,6 +35,8 @@ pub enum Read {
     },
     Discovery,
     Log(LogSource),
+    /// The usage of the volumes on the node with this name, from its kubelet.
+    VolumeUsage(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +60,7 @@ impl Read {
             }
             Read::Get { resource, namespace, .. } => (format!("get {}", resource.plural), namespace.as_str()),
             Read::Discovery => ("discover the resources".to_owned(), ""),
+            Read::VolumeUsage(_) => ("read the usage of volumes".to_owned(), ""),
             Read::Log(source) => ("read logs".to_owned(), source.namespace.as_str()),
         };
         let place = if namespace.is_empty() { "" } else { " in " };
@@ -70,6 +73,8 @@ pub enum Response {
     List(Listing),
     Resources(Vec<Resource>),
     Log(String),
+    /// By the namespace and name of the claim.
+    VolumeUsage(BTreeMap<(String, String), Value>),
     NotFound,
     Failed(String),
 }

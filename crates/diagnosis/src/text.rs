@@ -58,6 +58,20 @@ pub fn kubectl(namespace: &str, template: &str, arguments: &[&str]) -> Option<St
     Some(words.join(" ")).filter(|command| !command.contains(is_unprintable))
 }
 
+/// A command for a node's shell. Each `{}` in the template is a word of its own, and takes the next argument. `None`
+/// as for [`kubectl`].
+pub fn shell(template: &str, arguments: &[&str]) -> Option<String> {
+    let mut parts = template.splitn(arguments.len() + 1, "{}");
+    let mut command = parts.next()?.to_owned();
+    for (argument, part) in arguments.iter().zip(parts) {
+        if argument.starts_with('-') {
+            return None;
+        }
+        command.extend([&shell_quote(argument), part]);
+    }
+    Some(command).filter(|command| !command.contains(is_unprintable))
+}
+
 /// `1 pod`, `2 pods`.
 pub fn count(number: impl TryInto<i64>, noun: &str) -> String {
     let number = number.try_into().unwrap_or(i64::MAX);
@@ -126,5 +140,7 @@ mod tests {
         ] {
             assert_eq!(kubectl("a", "get {} --x={}", &[argument, argument]).as_deref(), expect);
         }
+        assert_eq!(shell("a {} && b {}", &["/x;{}", "y"]).as_deref(), Some("a '/x;{}' && b y"));
+        assert_eq!([shell("a {}", &["-rf"]), shell("a {}", &["x\ny"])], [None, None]);
     }
 }

@@ -1,7 +1,7 @@
 //! The rules' access to a snapshot. It notes the reads that the snapshot lacks, and those that failed.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use apimachinery::labels::Selector;
 use jiff::Timestamp;
@@ -9,8 +9,12 @@ use tree::Value;
 
 use crate::Scope;
 use crate::fields::Fields;
+use crate::report::ObjectRef;
 use crate::resource::{EVENTS, Resource};
 use crate::snapshot::{Listing, Read, Response, Snapshot};
+
+/// How many kubelets are asked for the usage of their volumes.
+const MAX_USAGE_READS: usize = 50;
 
 #[derive(Clone, Copy)]
 pub enum Lookup<'a> {
@@ -42,6 +46,10 @@ pub struct View<'a> {
     pub has_contents: Cell<bool>,
     /// The UIDs of the objects that a rule has accounted for.
     covered: RefCell<BTreeSet<String>>,
+    /// The nodes whose kubelets are asked.
+    measured_nodes: RefCell<BTreeSet<String>>,
+    /// For an overview: the Ingresses and routes that have no ready backend, by the Service or workload that is why.
+    pub failing_routes: RefCell<BTreeMap<ObjectRef, BTreeSet<String>>>,
 }
 
 impl<'a> View<'a> {
@@ -55,6 +63,8 @@ impl<'a> View<'a> {
             unknown: RefCell::default(),
             has_contents: Cell::default(),
             covered: RefCell::default(),
+            measured_nodes: RefCell::default(),
+            failing_routes: RefCell::default(),
         }
     }
 
@@ -168,10 +178,32 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The Warning events of a namespaced object, newest first.
+    /// A claim's entry in the summary of a node's kubelet. Few users may read that, so a failure is not reported.
+    pub fn volume_usage(&self, node: &str, namespace: &str, claim: &str) -> Option<&'a Value> {
+        let mut nodes = self.measured_nodes.borrow_mut();
+        if nodes.len() == MAX_USAGE_READS && !nodes.contains(node) {
+            self.note_unknown(format!(
+                "volumes were measured on only {MAX_USAGE_READS} nodes; ask about one object"
+            ));
+            return None;
+        }
+        nodes.insert(node.to_owned());
+        match self.optional(|| self.read(Read::VolumeUsage(node.to_owned())))? {
+            Response::VolumeUsage(all) => all.get(&(namespace.to_owned(), claim.to_owned())),
+            _ => None,
+        }
+    }
+
+    /// The Warning events of a namespaced object, or those of a node's kubelet, newest first.
     pub fn events(&self, object: &Value) -> Vec<&'a Value> {
-        let listing = self.listing(&EVENTS, object.namespace());
-        let mut events = listing.map(|listing| listing.events_of(object.uid())).unwrap_or_default();
+        // A kubelet gives its node's name as the UID.
+        let (namespace, uid) = if object.kind() == "Node" {
+            ("default", object.name())
+        } else {
+            (object.namespace(), object.uid())
+        };
+        let listing = self.listing(&EVENTS, namespace);
+        let mut events = listing.map(|listing| listing.events_of(uid)).unwrap_or_default();
         events.reverse();
         events.sort_by_cached_key(|event| self.event_age(event));
         events

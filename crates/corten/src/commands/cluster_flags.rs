@@ -7,8 +7,8 @@ use anyhow::{Context, Error, Result, bail};
 use clap::Args;
 use client::{Access, ApiResource, Client, HttpTransport};
 use kubectl::Connection;
-use machine::admin_kubeconfig;
 use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::{Directory, admin_kubeconfig};
 
 #[derive(Args, Clone, Debug)]
 pub struct ClusterFlags {
@@ -33,6 +33,21 @@ impl ClusterFlags {
         flags.extend(self.namespace.as_ref().map(|name| format!("--namespace={name}")));
         let connection = Connection::new(&flags, super::kubectl::local_kubeconfig()).map_err(Error::msg)?;
         Ok(Cluster { access: connection.access().map_err(Error::msg)?, connection })
+    }
+
+    /// The data directory of this machine's node, unless the flags name a cluster that may be another.
+    pub fn local_directory(&self) -> Option<Directory> {
+        let is_named = self.kubeconfig.is_some() || self.context.is_some();
+        if is_named { None } else { super::kubectl::local_directory(self.data_dir.clone()) }
+    }
+
+    /// Whether `$KUBECONFIG` or `~/.kube/config` selects the cluster.
+    pub fn has_users_kubeconfig(&self) -> bool {
+        let exists = match std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
+            Some(list) => std::env::split_paths(&list).any(|file| file.exists()),
+            None => kubectl::in_kube_directory("config").exists(),
+        };
+        exists && self.data_dir.is_none()
     }
 
     /// The flags with which kubectl selects the same cluster.

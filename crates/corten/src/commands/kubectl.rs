@@ -31,8 +31,7 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
 ///
 /// A copy of its entries in `~/.kube/config` takes precedence, so that copy is brought up to date.
 pub(super) fn local_kubeconfig() -> Option<PathBuf> {
-    let which = DataDirFlag { data_dir: std::env::var_os("CORTEN_DATA_DIR").map(PathBuf::from) };
-    let directory = which.or_service().ok()?.directory().ok()?;
+    let directory = local_directory(None)?;
     let Ok(Some(settings)) = directory.settings() else { return Some(directory.admin_conf()) };
     let (copy, name) = (kubectl::in_kube_directory("config"), admin_kubeconfig::name(&directory, &settings));
     if std::env::var_os("KUBECONFIG").is_none_or(|list| list.is_empty()) {
@@ -50,6 +49,12 @@ pub(super) fn local_kubeconfig() -> Option<PathBuf> {
         }
     }
     Some(settings.kubeconfig.unwrap_or_else(|| directory.admin_conf()))
+}
+
+/// The data directory of this machine's cluster.
+pub(super) fn local_directory(given: Option<PathBuf>) -> Option<machine::Directory> {
+    let data_dir = given.or_else(|| std::env::var_os("CORTEN_DATA_DIR").map(PathBuf::from));
+    DataDirFlag { data_dir }.or_service().ok()?.directory().ok()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::cluster::{CORTEN, Cluster, IMAGE, busybox_archive, eventually, ip, run, step};
+use super::cluster::{CORTEN, Cluster, IMAGE, busybox_archive, eventually, ip, run, step, stop};
 use super::joined_node::{Machine, here};
 
 const VOLUME: &str = "
@@ -88,4 +88,12 @@ fn a_machine_joins_with_a_token() {
     ip(&format!("-n {} route add unreachable {detour}", machine.name));
     machine.corten("join", &join).has(&["node second is Ready"]);
     machine.corten("status", &[]).has(&["second: Ready"]);
+
+    step("why works on the worker, also without a server");
+    machine.corten("why", &[]).has(&["only its own node", "no problem found"]);
+    stop(&c.dir);
+    let mut why = Command::new("nsenter");
+    why.args([&format!("--net=/run/netns/{}", machine.name), CORTEN, "why", "--data-dir"]).arg(&machine.dir);
+    run(&mut why, "").fails().has(&["cannot reach the server", "the connection is refused"]);
+    c.corten(&["why"], &[]).fails().has(&["Corten is not running on this machine"]);
 }

@@ -2,20 +2,27 @@
 
 use tree::Value;
 
+use super::{nodes, volumes};
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem};
 use crate::resource::{CLAIMS, STORAGE_CLASSES};
 use crate::text::some_of;
 use crate::view::{Lookup, View};
 
-/// The names of the claims that a pod uses.
-pub fn names(pod: &Value) -> Vec<String> {
-    let name = |volume: &Value| match volume.text("persistentVolumeClaim.claimName") {
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+/// The name of the claim of a pod's volume, if it has one.
+pub fn name(pod: &Value, volume: &Value) -> Option<String> {
+    match volume.text("persistentVolumeClaim.claimName") {
         "" if volume.at("ephemeral").is_null() => None,
         "" => Some(format!("{}-{}", pod.name(), volume.text("name"))),
         name => Some(name.to_owned()),
-    };
-    pod.items("spec.volumes").iter().filter_map(name).collect()
+    }
+}
+
+/// The names of the claims that a pod uses.
+pub fn names(pod: &Value) -> Vec<String> {
+    pod.items("spec.volumes").iter().filter_map(|volume| name(pod, volume)).collect()
 }
 
 /// The problems of the claims that keep a pod from being scheduled.
@@ -28,7 +35,7 @@ pub fn of_pod(view: &View, pod: &Value) -> Vec<Problem> {
                     .fix("wait until it is gone, and create it again")
             }
             Lookup::Found(claim) => {
-                let problem = unbound(view, claim, true)?;
+                let problem = unbound(view, claim, true).or_else(|| volumes::stranded(view, claim))?;
                 view.cover(claim);
                 problem
             }
@@ -45,7 +52,7 @@ pub fn of_pod(view: &View, pod: &Value) -> Vec<Problem> {
 }
 
 pub fn examine(view: &View, claim: &Value) -> Option<Problem> {
-    unbound(view, claim, false)
+    unbound(view, claim, false).or_else(|| volumes::of_claim(view, claim))
 }
 
 fn unbound(view: &View, claim: &Value, has_pod: bool) -> Option<Problem> {
@@ -85,17 +92,31 @@ fn unbound(view: &View, claim: &Value, has_pod: bool) -> Option<Problem> {
         let fix = format!("create that class, or create the claim again with one that exists ({existing})");
         return Some(problem(&format!("the StorageClass {name} does not exist")).fix(fix));
     }
+    let selected = claim.at("metadata.annotations")[SELECTED_NODE].as_str();
+    if let Some(node) = selected.filter(|node| view.optional(|| nodes::not_ready(view, node)).is_some()) {
+        let problem =
+            problem(&format!("its volume is to be created on the node {node}, which is down or gone"));
+        let problem = problem.fix("let the scheduler choose another node");
+        return Some(problem.command(
+            claim.namespace(),
+            "annotate pvc/{} {}-",
+            &[claim.name(), SELECTED_NODE],
+        ));
+    }
     if let Some(event) = event {
+        let problem = problem("provisioning failed").detail(event);
+        if let Some(node) = selected.filter(|_| event.to_lowercase().contains("no space left")) {
+            return Some(nodes::free_disk_space(problem, node));
+        }
         let fix = format!("correct the claim or the StorageClass {name} as the message says");
-        return Some(problem("provisioning failed").detail(event).fix(fix));
+        return Some(problem.fix(fix));
     }
     let Some(class) = class else {
         // It may only be waiting for a pod that is not scheduled for another reason.
         let problem = problem("the cause is not known").fix("see its events").command_on("describe", claim);
         return (!has_pod).then(|| problem.warning().settling(age));
     };
-    let has_node = !claim.at("metadata.annotations")["volume.kubernetes.io/selected-node"].is_null();
-    if class.text("volumeBindingMode") == "WaitForFirstConsumer" && !has_node {
+    if class.text("volumeBindingMode") == "WaitForFirstConsumer" && selected.is_none() {
         let fix = "this is normal for its StorageClass: start a pod that uses it";
         return (!has_pod)
             .then(|| problem("it waits for its first pod to be scheduled").fix(fix).transient_if(true));

@@ -3,7 +3,7 @@
 use apimachinery::quantity::Quantity;
 use tree::Value;
 
-use super::{configuration, images, owners};
+use super::{configuration, images, mounts, owners};
 use crate::fields::Fields;
 use crate::report::{Cause, FollowUp, Problem};
 use crate::snapshot::LogSource;
@@ -68,6 +68,9 @@ fn examine_one(view: &View, container: &Container) -> Vec<Problem> {
                 if is_configuration { configuration::of_environment(view, container) } else { Vec::new() };
             if !problems.is_empty() {
                 return problems;
+            }
+            if let Some(problem) = mounts::of_start(container, reason, message) {
+                return vec![problem];
             }
             let problem =
                 Problem::new(Cause::CannotStart, *pod, reason, format!("{title} cannot be started"));
@@ -157,10 +160,13 @@ fn exited(view: &View, container: &Container, exit: &Value) -> Problem {
         return with_log(out_of_memory(container, finding), pod, name, previous);
     }
     if matches!(exit.text("reason"), "StartError" | "ContainerCannotRun") {
-        let problem =
-            Problem::new(Cause::CannotStart, *pod, finding, format!("the command of {title} cannot be run"));
         // What precedes this names the layers of the runtime.
         let message = message.rsplit("container process: ").next().unwrap_or(message);
+        if let Some(problem) = mounts::of_start(container, &finding, message) {
+            return problem;
+        }
+        let problem =
+            Problem::new(Cause::CannotStart, *pod, finding, format!("the command of {title} cannot be run"));
         return owners::change_spec(
             problem.detail(message),
             pod,

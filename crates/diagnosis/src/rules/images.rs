@@ -1,10 +1,12 @@
-//! Images that cannot be pulled: because of the name, the credentials or the registry.
+//! Images that cannot be pulled: because of the name, the credentials, the registry, a mirror or the pull policy.
+
+use tree::{Value, json};
 
 use super::containers::Container;
-use super::owners;
+use super::{nodes, owners, registries};
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem};
-use crate::resource::SECRETS;
+use crate::resource::{NODES, SECRETS};
 use crate::text::some_of;
 use crate::view::View;
 
@@ -25,8 +27,18 @@ const PHRASES: [(Cause, &[&str]); 3] = [
 ];
 
 /// Phrases that point to the registry when no other matches.
-const REGISTRY_PHRASES: [&str; 6] =
-    ["failed to do request", "timeout", "deadline exceeded", "connection re", "bad gateway", "unavailable"];
+const REGISTRY_PHRASES: [&str; 7] = [
+    "failed to do request",
+    "timeout",
+    "deadline exceeded",
+    "connection re",
+    "bad gateway",
+    "unavailable",
+    "internal server error",
+];
+
+/// What Corten's kubelet adds to the error of a pull that only the policy asked for.
+const IMPORTED: &str = "; the image was imported on this node, but imagePullPolicy is Always";
 
 fn classify(error: &str, image: &str) -> Cause {
     // The image's own name may contain any word.
@@ -40,13 +52,8 @@ fn classify(error: &str, image: &str) -> Cause {
     PHRASES.iter().find(|(_, phrases)| has_any(phrases)).map_or(fallback, |(cause, _)| *cause)
 }
 
-fn registry(image: &str) -> &str {
-    let host = image.split_once('/').unwrap_or_default().0;
-    if host.contains(['.', ':']) || host == "localhost" { host } else { "docker.io" }
-}
-
 pub fn examine(view: &View, container: &Container) -> Problem {
-    let Container { pod, spec, status, name, .. } = container;
+    let Container { pod, spec, status, .. } = container;
     let (image, reason) = (spec.text("image"), status.text("state.waiting.reason"));
     let mut error = status.text("state.waiting.message");
     // Before v1.32, the message of a back-off does not have the error.
@@ -57,7 +64,77 @@ pub fn examine(view: &View, container: &Container) -> Problem {
     }
     // Each layer repeats the image's name, and the last one has the cause.
     let cause_text = error.rsplit(&format!("{image}\": ")).next().unwrap_or(error);
-    let problem = |cause, summary: String| Problem::new(cause, *pod, reason, summary).detail(cause_text);
+    let problem = of_error(view, container, cause_text.trim_end_matches(IMPORTED));
+    if reason == "InvalidImageName" {
+        return problem;
+    }
+    let node = pod.text("spec.nodeName");
+    let holders = nodes_with(view, image);
+    let is_here = holders.contains(&node) && spec.text("imagePullPolicy") == "Always";
+    // An image that the registry does not offer cannot have come from there.
+    if error.ends_with(IMPORTED) || is_here && problem.cause == Cause::ImageName {
+        let summary =
+            format!("the image {image} is on the node, but imagePullPolicy Always asks the registry");
+        let problem = Problem { cause: Cause::ImagePullPolicy, summary, ..problem };
+        keep_image(problem.detail("Always is the default for the tag latest, and for no tag"), container)
+    } else if is_here {
+        problem
+            .detail(format!("{node} has a copy of the image, which imagePullPolicy IfNotPresent would use"))
+    } else if !holders.is_empty() && !holders.contains(&node) {
+        problem.detail(format!(
+            "the image is on {}; if you imported it there, do so on {node} too",
+            some_of(holders)
+        ))
+    } else {
+        problem
+    }
+}
+
+/// The nodes whose status lists the image. Each lists only its largest ones.
+fn nodes_with<'a>(view: &View<'a>, image: &str) -> Vec<&'a str> {
+    let has_version = image.rsplit('/').next().is_some_and(|name| name.contains([':', '@']));
+    let name = if has_version { image.to_owned() } else { format!("{image}:latest") };
+    let forms = [format!("docker.io/{name}"), format!("docker.io/library/{name}"), name];
+    let has_image = |node: &&Value| {
+        let mut names = node.items("status.images").iter().flat_map(|it| it.items("names"));
+        names.any(|name| forms.iter().any(|form| name.as_str() == Some(form)))
+    };
+    let nodes = view.optional(|| view.list(&NODES, "")).unwrap_or_default();
+    nodes.iter().filter(has_image).map(Fields::name).collect()
+}
+
+/// Sets the fix that changes the pull policy, which a pod cannot do in place.
+fn keep_image(problem: Problem, container: &Container) -> Problem {
+    let (pod, change) = (container.pod, "set imagePullPolicy to IfNotPresent");
+    let list = if container.title.starts_with("init") { "initContainers" } else { "containers" };
+    let entries = json!([{"name": container.name, "imagePullPolicy": "IfNotPresent"}]);
+    let patch = json!({"spec": Value::from_iter([(list, entries)])});
+    match owners::rolling_workload(pod) {
+        Some(workload) => {
+            let patch = json!({"spec": {"template": patch}}).to_string();
+            problem.fix(change).command(pod.namespace(), "patch {} -p {}", &[&workload.to_string(), &patch])
+        }
+        None if pod.controller().is_none() => problem
+            .fix(format!("{change}, and create the pod again"))
+            .command(
+                pod.namespace(),
+                "patch pod/{} --dry-run=client -o yaml -p {}",
+                &[pod.name(), &patch.to_string()],
+            )
+            .piped_into("replace --force -f -"),
+        None => owners::change_spec(problem, pod, change),
+    }
+}
+
+/// The problem that the error itself names.
+fn of_error(view: &View, container: &Container, error: &str) -> Problem {
+    let Container { pod, spec, status, name, .. } = container;
+    let (image, reason) = (spec.text("image"), status.text("state.waiting.reason"));
+    let (host, node) = (registries::of_image(image), pod.text("spec.nodeName"));
+    let errors = registries::split(error, host);
+    let problem = |cause, summary: String| {
+        errors.iter().fold(Problem::new(cause, *pod, reason, summary), |problem, it| problem.detail(it.text))
+    };
     let set_image = |problem: Problem| {
         let is_bare = pod.controller().is_none();
         match owners::rolling_workload(pod).or_else(|| is_bare.then(|| (*pod).into())) {
@@ -69,8 +146,23 @@ pub fn examine(view: &View, container: &Container) -> Problem {
             None => owners::change_spec(problem, pod, "correct the image's name or tag"),
         }
     };
-    let (host, node) = (registry(image), pod.text("spec.nodeName"));
+    // If all hosts lack the image, its name is wrong. Otherwise the first mirror should have served it.
+    let is_absent = errors.iter().all(|it| classify(it.text, image) == Cause::ImageName);
+    if let Some(mirror) = errors.iter().find(|it| it.is_mirror && !is_absent) {
+        let kind = classify(mirror.text, image);
+        let failure = match kind {
+            Cause::ImageName => format!("does not have {image}, and the registry fails"),
+            Cause::ImageCredentials => format!("refuses access to {image}"),
+            _ => "fails".to_owned(),
+        };
+        let summary = format!("the mirror {} of {host} {failure}", mirror.host(host));
+        return mirror.fix_mirror(problem(Cause::ImageMirror, summary), kind, host, node);
+    }
     match (reason, classify(error, image)) {
+        _ if error.to_lowercase().contains("no space left") => {
+            let summary = format!("the disk of the node {node} has no space for the image {image}");
+            nodes::free_disk_space(problem(Cause::ImagePull, summary), node)
+        }
         ("InvalidImageName", _) => {
             set_image(problem(Cause::ImageName, format!("{image} is not a valid image name")))
         }
@@ -78,7 +170,8 @@ pub fn examine(view: &View, container: &Container) -> Problem {
             Cause::ImagePull,
             format!("the image {image} is not on the node, and imagePullPolicy is Never"),
         )
-        .fix(format!("import the image on {node}, or change the policy")),
+        .fix("import the image, or change the policy")
+        .host_command(node, "corten image import FILE", &[]),
         (_, Cause::ImageName) if error.contains("no match for platform") => set_image(problem(
             Cause::ImageName,
             format!("the image {image} does not exist for the node's platform"),
@@ -91,16 +184,9 @@ pub fn examine(view: &View, container: &Container) -> Problem {
             credentials(view, container, problem(Cause::ImageCredentials, summary), host)
         }
         (_, Cause::ImageRegistry) => {
-            let fix = match error.to_lowercase().replace(' ', "") {
-                text if text.contains("toomanyrequests") => {
-                    "its rate limit is reached: log in, or use a mirror".to_owned()
-                }
-                text if text.contains("x509:") => format!("make the node {node} trust the registry's CA"),
-                _ => {
-                    format!("check the registry's name, and that it is up and reachable from the node {node}")
-                }
-            };
-            problem(Cause::ImageRegistry, format!("the node cannot pull from the registry {host}")).fix(fix)
+            let problem =
+                problem(Cause::ImageRegistry, format!("the node cannot pull from the registry {host}"));
+            errors[0].fix_connection(problem, host, node)
         }
         _ => problem(
             Cause::ImagePull,

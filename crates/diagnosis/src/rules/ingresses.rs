@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tree::Value;
 
-use super::{conditions, services};
+use super::{conditions, ingress_errors, services};
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem};
 use crate::resource::{INGRESS_CLASSES, SECRETS, SERVICES};
@@ -33,6 +33,8 @@ pub fn examine(view: &View, ingress: &Value) -> Vec<Problem> {
             backend(view, ingress, namespace, name, &port).into_iter().map(|it| it.via(ingress, &finding)),
         );
     }
+    let is_missing = |it: &Problem| matches!(it.cause, Cause::MissingService | Cause::PortMismatch);
+    problems.extend(ingress_errors::examine(view, ingress, problems.iter().any(is_missing)));
     let names: BTreeSet<&str> = ingress.items("spec.tls").iter().map(|tls| tls.text("secretName")).collect();
     for name in names.into_iter().filter(|name| !name.is_empty()) {
         if view
@@ -87,7 +89,8 @@ fn backend(view: &View, route: &Value, namespace: &str, name: &str, port: &str) 
             vec![services::no_such_port(service, port).command_on("edit", route)]
         }
         Lookup::Found(service) if !view.is_overview => services::backends(view, service, Some(port)),
-        Lookup::Found(_) | Lookup::Unknown => Vec::new(),
+        Lookup::Found(service) => services::outage(view, service, route).into_iter().collect(),
+        Lookup::Unknown => Vec::new(),
     }
 }
 

@@ -10,14 +10,18 @@ pub mod connection;
 mod containers;
 mod deletion;
 mod images;
+mod ingress_errors;
 mod ingresses;
+mod mounts;
 mod nodes;
 pub mod overview;
 mod owners;
 mod pods;
 mod policies;
+mod registries;
 pub mod scheduling;
 mod services;
+mod volumes;
 mod workloads;
 
 use tree::Value;
@@ -42,6 +46,8 @@ pub fn examine(view: &View, object: &Value) -> Vec<Problem> {
         ("networking.k8s.io", "Ingress") => ingresses::examine(view, object),
         ("gateway.networking.k8s.io", kind) if kind.ends_with("Route") => ingresses::route(view, object),
         ("", "PersistentVolumeClaim") => claims::examine(view, object).into_iter().collect(),
+        // An overview comes to a volume through its claim.
+        ("", "PersistentVolume") if !view.is_overview => volumes::examine(view, object).into_iter().collect(),
         ("", "Node") => nodes::examine(view, object),
         ("policy", "PodDisruptionBudget") => budgets::examine(view, object),
         ("", "Namespace") if view.is_overview => Vec::new(),

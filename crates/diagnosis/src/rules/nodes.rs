@@ -1,4 +1,4 @@
-//! Nodes that are not ready, under pressure or cordoned.
+//! Nodes that are not ready, under pressure or cordoned, or whose search domain has a wildcard.
 
 use tree::Value;
 
@@ -6,7 +6,7 @@ use super::budgets;
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem};
 use crate::resource::NODES;
-use crate::text::duration;
+use crate::text::{between, duration};
 use crate::view::{Lookup, View};
 
 /// The conditions that are bad when true, each with its meaning and its fix.
@@ -25,9 +25,11 @@ pub fn examine(view: &View, node: &Value) -> Vec<Problem> {
             let finding = format!("{kind} for {}", duration(view.age(condition, "lastTransitionTime")));
             let problem =
                 Problem::new(Cause::NodePressure, node, finding, format!("the node {name} {meaning}"));
-            problems.push(problem.detail(condition.text("message")).fix(fix));
+            let problem = problem.detail(condition.text("message")).fix(fix);
+            problems.push(if kind == "DiskPressure" { free_disk_space(problem, name) } else { problem });
         }
     }
+    problems.extend(wildcard_domain(view, node));
     if node.flag("spec.unschedulable") {
         // An overview comes to the budgets by itself.
         let held = if view.is_overview { Vec::new() } else { budgets::of_node(view, node) };
@@ -43,6 +45,24 @@ pub fn examine(view: &View, node: &Value) -> Vec<Problem> {
         problems.extend(held);
     }
     problems
+}
+
+/// Sets the fix for a full disk.
+pub fn free_disk_space(problem: Problem, node: &str) -> Problem {
+    let problem = problem.fix("free disk space on the node; this lists what takes it");
+    problem.host_command(node, "du -xh -d 3 /var | sort -h | tail", &[])
+}
+
+fn wildcard_domain(view: &View, node: &Value) -> Option<Problem> {
+    let message = view.optional(|| view.last_event(node, &["WildcardSearchDomain"]))?;
+    let domain = between(message, "the search domain ", " ")?;
+    let problem = Problem::new(Cause::SearchDomain, node, format!("searches {domain}"), message)
+        .warning()
+        .detail("it would capture every outside name; pods from before the wildcard must be created again")
+        .fix(format!(
+            "in pods, write names in {domain} in full; or remove the wildcard, or the search domain"
+        ));
+    Some(problem.host_command(node.name(), "grep search /etc/resolv.conf", &[]))
 }
 
 /// The problem of a pod's node, if that is down or gone.
@@ -62,7 +82,7 @@ pub fn not_ready(view: &View, name: &str) -> Option<Problem> {
     }
 }
 
-fn down(view: &View, node: &Value) -> Option<Problem> {
+pub fn down(view: &View, node: &Value) -> Option<Problem> {
     if node.is_ready() {
         return None;
     }
@@ -71,17 +91,19 @@ fn down(view: &View, node: &Value) -> Option<Problem> {
         Problem::new(Cause::NodeNotReady, node, format!("NotReady for {}", duration(age)), summary)
     };
     Some(match node.condition("Ready", "False") {
-        Some(condition) => {
-            problem(view.age(condition, "lastTransitionTime"), format!("the node {name} is not ready"))
-                .detail(condition.text("message"))
-                .fix("correct on that machine what its kubelet reports; on a Corten node, run `corten check`")
-        }
+        Some(condition) => problem(
+            view.age(condition, "lastTransitionTime"),
+            format!("the node {name} is not ready"),
+        )
+        .detail(condition.text("message"))
+        .fix("correct on that machine what its kubelet reports; on a Corten node, this looks for the cause")
+        .host_command(name, "corten check", &[]),
         None => {
             let since =
                 node.condition("Ready", "Unknown").map(|condition| view.age(condition, "lastTransitionTime"));
-            problem(since.unwrap_or(i64::MAX), format!("the node {name} has stopped reporting")).fix(
-                "check that the machine is up, that its kubelet runs, and that it reaches the API server",
-            )
+            problem(since.unwrap_or(i64::MAX), format!("the node {name} has stopped reporting"))
+                .fix("start the machine; if it is up, its kubelet is stopped or cut off, and a Corten node says why")
+                .host_command(name, "corten why", &[])
         }
     })
 }

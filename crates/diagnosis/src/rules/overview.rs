@@ -91,6 +91,11 @@ fn contents(view: &View, namespace: &str) -> Vec<Problem> {
     for object in others.into_iter().filter(is_left) {
         problems.extend(super::examine(view, object));
     }
+    let failing_routes = view.failing_routes.take();
+    for problem in problems.iter_mut().filter(|problem| problem.is_error()) {
+        let routes = failing_routes.get(&problem.object);
+        problem.details.extend(routes.map(|routes| format!("requests to {} fail", some_of(routes))));
+    }
     problems
 }
 

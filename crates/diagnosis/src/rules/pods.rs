@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tree::Value;
 
-use super::{configuration, containers, deletion, nodes, owners, scheduling};
+use super::{configuration, containers, deletion, mounts, nodes, owners, scheduling, volumes};
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem, SETTLE_SECONDS};
 use crate::text::{count, duration};
@@ -26,12 +26,27 @@ pub fn examine(view: &View, pod: &Value) -> Vec<Problem> {
         "Succeeded" => Vec::new(),
         "Failed" => failed(view, pod),
         _ if node.is_empty() => scheduling::examine(view, pod),
-        _ if pod.is_ready() => containers::examine(view, pod),
+        _ if pod.is_ready() => with_full_volumes(view, pod, containers::examine(view, pod)),
         _ => node_down("not ready").unwrap_or_else(|| {
             let problems = containers::examine(view, pod);
-            if problems.is_empty() { not_ready(view, pod) } else { problems }
+            with_full_volumes(view, pod, if problems.is_empty() { not_ready(view, pod) } else { problems })
         }),
     }
+}
+
+/// A full volume takes the place of the crashes and failing probes that it causes, and gets their log.
+fn with_full_volumes(view: &View, pod: &Value, problems: Vec<Problem>) -> Vec<Problem> {
+    let mut full = volumes::of_pod(view, pod);
+    let Some(first) = full.first_mut() else { return problems };
+    let (effects, others): (Vec<_>, Vec<_>) = problems
+        .into_iter()
+        .partition(|it| matches!(it.cause, Cause::CrashLoop | Cause::ContainerFailed | Cause::ProbeFailing));
+    if let Some(effect) = effects.into_iter().next() {
+        first.details.insert(0, effect.summary);
+        first.follow_up = effect.follow_up;
+    }
+    full.extend(others);
+    full
 }
 
 /// Examines the pods of one workload, and makes one problem of those that are equal.
@@ -141,19 +156,7 @@ fn not_ready(view: &View, pod: &Value) -> Vec<Problem> {
 fn setup_failure(view: &View, pod: &Value) -> Option<Problem> {
     let age = view.age(pod, "metadata.creationTimestamp");
     if let Some(message) = view.last_event(pod, &["FailedMount", "FailedAttachVolume", "FailedMapVolume"]) {
-        let fix = match message {
-            _ if message.contains("hostPath") => {
-                "create the path on the node, or correct the volume's hostPath"
-            }
-            _ if message.contains("Multi-Attach") => "stop the pod that uses the volume on another node",
-            _ => "correct the volume, or check its driver on the node",
-        };
-        let finding = format!("ContainerCreating on {}", pod.text("spec.nodeName"));
-        return Some(
-            Problem::new(Cause::VolumeMount, pod, finding, "a volume cannot be mounted")
-                .detail(message)
-                .fix(fix),
-        );
+        return Some(mounts::of_event(pod, message));
     }
     let message = view.last_event(pod, &["FailedCreatePodSandBox", "NetworkNotReady"])?;
     let problem =

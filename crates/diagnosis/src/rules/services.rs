@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use apimachinery::labels::Selector;
 use tree::{Value, json};
 
-use super::pods;
+use super::{owners, pods};
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem};
 use crate::resource::{DAEMON_SETS, DEPLOYMENTS, ENDPOINT_SLICES, PODS, SERVICES, STATEFUL_SETS};
@@ -166,24 +166,60 @@ fn target_port(service: &Value, index: usize, pods: &[&Value]) -> Option<Problem
     })
 }
 
+/// For an overview, which reports a route's Service and pods by themselves: notes that the route fails if none is
+/// ready. A workload without replicas is a problem only here, where a route needs it.
+pub fn outage(view: &View, service: &Value, route: &Value) -> Option<Problem> {
+    let selected = selected_pods(view, service).unwrap_or_default();
+    if selected.iter().any(|pod| pod.is_ready()) {
+        return None;
+    }
+    let workload = if selected.is_empty() { selected_workload(view, service) } else { None };
+    if let Some(workload) =
+        workload.filter(|it| it.int("spec.replicas") + it.int("status.desiredNumberScheduled") == 0)
+    {
+        return Some(no_replicas(workload).via(service, "no endpoints"));
+    }
+    let causes = selected
+        .into_iter()
+        .map(owners::workload)
+        .chain(workload.into_iter().chain([service]).map(Into::into));
+    for cause in causes {
+        view.failing_routes.borrow_mut().entry(cause).or_default().insert(ObjectRef::from(route).to_string());
+    }
+    None
+}
+
+/// The workload whose pods the Service would select.
+fn selected_workload<'a>(view: &View<'a>, service: &Value) -> Option<&'a Value> {
+    let selector =
+        Selector::from_set(Some(service.pairs("spec.selector")).filter(|labels| !labels.is_empty())?);
+    let lists = [&DEPLOYMENTS, &STATEFUL_SETS, &DAEMON_SETS].map(|it| view.list(it, service.namespace()));
+    lists
+        .into_iter()
+        .flatten()
+        .flatten()
+        .find(|workload| selector.matches_object(workload.at("spec.template")))
+}
+
+fn no_replicas(workload: &Value) -> Problem {
+    let problem = Problem::new(Cause::NoEndpoints, workload, "0 pods", "the Service's workload has no pods");
+    match workload.kind() {
+        "DaemonSet" => problem.fix("check the DaemonSet's node selector and tolerations"),
+        _ => problem.fix("scale it up").command_on("scale --replicas=1", workload),
+    }
+}
+
 /// Either the selector is wrong, or the workload that it means has no pods.
 fn without_pods(view: &View, service: &Value) -> Vec<Problem> {
     let (namespace, labels) = (service.namespace(), service.pairs("spec.selector"));
     let selector = Selector::from_set(labels.iter().copied());
-    let lists = [&DEPLOYMENTS, &STATEFUL_SETS, &DAEMON_SETS].map(|resource| view.list(resource, namespace));
-    let mut workloads = lists.into_iter().flatten().flatten();
-    if let Some(workload) = workloads.find(|workload| selector.matches_object(workload.at("spec.template"))) {
+    if let Some(workload) = selected_workload(view, service) {
         if view.is_overview {
             return Vec::new();
         }
         let mut problems = super::examine(view, workload);
         if problems.is_empty() {
-            let problem =
-                Problem::new(Cause::NoEndpoints, workload, "0 pods", "the Service's workload has no pods");
-            problems.push(match workload.kind() {
-                "DaemonSet" => problem.fix("check the DaemonSet's node selector and tolerations"),
-                _ => problem.fix("scale it up").command_on("scale --replicas=1", workload),
-            });
+            problems.push(no_replicas(workload));
         }
         return problems.into_iter().map(|problem| problem.via(service, "no endpoints")).collect();
     }

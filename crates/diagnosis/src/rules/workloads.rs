@@ -113,7 +113,12 @@ fn holds_rollout(workload: &Value, pod: &Value) -> bool {
 
 /// Restates the problem of such a pod, unless a new template cannot have solved it.
 fn outdated_pod(problem: Problem) -> Problem {
-    if !problem.is_error() || matches!(problem.cause, Cause::NodeNotReady | Cause::UnboundClaim) {
+    if !problem.is_error()
+        || matches!(
+            problem.cause,
+            Cause::NodeNotReady | Cause::UnboundClaim | Cause::VolumeStranded | Cause::VolumeFull
+        )
+    {
         return problem;
     }
     let summary = "the rollout waits for a pod of an earlier revision that is not ready";

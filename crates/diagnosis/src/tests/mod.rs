@@ -1,6 +1,7 @@
 //! Diagnoses of states that were recorded from a broken cluster, and of variations of them.
 
 mod connections;
+mod infrastructure;
 mod server;
 
 use tree::{Value, json};
@@ -12,7 +13,7 @@ use crate::fields::Fields;
 use crate::{Error, Report, Scope};
 
 #[track_caller]
-fn check(report: &Report, causes: &[Cause], parts: &[&str]) {
+pub fn check(report: &Report, causes: &[Cause], parts: &[&str]) {
     assert_eq!(report.problems.iter().map(|problem| problem.cause).collect::<Vec<_>>(), causes, "{report}");
     for part in parts {
         assert!(report.to_string().contains(part), "lacks {part:?}:\n{report}");

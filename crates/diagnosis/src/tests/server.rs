@@ -19,7 +19,7 @@ use crate::{Error, Report, Scope};
 pub struct Recorded {
     pub now: Timestamp,
     pub objects: Vec<Value>,
-    /// The resources that get 403; `log` for logs.
+    /// The resources that get 403; `log` for logs, and `proxy` for a kubelet's summary.
     pub forbidden: Vec<&'static str>,
     pub requests: Arc<Mutex<Vec<String>>>,
 }
@@ -65,7 +65,7 @@ impl Recorded {
     pub fn object(&mut self, needle: &str) -> &mut Value {
         let matches = |object: &&mut Value| {
             let name = format!("{} {}", object.namespace(), ObjectRef::from(&**object));
-            name.trim() == needle || needle.ends_with('-') && name.starts_with(needle)
+            name.trim() == needle || needle.ends_with('-') && name.trim().starts_with(needle)
         };
         self.objects.iter_mut().find(matches).unwrap_or_else(|| panic!("there is no {needle}"))
     }
@@ -134,6 +134,7 @@ impl Recorded {
         };
         match objects.find(|object| object.name() == *name) {
             Some(pod) if rest.len() == 3 => (200, pod.text("log").to_owned()),
+            Some(node) if rest.len() == 5 => (200, node.at("summary").to_string()),
             Some(object) => (200, object.to_string()),
             None => (404, String::new()),
         }

@@ -13,7 +13,7 @@ import { CopyButton, ObjectLink } from "./widgets.js";
  * @property {{object: Reference, finding: string}[]} [chain]
  * @property {string[]} [details]
  * @property {string[]} [logs]
- * @property {{text: string, command?: string}} [fix]
+ * @property {{text: string, command?: string, machine?: string}} [fix]
  */
 /** @typedef {{problems: Problem[], unknown?: string[]}} Report */
 
@@ -53,6 +53,7 @@ function ProblemItem({ problem: { object, severity, summary, chain = [], details
         fix &&
         html`<div class="fix">
         <p><strong>Fix</strong> ${sentence(fix.text)}</p>
+        ${fix.machine && html`<p class="muted">As root on ${fix.machine}:</p>`}
         ${
           fix.command &&
           html`<div class="command"><code>${fix.command}</code><${CopyButton} text=${fix.command} /></div>`

@@ -1,5 +1,7 @@
 //! `corten why`: what is unhealthy, its cause and the smallest fix. It works against any cluster.
 
+mod this_machine;
+
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,7 +11,9 @@ use clap::Args;
 use client::{Client, Gvr, ListParams};
 use components::world::World;
 use diagnosis::{Report, Scope, Severity};
+use tokio::runtime::Runtime;
 
+use self::this_machine::Machine;
 use super::Output;
 use super::cluster_flags::{Cluster, ClusterFlags};
 
@@ -45,11 +49,52 @@ pub struct Flags {
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let report = match flags.cluster.local_directory().and_then(Machine::of) {
+        Some(machine) => examine_from(&machine, &flags, &runtime)?,
+        None => examine_cluster(&flags, &runtime)?,
+    };
+    if flags.output.is_json() {
+        println!("{}", serde_json::to_string_pretty(&report)?);
+    } else {
+        let gap = if report.problems.is_empty() { "" } else { "\n" };
+        println!("{report}{gap}{}", conclusion(&report, flags.from.is_some()));
+    }
+    Ok(if report.has_errors() || report.has_checked_nothing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// On a machine that is a node, which may be cut off from its cluster.
+fn examine_from(machine: &Machine, flags: &Flags, runtime: &Runtime) -> Result<Report> {
+    let is_about_all = flags.object.is_none() && flags.from.is_none() && flags.cluster.namespace.is_none();
+    if machine.is_worker() && !flags.cluster.has_users_kubeconfig() {
+        let mut report = runtime.block_on(machine.examine_as_node())?;
+        let rest = "a worker may read only its own node; for the rest, run corten why on a server, or give --kubeconfig";
+        report.unknown = vec![rest.to_owned()];
+        report.has_checked_nothing = !is_about_all;
+        return Ok(report);
+    }
+    let of_machine = || runtime.block_on(machine.examine()).unwrap_or_default();
+    match examine_cluster(flags, runtime) {
+        Ok(mut report) if machine.is_worker() && is_about_all => {
+            report.problems.splice(0..0, of_machine().problems);
+            Ok(report)
+        }
+        Ok(report) => Ok(report),
+        Err(error) => match of_machine() {
+            report if report.problems.is_empty() => Err(error),
+            report => {
+                eprintln!("corten: {error:#}");
+                Ok(report)
+            }
+        },
+    }
+}
+
+fn examine_cluster(flags: &Flags, runtime: &Runtime) -> Result<Report> {
     let cluster = flags.cluster.connect()?;
-    let mut scope = scope(&flags, &cluster)?;
+    let mut scope = scope(flags, &cluster)?;
     let may_fall_back =
         !flags.all_namespaces && matches!(&scope, Scope::Namespaces(names) if names.is_empty());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut report = runtime.block_on(async {
         let (client, world) = (cluster.client("corten-why")?, World::real());
         let namespace = &cluster.access.namespace;
@@ -57,7 +102,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         if falls_back {
             scope = Scope::Namespaces(vec![namespace.clone()]);
         }
-        let mut report = diagnosis::diagnose(client, scope.clone(), world.clock, world.entropy).await?;
+        let mut report = diagnosis::diagnose(client, scope, world.clock, world.entropy).await?;
         if falls_back {
             let namespace = namespace.escape_debug();
             report.unknown.insert(
@@ -68,13 +113,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         anyhow::Ok(report)
     })?;
     report.add_kubectl_flags(&flags.cluster.kubectl_flags()?);
-    if flags.output.is_json() {
-        println!("{}", serde_json::to_string_pretty(&report)?);
-    } else {
-        let gap = if report.problems.is_empty() { "" } else { "\n" };
-        println!("{report}{gap}{}", conclusion(&report, &scope));
-    }
-    Ok(if report.has_errors() || report.has_checked_nothing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(report)
 }
 
 fn scope(flags: &Flags, cluster: &Cluster) -> Result<Scope> {
@@ -123,7 +162,7 @@ async fn is_confined(client: &Client) -> Result<bool> {
 }
 
 /// The last line.
-fn conclusion(report: &Report, scope: &Scope) -> String {
+fn conclusion(report: &Report, is_connection: bool) -> String {
     let count =
         |severity, noun: &str| match report.problems.iter().filter(|it| it.severity == severity).count() {
             0 => None,
@@ -131,14 +170,12 @@ fn conclusion(report: &Report, scope: &Scope) -> String {
             number => Some(format!("{number} {noun}s")),
         };
     let counts = [count(Severity::Error, "error"), count(Severity::Warning, "warning")];
-    match scope {
+    match is_connection {
         _ if !report.problems.is_empty() => counts.into_iter().flatten().collect::<Vec<_>>().join(", "),
         _ if report.has_checked_nothing => "nothing could be checked".to_owned(),
         _ if !report.unknown.is_empty() => "no problem found in what could be checked".to_owned(),
-        Scope::Connection { .. } => {
-            "no NetworkPolicy blocks this connection, and the Service is ready".to_owned()
-        }
-        _ => "no problem found".to_owned(),
+        true => "no NetworkPolicy blocks this connection, and the Service is ready".to_owned(),
+        false => "no problem found".to_owned(),
     }
 }
 
