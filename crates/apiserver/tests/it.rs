@@ -37,6 +37,7 @@ mod plugin;
 mod pod_certificates;
 mod pods;
 mod policies;
+mod revocation;
 mod services;
 mod shutdown;
 mod signer;

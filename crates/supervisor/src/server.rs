@@ -113,6 +113,7 @@ pub async fn start_api_server(
             config.encryption = encryption;
             config.history = history;
             config.whole = true;
+            config.authentication.has_records = true;
             config.join_handler = Some(admission.handler());
             config.node_tunnels = true;
             config.node_feed = Some(route_feed);

@@ -9,13 +9,12 @@ use std::{sync::Arc, time::Duration};
 
 use apimachinery::status::Status;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
-use http_body_util::{BodyExt as _, StreamBody};
 use tokio_util::sync::CancellationToken;
 
 use super::documents::{self, DocumentRequest};
 use super::forward::{identify, passed_on};
 use crate::apiservices::stand_in::Route;
-use crate::body::{Body, BoxError};
+use crate::body::{Body, until_cancelled};
 use crate::connection::Address;
 use crate::request::{Peer, RequestInfo, UserInfo};
 use crate::response;
@@ -115,11 +114,5 @@ pub(crate) async fn until_moved(
     if !response.status().is_success() {
         return Ok(response);
     }
-    Ok(response.map(|content| {
-        let next = |(mut content, ended): (Body, CancellationToken)| async move {
-            let frame = ended.run_until_cancelled(content.frame()).await.ok_or(MOVED)?;
-            Ok::<_, BoxError>(frame.transpose()?.map(|frame| (frame, (content, ended))))
-        };
-        StreamBody::new(futures::stream::try_unfold((content, route.ended.clone()), next)).boxed_unsync()
-    }))
+    Ok(response.map(|content| until_cancelled(content, route.ended.clone(), MOVED)))
 }

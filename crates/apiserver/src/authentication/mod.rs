@@ -6,21 +6,28 @@
 //! [`jwt`]), [`legacy_token`], [`token_file`], [`bootstrap_token`], [`oidc`] (set by [`configuration`]),
 //! [`token_webhook`]. [`impersonation`] lets one user act as another, and [`issuer`] publishes the keys,
 //! which an external [`signer`] may hold.
+//!
+//! Only `corten up` has [`user_token`]s, the `revocation` of users and nodes by [`records`], and the renewal for an
+//! `expired_node`.
 
 pub mod bootstrap_token;
 pub mod configuration;
+pub(crate) mod expired_node;
 pub mod impersonation;
 pub mod issuer;
 pub mod key_set;
 pub mod legacy_token;
 pub mod oidc;
+pub mod records;
 mod remarks;
 pub mod request_header;
+pub(crate) mod revocation;
 pub mod service_account;
 pub mod signer;
 pub mod token_file;
 mod token_issuer;
 pub mod token_webhook;
+pub mod user_token;
 mod websocket;
 pub mod x509;
 
@@ -51,7 +58,7 @@ pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The key in `extra` that names the credential: a token's `jti`, a certificate's fingerprint.
 pub const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
-/// Reads the newest stored object: `(resource, namespace, name)`, all of the core group.
+/// Reads the newest stored object: `(resource, namespace, name)`, of the core group or one of the [`records`].
 pub type Lookup = dyn Fn(&str, &str, &str) -> Option<Value> + Send + Sync;
 
 /// An authenticated identity.
@@ -116,6 +123,8 @@ pub struct Config {
     pub token_file: Option<token_file::Tokens>,
     /// `--enable-bootstrap-token-auth`.
     pub bootstrap_tokens: bool,
+    /// Follow the [`records`] of users and removed nodes, and let nodes renew expired certificates.
+    pub has_records: bool,
     /// External JWT issuers.
     pub issuers: Vec<Arc<oidc::Issuer>>,
     /// Tried last.
@@ -140,6 +149,7 @@ impl Authenticator {
         let anonymous = configuration::AnonymousConfig { enabled: config.anonymous, conditions };
         let anonymous = ArcSwap::from_pointee(anonymous);
         let issuers = ArcSwap::from_pointee(std::mem::take(&mut config.issuers));
+        config.x509.iter().filter(|_| config.has_records).for_each(|verifier| verifier.date_nodes());
         Self { config, anonymous, issuers, cache: Cache::default() }
     }
 
@@ -222,6 +232,15 @@ impl Authenticator {
             Peer::Tls { .. } | Peer::Plain => {}
         }
         failure.map_or(Ok(None), Err)
+    }
+
+    pub(crate) fn expired_node(
+        &self,
+        peer: &Peer,
+        now: Timestamp,
+    ) -> Option<expired_node::ExpiredCertificate> {
+        let Peer::Tls { certificates, .. } = peer else { return None };
+        self.config.x509.as_ref()?.expired_node(certificates.first()?, now)
     }
 
     /// The user of a request's token. Remote authenticators are called only if it is not valid locally.
@@ -356,6 +375,11 @@ impl Authenticator {
         now: Timestamp,
     ) -> Result<Option<(Identity, Option<Timestamp>)>, TokenError> {
         if let Some(user) = self.config.token_file.as_ref().and_then(|t| t.get(token)) {
+            return Ok(Some((user.into(), None)));
+        }
+        if self.config.has_records
+            && let Some(user) = user_token::authenticate(token, lookup)
+        {
             return Ok(Some((user.into(), None)));
         }
         let mut fault = None;

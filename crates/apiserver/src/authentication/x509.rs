@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use arc_swap::ArcSwap;
@@ -16,8 +17,13 @@ use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::expired_node::ExpiredCertificate;
 use super::{CREDENTIAL_ID, UserInfo, authenticated};
+use crate::authorization::node;
 use crate::metrics::Tally;
+
+/// The key in a node's `extra` with the start of its certificate's validity, by which that is revoked.
+pub(super) const NOT_BEFORE: &str = "corten.dev/certificate-not-before";
 
 /// Why a CA bundle cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -77,12 +83,20 @@ pub struct Verifier {
     trust: ArcSwap<Trust>,
     /// The remaining lifetime of each valid certificate, recorded when it is verified.
     left: Mutex<Tally<{ LIFETIME_BUCKETS.len() }>>,
+    /// Whether nodes get [`NOT_BEFORE`].
+    dates_nodes: AtomicBool,
 }
 
 impl Verifier {
     /// Creates a verifier with the certificates of a PEM bundle as roots.
     pub fn new(ca_pem: &[u8]) -> Result<Self, Error> {
-        Ok(Self { trust: ArcSwap::from_pointee(trust(ca_pem)?), left: Mutex::default() })
+        let trust = ArcSwap::from_pointee(trust(ca_pem)?);
+        Ok(Self { trust, left: Mutex::default(), dates_nodes: AtomicBool::new(false) })
+    }
+
+    /// Gives nodes [`NOT_BEFORE`]. Call it before the first request.
+    pub(super) fn date_nodes(&self) {
+        self.dates_nodes.store(true, Ordering::Relaxed);
     }
 
     /// Trusts another bundle from now on, open connections included.
@@ -126,7 +140,7 @@ impl Verifier {
         verified.map_err(|e| format!("verifying a client certificate: {e}"))?;
         let (_, cert) =
             X509Certificate::from_der(leaf).map_err(|e| format!("reading a client certificate: {e}"))?;
-        let Some(user) = user(&cert, leaf, uid(&cert)?) else { return Ok(None) };
+        let Some(user) = self.user(&cert, leaf)? else { return Ok(None) };
         let not_after = end(&cert, now).unwrap_or(now);
         let left = not_after.duration_since(now).as_secs_f64();
         self.left.lock().unwrap_or_else(PoisonError::into_inner).observe(&LIFETIME_BUCKETS, left);
@@ -139,6 +153,36 @@ impl Verifier {
         }
         known.insert(key, VerifiedChain { until, user: user.clone() });
         Ok(Some(user))
+    }
+
+    /// Verifies a node's expired certificate, which a CA must have issued directly. The usual check would not do for
+    /// any one time: the CA's certificate may have been renewed after this one has expired.
+    pub(super) fn expired_node(&self, leaf: &[u8], now: Timestamp) -> Option<ExpiredCertificate> {
+        let (_, cert) = X509Certificate::from_der(leaf).ok()?;
+        let not_after = Timestamp::from_second(cert.validity().not_after.timestamp()).ok()?;
+        let user = self.user(&cert, leaf).ok()??;
+        let is_issuer = |der: &CertificateDer<'_>| {
+            X509Certificate::from_der(der).is_ok_and(|(_, ca)| {
+                ca.is_ca()
+                    && end(&ca, now).is_some()
+                    && ca.subject() == cert.issuer()
+                    && cert.verify_signature(Some(ca.public_key())).is_ok()
+            })
+        };
+        let is_verified = not_after < now
+            && node::identity(&user).is_some()
+            && cert.extended_key_usage().ok()??.value.client_auth
+            && self.trust.load().authorities.iter().any(is_issuer);
+        is_verified.then_some(ExpiredCertificate { user, not_after })
+    }
+
+    fn user(&self, cert: &X509Certificate<'_>, der: &[u8]) -> Result<Option<Arc<UserInfo>>, String> {
+        let Some(mut user) = user(cert, der, uid(cert)?) else { return Ok(None) };
+        if self.dates_nodes.load(Ordering::Relaxed) && node::identity(&user).is_some() {
+            let start = Timestamp::from_second(cert.validity().not_before.timestamp()).unwrap_or_default();
+            user.extra.insert(NOT_BEFORE.into(), vec![apimachinery::time::format(start)]);
+        }
+        Ok(Some(authenticated(user)))
     }
 
     /// Writes the metric that the usual certificate expiry alert uses.
@@ -168,7 +212,7 @@ fn trust(ca_pem: &[u8]) -> Result<Trust, Error> {
 }
 
 /// The user that a certificate names. Go takes the last common name, and so do we.
-fn user(cert: &X509Certificate<'_>, der: &[u8], uid: &str) -> Option<Arc<UserInfo>> {
+fn user(cert: &X509Certificate<'_>, der: &[u8], uid: &str) -> Option<UserInfo> {
     let subject = cert.subject();
     let name = attribute_text(subject.iter_common_name().last()?)?;
     if name.is_empty() {
@@ -179,7 +223,7 @@ fn user(cert: &X509Certificate<'_>, der: &[u8], uid: &str) -> Option<Arc<UserInf
     user.groups.extend(subject.iter_organization().filter_map(attribute_text));
     let fingerprint = hex::encode(Sha256::digest(der));
     user.extra.insert(CREDENTIAL_ID.into(), vec![format!("X509SHA256={fingerprint}")]);
-    Some(authenticated(user))
+    Some(user)
 }
 
 /// The user's UID, from the Kubernetes-specific subject attribute; empty if absent.

@@ -29,6 +29,7 @@ use tasks::Tasks;
 use crate::allocator::{Allocators, Cidr};
 use crate::apiservices::peers::{GATE, Peers};
 use crate::apiservices::stand_in::StandIn;
+use crate::authentication::revocation::Revocations;
 use crate::body::Body;
 use crate::connection::{Address, EgressRoute, egress::Egress};
 use crate::encryption::Encryption;
@@ -221,6 +222,7 @@ impl ApiServer {
             webhooks: crate::webhook::Client::new(storage.clone(), entropy.clone(), config.egress.clone()),
             catalog: crate::crd::Catalog::new(storage.store(), shutdown.clone()),
             history: config.history.map(|config| History::new(config, storage.clone(), clock.clone())),
+            revocations: config.authentication.has_records.then(|| Revocations::new(storage.clone())),
             storage,
             started: clock.now(),
             clock,

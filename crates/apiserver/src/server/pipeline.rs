@@ -12,8 +12,9 @@ use tree::Value;
 
 use super::{metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metrics};
 use crate::aggregator::stand_in;
-use crate::authentication::{self, AuthenticationResult, Remark};
-use crate::body::Body;
+use crate::authentication::revocation::{REVOKED, RevocationSignal};
+use crate::authentication::{self, AuthenticationResult, Remark, expired_node};
+use crate::body::{Body, until_cancelled};
 use crate::connection::Address;
 use crate::network_peer::{self, PeerView};
 use crate::proxy::{backend, node_feed, node_tunnel};
@@ -201,11 +202,12 @@ impl ApiServer {
         sender: Result<Arc<UserInfo>, Status>,
         info: &RequestInfo,
         query: &Query,
-        request: Request<Body>,
+        mut request: Request<Body>,
         output: negotiation::Output,
         arrived: &Arrival<'_>,
     ) -> Result<Response<Body>, Status> {
-        let user = match self.act_as(sender?, info, &request) {
+        let sender = sender?;
+        let user = match self.act_as(sender.clone(), info, &request) {
             Ok(user) => user,
             Err(status) => return Ok(refusal(&status, output)),
         };
@@ -216,18 +218,37 @@ impl ApiServer {
             Err((admitted, _)) => return Ok(terminated(flowcontrol::refused(&admitted))),
         };
         let _in_flight = request_metrics::in_flight(self, info);
+        let revoked = self.subscribe_to_revocation(&sender, info, &mut request);
         // Pinned in place: each move would copy the future, and need its size again.
-        let dispatched = std::pin::pin!(self.dispatch(&user, info, query, request, arrived));
+        let dispatched = std::pin::pin!(self.dispatch(&sender, &user, info, query, request, arrived));
         let dispatched = until(arrived.deadline, dispatched).await;
         let dispatched = dispatched.unwrap_or_else(|late| Ok(terminated(response::status(&late, output))));
         let mut response = dispatched.unwrap_or_else(|status| response::status(&status, output));
+        if let Some(revoked) = revoked.filter(|_| info.is_long_running() && response.status().is_success()) {
+            response = response.map(|content| until_cancelled(content, revoked.0, REVOKED));
+        }
         admitted.mark(response.headers_mut());
         admitted.release_after(&mut response, arrived.deadline);
         Ok(response)
     }
 
+    /// For a request that may stream. An upgraded connection takes the signal from the request's extensions.
+    fn subscribe_to_revocation(
+        &self,
+        sender: &Arc<UserInfo>,
+        info: &RequestInfo,
+        request: &mut Request<Body>,
+    ) -> Option<RevocationSignal> {
+        let may_stream = || info.is_long_running() || backend::is_upgrade(request.headers());
+        let signal = self.revocations.as_ref().filter(|_| may_stream())?.subscribe(sender)?;
+        request.extensions_mut().insert(signal.clone());
+        Some(signal)
+    }
+
+    /// `user` is the `sender`, or the one that it impersonates.
     async fn dispatch(
         self: &Arc<Self>,
+        sender: &UserInfo,
         user: &Arc<UserInfo>,
         info: &RequestInfo,
         query: &Query,
@@ -239,6 +260,10 @@ impl ApiServer {
         let names_version = query.get("resourceVersion").is_some_and(|version| !version.is_empty());
         if info.is_resource_request && !(names_version && info.reads()) {
             self.storage.store().linearizable().await.map_err(|e| storage::store_error(&e))?;
+        }
+        // Again: the request may have been queued, and the store has caught up only now.
+        if let Some(revocations) = &self.revocations {
+            revocations.check(sender)?;
         }
         // It authorizes each record, so the path needs no role.
         if let Some(history) =
@@ -395,7 +420,17 @@ impl ApiServer {
             store.revision() != seen
         };
         let lookup = self.lookup();
-        let found = self.authenticator.identify(peer, headers, &info.path, &lookup, catch_up, now).await;
+        let mut found = self.authenticator.identify(peer, headers, &info.path, &lookup, catch_up, now).await;
+        if let Some(revocations) = &self.revocations {
+            if found.user.is_err()
+                && expired_node::is_for_renewal(info)
+                && let Some(expired) = self.authenticator.expired_node(peer, now)
+            {
+                catch_up().await;
+                found.user = expired.admit(&self.storage);
+            }
+            found.user = found.user.and_then(|user| revocations.check(&user).map(|()| user));
+        }
         self.metrics.authenticated(found.user.as_deref().ok(), found.offers_nothing);
         found
     }

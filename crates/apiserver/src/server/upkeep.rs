@@ -1,4 +1,4 @@
-//! The server's periodic background tasks.
+//! The server's background tasks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,6 +14,12 @@ pub(super) fn start(server: &Arc<ApiServer>) {
         server.start_task("compaction", |server, _| compact(server));
     }
     server.start_task("sweep", |server, _| sweep(server));
+    if server.revocations.is_some() {
+        server.start_task("revocations", |server, _| async move {
+            let Some(revocations) = &server.revocations else { return Finished };
+            revocations.follow().await
+        });
+    }
     if let Some(encryption) = server.storage.encryption.clone() {
         server.tasks.vital("encryption", async move { encryption.keep().await });
     }

@@ -6,6 +6,7 @@ use apimachinery::status::Status;
 use tree::Value;
 
 use super::{ApiServer, scope::Scope};
+use crate::authentication::records;
 use crate::authorization;
 use crate::request::UserInfo;
 
@@ -48,12 +49,15 @@ impl ApiServer {
         self.authorize(scope.user, &attributes)
     }
 
-    /// Reads stored objects of the core group by `(resource, namespace, name)`.
+    /// Reads stored objects of the core group, and [`records`], by `(resource, namespace, name)`.
     pub(crate) fn lookup(
         self: &Arc<Self>,
     ) -> impl Fn(&str, &str, &str) -> Option<Value> + Send + Sync + 'static {
         let server = self.clone();
-        move |plural, namespace, name| server.read_core(plural, namespace, name)
+        move |plural, namespace, name| match plural {
+            records::RESOURCE => server.storage.read(records::resource()?, namespace, name).ok().flatten(),
+            _ => server.read_core(plural, namespace, name),
+        }
     }
 
     /// Reads one object of the core group; `None` if it is missing or unreadable.

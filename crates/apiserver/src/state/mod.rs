@@ -48,6 +48,8 @@ pub struct ApiServer {
     pub(crate) started: jiff::Timestamp,
     pub entropy: Arc<dyn Entropy>,
     pub authenticator: authentication::Authenticator,
+    /// `None` unless [`authentication::Config::has_records`] is set.
+    pub(crate) revocations: Option<authentication::revocation::Revocations>,
     pub authorizer: Arc<authorization::Authorizer>,
     pub admission: admission::Chain,
     pub issuer: Option<Arc<authentication::service_account::Issuer>>,
