@@ -20,7 +20,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("exposition", ""),
     ("tasks", "clock exposition"),
     ("tls", ""),
-    ("pki", "linux tls"),
+    ("pki", "go-compat linux tls"),
     ("http-plumbing", ""),
     ("shedding", ""),
     ("oci", ""),

@@ -71,6 +71,12 @@ enum Command {
     /// Remove machines from the cluster
     #[command(subcommand)]
     Node(commands::node::Command),
+    /// Add, list and remove the people who may use the cluster
+    #[command(subcommand)]
+    User(commands::user::Command),
+    /// List the certificates
+    #[command(subcommand)]
+    Certificate(commands::certificate::Command),
     /// Make this server a cluster of its own, after most of the servers are lost
     #[command(after_help = commands::recover::HELP)]
     Recover(commands::recover::Flags),
@@ -187,6 +193,8 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Invite(flags) => commands::invite::run(flags),
         Command::Join(flags) => commands::join::run(*flags),
         Command::Node(command) => commands::node::run(command),
+        Command::User(command) => commands::user::run(command),
+        Command::Certificate(command) => commands::certificate::run(command),
         Command::Recover(flags) => commands::recover::run(flags),
         Command::Status(flags) => commands::status::run(flags),
         Command::Why(flags) => commands::why::run(flags),

@@ -66,7 +66,7 @@ pub fn create_authorities(host: &Host) -> Result<()> {
 pub fn authority(host: &Host, name: &str) -> Result<CertificateAuthority> {
     let certificate = host.read(&format!("{PKI_DIR}/{name}.crt"))?;
     let key = host.read(&format!("{PKI_DIR}/{name}.key")).context("a CA without its key is not supported")?;
-    pki::issue::signing_key(&key).with_context(|| format!("reading {PKI_DIR}/{name}.key"))?;
+    pki::encoding::signing_key(&key).with_context(|| format!("reading {PKI_DIR}/{name}.key"))?;
     Ok(CertificateAuthority { pair: CertKeyPair { certificate, key } })
 }
 

@@ -21,6 +21,27 @@ pub fn render(cluster: &str, server: &str, authority: &str, user: &str, pair: &C
     )
 }
 
+/// The same with a token. The entries' names have the cluster's, so that the file can be merged with others.
+pub fn with_token(
+    cluster: &str,
+    server: &str,
+    authority: &str,
+    user: &str,
+    token: &str,
+    namespace: Option<&str>,
+) -> anyhow::Result<String> {
+    let (name, authority) = (format!("{user}@{cluster}"), STANDARD.encode(authority));
+    let context = json!({"cluster": cluster, "user": name, "namespace": namespace.unwrap_or("default")});
+    crate::yaml::to_string(&json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": cluster, "cluster": {"server": server, "certificate-authority-data": authority}}],
+        "users": [{"name": name, "user": {"token": token}}],
+        "contexts": [{"name": name, "context": context}],
+        "current-context": name,
+    }))
+}
+
 /// The kubeconfig in the ConfigMap `cluster-info`: a server and its CA, without a user.
 pub fn cluster_info(server: &str, authority: &str) -> String {
     format!(

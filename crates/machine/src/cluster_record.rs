@@ -4,6 +4,7 @@
 
 use anyhow::{Context, Result, bail};
 use api::core::v1::{ConfigMap, Node};
+use apiserver::authentication::records::USER;
 use components::datastore::{self, decode_object, objects};
 use components::world::World;
 use etcd::{Put, Store};
@@ -33,6 +34,9 @@ pub struct ClusterRecord {
     /// Whether Secrets are encrypted at rest.
     #[serde(skip)]
     pub is_encrypted: bool,
+    /// The names of the users of `corten user`.
+    #[serde(skip)]
+    pub users: Vec<String>,
 }
 
 impl ClusterRecord {
@@ -44,7 +48,14 @@ impl ClusterRecord {
             None => ClusterRecord::from_objects(store)?,
         };
         let secrets = store.range(&etcd::Range::prefix("/registry/secrets/"))?.kvs;
+        // By their keys, since the objects may be encrypted.
+        let prefix = format!("/registry/clusterroles/{}", USER.prefix);
+        let users = store.range(&etcd::Range::prefix(prefix.clone()))?.kvs;
         Ok(ClusterRecord {
+            users: users
+                .iter()
+                .map(|kv| String::from_utf8_lossy(&kv.key[prefix.len()..]).into_owned())
+                .collect(),
             is_encrypted: secrets.iter().any(|kv| kv.value.starts_with(b"k8s:enc:")),
             ..record
         })
@@ -100,7 +111,7 @@ impl ClusterRecord {
             node_name: servers.pop().filter(|_| servers.is_empty()).and_then(|node| node.metadata.name),
             ca: data("kube-root-ca.crt", "ca.crt")
                 .or_else(|| data("extension-apiserver-authentication", "client-ca-file")),
-            is_encrypted: false,
+            ..ClusterRecord::default()
         })
     }
 }
@@ -152,7 +163,7 @@ async fn write(settings: &Settings, store: &Store, ca: &str) -> Result<()> {
         pod_network: Some(settings.pod_network()),
         node_name: (!settings.is_replicated()).then(|| settings.node_name.clone()),
         ca: Some(ca.to_owned()),
-        is_encrypted: false,
+        ..ClusterRecord::default()
     })?;
     if store.get(KEY.as_bytes()).is_none_or(|stored| stored.value != text) {
         store.put(Put::new(KEY, text)).await?;
@@ -242,6 +253,10 @@ mod tests {
         assert_eq!(read(), serde_json::from_str(GOLDEN).unwrap());
         opened.store.put(Put::new("/registry/secrets/a/b", "k8s:enc:aesgcm:v1:one:")).await.unwrap();
         assert!(read().is_encrypted);
+        for role in ["corten:node-tunnel", "corten:user:alice", "corten:user:bob", "view"] {
+            opened.store.put(Put::new(format!("/registry/clusterroles/{role}"), "k8s:enc:")).await.unwrap();
+        }
+        assert_eq!(read().users, ["alice", "bob"]);
         opened.close();
     }
 }

@@ -19,9 +19,10 @@ use machine::data_dir::pid_file;
 use machine::ip::ranges;
 use machine::settings::options::ControlPlaneOptions;
 use machine::{Directory, Role, Settings, encryption_file, snapshots};
+use pki::encoding::signing_key;
 use pki::file::write_file;
 use pki::identity::{Identity, certificates};
-use pki::issue::{CertKeyPair, signing_key};
+use pki::issue::CertKeyPair;
 
 use crate::replication::admission::SHARED_FILES;
 use crate::replication::peer_tls;
@@ -105,6 +106,10 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
     let is_member = directory.settings()?.is_some_and(|kept| kept.is_replicated());
     replace(directory, settings.as_ref(), flags).with_context(|| format!("restoring {}", file.display()))?;
     println!("restored {}, at revision {revision}; corten up starts the cluster", file.display());
+    if !record.users.is_empty() {
+        let users = record.users.join(", ").replace(char::is_control, " ");
+        println!("it brings back these users with their tokens, even if they were removed since: {users}");
+    }
     let unknown = record.unknown_flags().join(", ");
     if settings.is_none() && !unknown.is_empty() {
         println!("the snapshot does not show {unknown}: give the old values to corten up");

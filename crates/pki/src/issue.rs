@@ -4,13 +4,12 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
-use p256::pkcs8::EncodePrivateKey as _;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, SanType,
 };
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject as _;
+
+use crate::encoding::signing_key;
 
 /// CAs are valid for ten years, and leaf certificates for one by default. Both are renewed when a third of
 /// that is left.
@@ -122,29 +121,6 @@ impl CertificateAuthority {
 pub fn service_account_key() -> Result<(String, String)> {
     let key = new_key()?;
     Ok((key.serialize_pem(), key.public_key_pem()))
-}
-
-/// Reads a CA's key. Upstream's kubeadm writes PKCS #1 or SEC 1, and rcgen takes only PKCS #8.
-pub fn signing_key(pem: &str) -> Result<KeyPair> {
-    /// Version 0, and the algorithm rsaEncryption.
-    const RSA_HEADER: &[u8] = b"\x02\x01\x00\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00";
-    // Any RSA key is between 256 and 65,535 bytes long, so its DER length takes two.
-    let wrap = |tag: u8, content: &[u8]| {
-        anyhow::Ok([&[tag, 0x82][..], &u16::try_from(content.len())?.to_be_bytes(), content].concat())
-    };
-    let read = || {
-        let pkcs8 = match PrivateKeyDer::from_pem_slice(pem.as_bytes())? {
-            PrivateKeyDer::Pkcs1(key) => {
-                wrap(0x30, &[RSA_HEADER, &wrap(0x04, key.secret_pkcs1_der())?].concat())?
-            }
-            PrivateKeyDer::Sec1(key) => {
-                p256::SecretKey::from_der(key.secret_sec1_der())?.to_pkcs8_der()?.as_bytes().to_vec()
-            }
-            key => key.secret_der().to_vec(),
-        };
-        anyhow::Ok(KeyPair::try_from(pkcs8)?)
-    };
-    read().context("it is neither an RSA nor a P-256 key")
 }
 
 fn new_key() -> Result<KeyPair> {

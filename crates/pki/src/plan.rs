@@ -41,16 +41,20 @@ pub struct CertificateInfo {
 pub fn parse_certificate(pem: &str) -> Option<CertificateInfo> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?;
     let (_, certificate) = X509Certificate::from_der(&pem.contents).ok()?;
-    let mut facts = CertificateInfo {
-        not_before: certificate.validity().not_before.timestamp(),
-        not_after: certificate.validity().not_after.timestamp(),
-        names: Vec::new(),
-        addresses: Vec::new(),
-    };
-    if let Ok(Some(names)) = certificate.subject_alternative_name() {
-        (facts.names, facts.addresses) = named(names.value);
+    Some(CertificateInfo::of(&certificate))
+}
+
+impl CertificateInfo {
+    pub(crate) fn of(certificate: &X509Certificate<'_>) -> CertificateInfo {
+        let alternatives = certificate.subject_alternative_name().ok().flatten();
+        let (names, addresses) = alternatives.map(|all| named(all.value)).unwrap_or_default();
+        CertificateInfo {
+            not_before: certificate.validity().not_before.timestamp(),
+            not_after: certificate.validity().not_after.timestamp(),
+            names,
+            addresses,
+        }
     }
-    Some(facts)
 }
 
 fn named(all: &SubjectAlternativeName<'_>) -> (Vec<String>, Vec<IpAddr>) {

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use jiff::Timestamp;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::encoding::{certificate_as_pem, key_as_pem};
 use crate::file::write_file;
 use crate::issue::{CertKeyPair, CertificateAuthority, LEAF_DAYS, Subject, service_account_key};
 use crate::{identity, plan};
@@ -58,6 +59,29 @@ impl Store {
         Ok(certificate.zip(key).map(|(certificate, key)| CertKeyPair { certificate, key }))
     }
 
+    /// Reads a CA, which may be the user's own. A file that other parts could not read is converted to plain PEM.
+    fn authority_pair(&self, name: &str) -> Result<Option<CertKeyPair>> {
+        let (certificate, key) = (self.certificate_path(name), self.key_path(name));
+        if !certificate.try_exists()? || !key.try_exists()? {
+            return Ok(None);
+        }
+        let read = |path: &Path, as_pem: fn(&[u8]) -> Result<String>| {
+            let convert = |bytes: Vec<u8>| as_pem(&bytes).map(|text| (text.as_bytes() != bytes, text));
+            let converted = std::fs::read(path).map_err(anyhow::Error::from).and_then(convert);
+            converted.with_context(|| format!("reading {}", path.display()))
+        };
+        let (is_certificate_converted, certificate_text) = read(&certificate, certificate_as_pem)?;
+        let (is_key_converted, key_text) = read(&key, key_as_pem)?;
+        let pair = CertKeyPair { certificate: certificate_text, key: key_text };
+        identity::certified_key(&pair)
+            .with_context(|| format!("{} is not the key of {}", key.display(), certificate.display()))?;
+        if is_certificate_converted || is_key_converted {
+            self.write(name, &pair)?;
+            tracing::info!(authority = name, "converted the CA's files to plain PEM");
+        }
+        Ok(Some(pair))
+    }
+
     fn write(&self, name: &str, pair: &CertKeyPair) -> Result<()> {
         write_file(&self.key_path(name), pair.key.as_bytes(), 0o600)?;
         write_file(&self.certificate_path(name), pair.certificate.as_bytes(), 0o644)
@@ -67,7 +91,7 @@ impl Store {
     /// not valid yet. An existing key is never replaced, nor is a certificate that is unparsable or has lost
     /// its key: that would lock out everything that trusts it.
     pub fn authority(&self, name: &str, common_name: &str, now: Timestamp) -> Result<CertificateAuthority> {
-        let Some(pair) = self.pair(name)? else {
+        let Some(pair) = self.authority_pair(name)? else {
             let (key, certificate) = (self.key_path(name), self.certificate_path(name));
             if certificate.exists() {
                 return Err(half(&certificate, &key));

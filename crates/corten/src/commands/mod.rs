@@ -1,5 +1,6 @@
 //! The commands for users of a cluster, such as `up`, `status` and `snapshot`.
 
+pub mod certificate;
 pub mod check;
 mod cluster_flags;
 pub mod config;
@@ -16,6 +17,7 @@ pub mod invite;
 pub mod join;
 pub mod kubeadm;
 pub mod kubectl;
+mod local_server;
 pub mod logs;
 pub mod node;
 mod purge;
@@ -29,6 +31,7 @@ pub mod status;
 pub mod token;
 pub mod undo;
 pub mod up;
+pub mod user;
 pub mod version;
 pub mod why;
 
@@ -52,6 +55,17 @@ pub struct Output {
 impl Output {
     pub fn is_json(self) -> bool {
         self.output == Format::Json
+    }
+}
+
+/// Prints aligned columns, without control characters.
+fn print_table<const N: usize>(headings: [&str; N], rows: impl Iterator<Item = [String; N]>) {
+    let rows = Vec::from_iter(std::iter::once(headings.map(str::to_owned)).chain(rows));
+    let widths: [usize; N] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
+    for row in rows {
+        let cells = Vec::from_iter(row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")));
+        println!("{}", cells.join("  ").replace(char::is_control, " ").trim_end());
     }
 }
 

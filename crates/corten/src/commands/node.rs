@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use api::core::v1::Node;
 use clap::Subcommand;
 use client::{Client, HttpTransport};
+use components::world::World;
 use etcd::proto::etcdserverpb::MemberRemoveRequest;
 use machine::configs::membership::MemberConfig;
 use machine::data_dir::pid_file;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::{Directory, Role, Settings, cluster_store};
+use membership::node_removal;
 use membership::replication::members::check_removal;
 use membership::replication::survey::{self, Server, spare_voters};
 use tokio::time::Instant;
@@ -66,13 +67,19 @@ async fn remove(directory: &Directory, settings: &Settings, name: &str) -> Resul
     let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-node-remove");
     // The removed server may have been the leader, so the first attempts can fail.
     let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let attempt = async || {
+        let is_known = server.is_some() || node_removal::is_known(directory, &client, name).await?;
+        if is_known {
+            node_removal::remove(&client, &*World::real().clock, name).await?;
+        }
+        anyhow::Ok(is_known)
+    };
     loop {
-        match client.delete::<Node>("", name, &Default::default()).await {
-            Ok(_) => break,
-            Err(error) if error.is_not_found() && server.is_some() => break,
-            Err(error) if error.is_not_found() => bail!("the cluster has no node or server named {name}"),
+        match attempt().await {
+            Ok(true) => break,
+            Ok(false) => bail!("the cluster has no node or server named {name}"),
             Err(error) if Instant::now() >= deadline => {
-                return Err(error).with_context(|| format!("deleting the Node {name}"));
+                return Err(error).with_context(|| format!("removing {name}; run this command again"));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(250)).await,
         }

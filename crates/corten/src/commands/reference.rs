@@ -8,10 +8,11 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::{Args, Command};
 
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     ("Everyday", &["up", "down", "stop", "restart", "status", "logs", "check", "config"]),
     ("Understand", &["dashboard", "why", "history", "undo"]),
     ("Service", &["install", "uninstall"]),
+    ("Trust", &["user", "certificate"]),
     ("Machines", &["token", "join", "invite", "node", "recover"]),
     ("Data", &["snapshot", "image"]),
     ("Tools", &["kubectl", "kubeadm", "etcdctl", "etcdutl"]),

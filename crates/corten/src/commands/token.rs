@@ -2,26 +2,21 @@
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use api::core::v1::Secret;
 use clap::{Args, Subcommand};
-use client::{Client, HttpTransport, ListParams};
+use client::ListParams;
 use components::world::World;
 use kubeadm::token::{self, JoinToken, KUBEADM_GROUP, NAMESPACE, NODE_GROUP, SECRET_TYPE};
 use machine::configs::membership::JoinedNodesConfig;
-use machine::data_dir::pid_file;
-use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::{Directory, Role, Settings};
 use membership::{cluster_info, server_tokens};
 use serde::Serialize;
 
 use super::Output;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use super::local_server::{Server, block_on};
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -73,49 +68,16 @@ pub struct DeleteFlags {
     tokens: Vec<String>,
 }
 
-/// The running server on this machine.
-struct Server {
-    directory: Directory,
-    settings: Settings,
-    /// An administrator's.
-    client: Client,
-}
-
 pub fn run(command: Command) -> Result<ExitCode> {
-    let work = async {
+    let connect = |which: &DataDirFlag| Server::connect(which, "token");
+    block_on(async {
         match command {
-            Command::Create(flags) => create(&Server::connect(&flags.which)?, &flags).await,
-            Command::List(flags) => list(&Server::connect(&flags.which)?, flags.output).await,
-            Command::Delete(flags) => delete(&Server::connect(&flags.which)?, &flags.tokens).await,
+            Command::Create(flags) => create(&connect(&flags.which)?, &flags).await,
+            Command::List(flags) => list(&connect(&flags.which)?, flags.output).await,
+            Command::Delete(flags) => delete(&connect(&flags.which)?, &flags.tokens).await,
         }
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await.ok() });
-    done.with_context(|| format!("the cluster did not respond within {} s", TIMEOUT.as_secs()))??;
+    })?;
     Ok(ExitCode::SUCCESS)
-}
-
-impl Server {
-    fn connect(which: &DataDirFlag) -> Result<Server> {
-        let directory = which.directory()?;
-        let settings = directory
-            .settings()?
-            .with_context(|| format!("no cluster in {}: corten up creates one", directory.root.display()))?;
-        match settings.role() {
-            Role::Worker => {
-                bail!("this machine is a node of {}: run corten token there", settings.api_server_url())
-            }
-            Role::Witness => bail!("this machine is a witness: run corten token on a server"),
-            Role::Server => {}
-        }
-        require_root("corten token")?;
-        if pid_file::running(&directory.pid_file())?.is_none() {
-            bail!("the cluster is not running: corten up{} starts it", directory.as_flag());
-        }
-        let access = machine::admin_kubeconfig::access(&directory)?;
-        let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-token");
-        Ok(Server { directory, settings, client })
-    }
 }
 
 async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {

@@ -1,4 +1,5 @@
-//! Tests joining with a token, and a joined node's switch to another address of the API server.
+//! Tests joining with a token, a joined node's switch to another address of the API server, and the removal of
+//! nodes and users.
 
 use std::process::Command;
 
@@ -88,6 +89,27 @@ fn a_machine_joins_with_a_token() {
     ip(&format!("-n {} route add unreachable {detour}", machine.name));
     machine.corten("join", &join).has(&["node second is Ready"]);
     machine.corten("status", &[]).has(&["second: Ready"]);
+    let mut list = Command::new(CORTEN);
+    let listed = run(list.args(["certificate", "ls", "--data-dir"]).arg(&machine.dir), "").ok();
+    let listed = listed.has(&["kubelet-client", "CN=system:node:second"]);
+    assert_eq!(listed.out.matches(" valid ").count(), 3, "{}", listed.out);
+
+    a_user_is_added_and_removed(&c);
+
+    step("once it is removed, its certificate is refused, also after it has joined again");
+    let old = c.home.join("old.pem");
+    std::fs::copy(machine.dir.join("pki/kubelet-client-current.pem"), &old).unwrap();
+    let with_old = || c.curl("/api/v1/nodes/second", &["--cert", old.to_str().unwrap()]).0;
+    assert_eq!(with_old(), 200);
+    c.corten(&["node", "remove"], &["second"]).ok();
+    assert_eq!(with_old(), 401);
+    machine.stop();
+    ip(&format!("-n {} route del unreachable {detour}", machine.name));
+    ip(&format!("addr add {detour}/32 dev v{}", machine.name));
+    let line = c.corten(&["token", "create"], &[]).ok().out;
+    let join = [join[0], "--token", line.split_whitespace().last().unwrap(), "--detach"];
+    machine.corten("join", &join).has(&["node second is Ready"]);
+    assert_eq!(with_old(), 401);
 
     step("why works on the worker, also without a server");
     machine.corten("why", &[]).has(&["only its own node", "no problem found"]);
@@ -96,4 +118,50 @@ fn a_machine_joins_with_a_token() {
     why.args([&format!("--net=/run/netns/{}", machine.name), CORTEN, "why", "--data-dir"]).arg(&machine.dir);
     run(&mut why, "").fails().has(&["cannot reach the server", "the connection is refused"]);
     c.corten(&["why"], &[]).fails().has(&["Corten is not running on this machine"]);
+}
+
+/// It needs the running pod `p`.
+fn a_user_is_added_and_removed(c: &Cluster) {
+    step("a user has one role in one namespace");
+    let add = |args: &[&str]| c.corten(&["user", "add"], args);
+    let kubeconfig = |file: &str, role: &str| {
+        let (file, added) = (c.home.join(file), add(&["alice", "--role", role, "-n", "default"]).ok());
+        std::fs::write(&file, added.out).unwrap();
+        format!("--kubeconfig={}", file.display())
+    };
+    let first = kubeconfig("first.conf", "edit");
+    c.kubectl(&[&first, "auth", "whoami"]).ok().has(&["alice"]);
+    c.kubectl(&[&first, "get", "pods", "-n", "kube-system"]).fails().has(&["Forbidden"]);
+    c.kubectl(&["create", "clusterrolebinding", "team", "--clusterrole=view", "--user=alice", "--user=bob"])
+        .ok();
+    add(&["alice", "--role=view"]).fails().has(&["the user alice exists"]);
+    add(&["bob", "--role=view"]).fails().has(&["permissions of ClusterRoleBinding team"]);
+    add(&["system:kube-proxy", "--role=view"]).fails().has(&["cannot be a user's name"]);
+    add(&["carol", "--role=viewer"]).fails().has(&["no ClusterRole viewer"]);
+    add(&["carol", "--role=view", "-n", "nope"]).fails().has(&["no namespace nope"]);
+    let users = c.corten(&["user", "ls"], &["-o", "json"]).ok().json();
+    assert_eq!(users.as_array().unwrap().len(), 1);
+    assert_eq!(users[0]["bindings"][1]["role"], "edit");
+
+    step("her streams end when she is removed, and a new alice has nothing of hers");
+    let streams = [
+        (&["get", "pods", "--watch"][..], "NAME"),
+        (&["logs", "-f", "p"], "here"),
+        (&["exec", "p", "--", "sh", "-c", "echo here; exec sleep 100000"], "here"),
+    ]
+    .map(|(args, output)| {
+        let stream = c.background(&[&[first.as_str()], args].concat());
+        stream.until("the stream's first output", |out| out.contains(output));
+        stream
+    });
+    c.corten(&["user", "remove"], &["alice"]).ok();
+    for stream in streams {
+        eventually("the stream's end", || stream.ended());
+    }
+    c.until_field("default", "clusterrolebinding/team", "{.subjects[*].name}", "bob");
+    let second = kubeconfig("second.conf", "view");
+    c.kubectl(&[&first, "get", "pods"]).fails().has(&["must be logged in"]);
+    c.kubectl(&[&second, "get", "pods"]).ok();
+    c.kubectl(&[&second, "get", "pods", "--all-namespaces"]).fails().has(&["Forbidden"]);
+    c.kubectl(&[&second, "get", "secrets"]).fails().has(&["Forbidden"]);
 }

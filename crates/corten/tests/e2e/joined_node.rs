@@ -242,6 +242,16 @@ fn a_joined_machine_renews_its_certificates() {
     c.corten(&["status"], &[]).ok().has(&["second: Ready"]);
     machine.corten("status", &[]).has(&["second: Ready"]);
     c.kubectl(&["exec", "p", "--", "echo", "still", "here"]).ok().has(&["still here"]);
+
+    step("it is off until both have expired, and comes back by itself");
+    machine.stop();
+    eventually("two expired certificates", || {
+        let mut list = Command::new(CORTEN);
+        let listed = run(list.args(["certificate", "ls", "--data-dir"]).arg(&machine.dir), "").ok();
+        if listed.out.matches(" expired ").count() == 2 { Ok(()) } else { Err(listed) }
+    });
+    machine.corten("up", &["--detach"]);
+    eventually("the pod's log", || c.kubectl(&["logs", "p"]).is("here"));
 }
 
 /// An older certificate of the cluster CA.

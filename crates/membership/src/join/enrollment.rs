@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::discovery::VerifiedServer;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs the requests of a join, with a timeout.
 pub fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
@@ -47,6 +48,14 @@ fn connect(server: &VerifiedServer, credentials: Access) -> Result<Client> {
 
 fn connect_with_token(server: &VerifiedServer, token: &JoinToken) -> Result<Client> {
     connect(server, Access { token: Some(Secret::Inline(token.bearer().into_bytes())), ..Access::default() })
+}
+
+/// Whether a server refuses a node's credentials. One that does not respond refuses nothing.
+pub async fn is_refused(access: Access) -> Result<bool> {
+    let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-join");
+    let request = http::Request::get("/readyz").body(Default::default())?;
+    let response = tokio::time::timeout(PROBE_TIMEOUT, client.raw(request)).await;
+    Ok(matches!(response, Ok(Ok(response)) if response.status() == http::StatusCode::UNAUTHORIZED))
 }
 
 /// Reads the settings that all nodes of the cluster share.

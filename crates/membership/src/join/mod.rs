@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use components::environment::is_detached;
 use components::world::World;
 use kubeadm::token::{self, JoinToken};
-use machine::certificates::worker::own_certificates;
+use machine::certificates::worker::{self, own_certificates};
 use machine::data_dir::invitation::{self, Invitation, InvitedNode};
 use machine::ip::node_ips;
 use machine::preflight::{self, require_root};
@@ -203,17 +203,19 @@ fn is_for(flags: &Flags, node: &InvitedNode) -> bool {
             .is_none_or(|ips| ips.iter().all(|ip| node.address.of_family(ip.is_ipv4()) == Some(ip)))
 }
 
-/// What an earlier join has saved, if the node's address and certificates are still good.
+/// What an earlier join has saved, if the node is still at that address, and the cluster does not refuse it. A node
+/// renews an expired certificate by itself.
 fn valid_membership(directory: &Directory, kept: &Settings) -> Option<Invitation> {
     let world = World::real();
     let saved = invitation::read(&std::fs::read_to_string(directory.node_conf()).ok()?).ok()?;
-    let is_valid = |file: PathBuf| {
-        let certificate = std::fs::read_to_string(file).ok().and_then(|pem| parse_certificate(&pem));
-        certificate.is_some_and(|certificate| world.clock.now().as_second() < certificate.not_after)
-    };
+    let is_readable =
+        |file: PathBuf| std::fs::read_to_string(file).is_ok_and(|pem| parse_certificate(&pem).is_some());
     let files = own_certificates(directory, kept, &world).map(|certificate| certificate.current());
     let is_in_place = saved.node.address == kept.node_ips() && !node_address::is_missing(kept);
-    (is_in_place && directory.authority().exists() && files.into_iter().all(is_valid)).then_some(saved)
+    let is_refused =
+        || enrollment::block_on(enrollment::is_refused(worker::access(directory, kept, &world)?));
+    let is_complete = directory.authority().exists() && files.into_iter().all(is_readable);
+    (is_in_place && is_complete && !is_refused().ok()?).then_some(saved)
 }
 
 /// Clusters are compared by CA key, since addresses change and the CA certificate is renewed.
@@ -262,7 +264,11 @@ impl WorkerMembership {
         directory.create()?;
         resolve::save_if_changed(directory, self.kept.as_ref(), &self.settings)?;
         std::fs::create_dir_all(directory.pki()).context("creating the certificate directory")?;
-        let [_, serving] = own_certificates(directory, &self.settings, &World::real());
+        let [client, serving] = own_certificates(directory, &self.settings, &World::real());
+        // After a join by token, the node must not prefer a revoked certificate that lasts longer.
+        if self.serving_certificate.is_some() && client.current().is_symlink() {
+            std::fs::remove_file(client.current()).context("removing the node's former certificate")?;
+        }
         serving.offer(self.serving_certificate.as_ref())?;
         write_file(&directory.node_conf(), self.invitation.as_bytes(), 0o600)?;
         write_file(&directory.authority(), self.authority.as_bytes(), 0o644)

@@ -102,9 +102,30 @@ pub async fn run(
     }
 }
 
+/// Whether a machine has joined under this name.
+pub async fn has_claim(client: &Client, name: &str) -> Result<bool> {
+    Ok(read_claims(client).await?.1.0.contains_key(name))
+}
+
+async fn read_claims(client: &Client) -> Result<(ConfigMap, Claims)> {
+    let map = match client.get::<ConfigMap>(NAMESPACE, CONFIG_MAP).await {
+        Err(error) if error.is_not_found() => {
+            let (name, namespace) = (Some(CONFIG_MAP.to_owned()), Some(NAMESPACE.to_owned()));
+            let metadata = ObjectMeta { name, namespace, ..ObjectMeta::default() };
+            return Ok((ConfigMap { metadata, ..ConfigMap::default() }, Claims::default()));
+        }
+        map => map.with_context(|| format!("reading the ConfigMap {CONFIG_MAP}"))?,
+    };
+    let text = map.data.as_ref().and_then(|data| data.get(KEY));
+    let claims = text.and_then(|text| serde_json::from_str(text).ok()).with_context(|| {
+        format!("the ConfigMap {NAMESPACE}/{CONFIG_MAP} is damaged, or from a newer version of Corten")
+    })?;
+    Ok((map, claims))
+}
+
 impl Approver {
     async fn sync(&self) -> Result<()> {
-        let (stored, before) = self.read_claims().await?;
+        let (stored, before) = read_claims(&self.client).await?;
         let mut claims = before.clone();
         self.add_own_claims(&mut claims)?;
         claims.mark_registered(|name| self.nodes.store().get("", name).is_some());
@@ -147,22 +168,6 @@ impl Approver {
             }
         }
         Ok(())
-    }
-
-    async fn read_claims(&self) -> Result<(ConfigMap, Claims)> {
-        let map = match self.client.get::<ConfigMap>(NAMESPACE, CONFIG_MAP).await {
-            Err(error) if error.is_not_found() => {
-                let (name, namespace) = (Some(CONFIG_MAP.to_owned()), Some(NAMESPACE.to_owned()));
-                let metadata = ObjectMeta { name, namespace, ..ObjectMeta::default() };
-                return Ok((ConfigMap { metadata, ..ConfigMap::default() }, Claims::default()));
-            }
-            map => map.with_context(|| format!("reading the ConfigMap {CONFIG_MAP}"))?,
-        };
-        let text = map.data.as_ref().and_then(|data| data.get(KEY));
-        let claims = text.and_then(|text| serde_json::from_str(text).ok()).with_context(|| {
-            format!("the ConfigMap {NAMESPACE}/{CONFIG_MAP} is damaged, or from a newer version of Corten")
-        })?;
-        Ok((map, claims))
     }
 
     /// Adds what only this server's data directory knows, for the other servers.

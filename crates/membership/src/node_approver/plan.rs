@@ -144,7 +144,7 @@ enum Refusal {
     InvalidName(String),
     #[error(
         "the name {0} belongs to a registered node, whose key this machine does not have; choose another with \
-         --node-name, or, if this machine replaces that one, run kubectl delete node {0}"
+         --node-name, or, if this machine replaces that one, run corten node remove {0} on a server"
     )]
     NameRegistered(String),
     #[error(
