@@ -43,6 +43,8 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("diagnosis", "api apimachinery client go-compat kinds network scheduler tree"),
     ("dashboard", "apimachinery client diagnosis history shedding streaming tree"),
     ("cri", "clock linux oci"),
+    ("s3", "client linux"),
+    ("backup", "api cri go-compat kinds s3"),
     ("image-store", "client cri go-compat linux oci tls"),
     ("runtime", "apimachinery cri image-store linux oci shedding streaming systemd tasks tree unix-grpc"),
     ("network", "api apimachinery client exposition go-compat linux shedding tasks tls tree"),

@@ -89,6 +89,9 @@ enum Command {
     Undo(commands::undo::Flags),
     /// Serve a web UI for a cluster, and print its link
     Dashboard(commands::dashboard::Flags),
+    /// Back up the whole cluster with its volumes, and restore it
+    #[command(subcommand)]
+    Backup(commands::backup::Command),
     /// Save, list and restore snapshots of the cluster's state
     #[command(subcommand)]
     Snapshot(commands::snapshot::Command),
@@ -202,6 +205,7 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Undo(flags) => commands::undo::run(flags),
         Command::Dashboard(flags) => commands::dashboard::run(flags),
         Command::Down(flags) => commands::down::run(flags),
+        Command::Backup(command) => commands::backup::run(command),
         Command::Snapshot(command) => commands::snapshot::run(command),
         Command::Image(command) => commands::image::run(command),
         Command::Kubectl(flags) => Ok(commands::kubectl::run(flags.arguments)),

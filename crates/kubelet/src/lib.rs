@@ -55,6 +55,7 @@ pub use images::credentials::of_node as node_credentials;
 pub use images::origins::note_import;
 pub use kubelet::{Error, Kubelet, Sandboxes};
 pub use network_hooks::{MetricsSources, NetworkGate};
+pub use probe::pause_file as probe_pause_file;
 pub use restoration::AddressRequest;
 pub use search_domains::DnsLookup;
 pub use server::{TlsError, log_options, query};

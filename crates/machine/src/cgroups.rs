@@ -246,6 +246,12 @@ pub fn has_cgroups(settings: &Settings) -> bool {
         .is_ok_and(|cgroups| DRIVERS.iter().any(|driver| cgroups.exists(&root_group(settings, *driver))))
 }
 
+/// The directory of the cgroup through which a pod is frozen.
+pub fn pod_freezer(settings: &Settings, pod: &api::core::v1::Pod) -> Result<PathBuf> {
+    let group = CgroupTree::new(&cgroup_root(settings), driver(settings)).pod(pod);
+    Ok(Cgroups::discover()?.directory("freezer", &group)?)
+}
+
 /// Whether any of the cluster's containers runs.
 pub fn has_processes(settings: &Settings) -> bool {
     let root = root_group(settings, driver(settings));

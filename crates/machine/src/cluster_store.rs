@@ -22,7 +22,7 @@ pub async fn of_cluster(directory: &Directory, settings: &Settings, world: &Worl
             path.display()
         ),
         None if !has_data && directory.restored_store().exists() => bail!(
-            "`corten snapshot restore` did not finish: run it again, or remove {} to give it up",
+            "a restore did not finish: run it again, or remove {} to give it up",
             directory.restored_store().display()
         ),
         None => open(&path, world),

@@ -4,6 +4,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+pub mod backups;
 pub mod ca_refresh;
 pub mod cluster_info;
 mod discovery;

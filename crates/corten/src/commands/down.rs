@@ -56,6 +56,7 @@ pub fn take_down(which: &DataDirFlag, purge: &PurgeFlags, max_grace: Option<Dura
     let purge = purge.confirm(which, settings.as_ref())?;
     if is_present {
         control::stop_process(&directory)?;
+        membership::backups::thaw_abandoned(&directory);
     }
     let finish = || {
         let Some(purge) = &purge else { return Ok(()) };

@@ -1,5 +1,6 @@
 //! The commands for users of a cluster, such as `up`, `status` and `snapshot`.
 
+pub mod backup;
 pub mod certificate;
 pub mod check;
 mod cluster_flags;

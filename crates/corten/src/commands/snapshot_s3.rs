@@ -1,4 +1,4 @@
-//! The part of `corten snapshot` that uses S3.
+//! The part of `corten snapshot` that uses S3, and the flags that it shares with `corten backup`.
 
 use std::path::Path;
 
@@ -6,11 +6,11 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use components::world::World;
 use machine::resolve::up_flags;
-use machine::settings::s3_options::{S3Options, S3Target};
-use machine::snapshots::s3_client::S3Client;
+use machine::settings::s3_options::S3Options;
 use machine::snapshots::upload::Uploader;
 use machine::snapshots::{self, plan};
 use machine::{Directory, Settings};
+use s3::{S3Client, S3Target};
 
 /// Overrides the cluster's S3 settings for one command.
 #[derive(Args)]
@@ -101,6 +101,11 @@ impl S3Flags {
             name == file_name(source),
             "{text}: expected s3://BUCKET/FOLDER/NAME, as corten snapshot ls prints it"
         );
+        self.target_in(directory, bucket, folder)
+    }
+
+    /// This folder of this bucket, with the other settings as they are.
+    pub fn target_in(&self, directory: &Directory, bucket: &str, folder: &str) -> Result<Option<S3Target>> {
         let given = S3Options {
             etcd_s3: Some(true),
             etcd_s3_bucket: Some(bucket.to_owned()),

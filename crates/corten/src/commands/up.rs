@@ -73,6 +73,7 @@ fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
     let file = (log == Log::File).then(|| directory.log_file());
     logging::start(if quiet { "warn" } else { logging::level(flags.start.v) }, file.as_deref())?;
     Problems::reset(directory);
+    membership::backups::thaw_abandoned(directory);
     let progress = Progress::new(directory, log, is_detached().then_some(detach::READY_TIMEOUT));
     serve(flags, directory, &progress).inspect_err(|error| progress.fail(error))
 }

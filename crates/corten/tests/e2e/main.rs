@@ -5,6 +5,7 @@
 
 mod access;
 mod application;
+mod backup;
 mod bad_input;
 mod boot_without_server;
 mod builtin_runtime;

@@ -1,4 +1,4 @@
-//! Snapshots in S3, against SeaweedFS on loopback.
+//! Snapshots and backups in S3, against SeaweedFS on loopback.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -155,4 +155,7 @@ fn snapshots_go_to_s3_and_come_back_on_a_new_machine() {
     snapshot("restore", &[url, "--keys", cluster.dir.join("pki").to_str().unwrap()]).ok().has(&["restored"]);
     new.up().ok();
     new.kubectl(&["get", "configmap", "c8"]).ok();
+
+    new.kubectl(&["delete", "configmap", "--all"]).ok();
+    crate::backup::back_up_and_restore(&new, &mut Cluster::prepare(&[]).unwrap(), &flags);
 }

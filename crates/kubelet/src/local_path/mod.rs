@@ -26,8 +26,7 @@ use kinds::volume_binding::{PROVISIONER_FINALIZER, claim_class, claim_name, requ
 use tasks::Tasks;
 use tracing::Instrument as _;
 
-use location::Location;
-pub use location::Locations;
+pub use location::{Location, Locations};
 pub use parameters::unsupported_in_class;
 
 /// The provisioner's name in StorageClasses.

@@ -8,8 +8,9 @@ pub mod run;
 pub mod state;
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use api::core::v1::{Container, Pod, PodStatus, Probe};
 use apimachinery::clock::Clock;
@@ -68,6 +69,7 @@ pub struct Probes {
     clock: Arc<dyn Clock>,
     events: Events,
     tasks: Tasks,
+    root_dir: PathBuf,
     /// The running containers, by their pod's UID.
     pods: Mutex<BTreeMap<String, Vec<Entry>>>,
     pub counts: counts::Counts,
@@ -107,9 +109,28 @@ fn on_this_machine(node_ip: &str) -> &str {
     if node_ip.parse().is_ok_and(linux::tcp::is_foreign) { "127.0.0.1" } else { node_ip }
 }
 
+/// A pod is not probed until the modification time of this file, which a backup sets while it freezes the pod.
+pub fn pause_file(root: &Path, uid: &str) -> PathBuf {
+    crate::volumes::pod_dir(root, uid).join("probes-paused-until")
+}
+
 impl Probes {
-    pub fn new(client: cri::Client, clock: Arc<dyn Clock>, events: Events, tasks: Tasks) -> Probes {
-        Probes { client, clock, events, tasks, pods: Mutex::default(), counts: Default::default() }
+    pub fn new(
+        client: cri::Client,
+        clock: Arc<dyn Clock>,
+        events: Events,
+        tasks: Tasks,
+        root: &Path,
+    ) -> Probes {
+        Probes {
+            client,
+            clock,
+            events,
+            tasks,
+            root_dir: root.to_owned(),
+            pods: Mutex::default(),
+            counts: Default::default(),
+        }
     }
 
     /// Starts probes for running containers, and stops those of other containers. The published status
@@ -249,8 +270,15 @@ impl Probes {
         // Checked each time, because local addresses can change.
         let ip = if spec::host_network(&task.pod) { on_this_machine(&task.ip) } else { task.ip.as_str() };
         let mut error = String::new();
+        let (begin, file) =
+            (SystemTime::from(self.clock.now()), pause_file(&self.root_dir, spec::uid(&task.pod)));
+        let is_paused = || file.metadata().and_then(|it| it.modified()).is_ok_and(|end| end > begin);
+        if is_paused() {
+            return Outcome::Unknown;
+        }
         for _ in 0..TRIES {
             match run::run(&self.client, &task.id, ip, &task.container, probe).await {
+                Ok(run::ProbeResult::Failure(_)) | Err(_) if is_paused() => return Outcome::Unknown,
                 Ok(run::ProbeResult::Success) => return Outcome::Success,
                 Ok(run::ProbeResult::Warning(output)) => {
                     let message = format!("{name} probe warning: {output}");

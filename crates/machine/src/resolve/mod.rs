@@ -249,6 +249,7 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
         &mut node.image_credential_provider_config,
         &mut node.image_credential_provider_bin_dir,
         acme_ca,
+        &mut settings.control_plane.backup_password_file,
     ] {
         *path = path.as_ref().map(std::path::absolute).transpose()?;
     }

@@ -267,6 +267,14 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "GROUP")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_kubeconfig_group: Option<String>,
+    /// Where `corten backup` stores backups: an absolute directory, or s3://BUCKET/FOLDER
+    #[arg(long, value_name = "REPOSITORY", value_parser = repository)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_repository: Option<String>,
+    /// The file with that repository's password
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_password_file: Option<PathBuf>,
     /// Pass a flag to the API server
     #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -279,4 +287,9 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kube_scheduler_arg: Vec<String>,
+}
+
+fn repository(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.is_empty() || text.starts_with('/') || text.starts_with("s3://");
+    is_valid.then(|| text.to_owned()).ok_or("expected an absolute directory, or s3://BUCKET/FOLDER")
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use rusty_s3::{Bucket, Credentials, UrlStyle};
+use s3::S3Target;
 use serde::{Deserialize, Serialize};
 
 use super::s3_secrets::{S3Secrets, Secret};
@@ -77,18 +78,6 @@ pub struct S3Options {
     #[arg(long, value_name = "DURATION", value_parser = components::flags::duration)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd_s3_timeout: Option<Duration>,
-}
-
-/// Validated [`S3Options`].
-#[derive(Clone)]
-pub struct S3Target {
-    pub bucket: Bucket,
-    pub credentials: Credentials,
-    /// Empty, or the folder and a slash.
-    pub prefix: String,
-    pub ca_file: Option<PathBuf>,
-    pub skip_verify: bool,
-    pub timeout: Duration,
 }
 
 impl S3Options {

@@ -3,7 +3,6 @@
 //! S3.
 
 pub mod plan;
-pub mod s3_client;
 pub mod upload;
 
 use std::fs;

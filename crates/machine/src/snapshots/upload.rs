@@ -4,13 +4,12 @@ use std::path::Path;
 
 use anyhow::Result;
 use jiff::Timestamp;
+use s3::{S3Client, S3Target};
 
 use super::plan;
-use super::s3_client::S3Client;
 use crate::data_dir::Directory;
 use crate::problems::{Problem, Problems};
 use crate::settings::Settings;
-use crate::settings::s3_options::S3Target;
 
 const SUBJECT: &str = "snapshots in S3";
 

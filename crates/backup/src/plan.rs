@@ -1,0 +1,294 @@
+//! Decides which volumes a backup takes, which pods it freezes together, and which hooks it runs. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use api::meta::v1::ObjectMeta;
+use kinds::volume_binding::{PROVISIONED_BY, annotation, claim_name};
+use serde::{Deserialize, Serialize};
+
+use crate::manifest::Volume;
+
+/// Velero's label, on a claim or a PersistentVolume.
+const EXCLUDE_LABEL: &str = "velero.io/exclude-from-backup";
+/// Velero's default.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Coverage {
+    /// Sorted by name, each with the path in its PersistentVolume.
+    pub volumes: Vec<Volume>,
+    /// The local volumes that cannot be taken.
+    pub problems: Vec<String>,
+    pub omissions: Vec<String>,
+}
+
+fn qualified(namespace: &Option<String>, name: &str) -> String {
+    format!("{}/{name}", namespace.as_deref().unwrap_or_default())
+}
+
+/// `NAMESPACE/NAME`.
+pub fn full_name(object: &ObjectMeta) -> String {
+    qualified(&object.namespace, object.name.as_deref().unwrap_or_default())
+}
+
+fn is_excluded(object: &ObjectMeta) -> bool {
+    object.labels.as_ref().and_then(|labels| labels.get(EXCLUDE_LABEL)).is_some_and(|value| value == "true")
+}
+
+/// The one node of a volume that the provisioner has created.
+fn node_of(volume: &PersistentVolume) -> Option<&String> {
+    let terms = &volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms;
+    terms.first()?.match_expressions.as_ref()?.first()?.values.as_ref()?.first()
+}
+
+/// Accounts for every PersistentVolume. `provisioner` is that of local volumes.
+pub fn coverage(
+    all: &[PersistentVolume],
+    claims: &[PersistentVolumeClaim],
+    node: &str,
+    provisioner: &str,
+) -> Coverage {
+    let excluded = claims.iter().filter(|claim| is_excluded(&claim.metadata));
+    let excluded = BTreeSet::from_iter(excluded.map(|claim| full_name(&claim.metadata)));
+    let mut coverage = Coverage::default();
+    for object in all {
+        let spec = object.spec.clone().unwrap_or_default();
+        let volume = Volume {
+            name: object.metadata.name.clone().unwrap_or_default(),
+            claim: spec.claim_ref.and_then(|claim| Some(qualified(&claim.namespace, &claim.name?))),
+            node: node_of(object).cloned().unwrap_or_default(),
+            path: spec.local.as_ref().map(|local| local.path.clone().into()).unwrap_or_default(),
+        };
+        let is_own = annotation(&object.metadata, PROVISIONED_BY) == Some(provisioner)
+            && volume.path.file_name().is_some_and(|name| *name == *volume.name);
+        let is_released =
+            object.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Released");
+        let omit = |reason: &str| format!("{volume} is not included: {reason}");
+        if is_excluded(&object.metadata)
+            || volume.claim.as_ref().is_some_and(|claim| excluded.contains(claim))
+        {
+            coverage.omissions.push(omit(&format!("it has the label {EXCLUDE_LABEL}")));
+        } else if spec.local.is_none() && spec.host_path.is_none() {
+            coverage.omissions.push(omit("it is not a local volume"));
+        } else if !is_own {
+            coverage
+                .problems
+                .push(format!("{volume} is missing: only volumes of {provisioner} are supported"));
+        } else if is_released && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
+            coverage.omissions.push(omit("its claim was deleted"));
+        } else if volume.node != node {
+            coverage.problems.push(format!("{volume} is missing: it is on another node, {}", volume.node));
+        } else {
+            coverage.volumes.push(volume);
+        }
+    }
+    coverage.volumes.sort_by(|a, b| a.name.cmp(&b.name));
+    coverage
+}
+
+/// Volumes that are read at one point in time, and the pods that use them. Both are indexes.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Group {
+    pub volumes: BTreeSet<usize>,
+    pub pods: BTreeSet<usize>,
+}
+
+/// Volumes that share a pod are in one group: a database's log must match its data. The last group has the volumes
+/// without a pod.
+pub fn groups(volumes: &[Volume], pods: &[Pod]) -> Vec<Group> {
+    let claims =
+        volumes.iter().enumerate().filter_map(|(index, volume)| Some((volume.claim.clone()?, index)));
+    let mut by_claim = BTreeMap::<String, Vec<usize>>::new();
+    // A retained volume still names its former claim.
+    claims.for_each(|(claim, index)| by_claim.entry(claim).or_default().push(index));
+    let mut groups: Vec<Group> = Vec::new();
+    for (index, pod) in pods.iter().enumerate() {
+        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+        let mounted = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let claims =
+            mounted.filter_map(|volume| Some(qualified(&pod.metadata.namespace, &claim_name(pod, volume)?)));
+        let used = BTreeSet::from_iter(claims.filter_map(|claim| by_claim.get(&claim)).flatten().copied());
+        if used.is_empty() || matches!(phase, Some("Succeeded" | "Failed")) {
+            continue;
+        }
+        let mut joined = Group { volumes: used.clone(), pods: [index].into() };
+        for other in groups.extract_if(.., |group| !group.volumes.is_disjoint(&used)) {
+            joined.volumes.extend(other.volumes);
+            joined.pods.extend(other.pods);
+        }
+        groups.push(joined);
+    }
+    let used = BTreeSet::from_iter(groups.iter().flat_map(|group| &group.volumes).copied());
+    let idle = BTreeSet::from_iter((0..volumes.len()).filter(|index| !used.contains(index)));
+    groups.extend((!idle.is_empty()).then(|| Group { volumes: idle, ..Group::default() }));
+    groups
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hook {
+    pub container_id: String,
+    pub command: Vec<String>,
+    pub timeout: Duration,
+    /// Whether a failure makes the backup partial.
+    pub is_required: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    Pre,
+    Post,
+}
+
+/// The hook in Velero's annotations. A pod that is not running has none, as in Velero.
+///
+/// # Errors
+/// If a hook that is required cannot run.
+pub fn hook(pod: &Pod, phase: Phase) -> Result<Option<Hook>, String> {
+    // Without a phase, it is Velero's first spelling.
+    let prefixes = if phase == Phase::Pre { &["pre.", ""][..] } else { &["post."] };
+    let find = |prefix: &str, key: &str| {
+        let value = annotation(&pod.metadata, &format!("{prefix}hook.backup.velero.io/{key}"));
+        value.map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+    };
+    let found = prefixes.iter().find_map(|prefix| Some((*prefix, find(prefix, "command")?)));
+    let status = pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Running"));
+    let (Some((prefix, command)), Some(status)) = (found, status) else { return Ok(None) };
+    let is_required = find(prefix, "on-error").as_deref() != Some("Continue");
+    let parse = || {
+        let command: Vec<String> = match command.starts_with('[') {
+            true => serde_json::from_str(&command)
+                .map_err(|error| format!("its command is not a JSON list: {error}"))?,
+            false => vec![command.clone()],
+        };
+        // Velero's manual suggests it for disks of their own. Here it would freeze the node's file system.
+        if command.first().ok_or("its command is empty")?.rsplit('/').next() == Some("fsfreeze") {
+            return Ok(None);
+        }
+        let first = || Some(pod.spec.as_ref()?.containers.first()?.name.clone());
+        let name = find(prefix, "container").or_else(first).unwrap_or_default();
+        let mut containers =
+            status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+        let id =
+            containers.find(|container| container.name == name).and_then(|it| it.container_id.as_deref());
+        let id =
+            id.and_then(|id| id.rsplit('/').next()).ok_or(format!("the pod runs no container {name:?}"))?;
+        let nanoseconds = find(prefix, "timeout").and_then(|text| go_compat::parse_duration(&text).ok());
+        let timeout = nanoseconds.and_then(|count| u64::try_from(count).ok()).filter(|count| *count > 0);
+        // The runtime takes whole seconds, and 0 is no limit.
+        let timeout =
+            timeout.map_or(HOOK_TIMEOUT, |count| Duration::from_secs(count.div_ceil(1_000_000_000)));
+        Ok(Some(Hook { container_id: id.to_owned(), command, timeout, is_required }))
+    };
+    parse().or_else(|error| if is_required { Err(error) } else { Ok(None) })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    fn volume(name: &str, node: &str, change: impl FnOnce(&mut Value)) -> PersistentVolume {
+        let here = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
+        let mut object = json!({
+            "metadata": {"name": name, "annotations": {PROVISIONED_BY: "own"}},
+            "spec": {
+                "local": {"path": format!("/v/{name}")}, "claimRef": {"namespace": "n", "name": name},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}},
+                "persistentVolumeReclaimPolicy": "Delete",
+            },
+        });
+        change(&mut object);
+        from_value(object).unwrap()
+    }
+
+    fn pod(phase: &str, claims: &[&str], annotations: Value) -> Pod {
+        let volumes =
+            claims.iter().map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
+        let status = |name| json!({"name": name, "containerID": format!("x://id-{name}")});
+        from_value(json!({
+            "metadata": {"namespace": "n", "name": "p", "annotations": annotations},
+            "spec": {"containers": [{"name": "a"}, {"name": "b"}], "volumes": Vec::from_iter(volumes)},
+            "status": {"phase": phase, "containerStatuses": [status("b"), status("a")]},
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn every_volume_is_taken_or_named() {
+        let all = [
+            volume("here", "a", |_| ()),
+            volume("there", "b", |_| ()),
+            volume("static", "a", |it| it["metadata"]["annotations"] = json!({})),
+            volume("host", "a", |it| it["spec"] = json!({"hostPath": {"path": "/"}})),
+            volume("nfs", "a", |it| it["spec"]["local"] = Value::Null),
+            volume("cache", "b", |_| ()),
+            volume("deleted", "a", |it| it["status"] = json!({"phase": "Released"})),
+            volume("a-retained", "a", |it| {
+                it["status"] = json!({"phase": "Released"});
+                it["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+            }),
+        ];
+        let claim =
+            json!({"metadata": {"namespace": "n", "name": "cache", "labels": {EXCLUDE_LABEL: "true"}}});
+        let Coverage { volumes, problems, omissions } =
+            coverage(&all, &[from_value(claim).unwrap()], "a", "own");
+        let names = |lines: &[String]| {
+            Vec::from_iter(lines.iter().map(|line| line.split(' ').next().unwrap().to_owned()))
+        };
+        assert_eq!(Vec::from_iter(volumes.iter().map(|volume| &volume.name)), ["a-retained", "here"]);
+        assert_eq!(names(&problems), ["n/there", "n/static", "host"]);
+        assert_eq!(names(&omissions), ["n/nfs", "n/cache", "n/deleted"]);
+    }
+
+    #[test]
+    fn volumes_that_share_a_pod_are_frozen_together() {
+        let all = ["a", "b", "c", "d", "e"].map(|name| volume(name, "a", |_| ()));
+        let pods = [
+            ("Running", &["a"][..]),
+            ("Running", &["b"]),
+            ("Pending", &["c"]),
+            ("Running", &["a", "b"]),
+            ("Succeeded", &["d"]),
+            ("Running", &["other"]),
+        ];
+        let pods = pods.map(|(phase, claims)| pod(phase, claims, json!({})));
+        let expected =
+            [(&[2][..], &[2][..]), (&[0, 1], &[0, 1, 3]), (&[3, 4], &[])].map(|(volumes, pods)| Group {
+                volumes: volumes.iter().copied().collect(),
+                pods: pods.iter().copied().collect(),
+            });
+        assert_eq!(groups(&coverage(&all, &[], "a", "own").volumes, &pods), expected);
+    }
+
+    #[test]
+    fn hooks_are_read_as_velero_reads_them() {
+        for (phase, fields, expected) in [
+            (Phase::Pre, "pre.command=/bin/a b", r#"id-a ["/bin/a b"] 30s true"#),
+            (Phase::Pre, r#"command=["x","y"];container=b;timeout=1500ms"#, r#"id-b ["x", "y"] 2s true"#),
+            (Phase::Post, "post.command=x;post.on-error=Continue;post.timeout=no", r#"id-a ["x"] 30s false"#),
+            (Phase::Post, "command=x;pre.command=x", "none"),
+            (Phase::Pre, r#"pre.command=["/sbin/fsfreeze","--freeze","/data"]"#, "none"),
+            (Phase::Pre, "pre.command=[x]", "its command is not a JSON list"),
+            (Phase::Pre, "pre.command=[]", "its command is empty"),
+            (Phase::Pre, "pre.command=x;pre.container=c", "the pod runs no container"),
+            (Phase::Pre, "pre.command=x;pre.container=c;pre.on-error=Continue", "none"),
+        ] {
+            let annotations = fields.split(';').map(|field| {
+                let (key, value) = field.split_once('=').unwrap();
+                let (prefix, key) = key.split_at(key.find('.').map_or(0, |dot| dot + 1));
+                (format!("{prefix}hook.backup.velero.io/{key}"), value)
+            });
+            let found = match hook(&pod("Running", &[], Value::from_iter(annotations)), phase) {
+                Ok(Some(it)) => {
+                    format!("{} {:?} {:?} {}", it.container_id, it.command, it.timeout, it.is_required)
+                }
+                Ok(None) => "none".to_owned(),
+                Err(error) => error,
+            };
+            assert!(found.starts_with(expected), "{fields}: {found}");
+        }
+    }
+}

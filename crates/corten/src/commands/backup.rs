@@ -1,0 +1,251 @@
+//! `corten backup`: creates, lists, verifies and restores backups of a whole cluster.
+
+use std::io::IsTerminal as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use backup::manifest::Manifest;
+use backup::{Backup, Reader, Repository, Storage};
+use clap::{Args, Subcommand};
+use components::environment::own_program;
+use machine::Directory;
+use machine::preflight::require_root;
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::resolve::up_flags;
+use machine::service::Service;
+use membership::backups;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use serde_json::json;
+
+use super::Output;
+use super::snapshot_s3::S3Flags;
+
+const PASSWORD_VARIABLE: &str = "CORTEN_BACKUP_PASSWORD";
+/// As restic's for a snapshot that lacks files.
+const PARTIAL: u8 = 3;
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Back up the objects, keys, settings, manifests and local volumes; exits with 3 if the backup is partial
+    Create {
+        /// The longest that a pod is frozen for the last pass over its volumes
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = components::flags::positive_duration)]
+        freeze_timeout: Duration,
+        #[command(flatten)]
+        flags: RepositoryFlags,
+    },
+    /// List the backups in a repository
+    Ls {
+        #[command(flatten)]
+        output: Output,
+        #[command(flatten)]
+        flags: RepositoryFlags,
+    },
+    /// Read and check all data in a repository
+    Verify {
+        #[command(flatten)]
+        flags: RepositoryFlags,
+    },
+    /// Bring a cluster back on a machine that has none, and start it
+    Restore {
+        /// The backup, as `corten backup ls` shows it [default: the newest]
+        id: Option<String>,
+        #[command(flatten)]
+        flags: RepositoryFlags,
+    },
+    /// Freeze pods for `create`
+    #[command(hide = true)]
+    Guard,
+}
+
+#[derive(Args)]
+pub struct RepositoryFlags {
+    #[command(flatten)]
+    which: DataDirFlag,
+    /// A directory, or s3://BUCKET/FOLDER [default: the setting backup-repository]
+    #[arg(long, visible_alias = "from", value_name = "REPOSITORY")]
+    repository: Option<String>,
+    /// The file with the repository's password [default: $CORTEN_BACKUP_PASSWORD, the setting backup-password-file,
+    /// or a prompt]
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    #[command(flatten)]
+    s3: S3Flags,
+}
+
+impl RepositoryFlags {
+    fn open(&self, may_create: bool) -> Result<Repository> {
+        let directory = self.which.directory()?;
+        // The configuration file counts without a restart, and on a machine without a cluster.
+        let configured =
+            up_flags::Flags::parse(&["--data-dir".into(), directory.root.clone().into()])?.control_plane;
+        let saved = directory.settings()?.map(|settings| settings.control_plane).unwrap_or_default();
+        let location = self.repository.clone().or(configured.backup_repository).or(saved.backup_repository);
+        let location = location.filter(|text| !text.is_empty());
+        let storage =
+            self.storage(&directory, &location.context("give --repository, or set backup-repository")?)?;
+        let is_new = !storage.is_initialized()?;
+        ensure!(may_create || !is_new, "there is no repository in {}", storage.location());
+        let password =
+            self.password(configured.backup_password_file.or(saved.backup_password_file), is_new)?;
+        if !is_new {
+            return Repository::open(storage, &password);
+        }
+        let repository = Repository::create(storage, &password)?;
+        println!(
+            "created a repository in {}; nothing can be restored without its password",
+            repository.location()
+        );
+        Ok(repository)
+    }
+
+    fn storage(&self, directory: &Directory, location: &str) -> Result<Storage> {
+        if let Some(url) = location.strip_prefix("s3://") {
+            let (bucket, folder) = url.split_once('/').unwrap_or((url, ""));
+            return Storage::s3(self.s3.target_in(directory, bucket, folder)?.context("S3 is off")?);
+        }
+        // Such as restic's `sftp:host:path`, which must not become a local folder.
+        let has_scheme = location.split('/').next().is_some_and(|first| first.contains(':'));
+        ensure!(
+            !has_scheme,
+            "a repository is a directory or s3://BUCKET/FOLDER; other kinds are not supported"
+        );
+        Ok(Storage::Directory(std::path::absolute(location)?))
+    }
+
+    fn password(&self, configured: Option<PathBuf>, is_new: bool) -> Result<String> {
+        // Trimmed, as by restic.
+        let read = |file: &Path| anyhow::Ok(components::text::read(file)?.trim().to_owned());
+        let password = match (&self.password_file, std::env::var_os(PASSWORD_VARIABLE), &configured) {
+            (Some(file), _, _) | (None, None, Some(file)) => read(file)?,
+            (None, Some(text), _) => text.into_string().ok().context("the password is not UTF-8")?,
+            (None, None, None) => {
+                let password = prompt("Password: ")?;
+                ensure!(!is_new || prompt("Again: ")? == password, "the passwords differ");
+                password
+            }
+        };
+        ensure!(!password.is_empty(), "the password is empty");
+        Ok(password)
+    }
+}
+
+fn prompt(label: &str) -> Result<String> {
+    let input = std::io::stdin();
+    ensure!(input.is_terminal(), "backups need a password: give --password-file, or set {PASSWORD_VARIABLE}");
+    let usual = tcgetattr(&input)?;
+    let (mut hidden, mut line) = (usual.clone(), String::new());
+    hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+    tcsetattr(&input, OptionalActions::Now, &hidden)?;
+    eprint!("{label}");
+    let read = input.read_line(&mut line);
+    tcsetattr(&input, OptionalActions::Now, &usual)?;
+    read.context("reading the password")?;
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+pub fn run(command: Command) -> Result<ExitCode> {
+    match command {
+        Command::Create { freeze_timeout, flags } => return create(flags, freeze_timeout),
+        Command::Ls { output, flags } => ls(&flags.open(false)?, output)?,
+        Command::Verify { flags } => verify(&flags.open(false)?)?,
+        Command::Restore { id, flags } => return restore(&flags, id.as_deref()),
+        Command::Guard => backup::pause::run_guard()?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// This program, without the password.
+fn corten(arguments: &[&str]) -> std::process::Command {
+    let mut command = std::process::Command::new(own_program());
+    command.args(arguments).env_remove(PASSWORD_VARIABLE);
+    command
+}
+
+fn megabytes(bytes: u64) -> String {
+    format!("{:.1} MB", bytes as f64 / 1e6)
+}
+
+fn print_gaps(manifest: &Manifest) {
+    manifest.omissions.iter().for_each(|omission| println!("{omission}"));
+    manifest.problems.iter().for_each(|problem| eprintln!("partial: {problem}"));
+}
+
+fn create(mut flags: RepositoryFlags, freeze_timeout: Duration) -> Result<ExitCode> {
+    require_root("corten backup create")?;
+    flags.which = flags.which.or_service()?;
+    let directory = flags.which.directory()?;
+    backups::check_source(&directory)?;
+    let repository = flags.open(true)?;
+    let options = backups::Options { freeze_timeout, guard_command: || corten(&["backup", "guard"]) };
+    let (backup, manifest) =
+        backups::create(&directory, &repository, &options).context("no backup was saved")?;
+    print_gaps(&manifest);
+    let (id, size, added) = (backup.short_id(), megabytes(backup.bytes), megabytes(backup.added_bytes));
+    println!("saved backup {id} in {}: {size}, {added} added", repository.location());
+    if backup.is_partial {
+        eprintln!("corten: backup {id} is partial, for the reasons above");
+        return Ok(ExitCode::from(PARTIAL));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn ls(repository: &Repository, output: Output) -> Result<()> {
+    let listing = repository.list()?;
+    let time = |backup: &Backup| format!("{:.0}", backup.time);
+    if output.is_json() {
+        let items = listing.backups.iter().map(|backup| {
+            json!({
+                "id": backup.id, "time": time(backup), "cluster": backup.cluster, "node": backup.node,
+                "partial": backup.is_partial, "bytes": backup.bytes,
+            })
+        });
+        println!("{:#}", json!({"backups": Vec::from_iter(items)}));
+    } else if listing.backups.is_empty() {
+        println!("no backups in {}", repository.location());
+    } else {
+        println!("{:8}  {:20}  {:8}  {:>12}  {:8}  NODE", "ID", "TIME", "STATE", "SIZE", "CLUSTER");
+        for backup in &listing.backups {
+            let (id, state) = (backup.short_id(), if backup.is_partial { "partial" } else { "complete" });
+            let (size, Backup { cluster, node, .. }) = (megabytes(backup.bytes), backup);
+            println!("{id}  {}  {state:8}  {size:>12}  {cluster:8.8}  {node}", time(backup));
+        }
+    }
+    ensure!(listing.damaged.is_empty(), "some snapshots are damaged:\n  {}", listing.damaged.join("\n  "));
+    Ok(())
+}
+
+fn verify(repository: &Repository) -> Result<()> {
+    repository.verify()?;
+    let backups = repository.list()?.backups;
+    let partial = backups.iter().filter(|backup| backup.is_partial).count();
+    println!("{} is intact: {} complete, {partial} partial", repository.location(), backups.len() - partial);
+    Ok(())
+}
+
+fn restore(flags: &RepositoryFlags, id: Option<&str>) -> Result<ExitCode> {
+    require_root("corten backup restore")?;
+    let repository = flags.open(false)?;
+    let listing = repository.list()?;
+    let backup = match listing.choose(id) {
+        Ok(backup) => backup,
+        Err(error) => bail!("{}: {error}; corten backup ls lists the backups", repository.location()),
+    };
+    let reader = Reader::new(&repository, backup)?;
+    let manifest = backups::read_manifest(&reader)?;
+    let directory = Directory::new(flags.which.data_dir.as_ref().unwrap_or(&manifest.data_dir))?;
+    println!("restoring backup {} of {:.0} in {}", backup.short_id(), backup.time, directory.root.display());
+    backups::restore(&directory, &reader, &manifest)?;
+    drop(reader);
+    let started =
+        corten(&["restart", "--data-dir"]).arg(&directory.root).status().context("starting the cluster")?;
+    print_gaps(&manifest);
+    let which = directory.as_flag();
+    ensure!(started.success(), "the backup is restored; fix the error above, and run corten restart{which}");
+    if manifest.has_service && Service::of(&directory).is_none() {
+        println!("to start it at boot as before, run corten install{which}");
+    }
+    Ok(if backup.is_partial { ExitCode::from(PARTIAL) } else { ExitCode::SUCCESS })
+}
