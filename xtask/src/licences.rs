@@ -23,6 +23,8 @@ const ALLOWED: &[&str] = &[
     "Unicode-3.0",
     "CDLA-Permissive-2.0",
     "BSL-1.0",
+    // It binds only the library's own files, which are unchanged, and whose source the list names.
+    "MPL-2.0",
     "Apache-2.0 WITH LLVM-exception",
 ];
 
