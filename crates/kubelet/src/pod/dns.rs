@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn only_the_clusters_ndots_lets_a_search_domain_capture_outside_names() {
-        let ndots = |value| tree::json!({"dnsConfig": {"options": [{"name": "ndots", "value": value}]}});
+        let ndots =
+            |value: &str| tree::json!({"dnsConfig": {"options": [{"name": "ndots", "value": value}]}});
         for (mut spec, expect) in [
             (tree::json!({}), true),
             (ndots("2"), true),
