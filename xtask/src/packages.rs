@@ -63,6 +63,7 @@ pub const TESTS: &[Package] = &[
     package("e2fsprogs", &["mkfs.ext4"], "disks for the tests of images and volumes"),
     package("pebble", &["pebble", "pebble-challtestsrv"], "an ACME server for the Ingress's tests"),
     package("openssl", &["openssl"], "keys and certificates for kubectl's tests"),
+    package("bind9-dnsutils", &["dig"], "queries the cluster's DNS"),
     package("dbus-daemon", &["dbus-daemon"], "a private bus for the test of node shutdown"),
     package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
 ];
