@@ -46,6 +46,7 @@ const MEMBERS: &str = "/members";
 /// The header names that upstream's members use.
 const CLUSTER: &str = "x-etcd-cluster-id";
 const FROM: &str = "x-server-from";
+const TO: &str = "x-raft-to";
 const PEER_URLS: &str = "x-peerurls";
 /// A member's ID, its leader's, its applied index and its [`DiskFault`] or 0, in hexadecimal and with spaces
 /// between them.
@@ -81,6 +82,8 @@ pub struct Wire {
     met: Arc<Mutex<BTreeMap<u64, Vec<String>>>>,
     /// Runs the DNS lookups for SAN verification. If `None`, peers may connect from any address.
     origins: Option<SpawnBlocking>,
+    /// Whether the URLs in `met` are tried before those of the member list.
+    follows_moves: bool,
 }
 
 /// A transport error, which is only reported.
@@ -88,7 +91,13 @@ type TransportError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Wire {
     pub fn new(store: Store, mailbox: Mailbox, tls: Option<ClientTls>) -> Self {
-        Wire { store, mailbox, tls, met: Arc::default(), origins: None }
+        Wire { store, mailbox, tls, met: Arc::default(), origins: None, follows_moves: false }
+    }
+
+    /// Reaches a member at the URL that it reports for itself. A member that has moved can then take part in the
+    /// commit that records its new URL.
+    pub fn following_moves(self) -> Self {
+        Wire { follows_moves: true, ..self }
     }
 
     /// Requires a peer whose certificate has SANs to connect from one of them.
@@ -173,14 +182,20 @@ impl Wire {
             let piece = pieces.recv().await?;
             Some((Ok::<_, Infallible>(Frame::data(piece)), pieces))
         });
-        let response = connection.send(self.request(MESSAGES, StreamBody::new(pieces).boxed_unsync())?);
+        let response = connection.send(self.request(to, MESSAGES, StreamBody::new(pieces).boxed_unsync())?);
         tokio::pin!(response);
         let mut waiting: Vec<Vec<u8>> = Vec::new();
         loop {
             tokio::select! {
                 biased;
                 // The response arrives only when the peer ends the stream.
-                response = &mut response => return Err(response.map_err(|failure| failure.error)?.status().to_string().into()),
+                response = &mut response => {
+                    let status = response.map_err(|failure| failure.error)?.status();
+                    if status == StatusCode::MISDIRECTED_REQUEST {
+                        self.met.lock().remove(&to);
+                    }
+                    return Err(status.to_string().into());
+                }
                 count = messages.recv_many(&mut waiting, 256) => {
                     if count == 0 {
                         return Ok(());
@@ -218,18 +233,20 @@ impl Wire {
         });
         let pieces = std::iter::once(first.freeze()).chain(pieces);
         let body = futures::stream::iter(pieces.map(|piece| Ok::<_, Infallible>(Frame::data(piece))));
-        let response = connection.send(self.request(SNAPSHOT, StreamBody::new(body).boxed_unsync())?).await;
+        let response =
+            connection.send(self.request(to, SNAPSHOT, StreamBody::new(body).boxed_unsync())?).await;
         let response = response.map_err(|failure| failure.error)?;
         if response.status().is_success() { Ok(()) } else { Err(response.status().to_string().into()) }
     }
 
-    fn request(&self, path: &str, body: RequestBody) -> Result<Request<RequestBody>, http::Error> {
+    fn request(&self, to: u64, path: &str, body: RequestBody) -> Result<Request<RequestBody>, http::Error> {
         let status = self.store.status();
         Request::builder()
             .method(Method::POST)
             .uri(format!("http://member{path}"))
             .header(CLUSTER, format!("{:x}", status.cluster_id))
             .header(FROM, format!("{:x}", status.member_id))
+            .header(TO, format!("{to:x}"))
             .header(PEER_URLS, self.store.shared().config.member.peer_urls.join(","))
             .body(body)
     }
@@ -237,9 +254,11 @@ impl Wire {
     async fn connect(&self, to: u64, silence: Duration) -> Result<Http2<RequestBody>, TransportError> {
         let members = self.store.members();
         let listed = members.into_iter().find(|member| member.id == to).map(|member| member.peer_urls);
-        let urls = listed.or_else(|| self.met.lock().get(&to).cloned());
+        let met = self.met.lock().get(&to).filter(|_| self.follows_moves || listed.is_none()).cloned();
+        let mut urls = Vec::from_iter(met.into_iter().chain(listed).flatten());
+        urls.dedup();
         let mut lost: TransportError = "the peer has no known URL".into();
-        for url in urls.unwrap_or_default() {
+        for url in urls {
             match timeout(CONNECT_TIMEOUT, connect(&url, self.tls.as_ref(), silence)).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => lost = error,
@@ -365,6 +384,10 @@ impl Wire {
                 if let Some(Ok(urls)) = request.headers().get(PEER_URLS).map(|urls| urls.to_str()) {
                     self.meet(from, urls);
                 }
+                // This machine has the address that another member had.
+                if number(TO).is_some_and(|to| to != status.member_id) {
+                    return respond(StatusCode::MISDIRECTED_REQUEST, "this is another member".into());
+                }
                 let taken = match path.as_str() {
                     MESSAGES => self.take_messages(from, request.into_body()).await,
                     _ => self.take_snapshot(from, request.into_body()).await,
@@ -378,7 +401,8 @@ impl Wire {
         }
     }
 
-    fn meet(&self, from: u64, urls: &str) {
+    /// Notes where a member is now. `urls` have commas between them.
+    pub fn meet(&self, from: u64, urls: &str) {
         let mut met = self.met.lock();
         if met.len() < MAX_REPORTED_PEERS || met.contains_key(&from) {
             met.insert(from, urls.split(',').map(str::to_owned).collect());
