@@ -40,7 +40,7 @@ enum Command {
     /// Stop Corten and leave the containers running
     Stop(commands::control::Flags),
     /// Restart Corten with the current configuration; containers keep running
-    Restart(commands::control::Flags),
+    Restart(commands::control::RestartFlags),
     /// Show the state of the cluster and its problems
     Status(commands::status::Flags),
     /// Check the host and the cluster, and say how to fix each problem

@@ -74,8 +74,9 @@ impl LocalNode {
 
     fn moved(&self) -> Option<Problem> {
         let summary = format!("the machine no longer has its node IP {}", self.lost_ip?);
-        let fix = "give it that address back, or join it again with the new one";
-        Some(self.join_again(self.problem(Cause::NodeNotReady, summary), fix))
+        let fix = "give it that address back, or move the node to another of its addresses";
+        let problem = self.problem(Cause::NodeNotReady, summary).fix(fix);
+        Some(self.corten(problem, "corten restart --node-ip ADDRESS FLAG"))
     }
 
     fn cut_off(&self) -> Option<Problem> {

@@ -4,6 +4,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+pub mod address_conflicts;
 pub mod backups;
 pub mod ca_refresh;
 pub mod cluster_info;
@@ -11,6 +12,7 @@ mod discovery;
 pub mod failover;
 pub mod join;
 pub mod joined_nodes;
+pub mod moved_server;
 mod node_approver;
 pub mod node_removal;
 pub mod node_roles;

@@ -220,7 +220,7 @@ impl<'a> Startup<'a> {
                 self.node_client = Some(server.admin.clone());
             }
             Part::ServerConnection => {
-                let clients = node::Clients::invited(directory, settings, world, tasks, progress)?;
+                let clients = node::Clients::invited(directory, settings, world, tasks)?;
                 self.node_client = Some(clients.kubelet.clone());
                 self.clients = Some(clients);
             }

@@ -19,6 +19,7 @@ mod network_mode;
 mod network_policy;
 mod network_status;
 mod node;
+pub mod node_ip;
 mod node_link;
 mod node_metadata;
 mod node_ready;

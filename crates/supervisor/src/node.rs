@@ -15,7 +15,6 @@ use membership::saved_state::SavedState;
 use tasks::Tasks;
 
 use crate::control_plane::Admin;
-use crate::progress::Progress;
 use crate::runtime::{self, Runtime};
 use crate::volumes;
 
@@ -43,19 +42,15 @@ impl Clients {
         settings: &Settings,
         world: &World,
         tasks: &Tasks,
-        progress: &Progress,
     ) -> Result<Clients> {
         let [own, serving] = own_certificates(directory, settings, world);
         let text = std::fs::read_to_string(directory.node_conf())
             .with_context(|| format!("reading {}", directory.node_conf().display()))?;
         let invited = invitation::read(&text)?;
-        if let Some(advice) = invited.node.outdated(settings.node_ips()) {
-            progress.report(&advice);
-        }
         serving.offer(Some(&invited.kubelet))?;
         let access = access_as_joined(directory, settings, world)?;
         let (sender, listed) = tokio::sync::watch::channel(Vec::new());
-        let way = membership::failover::start(directory, access.clone(), sender, world, tasks)?;
+        let way = membership::failover::start(directory, settings, access.clone(), sender, world, tasks)?;
         let saved_state = SavedState::new(way, directory, &settings.node_name);
         let client = |agent: &str| Client::new(Arc::new(saved_state.clone()), agent);
         let renewals = RenewalMetrics::default();

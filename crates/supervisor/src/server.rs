@@ -181,6 +181,7 @@ pub async fn start_controllers(
         let (directory, config, admin, world) = own.clone();
         joined_nodes::run(directory, config, admin, world, tasks.shutdown().clone())
     });
+    membership::moved_server::call_workers(directory, settings, admin, tasks);
     link.connect(server);
     Ok(())
 }

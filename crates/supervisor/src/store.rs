@@ -5,13 +5,14 @@ use components::datastore::Datastore;
 use components::world::World;
 use etcd::mirror::MirrorError;
 use machine::configs::membership::MemberConfig;
-use machine::{Directory, Settings, cluster_store};
+use machine::{Directory, Settings, cluster_store, node_address};
+use membership::replication::survey::NO_MAJORITY_REMEDY;
 use membership::replication::{member, members};
 use tasks::Tasks;
 
 use crate::progress::Progress;
 
-const LOST_SERVERS: &str = "if they are lost for good, see corten recover --help";
+const ADDRESS_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// The error of a wait that the shutdown has ended.
 #[derive(Debug)]
@@ -28,9 +29,7 @@ impl std::error::Error for Stopped {}
 /// Why there is no API server while [`open`] waits for other machines, and the remedy.
 pub fn cause_of_wait(settings: &Settings) -> (&'static str, String) {
     let (cause, remedy) = match settings.is_replicated() {
-        true => {
-            ("it waits for a majority of the servers", format!("start the other servers; {LOST_SERVERS}"))
-        }
+        true => ("it waits for a majority of the servers", NO_MAJORITY_REMEDY.to_owned()),
         false => {
             ("it waits for etcd", "start etcd, or repair the network; corten logs shows the error".to_owned())
         }
@@ -56,6 +55,18 @@ pub async fn open(
             tasks.shutdown().run_until_cancelled(cluster_store::of_cluster(directory, settings, world));
         return opening.await.ok_or(Stopped)?.inspect(|opened| opened.supervise(tasks));
     };
+    // A boot may be ahead of DHCP. If another address comes, the process restarts with that.
+    let has_address = async {
+        while node_address::is_missing(settings) {
+            tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
+        }
+    };
+    let loss = || {
+        node_address::loss(directory, settings)
+            .map_or("it changes".to_owned(), |it| format!("{}; {}", it.message, it.remedy))
+    };
+    let waiting = progress.wait_with_notices("the node IP", loss, None, has_address);
+    tasks.shutdown().run_until_cancelled(waiting).await.ok_or(Stopped)??;
     let replication = &config.replication;
     let peers = || format!("they are {}", replication.peers.join(", "));
     let opening = progress.wait_with_notices(
@@ -71,7 +82,7 @@ pub async fn open(
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
     };
-    let advice = || format!("{}; {LOST_SERVERS}", peers());
+    let advice = || format!("{}; {NO_MAJORITY_REMEDY}", peers());
     let waiting =
         opened.during(progress.wait_with_notices("a majority of the servers", advice, None, caught_up));
     match tasks.shutdown().run_until_cancelled(waiting).await {

@@ -29,6 +29,14 @@ pub struct Flags {
     which: DataDirFlag,
 }
 
+#[derive(Args)]
+pub struct RestartFlags {
+    #[command(flatten)]
+    which: DataDirFlag,
+    #[command(flatten)]
+    addresses: super::new_address::Flags,
+}
+
 pub fn stop(flags: Flags) -> Result<ExitCode> {
     require_root("corten stop")?;
     let directory = flags.which.or_service()?.directory()?;
@@ -44,7 +52,7 @@ pub fn stop(flags: Flags) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-pub fn restart(flags: Flags) -> Result<ExitCode> {
+pub fn restart(flags: RestartFlags) -> Result<ExitCode> {
     require_root("corten restart")?;
     let which = flags.which.or_service()?;
     let directory = which.directory()?;
@@ -52,6 +60,7 @@ pub fn restart(flags: Flags) -> Result<ExitCode> {
     if service.is_none()
         && let Some(unit) = pid_file::running(&directory.pid_file())?.and_then(units::supervising)
     {
+        flags.addresses.refuse_for_unit(&unit)?;
         units::control("restart", &unit)?;
         println!("restarted {unit}");
         check_start(&directory)?;
@@ -65,10 +74,12 @@ pub fn restart(flags: Flags) -> Result<ExitCode> {
     let check = || {
         let settings = NextStart::of(&which, Vec::new())?.settings;
         machine::data_dir::missing_data::check(&directory, &settings)?;
-        preflight::check_machine(&settings)
+        preflight::check_machine(&settings)?;
+        flags.addresses.check(&which)
     };
-    check().map_err(|error| anyhow::anyhow!("{error:#}\n(nothing was restarted)"))?;
+    let new_addresses = check().map_err(|error| anyhow::anyhow!("{error:#}\n(nothing was restarted)"))?;
     stop_process(&directory)?;
+    new_addresses.save(&directory)?;
     match service {
         Some(service) => start_service(&service, &directory)?,
         None => detach::run(

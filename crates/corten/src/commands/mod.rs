@@ -20,6 +20,7 @@ pub mod kubeadm;
 pub mod kubectl;
 mod local_server;
 pub mod logs;
+mod new_address;
 pub mod node;
 mod purge;
 pub mod recover;

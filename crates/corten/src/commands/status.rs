@@ -134,6 +134,9 @@ fn observe(directory: &Directory) -> Result<Status> {
     let record = RunRecord::read(directory).filter(|record| i32::try_from(record.pid) == Ok(pid));
     status.version = record.map(|record| record.version);
     status.server = (settings.role() != Role::Witness).then(|| settings.api_server_url());
+    if let Some(joined) = &settings.server {
+        status.server = Some(machine::data_dir::known_servers::KnownServers::load(directory, joined).current);
+    }
     if settings.role() == Role::Server {
         status.kubeconfig = Some(settings.kubeconfig.clone().unwrap_or_else(|| directory.admin_conf()));
     }
@@ -199,6 +202,7 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
     }
     let nodes = client.list::<Node>("", &own("metadata.name")).await.context("listing nodes")?;
     status.nodes = nodes.items.iter().map(node_status).collect();
+    status.problems.extend(membership::address_conflicts::problems(directory, settings, &client).await?);
     let pods = client.list::<Pod>("", &own("spec.nodeName")).await.context("listing pods")?.items;
     let runs = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
     status.pods = Some(PodCounts { running: pods.iter().filter(runs).count(), total: pods.len() });

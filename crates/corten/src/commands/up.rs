@@ -95,6 +95,9 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
         ));
     }
 
+    if let Some(problem) = node_address::outdated_setting(&settings).filter(|_| flags.node_ip.is_some()) {
+        Problems::of(directory).report(&problem);
+    }
     if let Some(warning) = machine::ip::node_ips::missing_family(settings.node_ips(), settings.ranges) {
         progress.report(&warning);
     }
@@ -109,12 +112,17 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
             tokio::time::sleep(BOOT_TIMEOUT).await;
             notify::ready();
         });
+        let has_moved = supervisor::node_ip::stop_on_move(directory, &settings, &tasks);
+        let must_move = || has_moved.is_cancelled() && !reported.is_cancelled();
         let host = {
             let (directory, settings) = (directory.clone(), settings.clone());
             tokio::task::spawn_blocking(move || check::host(&directory, Some(&settings)))
         };
         let cluster = supervisor::cluster::start(directory, &settings, progress, &tasks).await;
         let host = host.await.unwrap_or_default();
+        if cluster.is_err() && must_move() {
+            return Err(start_again(true)).context("restarting with the new node IP");
+        }
         // A host problem may be the cause of the failure.
         let cluster = cluster.inspect_err(|_| progress.list(&host))?;
         boot.abort();
@@ -122,23 +130,17 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
         if !shutdown.is_cancelled() {
             progress.finish(&Problems::of(directory).list_with(host), &usage(directory, &settings));
         }
-        let moving = shutdown.run_until_cancelled(async {
-            let _stop = shutdown.drop_guard_ref();
-            let new = node_address::moved(directory, &settings).await;
-            tracing::warn!(
-                "the node IP changes from {address} to {new}: restarting; containers keep running, \
-                 with the old address in their environment"
-            );
-        });
-        match tokio::join!(cluster.run(), moving) {
-            (Ok(()), Some(())) if !reported.is_cancelled() => {
-                Err(start_again(true)).context("restarting with the new node IP")
-            }
-            (Err(error), _) if !reported.is_cancelled() && error.root_cause().is::<Restart>() => {
+        let ended = tokio::select! {
+            ended = cluster.run() => ended,
+            () = supervisor::node_ip::stop_is_overdue(&has_moved) => Ok(()),
+        };
+        match ended {
+            _ if must_move() => Err(start_again(true)).context("restarting with the new node IP"),
+            Err(error) if !reported.is_cancelled() && error.root_cause().is::<Restart>() => {
                 tracing::warn!("{}; containers keep running", error.root_cause());
                 Err(start_again(false)).context("restarting")
             }
-            (ended, _) => ended,
+            ended => ended,
         }
     });
     notify::stopping();

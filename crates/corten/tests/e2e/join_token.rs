@@ -65,11 +65,12 @@ fn a_machine_joins_with_a_token() {
     }
 
     step("another machine gets neither a name nor an address that is taken");
+    let other = Machine::new(c.home.join("o"), 84);
     let refused = |token: &str, name: &str, address: &str, why: &str| {
         let mut corten = Command::new("nsenter");
-        corten.args([&format!("--net=/run/netns/{}", machine.name), CORTEN, "join", url, "--detach"]);
+        corten.args([&format!("--net=/run/netns/{}", other.name), CORTEN, "join", url, "--detach"]);
         corten.args(["--token", token, "--node-name", name, "--node-ip", address]);
-        run(corten.arg("--data-dir").arg(c.home.join("o")), "").fails().has(&[why]);
+        run(corten.arg("--data-dir").arg(&other.dir), "").fails().has(&[why]);
     };
     let free = "10.203.79.50";
     refused(&format!("{bearer}@sha256:{}", "0".repeat(64)), "third", free, "the token was not sent");

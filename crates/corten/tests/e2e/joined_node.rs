@@ -68,7 +68,7 @@ pub fn here(network: u8) -> String {
 
 impl Machine {
     pub fn new(dir: PathBuf, network: u8) -> Machine {
-        let name = format!("e2e{}", std::process::id());
+        let name = format!("e2e{}n{network}", std::process::id());
         ip(&format!("netns add {name}"));
         let machine = Machine { name, address: format!("10.203.{network}.2"), dir };
         let (name, here, there) = (&machine.name, here(network), &machine.address);

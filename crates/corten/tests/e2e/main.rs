@@ -4,6 +4,7 @@
 //! reading in `cluster.rs`, which starts and removes clusters and runs programs with a timeout.
 
 mod access;
+mod addresses;
 mod application;
 mod backup;
 mod bad_input;

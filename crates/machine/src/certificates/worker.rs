@@ -28,6 +28,8 @@ pub fn access_as_joined(directory: &Directory, settings: &Settings, world: &Worl
 /// A joined node's client certificate and serving certificate.
 pub fn own_certificates(directory: &Directory, settings: &Settings, world: &World) -> [NodeCertificate; 2] {
     let name = &settings.node_name;
-    [Purpose::Client, Purpose::Serving(name.clone(), settings.node_ips().iter().collect())]
+    let serving =
+        Purpose::ServingAll { names: vec![name.clone()], addresses: settings.node_ips().iter().collect() };
+    [Purpose::Client, serving]
         .map(|purpose| NodeCertificate::new(directory.pki(), name, purpose, world.clone()))
 }

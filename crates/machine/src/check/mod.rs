@@ -175,8 +175,10 @@ fn disk_of_node(target: Target<'_>) -> Vec<Finding> {
 }
 
 async fn examine_host(target: Target<'_>) -> Vec<Finding> {
+    let lost_ip = target.settings.and_then(|settings| crate::node_address::loss(target.directory, settings));
+    let lost_ip = Vec::from_iter(lost_ip.map(Finding::Problem));
     if target.settings.is_some_and(|settings| !settings.role().runs_pods()) {
-        return [disk::examine(target.directory), vec![clock::examine(target).await]].concat();
+        return [lost_ip, disk::examine(target.directory), vec![clock::examine(target).await]].concat();
     }
     let files = async {
         let routes = routing::table();
@@ -199,7 +201,7 @@ async fn examine_host(target: Target<'_>) -> Vec<Finding> {
         let problems = container_runtime::problems(target.directory, target.settings);
         Finding::problems_or_ok(problems, "container runtime", "its configuration is usable")
     });
-    [programs, files, runtime.unwrap_or_default(), vec![clock]].concat()
+    [programs, lost_ip, files, runtime.unwrap_or_default(), vec![clock]].concat()
 }
 
 /// Runs on a separate thread, because the caller's may belong to a tokio runtime.

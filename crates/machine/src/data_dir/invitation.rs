@@ -33,21 +33,6 @@ fn only_mode_of_first_format() -> PodNetworkMode {
     PodNetworkMode::Routes
 }
 
-impl InvitedNode {
-    /// Advice for the user if the node IP has changed: the control plane signs certificates only for the
-    /// address at which the node has joined.
-    pub fn outdated(&self, now: NodeIps) -> Option<String> {
-        let InvitedNode { name, address, .. } = self;
-        (*address != now).then(|| {
-            format!(
-                "node {name} joined at {address} and is at {now}, for which it gets no certificate, so logs and exec \
-                 fail: stop this node, and join it again with a token and --node-ip {now}, or, if it was invited, with \
-                 the file from corten invite {name} {now} > node.conf"
-            )
-        })
-    }
-}
-
 /// A parsed invitation.
 pub struct Invitation {
     pub server: String,
@@ -121,21 +106,5 @@ mod tests {
         let access = client::Access::from_kubeconfig_text(&text, "".as_ref(), None).unwrap();
         assert!(access.client_certificate == Some(client::Secret::Inline(b"kubelet-crt".to_vec())));
         assert!(super::read("{}").is_err() && super::read("apiVersion: v1").is_err());
-    }
-
-    #[test]
-    fn a_node_at_another_address_gets_instructions() {
-        let ranges = crate::ip::ranges::plan(None, None, &[]).unwrap();
-        let address = "192.0.2.2".parse().unwrap();
-        let node = InvitedNode {
-            name: "b".into(),
-            address,
-            ranges,
-            cluster_domain: "c.local".into(),
-            pod_network: PodNetworkMode::Auto,
-        };
-        assert_eq!(node.outdated(address), None);
-        let advice = node.outdated("192.0.2.3".parse().unwrap()).unwrap();
-        assert!(advice.contains("corten invite b 192.0.2.3 > node.conf"), "{advice}");
     }
 }

@@ -15,6 +15,8 @@ pub enum Learned {
     Peers(Vec<String>),
     /// The mode that the servers publish, if this worker still uses another.
     NextPodNetwork(Option<PodNetworkMode>),
+    /// No worker looks for this server at its former address.
+    WorkersHaveFollowed,
 }
 
 impl Directory {
@@ -29,6 +31,7 @@ impl Directory {
             Learned::ClusterId(id) => next.cluster_id = Some(id),
             Learned::Peers(peers) => next.replication.get_or_insert_default().peers = peers,
             Learned::NextPodNetwork(mode) => next.next_pod_network = mode,
+            Learned::WorkersHaveFollowed => next.former_address = None,
         }
         if next != saved {
             self.save(&next)?;

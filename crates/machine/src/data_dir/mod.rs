@@ -188,7 +188,7 @@ impl Directory {
         self.invited_nodes().read_dir().into_iter().flatten().flatten().filter_map(read).collect()
     }
 
-    /// Keeps the node IP from following the machine, as an invitation does: a node has joined with a token.
+    /// Keeps the node IP on its network, as an invitation does: a node has joined with a token.
     pub fn pin_address(&self) -> Result<()> {
         if self.has_invited() {
             return Ok(());
@@ -287,6 +287,10 @@ impl Directory {
     /// The user's manifests. Not in [`contents`]: a purge leaves them.
     pub fn manifests(&self) -> PathBuf {
         self.root.join("manifests")
+    }
+    /// The objects that a lone server has applied from them.
+    pub fn manifests_record(&self) -> PathBuf {
+        self.state().join("manifests.json")
     }
     /// Small records that parts of the cluster keep between starts. A purge deletes them.
     pub fn state(&self) -> PathBuf {

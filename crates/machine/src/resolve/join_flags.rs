@@ -99,7 +99,7 @@ impl Flags {
     pub fn for_node(self, server: &str, node: &InvitedNode) -> up_flags::Flags {
         up_flags::Flags {
             node_name: Some(node.name.clone()),
-            node_ip: Some(node.address),
+            joined_ip: Some(node.address),
             cluster_cidr: Some(node.ranges.pods),
             service_cluster_ip_range: Some(node.ranges.services),
             cluster_domain: Some(node.cluster_domain.clone()),

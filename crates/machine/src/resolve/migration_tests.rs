@@ -184,18 +184,10 @@ fn a_worker_keeps_the_mode_of_its_cluster() {
 }
 
 #[test]
-fn a_worker_changes_its_ip_only_by_joining_again() {
+fn a_worker_changes_its_ip_without_joining_again() {
     let (_temporary, directory) = sample("0.2.0-worker");
-    let kept = start(&directory, "").unwrap();
-    start(&directory, &format!("--node-ip {}", kept.advertise_address)).unwrap();
-    let error = start(&directory, "--node-ip 203.0.113.77").unwrap_err().to_string();
-    assert!(error.contains("join it again"), "{error}");
-    assert_eq!(start(&directory, "").unwrap().advertise_address, kept.advertise_address);
-
-    let joining = Joining::Worker { server: kept.api_server_url(), pod_network: kept.pod_network() };
-    let flags = Flags { joining: Some(joining), ..flags(&directory, "--node-ip 203.0.113.77").unwrap() };
-    let joined = resolve(&directory, Some(&kept), &flags).unwrap();
-    assert_eq!(joined.advertise_address.to_string(), "203.0.113.77");
+    start(&directory, "--node-ip 203.0.113.77").unwrap();
+    assert_eq!(start(&directory, "").unwrap().advertise_address.to_string(), "203.0.113.77");
 }
 
 #[test]

@@ -8,6 +8,7 @@ pub mod joining;
 #[cfg(test)]
 mod migration_tests;
 pub mod network_mode;
+mod node_ip;
 pub mod up_flags;
 mod validation;
 
@@ -20,7 +21,6 @@ use components::flags::eviction::EvictionFlags;
 
 use crate::cluster_record::ClusterRecord;
 use crate::data_dir::{Directory, missing_data};
-use crate::ip::dual_stack::NodeIps;
 use crate::ip::{node_ips, ranges, routing};
 use crate::settings::options::{ControlPlaneOptions, Feature};
 use crate::settings::{Role, Settings, default_domain, peers, saved_settings};
@@ -51,9 +51,11 @@ pub fn resolve_and_save(directory: &Directory, flags: &Flags) -> Result<Settings
 
 /// Saves `settings` if they differ from `kept`, or if those are stored in an earlier format.
 pub fn save_if_changed(directory: &Directory, kept: Option<&Settings>, settings: &Settings) -> Result<()> {
-    if kept != Some(settings) {
+    let with_interface =
+        kept.map(|kept| Settings { address_interface: settings.address_interface.clone(), ..kept.clone() });
+    if with_interface.as_ref() != Some(settings) {
         directory.save(settings)?;
-    } else if directory.settings_in_earlier_format().is_some()
+    } else if (kept != Some(settings) || directory.settings_in_earlier_format().is_some())
         && let Err(error) = directory.save(settings)
     {
         // The cluster must start on a full disk too.
@@ -65,21 +67,19 @@ pub fn save_if_changed(directory: &Directory, kept: Option<&Settings>, settings:
 /// Applies the flags to the saved settings, and validates the result. Saves nothing.
 pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
     let mut settings = match kept {
-        Some(kept) => remembered(directory, kept, flags)?,
+        Some(kept) => remembered(kept, flags)?,
         None => defaults(directory, flags)?,
     };
     if let Some(joining) = &flags.joining {
         settings = joining.apply(settings, kept.is_none());
     }
     let settings = with_options(with_flags(settings, flags)?, flags)?;
-    let settings = with_node_ips(with_runtime(directory, settings, flags), flags)?;
+    let settings =
+        node_ip::resolve(directory, with_runtime(directory, settings, flags), flags, kept.is_none())?;
     let mut settings = network_mode::resolve(directory, kept, settings)?;
     node_ips::check_kernel(settings.ranges)?;
-    if let Some(kept) = kept.filter(|kept| kept.is_replicated() && flags.joining.is_none()) {
-        check_member(kept, &settings)?;
-    }
-    if let Some(kept) = kept.filter(|kept| kept.role() == Role::Worker && flags.joining.is_none()) {
-        check_worker(kept, &settings)?;
+    if settings.is_replicated() && settings.etcd.is_some() {
+        bail!("--etcd-servers: this machine is one of several servers that replicate the built-in store");
     }
     // The present port may be held by the running cluster, which a restart is about to stop.
     if settings.role() == Role::Server && kept.is_some_and(|kept| kept.secure_port != settings.secure_port) {
@@ -112,68 +112,20 @@ fn with_runtime(directory: &Directory, mut settings: Settings, flags: &Flags) ->
     settings
 }
 
-/// Applies `--node-ip`, and finds the address of a family that it does not name.
-fn with_node_ips(settings: Settings, flags: &Flags) -> Result<Settings> {
-    let kept = settings.node_ips();
-    let given = flags.node_ip.unwrap_or(if settings.address_given { kept } else { kept.primary.into() });
-    // A worker gets certificates only for the addresses with which it has joined.
-    let detect = |is_ipv4| match settings.role() {
-        Role::Worker => kept.of_family(is_ipv4).filter(|_| flags.joining.is_none()),
-        Role::Server | Role::Witness => {
-            node_address::detect(is_ipv4, kept.of_family(is_ipv4), Some(given.primary))
-        }
-    };
-    let NodeIps { primary, secondary } = node_ips::arrange(given, settings.ranges, detect)?;
-    Ok(Settings { advertise_address: primary, secondary_address: secondary, ..settings })
-}
-
-/// Refuses the changes that would cut a server off from the others.
-fn check_member(kept: &Settings, settings: &Settings) -> Result<()> {
-    let known = peers::peer_address(kept);
-    if peers::peer_address(settings) != known {
-        bail!(
-            "the other servers know this one at {known}: to change --node-ip or --peer-port, remove it with \
-             corten node remove {}, and join it again",
-            kept.node_name
-        );
-    }
-    if settings.etcd.is_some() {
-        bail!("--etcd-servers: this machine is one of several servers that replicate the built-in store");
-    }
-    Ok(())
-}
-
-/// Refuses another node IP. The node would be Ready, but the API server could not verify its kubelet.
-fn check_worker(kept: &Settings, settings: &Settings) -> Result<()> {
-    let (joined, given) = (kept.advertise_address, settings.advertise_address);
-    if given != joined {
-        bail!(
-            "this node has joined with the IP {joined}, and gets no certificate for {given}: to change \
-             --node-ip, stop it and join it again"
-        );
-    }
-    Ok(())
-}
-
 /// The keys that the configuration file had at the last start, and that nothing sets now.
 pub fn dropped_from_file(kept: &Settings, flags: &Flags) -> Vec<String> {
     kept.keys_from_file.iter().filter(|key| !flags.sources.settings.contains_key(*key)).cloned().collect()
 }
 
-/// The saved settings, without those that are reset, and adapted to how the machine has changed.
-fn remembered(directory: &Directory, kept: &Settings, flags: &Flags) -> Result<Settings> {
+/// The saved settings, without those that are reset.
+fn remembered(kept: &Settings, flags: &Flags) -> Result<Settings> {
     let dropped = dropped_from_file(kept, flags);
     let mut forgotten = dropped.iter().chain(&flags.start.reset);
-    let mut settings = forgotten.try_fold(kept.clone(), |kept, key| saved_settings::forget(kept, key))?;
+    let settings = forgotten.try_fold(kept.clone(), |kept, key| saved_settings::forget(kept, key))?;
     unchanged("--cluster-cidr", flags.cluster_cidr, Some(kept.ranges.pods))?;
     unchanged("--service-cluster-ip-range", flags.service_cluster_ip_range, Some(kept.ranges.services))?;
     unchanged("--node-name", flags.node_name.as_ref(), Some(&kept.node_name))?;
     unchanged("--cluster-domain", flags.cluster_domain.as_ref(), Some(&kept.cluster_domain))?;
-    if flags.node_ip.is_none()
-        && let Some(address) = node_address::next(directory, &settings, flags.moved)
-    {
-        settings.advertise_address = address;
-    }
     Ok(settings)
 }
 
@@ -301,7 +253,8 @@ fn defaults(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let domain = unchanged("--cluster-domain", flags.cluster_domain.clone(), stored.domain)?;
     let ranges = ranges::plan(pods, services, &taken)?;
     let node_name = node_name(flags.node_name.as_deref().or(stored.node_name.as_deref()))?;
-    let advertise_address = flags.node_ip.map_or_else(|| node_address::first(ranges), |ips| ips.primary);
+    let advertise_address =
+        flags.joined_ip.or(flags.node_ip).map_or_else(|| node_address::first(ranges), |ips| ips.primary);
     Ok(Settings {
         id: directory.id(),
         cluster_domain: domain.unwrap_or_else(default_domain),
@@ -599,6 +552,27 @@ mod tests {
     }
 
     #[test]
+    fn a_service_with_a_lost_address_in_its_flags_stays_at_the_new_one() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (root, lost) = (temporary.path(), "--node-ip=203.0.113.77");
+        let moved = Settings {
+            advertise_address: [127, 0, 0, 1].into(),
+            replaced_address: Some([203, 0, 113, 77].into()),
+            ..up(root, &[lost])
+        };
+        Directory::new(root).unwrap().save(&moved).unwrap();
+        for (flags, expect, is_replaced) in [
+            (&[lost][..], "127.0.0.1", true),
+            (&[], "127.0.0.1", true),
+            (&["--node-ip=203.0.113.78"], "203.0.113.78", false),
+        ] {
+            let settings = up(root, flags);
+            assert_eq!(settings.advertise_address.to_string(), expect, "{flags:?}");
+            assert_eq!(node_address::outdated_setting(&settings).is_some(), is_replaced, "{flags:?}");
+        }
+    }
+
+    #[test]
     fn a_dual_stack_cluster_keeps_its_families() {
         let temporary = tempfile::tempdir().unwrap();
         let root = temporary.path();
@@ -659,7 +633,11 @@ mod tests {
         let stays = || {
             Directory::new(root)
                 .unwrap()
-                .save(&Settings { advertise_address: gone, ..up(root, &[]) })
+                .save(&Settings {
+                    advertise_address: gone,
+                    address_interface: Some("unplugged".into()),
+                    ..up(root, &[])
+                })
                 .unwrap();
             up(root, &[]).advertise_address == gone
         };

@@ -123,6 +123,9 @@ pub struct Flags {
     /// Set by `corten join`.
     #[arg(skip)]
     pub joining: Option<Joining>,
+    /// The node IPs with which `corten join` has just been admitted, which the user may not have chosen.
+    #[arg(skip)]
+    pub joined_ip: Option<NodeIps>,
     #[arg(skip)]
     pub sources: Sources,
 }

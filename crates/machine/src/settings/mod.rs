@@ -43,9 +43,18 @@ pub struct Settings {
     /// The node IP of the other family, in a dual-stack cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secondary_address: Option<IpAddr>,
-    /// Whether the user set the address. If so, it is kept even while no interface has it.
+    /// Whether the user set the address. If so, it never follows the default route.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub address_given: bool,
+    /// The interface that had the node IP when it was last seen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address_interface: Option<String>,
+    /// The address that the user set, while the machine has lost it and the node uses another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_address: Option<IpAddr>,
+    /// A server's previous node IP, until its workers have found it at the new one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_address: Option<IpAddr>,
     pub ranges: Ranges,
     /// A short ID that keeps the bridges, nftables tables and cgroups of several clusters distinct.
     pub id: String,
@@ -134,6 +143,9 @@ impl Settings {
             advertise_address,
             secondary_address: None,
             address_given: false,
+            address_interface: None,
+            replaced_address: None,
+            former_address: None,
             ranges,
             id: String::new(),
             cluster_id: None,

@@ -81,7 +81,7 @@ pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
         _ if FIXED.contains(&key) => bail!("--reset {key}: it cannot change in an existing cluster"),
         "data-dir" => {}
         // Its join has decided these.
-        "secure-port" | "node-ip" | "pod-network" if settings.role() == Role::Worker => {}
+        "secure-port" | "pod-network" if settings.role() == Role::Worker => {}
         "secure-port" => settings.secure_port = SECURE_PORT,
         "node-ip" => settings.address_given = false,
         "etcd-servers" => settings.etcd = None,

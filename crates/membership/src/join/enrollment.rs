@@ -18,6 +18,7 @@ use pki::issue::CertKeyPair;
 use rcgen::KeyPair;
 use tokio_util::sync::CancellationToken;
 
+use crate::address_conflicts;
 use crate::discovery::VerifiedServer;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -85,6 +86,7 @@ pub async fn certificates(
     let inline = |pem: &str| Some(Secret::Inline(pem.into()));
     let (client_certificate, client_key) = (inline(&own.certificate), inline(&own.key));
     let client = connect(server, Access { client_certificate, client_key, ..Access::default() })?;
+    address_conflicts::check_join(&client, node).await?;
     let purpose = Purpose::Serving(node.name.clone(), node.address.iter().collect());
     let serving = request(purpose, client, KeyPair::generate()?).await?;
     Ok([own, serving])

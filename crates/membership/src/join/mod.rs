@@ -125,7 +125,14 @@ fn with_invitation(
             "the invitation is for node {name} at {address}: omit --node-name and --node-ip, or get another"
         );
     }
-    let flags = flags.for_node(&server, &node);
+    let mut flags = flags.for_node(&server, &node);
+    if kept.is_some() && file == directory.node_conf() {
+        // The node may have moved since it joined.
+        flags.joined_ip = None;
+    } else {
+        node_address::refuse_second_node(directory, node.ranges)?;
+        flags.node_ip = flags.joined_ip;
+    }
     let settings = resolve::resolve(directory, kept.as_ref(), &flags)?;
     Ok((
         flags,
@@ -157,10 +164,12 @@ fn with_token(
 
     let server = enrollment::block_on(discovery::verify_server(&url, &token.ca_hash))?;
     let shared = enrollment::block_on(enrollment::node_settings(&server, token))?;
+    node_address::refuse_second_node(directory, shared.ranges)?;
     let name = flags.node_name.as_deref().or(kept.as_ref().map(|kept| kept.node_name.as_str()));
     let kept_address = kept.as_ref().filter(|kept| !node_address::is_missing(kept)).map(Settings::node_ips);
     // The server may be behind a tunnel or proxy on this machine.
-    let local_address = Some(server.local_address).filter(|address| !address.is_loopback());
+    let local_address = Some(server.local_address)
+        .filter(|address| !address.is_loopback() && !node_address::is_nat_guest(*address));
     // With IPv6, the server may be reached over a family that the pods lack.
     let local_address = local_address.filter(|address| {
         !shared.ranges.has_ipv6() || shared.ranges.pods.of_family(address.is_ipv4()).is_some()
@@ -203,7 +212,7 @@ fn is_for(flags: &Flags, node: &InvitedNode) -> bool {
             .is_none_or(|ips| ips.iter().all(|ip| node.address.of_family(ip.is_ipv4()) == Some(ip)))
 }
 
-/// What an earlier join has saved, if the node is still at that address, and the cluster does not refuse it. A node
+/// What an earlier join has saved, if the cluster does not refuse it. A node
 /// renews an expired certificate by itself.
 fn valid_membership(directory: &Directory, kept: &Settings) -> Option<Invitation> {
     let world = World::real();
@@ -211,11 +220,10 @@ fn valid_membership(directory: &Directory, kept: &Settings) -> Option<Invitation
     let is_readable =
         |file: PathBuf| std::fs::read_to_string(file).is_ok_and(|pem| parse_certificate(&pem).is_some());
     let files = own_certificates(directory, kept, &world).map(|certificate| certificate.current());
-    let is_in_place = saved.node.address == kept.node_ips() && !node_address::is_missing(kept);
     let is_refused =
         || enrollment::block_on(enrollment::is_refused(worker::access(directory, kept, &world)?));
     let is_complete = directory.authority().exists() && files.into_iter().all(is_readable);
-    (is_in_place && is_complete && !is_refused().ok()?).then_some(saved)
+    (is_complete && !is_refused().ok()?).then_some(saved)
 }
 
 /// Clusters are compared by CA key, since addresses change and the CA certificate is renewed.

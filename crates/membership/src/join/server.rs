@@ -15,6 +15,7 @@ use http_body_util::BodyExt as _;
 use kubeadm::token::JoinToken;
 use machine::certificates::API_SERVER_NAME;
 use machine::data_dir::kept::KeptFolder;
+use machine::node_address::{self, is_nat_guest};
 use machine::preflight::require_root;
 use machine::resolve::joining::{self, Joining};
 use machine::resolve::{self, up_flags};
@@ -74,7 +75,8 @@ pub fn prepare(
     let given_address = flags.node_ip.or(kept.as_ref().map(Settings::node_ips));
     let result = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let server = discovery::verify_server(&discovery::server_url(url)?, &token.ca_hash).await?;
-        let address = given_address.map_or(server.local_address, |ips| ips.primary);
+        let other = || node_address::detect(true, None, None).filter(|_| is_nat_guest(server.local_address));
+        let address = given_address.map(|ips| ips.primary).or_else(other).unwrap_or(server.local_address);
         check_address(address)?;
         let request = JoinRequest {
             token_id: token.id.clone(),
@@ -82,6 +84,7 @@ pub fn prepare(
             claim: claim(directory)?,
             name: name.clone(),
             address,
+            all_addresses: node_address::of_machine(),
             witness,
             settings_format: stored::FORMAT,
         };
@@ -97,7 +100,10 @@ pub fn prepare(
     let cluster = stored::decode(&response.settings)
         .context("reading the server's settings: install its version of Corten here")?;
     joining::check_agreement(&flags, &cluster)?;
-    (flags.node_name, flags.node_ip) = (Some(name), given_address.or(Some(address.into())));
+    if !witness {
+        node_address::refuse_second_node(directory, cluster.ranges)?;
+    }
+    (flags.node_name, flags.joined_ip) = (Some(name), given_address.or(Some(address.into())));
     (flags.cluster_cidr, flags.service_cluster_ip_range) =
         (Some(cluster.ranges.pods), Some(cluster.ranges.services));
     flags.cluster_domain = Some(cluster.cluster_domain.clone());
@@ -106,7 +112,7 @@ pub fn prepare(
     let settings = resolve::resolve(directory, kept.as_ref(), &flags)
         .context("the cluster's settings do not work on this machine")?;
     // The start that follows finds them saved.
-    flags.joining = None;
+    (flags.joining, flags.joined_ip) = (None, None);
     Ok((flags, Some(ServerMembership { ca, response, settings })))
 }
 

@@ -13,6 +13,7 @@ mod volume_policy;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
@@ -27,11 +28,14 @@ use machine::configs::membership::JoinedNodesConfig;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
+use crate::address_conflicts::ready_status;
 use plan::{Claim, Claims, Decision, Observed, Origin, Request};
 
 const CONFIG_MAP: &str = "corten-node-claims";
 /// The key's suffix is the version of the format.
 const KEY: &str = "claims.v1";
+/// A node asks again after this many seconds, so an older CSR is no longer awaited.
+const AWAITED_SECONDS: i64 = 15 * 60;
 
 struct Approver {
     directory: Directory,
@@ -82,7 +86,10 @@ pub async fn run(
     let work = async {
         while queue.get().await.is_some() {
             match approver.sync().await {
-                Ok(()) => queue.forget(&()),
+                Ok(recheck) => {
+                    queue.forget(&());
+                    recheck.into_iter().for_each(|delay| queue.add_after((), delay));
+                }
                 Err(error) => {
                     let is_race = |error: &client::Error| error.code() == 409;
                     if !error.downcast_ref().is_some_and(is_race) {
@@ -107,6 +114,12 @@ pub async fn has_claim(client: &Client, name: &str) -> Result<bool> {
     Ok(read_claims(client).await?.1.0.contains_key(name))
 }
 
+/// The names of the workers that have joined.
+pub async fn workers(client: &Client) -> Result<Vec<String>> {
+    let claims = read_claims(client).await?.1.0.into_iter();
+    Ok(claims.filter(|(_, claim)| claim.origin != Origin::Server).map(|(name, _)| name).collect())
+}
+
 async fn read_claims(client: &Client) -> Result<(ConfigMap, Claims)> {
     let map = match client.get::<ConfigMap>(NAMESPACE, CONFIG_MAP).await {
         Err(error) if error.is_not_found() => {
@@ -124,7 +137,9 @@ async fn read_claims(client: &Client) -> Result<(ConfigMap, Claims)> {
 }
 
 impl Approver {
-    async fn sync(&self) -> Result<()> {
+    /// Returns when to look again at a CSR that is left pending. A node that has moved asks before its Node has
+    /// the new address, and perhaps before another node has given that up.
+    async fn sync(&self) -> Result<Option<Duration>> {
         let (stored, before) = read_claims(&self.client).await?;
         let mut claims = before.clone();
         self.add_own_claims(&mut claims)?;
@@ -151,10 +166,16 @@ impl Approver {
             self.directory.pin_address()?;
             self.volume_policy.get_or_try_init(|| volume_policy::apply(&self.client)).await?;
         }
+        let left = decisions.iter().filter(|(_, decision)| matches!(decision, Decision::Leave(_)));
+        let ages = left.filter_map(|(csr, _)| {
+            Some(self.now() - csr.metadata.creation_timestamp.as_ref()?.0.as_second())
+        });
+        let age = ages.min().filter(|age| *age < AWAITED_SECONDS);
         for (csr, decision) in decisions {
             self.apply(csr, decision).await?;
         }
-        self.add_proxies(&claims).await
+        self.add_proxies(&claims).await?;
+        Ok(age.map(|age| Duration::from_secs((age / 4).clamp(1, 30).unsigned_abs())))
     }
 
     /// A node whose label the user has set to another value keeps that.
@@ -194,6 +215,8 @@ impl Approver {
         let (client, all) = (&self.client, ListParams::default());
         let parse = |text: &String| text.parse::<IpAddr>().ok();
         let nodes = client.list::<Node>("", &all).await.context("listing Nodes")?.items;
+        let silent = nodes.iter().filter(|node| ready_status(node) == Some("Unknown"));
+        let silent_nodes = silent.filter_map(|node| node.metadata.name.clone()).collect();
         let nodes = nodes.into_iter().map(|node| {
             let addresses = node.status.and_then(|status| status.addresses).unwrap_or_default();
             let addresses = addresses.iter().filter_map(|entry| parse(&entry.address)).collect();
@@ -201,7 +224,9 @@ impl Approver {
         });
         let mut services = Vec::new();
         for service in client.list::<Service>("", &all).await.context("listing Services")?.items {
-            let ingress = service.status.and_then(|status| status.load_balancer?.ingress).unwrap_or_default();
+            let is_on_nodes = network::load_balancer::node_exposure(&service).is_some();
+            let status = service.status.filter(|_| !is_on_nodes);
+            let ingress = status.and_then(|status| status.load_balancer?.ingress).unwrap_or_default();
             let external = service.spec.and_then(|spec| spec.external_ips).unwrap_or_default();
             services.extend(ingress.iter().flat_map(|entry| &entry.ip).chain(&external).filter_map(parse));
         }
@@ -222,6 +247,7 @@ impl Approver {
             this_server: self.config.node_name.clone(),
             cluster_domain: self.config.cluster_domain.clone(),
             nodes: nodes.collect(),
+            silent_nodes,
             servers,
             services,
             cidrs: cidrs.iter().filter_map(|cidr| cidr.parse().ok()).collect(),

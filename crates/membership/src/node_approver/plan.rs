@@ -1,6 +1,6 @@
 //! Decides which node may have which name and addresses in its certificates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use api::certificates::v1::CertificateSigningRequest;
@@ -74,9 +74,11 @@ pub struct Observed {
     pub cluster_domain: String,
     /// The Nodes, with the addresses that they report.
     pub nodes: BTreeMap<String, Vec<IpAddr>>,
+    /// The Nodes whose kubelets have stopped reporting. DHCP may have given their addresses to other machines.
+    pub silent_nodes: BTreeSet<String>,
     /// The endpoints of the `kubernetes` Service.
     pub servers: Vec<IpAddr>,
-    /// The external and load balancer IPs of Services.
+    /// The external and load balancer IPs of Services, except those that are nodes' addresses.
     pub services: Vec<IpAddr>,
     /// The CIDRs of pods and Services.
     pub cidrs: Vec<IpNet>,
@@ -87,6 +89,16 @@ impl Observed {
         name == self.this_server
             || self.nodes.contains_key(name)
             || (!claim.registered && claim.is_joining(self.now))
+    }
+
+    fn reports(&self, node: &str, address: IpAddr) -> bool {
+        self.nodes.get(node).is_some_and(|all| all.contains(&address))
+    }
+
+    /// Whether a worker has moved away from an address, or is off.
+    fn has_left(&self, node: &str, address: IpAddr) -> bool {
+        self.silent_nodes.contains(node)
+            || self.nodes.get(node).is_some_and(|all| !all.is_empty() && !all.contains(&address))
     }
 }
 
@@ -158,8 +170,8 @@ enum Refusal {
     ForeignName { name: String, node: String },
     #[error("a node may have at most {MAX_ADDRESSES} addresses")]
     TooManyAddresses,
-    #[error("node {node} has not joined at {address}; join it again")]
-    AddressNotJoined { address: IpAddr, node: String },
+    #[error("the Node {node} does not have the address {address}")]
+    AddressNotReported { address: IpAddr, node: String },
     #[error("{address} is {owner}; choose another address with --node-ip")]
     AddressTaken { address: IpAddr, owner: String },
 }
@@ -254,6 +266,7 @@ impl Claims {
         }
         let may_choose =
             claim.origin == Origin::Token && (claim.is_joining(observed.now) || claim.addresses.is_empty());
+        let is_own = |address: &IpAddr| claim.addresses.contains(address);
         let check = || {
             if let Some(name) = names.iter().find(|name| *name != node) {
                 return Err(Refusal::ForeignName { name: name.clone(), node: node.to_owned() });
@@ -261,14 +274,13 @@ impl Claims {
             if addresses.len() > MAX_ADDRESSES {
                 return Err(Refusal::TooManyAddresses);
             }
-            let is_own = |address: &IpAddr| claim.addresses.contains(address);
             if claim.origin == Origin::Invitation && addresses.iter().all(is_own) {
                 return Ok(());
             }
             self.check_name(node, observed)?;
             for address in addresses {
-                if !is_own(address) && !may_choose {
-                    return Err(Refusal::AddressNotJoined { address: *address, node: node.to_owned() });
+                if !is_own(address) && !may_choose && !observed.reports(node, *address) {
+                    return Err(Refusal::AddressNotReported { address: *address, node: node.to_owned() });
                 }
                 if let Some(owner) = self.owner(*address, node, is_own(address), observed) {
                     return Err(Refusal::AddressTaken { address: *address, owner });
@@ -276,11 +288,15 @@ impl Claims {
             }
             Ok(())
         };
+        // A node that runs waits for its address to become free; a denial would make it back off.
+        let runs = !addresses.is_empty() && addresses.iter().all(|address| observed.reports(node, *address));
         match check() {
-            Err(why) if may_choose && claim.is_joining(observed.now) => Decision::Deny(why.to_string()),
+            Err(why) if may_choose && claim.is_joining(observed.now) && !runs => {
+                Decision::Deny(why.to_string())
+            }
             Err(why) => Decision::Leave(why.to_string()),
-            Ok(()) if may_choose && !addresses.is_empty() => {
-                // Only a lapsed claim can still have them.
+            Ok(()) if (may_choose && !addresses.is_empty()) || !addresses.iter().all(is_own) => {
+                // Only a lapsed claim, or that of a node which has left them, can still have them.
                 self.0.values_mut().for_each(|other| other.addresses.retain(|own| !addresses.contains(own)));
                 self.0.insert(node.to_owned(), Claim { addresses: addresses.to_vec(), ..claim });
                 Decision::Approve
@@ -306,7 +322,9 @@ impl Claims {
         if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
             return Some("not an address that other machines can reach".to_owned());
         }
-        let mut others = self.in_force(observed).filter(|(name, _)| *name != node);
+        let mut others = self.in_force(observed).filter(|(name, claim)| {
+            *name != node && (claim.origin == Origin::Server || !observed.has_left(name, address))
+        });
         let claimed = others.find(|(_, claim)| claim.addresses.contains(&address));
         if observed.servers.contains(&address)
             || claimed.is_some_and(|(_, claim)| claim.origin == Origin::Server)
@@ -316,8 +334,9 @@ impl Claims {
         if let Some(cidr) = observed.cidrs.iter().find(|cidr| cidr.contains(&address)) {
             return Some(format!("in {cidr}, which is for pods or Services"));
         }
-        let reported =
-            observed.nodes.iter().find(|(name, all)| !is_claimed && *name != node && all.contains(&address));
+        let reported = observed.nodes.iter().find(|(name, all)| {
+            !is_claimed && *name != node && all.contains(&address) && !observed.has_left(name, address)
+        });
         if let Some(name) = claimed.map(|(name, _)| name).or(reported.map(|(name, _)| name)) {
             return Some(format!("the address of node {name}"));
         }

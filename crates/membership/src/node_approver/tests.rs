@@ -31,6 +31,7 @@ fn cluster() -> (Claims, Observed) {
         this_server: "first".into(),
         cluster_domain: "c.local".into(),
         nodes: nodes.into(),
+        silent_nodes: Default::default(),
         servers: vec![ip("192.0.2.3")],
         // The load balancer uses the addresses of nodes.
         services: vec![ip("192.0.2.30"), ip("192.0.2.10")],
@@ -90,10 +91,10 @@ fn decisions() {
         (serving("new", "new", "192.0.2.12"), "Deny", "node joining"),
         (serving("new", "new", "192.0.2.20"), "Deny", "node manual"),
         (serving("worker", "worker", "192.0.2.10"), "Approve", ""),
-        (serving("worker", "worker", "192.0.2.50"), "Leave", "join it again"),
+        (serving("worker", "worker", "192.0.2.50"), "Leave", "does not have the address"),
         (serving("invited", "invited", "192.0.2.11"), "Approve", ""),
         (serving("invited", "kubernetes", "192.0.2.11"), "Leave", "not the name of"),
-        (serving("invited", "invited", "192.0.2.50"), "Leave", "join it again"),
+        (serving("invited", "invited", "192.0.2.50"), "Leave", "does not have the address"),
         (serving("manual", "manual", "192.0.2.20"), "Approve", ""),
         (serving("manual", "manual", "192.0.2.10"), "Leave", "node worker"),
         (serving("down", "down", "192.0.2.100"), "Leave", "is a server"),
@@ -125,6 +126,34 @@ fn what_is_given_away_is_taken_until_it_lapses() {
     ] {
         observed.now += seconds;
         assert_eq!(claims.decide(&request, &observed) == Decision::Approve, is_approved, "{request:?}");
+    }
+}
+
+#[test]
+fn a_node_moves_to_an_address_that_no_running_machine_has() {
+    // What the Node `worker` and another Node report, whether that one is silent, and the refusal.
+    for (address, (other, of_other), is_silent, refusal) in [
+        ("192.0.2.50", ("invited", "192.0.2.11"), false, ""),
+        ("192.0.2.11", ("invited", "192.0.2.11"), false, "node invited"),
+        ("192.0.2.11", ("invited", "192.0.2.11"), true, ""),
+        ("192.0.2.11", ("invited", "192.0.2.10"), false, ""),
+        ("192.0.2.2", ("down", "192.0.2.2"), true, "the API server"),
+        ("192.0.2.30", ("invited", "192.0.2.11"), false, "a Service"),
+        ("10.96.0.9", ("invited", "192.0.2.11"), false, "pods or Services"),
+    ] {
+        let (mut claims, mut observed) = cluster();
+        observed.nodes.extend([("worker".into(), vec![ip(address)]), (other.into(), vec![ip(of_other)])]);
+        // As shortly after its join.
+        claims.0.get_mut("worker").unwrap().since = if is_silent { NOW } else { 0 };
+        observed.silent_nodes.extend(is_silent.then(|| other.to_owned()));
+        match claims.decide(&serving("worker", "worker", address), &observed) {
+            Decision::Approve if refusal.is_empty() => {
+                assert_eq!(claims.0["worker"].addresses, [ip(address)]);
+                assert!(!claims.0[other].addresses.contains(&ip(address)));
+            }
+            Decision::Leave(why) if !refusal.is_empty() && why.contains(refusal) => {}
+            decision => panic!("{address} {other} {of_other}: {decision:?}"),
+        }
     }
 }
 

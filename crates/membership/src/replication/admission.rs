@@ -20,6 +20,7 @@ use tokio::sync::Mutex;
 
 use super::token::{self, TokenRecord};
 use super::{Restart, peer_tls};
+use crate::address_conflicts;
 
 /// The files in `D/pki` that all servers share. A witness gets only the first two.
 pub(crate) const SHARED_FILES: [&str; 8] = [
@@ -44,6 +45,9 @@ pub struct JoinRequest {
     pub claim: String,
     pub name: String,
     pub address: IpAddr,
+    /// Those on the machine's other networks too.
+    #[serde(default)]
+    pub all_addresses: Vec<IpAddr>,
     pub witness: bool,
     /// The latest format of settings that the machine can read.
     #[serde(default)]
@@ -156,6 +160,10 @@ impl Admission {
             return conflict(format!(
                 "the servers reach each other over {family}: give --node-ip, with this machine's {family} address first"
             ));
+        }
+        let own = self.config.peer_address.ip();
+        if *name != self.config.node_name && request.all_addresses.contains(&own) {
+            return conflict(address_conflicts::refusal(&self.config.node_name, own));
         }
         let url = format!("https://{}", SocketAddr::new(*address, self.config.peer_address.port()));
         if *name == self.config.node_name || *address == self.config.peer_address.ip() {

@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::peer_tls::PeerTls;
+use super::relocation;
 
 /// Learners wait for a second one, and a dead one must not keep a new one out.
 const MAX_LEARNERS: usize = 4;
@@ -67,11 +68,20 @@ pub async fn open(
     };
     let client = tls.client();
     let is_new = matches!(Replica::identity(&*disk), Ok(None)) && !replication.peers.is_empty();
-    let enrolled = if is_new { Some(enroll(&replication.peers, &own_url, &client).await?) } else { None };
+    let enrolled = if is_new {
+        Some(enroll(&replication.peers, &config.node_name, &own_url, &client).await?)
+    } else {
+        None
+    };
     let (store, replica) = match open(enrolled) {
         // The files are moved only after a majority has replaced this member, and so is known to have all data.
         Err(damage @ OpenError::Damaged { .. }) if !replication.peers.is_empty() => {
             tracing::error!("{damage}; asking the other servers to repair this one");
+            for peer in &replication.peers {
+                if let Ok(report) = probe(peer, Some(&client)).await {
+                    relocation::check_replacement(&report.members, &own.name, &own_url)?;
+                }
+            }
             let replaced = repair::ask_others(&replication.peers, &own.peer_urls, None, Some(&client)).await;
             let ids = replaced.map_err(|why| {
                 anyhow!(
@@ -85,11 +95,20 @@ pub async fn open(
         }
         opened => opened.map_err(|error| datastore::refused(error, &path))?,
     };
-    let wire = Wire::new(store.clone(), replica.mailbox(), Some(client.clone()));
+    if let Err(error) = relocation::refuse_copy(&store, &own_url, &client).await {
+        replica.finish();
+        return Err(error);
+    }
+    let wire = Wire::new(store.clone(), replica.mailbox(), Some(client.clone())).following_moves();
     let tasks = tasks.independent().named("store");
     let peers_stop = tasks.shutdown().clone();
     // It ends with the member's thread.
     tasks.job("peer-messages", wire.clone().send(outgoing, peers_stop.clone()));
+    let hints = replication.peers.clone();
+    tasks.vital(
+        "peer-urls",
+        relocation::run(store.clone(), wire.clone(), client.clone(), own_url.clone(), hints),
+    );
     tasks.graceful().vital("peer-listener", wire.serve(listener, Some(tls.server()), peers_stop.clone()));
     tasks.vital("peer-certificate", tls.keep_renewed());
     Ok((datastore::start_member(store, replica, peers_stop)?, client))
@@ -101,13 +120,17 @@ fn first_member_id(peer_url: &str) -> u64 {
 }
 
 /// Makes this empty store a member, and returns the cluster's ID and its own.
-async fn enroll(peers: &[String], own_url: &str, tls: &ClientTls) -> Result<(u64, u64)> {
+async fn enroll(peers: &[String], name: &str, own_url: &str, tls: &ClientTls) -> Result<(u64, u64)> {
     let deadline = Instant::now() + ENROLL_TIMEOUT;
     loop {
         let mut failures = Vec::new();
         for peer in peers {
+            let report = probe(peer, Some(tls)).await;
+            if let Ok(report) = &report {
+                relocation::check_replacement(&report.members, name, own_url)?;
+            }
             let attempt = async {
-                let report = probe(peer, Some(tls)).await?;
+                let report = report?;
                 let listed =
                     report.members.iter().find(|member| member.peer_urls.iter().any(|url| url == own_url));
                 let id = match listed {

@@ -13,6 +13,7 @@ pub mod encryption_config;
 pub mod member;
 pub mod members;
 pub mod peer_tls;
+mod relocation;
 pub mod stand_in;
 pub mod survey;
 pub(crate) mod token;

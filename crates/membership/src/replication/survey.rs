@@ -10,6 +10,9 @@ use serde::Serialize;
 
 use super::peer_tls;
 
+pub const NO_MAJORITY_REMEDY: &str = "start the other servers; if all have new addresses, run corten restart \
+    --server ADDRESS with one of them; if they are lost for good, see corten recover --help";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Server {
@@ -64,7 +67,12 @@ pub async fn survey(members: &[Member], tls: &ClientTls) -> Vec<Server> {
 pub async fn of_local_member(directory: &Directory, config: Option<&MemberConfig>) -> Result<Vec<Server>> {
     let Some(config) = config else { return Ok(Vec::new()) };
     let (tls, url) = (peer_tls::client_of_running_member(directory)?, &config.peer_url);
-    let own = probe(url, Some(&tls)).await.map_err(|error| anyhow!("asking the store at {url}: {error}"))?;
+    let mut own =
+        probe(url, Some(&tls)).await.map_err(|error| anyhow!("asking the store at {url}: {error}"))?;
+    // The list has its old URL until a majority has recorded the new one.
+    for member in own.members.iter_mut().filter(|member| member.id == own.member_id) {
+        member.peer_urls = vec![url.clone()];
+    }
     Ok(survey(&own.members, &tls).await)
 }
 
@@ -125,7 +133,7 @@ pub fn problem(servers: &[Server]) -> Option<Problem> {
         _ if spare < 0 => Some(Problem::error(
             "servers",
             format!("the cluster has no majority, so nothing can change; {causes}"),
-            disk_remedy.unwrap_or("start them; if they are lost for good, see corten recover --help"),
+            disk_remedy.unwrap_or(NO_MAJORITY_REMEDY),
         )),
         _ if !causes.is_empty() => Some(Problem::warning(
             "servers",

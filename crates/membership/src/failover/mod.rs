@@ -3,9 +3,14 @@
 //! watches would stay silent.
 //!
 //! A switch breaks the requests and watches on the old server, and informers resume theirs on the new one.
+//!
+//! A server that has moved is at none of the known URLs. It calls the node, which then tries the [`callers`] too.
 
-use std::net::SocketAddr;
+mod callers;
+
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -17,13 +22,14 @@ use client::{
 };
 use components::world::World;
 use futures::future::{BoxFuture, select_ok};
-use http::{Method, Request, Response};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, StreamBody};
-use machine::Directory;
 use machine::data_dir::known_servers::KnownServers;
+use machine::problems::{Problem, Problems};
+use machine::{Directory, Settings};
 use tasks::Tasks;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// How often the current server is probed, if the cluster has several.
@@ -31,10 +37,17 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The least time between probes, when failing requests ask for them.
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// How long no server may respond before that is a problem. A restart takes less.
+const QUIET_OUTAGE: Duration = Duration::from_secs(5);
+const SUBJECT: &str = "servers";
 const ABANDONED: &str = "the node has switched to another API server";
 
 /// Creates the transport for a server's URL.
 type Connect = Box<dyn Fn(&str) -> Result<Arc<dyn Transport>> + Send + Sync>;
+/// Lists the machines that are connected to the kubelet.
+type Callers = Box<dyn Fn() -> Vec<IpAddr> + Send + Sync>;
+/// Reports why no server responds, or with `None` that one does again.
+type ReportOutage = Box<dyn Fn(Option<String>) + Send + Sync>;
 
 struct Server {
     url: String,
@@ -48,6 +61,9 @@ struct State {
     current: ArcSwap<Server>,
     known: watch::Sender<KnownServers>,
     request_failed: Notify,
+    callers: Callers,
+    report_outage: ReportOutage,
+    is_outage_reported: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -57,6 +73,7 @@ struct Failover(Arc<State>);
 /// `listed` gets the URLs of the servers that run.
 pub fn start(
     directory: &Directory,
+    settings: &Settings,
     access: Access,
     listed: watch::Sender<Vec<String>>,
     world: &World,
@@ -66,7 +83,9 @@ pub fn start(
     let connect: Connect = Box::new(move |url| {
         Ok(Arc::new(HttpTransport::new(Access { server: url.to_owned(), ..access.clone() })?))
     });
-    let failover = Failover::new(known, connect)?;
+    let (port, pods) = (settings.kubelet_port, settings.ranges.pods.networks());
+    let callers: Callers = Box::new(move || callers::of_port(port, &pods));
+    let failover = Failover::new(known, connect, callers, report_outage(directory))?;
     let transport: Arc<dyn Transport> = Arc::new(failover.clone());
 
     let (client, own) =
@@ -98,6 +117,27 @@ pub fn start(
     Ok(transport)
 }
 
+fn report_outage(directory: &Directory) -> ReportOutage {
+    let (problems, which) = (Problems::of(directory), directory.as_flag());
+    Box::new(move |cause| match cause {
+        Some(cause) => problems.report(&Problem::error(
+            SUBJECT,
+            cause,
+            format!(
+                "start a server, or repair the network; if it has a new address, run corten restart --server \
+                 ADDRESS{which}"
+            ),
+        )),
+        None => problems.clear(SUBJECT),
+    })
+}
+
+/// The port on which the servers listen. The URL of the join may be a load balancer's.
+pub(crate) fn api_port(known: &KnownServers) -> u16 {
+    let url = known.learned.first().unwrap_or(&known.current);
+    url.parse::<http::Uri>().ok().and_then(|url| url.port_u16()).unwrap_or(machine::settings::SECURE_PORT)
+}
+
 fn urls(slice: &EndpointSlice) -> Vec<String> {
     let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
     let addresses = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
@@ -113,11 +153,9 @@ impl Server {
         }))
     }
 
-    async fn probe(&self) -> Result<()> {
+    async fn probe(&self) -> Result<StatusCode> {
         let request = Request::get("/readyz").body(Bytes::new())?;
-        let status = timeout(PROBE_TIMEOUT, self.transport.send(request)).await??.status();
-        ensure!(status.is_success(), "/readyz responds with {status}");
-        Ok(())
+        Ok(timeout(PROBE_TIMEOUT, self.transport.send(request)).await??.status())
     }
 
     /// The request, and its response body, fail as soon as the server is abandoned.
@@ -138,50 +176,88 @@ impl Server {
 }
 
 impl Failover {
-    fn new(known: KnownServers, connect: Connect) -> Result<Failover> {
-        let current = ArcSwap::new(Server::new(&known.current, &connect)?);
-        let (known, request_failed) = (watch::Sender::new(known), Notify::new());
-        Ok(Failover(Arc::new(State { connect, current, known, request_failed })))
+    fn new(
+        known: KnownServers,
+        connect: Connect,
+        callers: Callers,
+        report_outage: ReportOutage,
+    ) -> Result<Failover> {
+        Ok(Failover(Arc::new(State {
+            current: ArcSwap::new(Server::new(&known.current, &connect)?),
+            connect,
+            known: watch::Sender::new(known),
+            request_failed: Notify::new(),
+            callers,
+            report_outage,
+            is_outage_reported: AtomicBool::new(false),
+        })))
     }
 
     /// Runs until it is dropped.
     async fn monitor(&self) {
-        let mut known = self.0.known.subscribe();
+        let (mut known, mut outage_began) = (self.0.known.subscribe(), None::<Instant>);
         loop {
             let interval = async {
                 // The sender is in `self`, so this cannot fail.
-                let _ = known.wait_for(|known| known.learned.len() > 1).await;
+                let _ = known.wait_for(|known| outage_began.is_some() || known.learned.len() > 1).await;
                 sleep(PROBE_INTERVAL).await;
             };
             tokio::select! {
                 () = interval => {}
                 () = self.0.request_failed.notified() => {}
             }
-            self.switch_if_not_ready().await;
+            if self.switch_if_not_ready().await {
+                outage_began = None;
+                self.0.end_outage();
+            } else if outage_began.get_or_insert_with(Instant::now).elapsed() >= QUIET_OUTAGE {
+                let url = self.0.current.load().url.clone();
+                (self.0.report_outage)(Some(format!("no response from {url}, and no other server is ready")));
+                self.0.is_outage_reported.store(true, Ordering::Relaxed);
+            }
             sleep(MIN_PROBE_INTERVAL).await;
         }
     }
 
-    async fn switch_if_not_ready(&self) {
+    /// Returns whether the server that is now the current one responds.
+    async fn switch_if_not_ready(&self) -> bool {
         let (state, old) = (&self.0, self.0.current.load_full());
-        let others = state.known.borrow().others();
-        if others.is_empty() {
-            return;
+        let (why, responds) = match old.probe().await {
+            Ok(status) if status.is_success() => return true,
+            Ok(status) => (format!("/readyz responds with {status}"), true),
+            Err(error) => (format!("{error:#}"), false),
+        };
+        let (mut others, port) = (state.known.borrow().others(), api_port(&state.known.borrow()));
+        if !responds {
+            // Each must prove with its certificate that it is an API server of this cluster.
+            let urls =
+                (state.callers)().into_iter().map(|ip| format!("https://{}", SocketAddr::new(ip, port)));
+            others.extend(Vec::from_iter(urls.filter(|url| *url != old.url && !others.contains(url))));
         }
-        let Err(why) = old.probe().await else { return };
+        if others.is_empty() {
+            return responds;
+        }
         let probes = others.iter().map(|url| {
             Box::pin(async move {
                 let server = Server::new(url, &state.connect)?;
-                server.probe().await?;
+                ensure!(server.probe().await?.is_success(), "it is not ready");
                 anyhow::Ok(server)
             })
         });
         // Without a ready server the node stays: this one may still serve reads.
-        let Ok((new, _)) = select_ok(probes).await else { return };
-        tracing::warn!("the API server {} is not ready ({why:#}); switching to {}", old.url, new.url);
+        let Ok((new, _)) = select_ok(probes).await else { return responds };
+        tracing::warn!("the API server {} is not ready ({why}); switching to {}", old.url, new.url);
         state.known.send_modify(|known| known.current.clone_from(&new.url));
         state.current.store(new);
         old.abandoned.cancel();
+        true
+    }
+}
+
+impl State {
+    fn end_outage(&self) {
+        if self.is_outage_reported.swap(false, Ordering::Relaxed) {
+            (self.report_outage)(None);
+        }
     }
 }
 
@@ -190,8 +266,20 @@ impl Transport for Failover {
         let state = self.0.clone();
         Box::pin(async move {
             let server = state.current.load_full();
-            let error = match server.send(request.clone()).await {
-                Ok(response) => return Ok(response),
+            let mut sent = std::pin::pin!(server.send(request.clone()));
+            let result = match timeout(PROBE_TIMEOUT, &mut sent).await {
+                Ok(result) => result,
+                // A machine that has lost its power or its address resets no connection.
+                Err(_) => {
+                    state.request_failed.notify_one();
+                    sent.await
+                }
+            };
+            let error = match result {
+                Ok(response) => {
+                    state.end_outage();
+                    return Ok(response);
+                }
                 Err(error) => error,
             };
             state.request_failed.notify_one();
@@ -215,7 +303,6 @@ mod tests {
     use std::sync::Mutex;
 
     use futures::StreamExt as _;
-    use http::StatusCode;
 
     use super::*;
 
@@ -238,7 +325,7 @@ mod tests {
             request: Request<Bytes>,
         ) -> BoxFuture<'static, Result<Response<Body>, TransportError>> {
             let (name, mut network) = (self.0.clone(), self.1.lock().unwrap());
-            let health = network.0[usize::from(name == "b")];
+            let health = network.0[usize::from(name != "a")];
             if health != Health::Refusing {
                 network.1.push(format!("{name} {} {}", request.method(), request.uri()));
             }
@@ -265,12 +352,20 @@ mod tests {
     }
 
     fn node(servers: &[&str]) -> (Failover, Network) {
+        called_node(servers, &[])
+    }
+
+    /// Every caller has the health of `b`.
+    fn called_node(servers: &[&str], callers: &[IpAddr]) -> (Failover, Network) {
         let network = Network::new(Mutex::new(([Health::Ready; 2], Vec::new())));
         let mut known = KnownServers::new("a");
         known.learn(servers.iter().map(ToString::to_string).collect());
         let shared = network.clone();
         let connect: Connect = Box::new(move |url| Ok(Arc::new(FakeServer(url.to_owned(), shared.clone()))));
-        let failover = Failover::new(known, connect).unwrap();
+        let (callers, shared) = (callers.to_vec(), network.clone());
+        let report: ReportOutage =
+            Box::new(move |cause| shared.lock().unwrap().1.push(format!("outage {}", cause.is_some())));
+        let failover = Failover::new(known, connect, Box::new(move || callers.clone()), report).unwrap();
         let monitored = failover.clone();
         tokio::spawn(async move { monitored.monitor().await });
         (failover, network)
@@ -318,6 +413,20 @@ mod tests {
             seen.retain(|line| line.ends_with("/x"));
             assert_eq!(seen.join(", "), expect);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_without_a_server_reports_that_until_a_caller_is_one() {
+        let (failover, network) = called_node(&["a"], &[[192, 0, 2, 9].into()]);
+        let last_report =
+            || network.lock().unwrap().1.iter().rfind(|line| line.starts_with("outage")).cloned();
+        network.lock().unwrap().0 = [Health::Silent, Health::Refusing];
+        assert!(timeout(Duration::from_secs(60), failover.send(request(Method::PUT, "/x"))).await.is_err());
+        assert_eq!(last_report().unwrap(), "outage true");
+        network.lock().unwrap().0[1] = Health::Ready;
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(last_report().unwrap(), "outage false");
+        assert_eq!(failover.0.known.borrow().current, "https://192.0.2.9:6443");
     }
 
     #[tokio::test(start_paused = true)]
