@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use addons::manifests::{self, Controller};
+use addons::manifests::{self, Controller, shared};
 use addons::unsupported_features;
 use anyhow::Result;
 use client::Client;
@@ -22,7 +22,7 @@ const FIRST_PASS: Duration = Duration::from_millis(300);
 pub async fn start(
     directory: &Directory,
     settings: &Settings,
-    client: &Client,
+    (client, store): (&Client, &etcd::Store),
     leads: tokio::sync::watch::Receiver<bool>,
     world: &World,
     tasks: &Tasks,
@@ -35,27 +35,53 @@ pub async fn start(
         unsupported_features::run(warner.clone(), sent.clone(), clock.clone(), entropy.clone(), ended)
     });
 
-    let (folder, problems) = (directory.manifests(), Problems::of(directory));
-    if settings.is_enabled(Feature::Manifests) {
-        let record = directory.state().join("manifests.json");
-        manifests::create_folder(&folder, &record);
-        let (passed, first_pass) = tokio::sync::oneshot::channel();
-        let (client, has_other_servers, mut passed) =
-            (client.clone(), settings.is_replicated(), Some(passed));
-        // It ends at once if it cannot read its record, and reports that itself.
-        crate::leases::while_leading("manifests", leads, tasks, move |term| {
-            Controller::new(
-                folder.clone(),
-                record.clone(),
-                has_other_servers,
-                client.clone(),
-                problems.clone(),
-            )
+    if !settings.is_enabled(Feature::Manifests) {
+        return Ok(());
+    }
+    // A restore leaves one server, with the manifests that were given to all.
+    if settings.is_replicated() || shared::exists(client).await {
+        start_shared_manifests(directory, settings, (client, store), leads, world, tasks);
+        return Ok(());
+    }
+    let (folder, record, problems) =
+        (directory.manifests(), directory.manifests_record(), Problems::of(directory));
+    manifests::create_folder(&folder, &record);
+    let (passed, first_pass) = tokio::sync::oneshot::channel();
+    let (client, mut passed) = (client.clone(), Some(passed));
+    // It ends at once if it cannot read its record, and reports that itself.
+    crate::leases::while_leading("manifests", leads, tasks, move |term| {
+        Controller::new(folder.clone(), record.clone(), client.clone(), problems.clone())
             .run(passed.take(), term.shutdown().clone())
             .map(|()| Finished)
-        });
-        // After the timeout, the pass continues in the background.
-        let _ = tokio::time::timeout(FIRST_PASS, first_pass).await;
-    }
+    });
+    // After the timeout, the pass continues in the background.
+    let _ = tokio::time::timeout(FIRST_PASS, first_pass).await;
     Ok(())
+}
+
+fn start_shared_manifests(
+    directory: &Directory,
+    settings: &Settings,
+    (client, store): (&Client, &etcd::Store),
+    leads: tokio::sync::watch::Receiver<bool>,
+    world: &World,
+    tasks: &Tasks,
+) {
+    let (store, name, is_replicated) = (store.clone(), settings.node_name.clone(), settings.is_replicated());
+    let servers = move || match is_replicated {
+        true => store.members().into_iter().map(|member| member.name).collect(),
+        false => vec![name.clone()],
+    };
+    let server = shared::Server {
+        name: settings.node_name.clone(),
+        directory: directory.clone(),
+        client: client.clone(),
+        all_servers: std::sync::Arc::new(servers),
+        leads: leads.clone(),
+        world: world.clone(),
+    };
+    let leader = server.start(tasks);
+    crate::leases::while_leading("manifests", leads, tasks, move |term| {
+        leader.clone().run(term.shutdown().clone()).map(|()| Finished)
+    });
 }

@@ -42,6 +42,7 @@ pub struct Certificates {
 pub struct Server {
     pub handle: ServerHandle,
     pub admin: Client,
+    store: etcd::Store,
     /// `None` if none are scheduled.
     pub snapshots: Option<Snapshots>,
     bundle: Bundle,
@@ -156,7 +157,7 @@ pub async fn start_api_server(
     let (snapshots, mark) = configs::snapshots(directory, settings, cluster_id)?;
     let _ = admission.snapshot_mark.set(mark);
     let _ = admission.admin.set(admin.clone());
-    Ok(Server { handle, admin, snapshots, bundle, signing, root_ca })
+    Ok(Server { handle, admin, store: opened.store.clone(), snapshots, bundle, signing, root_ca })
 }
 
 /// Then connects this server's node.
@@ -169,13 +170,13 @@ pub async fn start_controllers(
     tasks: &Tasks,
 ) -> Result<()> {
     let authority = (&server.bundle, server.signing.clone(), server.root_ca.clone());
-    let (admin, server) = (&server.admin, &server.handle.server);
+    let (admin, store, server) = (&server.admin, &server.store, &server.handle.server);
     control_plane::start_controllers(directory, settings, server, authority, world, tasks)?;
     control_plane::start_scheduler(directory, settings, server, link.scheduler.clone(), world, tasks)?;
     let elector = transport::client(server, ADMIN, &ADMIN_GROUPS, "corten");
     leases::leadership(directory, settings, &elector, link.leads.clone(), world, tasks);
     storage_class::prepare(directory, settings.is_enabled(Feature::LocalStorage), admin).await?;
-    add_ons::start(directory, settings, admin, link.leads.subscribe(), world, tasks).await?;
+    add_ons::start(directory, settings, (admin, store), link.leads.subscribe(), world, tasks).await?;
     let own = (directory.clone(), JoinedNodesConfig::of(settings), admin.clone(), world.clone());
     tasks.restarting("node-approver", move |tasks| {
         let (directory, config, admin, world) = own.clone();

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use super::parse::{self, Object};
 
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
-const MAX_FILE_SIZE: u64 = 64 << 20;
+pub const MAX_FILE_SIZE: u64 = 64 << 20;
 
 /// The state of one path in the folder.
 #[derive(Debug)]
@@ -100,29 +101,35 @@ fn has_extension(path: &Path, extension: &str) -> bool {
 }
 
 fn read(path: &Path) -> Entry {
-    let read = path.metadata().and_then(|meta| {
-        // Reading a named pipe would block.
-        if !meta.is_file() {
-            return Err(std::io::Error::other("it is not a regular file"));
-        }
-        if meta.len() > MAX_FILE_SIZE {
-            return Err(std::io::Error::other(format!("it is larger than {} MiB", MAX_FILE_SIZE >> 20)));
-        }
-        Ok((fs::read(path)?, meta.modified()?))
-    });
-    let (bytes, modified) = match read {
-        Ok(read) => read,
-        Err(error) => return Entry::Unreadable(error.to_string()),
-    };
-    let text = match components::text::decode(&bytes) {
+    match read_bytes(path) {
+        Ok((bytes, modified)) => parse_bytes(path, &bytes, modified),
+        Err(error) => Entry::Unreadable(error.to_string()),
+    }
+}
+
+/// The content of a file, and its modification time.
+pub fn read_bytes(path: &Path) -> std::io::Result<(Vec<u8>, SystemTime)> {
+    let meta = path.metadata()?;
+    // Reading a named pipe would block.
+    if !meta.is_file() {
+        return Err(std::io::Error::other("it is not a regular file"));
+    }
+    if meta.len() > MAX_FILE_SIZE {
+        return Err(std::io::Error::other(format!("it is larger than {} MiB", MAX_FILE_SIZE >> 20)));
+    }
+    Ok((fs::read(path)?, meta.modified()?))
+}
+
+pub fn parse_bytes(path: &Path, bytes: &[u8], modified: impl Hash) -> Entry {
+    let text = match components::text::decode(bytes) {
         Ok(text) if text.trim().is_empty() => return Entry::Empty,
         Ok(text) => text,
         Err(error) => {
-            return Entry::Invalid { error: error.to_string(), text: String::from_utf8_lossy(&bytes).into() };
+            return Entry::Invalid { error: error.to_string(), text: String::from_utf8_lossy(bytes).into() };
         }
     };
     let mut hasher = DefaultHasher::new();
-    (&bytes, modified).hash(&mut hasher);
+    (bytes, modified).hash(&mut hasher);
     match parse::objects(&text, has_extension(path, "json")) {
         Ok(objects) => Entry::Objects { objects, stamp: hasher.finish() },
         Err(error) => Entry::Invalid { error: error.to_string(), text },

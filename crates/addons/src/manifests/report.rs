@@ -1,9 +1,9 @@
 //! Turns the failures of a pass into problems, one for each file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use machine::problems::Problem;
+use machine::problems::{Problem, Problems};
 
 use super::folder::{Entries, Entry};
 use super::plan::{Item, Obstacle};
@@ -19,6 +19,32 @@ pub struct Report {
     failures: BTreeMap<String, Vec<Failure>>,
     /// Objects that are not deleted because of the file.
     kept: BTreeMap<String, Vec<String>>,
+}
+
+/// Keeps the machine's problems equal to those of the last pass.
+pub struct Reporter {
+    problems: Problems,
+    subjects: BTreeSet<String>,
+}
+
+impl Reporter {
+    pub fn new(problems: Problems) -> Reporter {
+        Reporter { problems, subjects: BTreeSet::new() }
+    }
+
+    /// Does nothing if the subject has a problem already.
+    pub fn add(&mut self, problem: &Problem) {
+        if self.subjects.insert(problem.subject.clone()) {
+            self.problems.report(problem);
+        }
+    }
+
+    pub fn set(&mut self, problems: &[Problem]) {
+        let subjects = problems.iter().map(|problem| problem.subject.clone()).collect();
+        self.subjects.difference(&subjects).for_each(|subject| self.problems.clear(subject));
+        problems.iter().for_each(|problem| self.problems.report(problem));
+        self.subjects = subjects;
+    }
 }
 
 /// Why an item was not even sent to the API server.

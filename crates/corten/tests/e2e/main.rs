@@ -51,6 +51,7 @@ mod s3;
 mod scaling;
 mod servers;
 mod service;
+mod shared_manifests;
 mod shutdown;
 mod streaming;
 mod supervision;

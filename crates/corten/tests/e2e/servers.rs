@@ -9,6 +9,7 @@ use nix::unistd::Pid;
 use crate::cluster::{CORTEN, eventually, run, step};
 use crate::history::{self, Clients};
 use crate::lan::{FREE_ADDRESS, Host, Lan};
+use crate::shared_manifests;
 
 /// A web server on the worker, which stays up whatever happens to the servers.
 const WEB: &str = r#"
@@ -296,30 +297,9 @@ fn servers_renew_their_certificates_and_share_the_leases() {
     let Some(lan) = Lan::new(&["a", "b"]) else { return };
     let [a, b] = &lan.hosts[..] else { unreachable!() };
     a.found(&["--certificate-validity-period=30s"]);
+    shared_manifests::apply_alone(a);
     b.join(&a.token(&["--control-plane"])).ok();
-
-    step("only the leader applies its manifests, and the next deletes only what leaves its own folder");
-    let file = |host: &Host, name: &str| host.dir.join(format!("manifests/{name}.yaml"));
-    let holder = ["get", "-n", "kube-system", "lease/corten", "-o", "jsonpath={.spec.holderIdentity}"];
-    let holder = eventually("a server leads", || a.kubectl(&holder, "").done()).out;
-    let (leader, follower) = if holder.starts_with("a_") { (a, b) } else { (b, a) };
-    for (host, name) in [(follower, "both"), (follower, "second"), (leader, "both"), (leader, "first")] {
-        let text =
-            format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}, labels: {{test: x}}}}}}");
-        std::fs::write(file(host, name), text).unwrap();
-    }
-    let names = ["get", "configmaps", "-l", "test", "-o", "jsonpath={.items[*].metadata.name}"];
-    until_output(a, &names, "both first");
-    let shared =
-        ["get", "-n", "kube-system", "configmap/corten-manifests", "-o", "go-template={{len .data}}"];
-    until_output(a, &shared, "2");
-    // Two members have no quorum without each other, so the lease is handed over.
-    let next = if holder.starts_with("a_") { "b_corten" } else { "a_corten" };
-    let patch = format!(r#"{{"spec": {{"holderIdentity": "{next}"}}}}"#);
-    a.kubectl(&["patch", "-n", "kube-system", "lease/corten", "-p", &patch], "").ok();
-    until_output(a, &names, "both first second");
-    std::fs::remove_file(file(follower, "both")).unwrap();
-    until_output(a, &names, "first second");
+    shared_manifests::belong_to_the_cluster(a, b);
 
     step("a standalone controller manager waits for the lease");
     let (admin, kubeconfig) = (
@@ -355,4 +335,5 @@ fn servers_renew_their_certificates_and_share_the_leases() {
     let created =
         ["get", "events", "--field-selector=reason=SuccessfulCreate", "-o", "jsonpath={.items[*].count}"];
     until_output(b, &created, "1 1 1 1");
+    shared_manifests::outlive_their_server(a, b);
 }
