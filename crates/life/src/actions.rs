@@ -1,14 +1,16 @@
 //! What operators do, with the commands and in the order that the manual gives.
 
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, kubeconfig};
 use crate::health;
-use crate::history::{Cause, Rollback, lock};
+use crate::history::{Cause, lock};
+use crate::machine::WORK;
 use crate::schedule::{MachineId, Setting};
+use crate::shell;
+use crate::signed_source::SigningKey;
 
 pub fn restart(cluster: &Cluster, machine: MachineId) -> Result<()> {
     cluster
@@ -63,22 +65,47 @@ pub fn join(cluster: &Cluster, id: MachineId) -> Result<()> {
     Ok(())
 }
 
-pub fn restore(cluster: &Cluster, id: MachineId) -> Result<()> {
-    let (recorder, server) = (&cluster.recorder, cluster.machine(id));
-    let snapshot = recorder.now();
-    server.run("corten snapshot save /var/lib/backup.db")?;
-    // The clients write what the restore will discard.
-    std::thread::sleep(Duration::from_secs(2));
+/// The cluster restarts its machines in turn, at times that the command does not show.
+fn roll_out(cluster: &Cluster, server: MachineId, command: &str) -> Result<()> {
+    let run = || cluster.machine(server).run_long(command).map(drop);
+    cluster.recorder.during_all(Cause::Restart, &cluster.members(), run)
+}
 
-    let servers = Vec::from_iter(cluster.members().into_iter().filter(|it| it.is_server()));
-    let disturbances = Vec::from_iter(servers.iter().map(|it| recorder.begin(Cause::Restore, *it)));
-    let mut others = servers.iter().filter(|it| **it != id);
-    others.clone().try_for_each(|other| cluster.machine(*other).run("corten stop").map(drop))?;
-    server.run("corten down; corten snapshot restore /var/lib/backup.db")?;
-    let rollback = Rollback { snapshot, restored: recorder.now() };
-    recorder.history().rollbacks.push(rollback);
-    server.run("corten restart")?;
-    others.try_for_each(|other| cluster.join(*other, server))?;
-    disturbances.into_iter().for_each(|disturbance| recorder.end(disturbance));
+pub fn set_config(cluster: &Cluster, server: MachineId, Setting { key, value, .. }: &Setting) -> Result<()> {
+    roll_out(cluster, server, &format!("corten config set {key}={value}"))
+}
+
+pub fn roll_out_upgrade(cluster: &Cluster, server: MachineId, program: &Path) -> Result<()> {
+    let (key, source) = (SigningKey::generate()?, tempfile::tempdir_in(WORK)?);
+    cluster.write_setting(&Setting { key: "upgrade-key", value: key.public(), is_for_workers_too: true })?;
+    key.write_source(program, &format!("{:?}", cluster.recorder.now()), source.path())?;
+    roll_out(cluster, server, &format!("corten upgrade {}", source.path().display()))
+}
+
+/// It lies on no client's path.
+pub fn rotate(cluster: &Cluster, server: MachineId, flag: &str) -> Result<()> {
+    let copy = format!("cp /var/lib/corten/admin.conf {0}.new; mv {0}.new {0}", kubeconfig().display());
+    // The clients take each new `admin.conf`, as they would on the server itself.
+    let script = format!(
+        "corten certificate rotate {flag} & rotation=$!
+         while kill -0 $rotation 2> /dev/null; do {copy}; sleep 0.1; done
+         wait $rotation; {copy}; corten certificate ls"
+    );
+    cluster.machine(server).run_long(&script).map(drop)
+}
+
+pub fn add_and_remove_user(cluster: &Cluster, id: MachineId) -> Result<()> {
+    let (server, file) = (cluster.machine(id), format!("{WORK}/user.conf"));
+    let list_pods = |through: MachineId| {
+        let url = format!("https://{}:6443", cluster.machine(through).address());
+        format!("corten kubectl --kubeconfig {file} --server {url} get pods")
+    };
+    server.run(&format!("corten user add reader --role view --namespace default > {file}"))?;
+    cluster.servers().into_iter().try_for_each(|through| server.run(&list_pods(through)).map(drop))?;
+    server.run("corten user remove reader")?;
+    for through in cluster.servers() {
+        let stderr = server.output(&list_pods(through), shell::TIMEOUT)?.stderr;
+        ensure!(stderr.contains("Unauthorized"), "{through} has not refused the removed user: {stderr}");
+    }
     Ok(())
 }

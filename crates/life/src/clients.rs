@@ -13,7 +13,7 @@ use tree::json;
 
 use crate::cluster::{CLUSTER_BALANCER, Cluster, LOCAL_BALANCER, VIRTUAL_IP, in_parallel};
 use crate::history::{ArpProbe, Breach, Client, CounterOperation, Failure, FailureKind, Request};
-use crate::machine::{address, mac};
+use crate::machine::mac;
 use crate::protocols::{Api, TIMEOUT, expect_page, http, resolve_service};
 use crate::schedule::{MACHINES, MachineId};
 use crate::shell;
@@ -74,7 +74,10 @@ impl Clients<'_> {
             self.repeat(INTERVAL, || self.record(client, || expect_page((ip, port), "web")));
         };
         match client {
-            Client::Ingress(server) => page(address(server), 80),
+            Client::Ingress(server) => {
+                let request = || expect_page((self.cluster.machine(server).address(), 80), "web");
+                self.repeat(INTERVAL, || self.record(client, request));
+            }
             Client::VirtualIp => page(VIRTUAL_IP, 80),
             Client::LocalBalancer => page(LOCAL_BALANCER, 8080),
             Client::ClusterBalancer => page(CLUSTER_BALANCER, 8080),
@@ -85,7 +88,7 @@ impl Clients<'_> {
             }
             Client::Database(machine) => self.repeat(INTERVAL, || self.increment_in_database(machine)),
             Client::Api(server) => {
-                let mut api = Api::new(server)?;
+                let mut api = Api::new(self.cluster.machine(server))?;
                 self.repeat(LONG_INTERVAL, || self.increment_in_api(client, &mut api));
             }
         }
@@ -134,7 +137,8 @@ impl Clients<'_> {
     }
 
     fn increment_in_database(&self, machine: MachineId) -> Option<()> {
-        let (client, server) = (Client::Database(machine), (address(machine), DATABASE_PORT));
+        let (client, server) =
+            (Client::Database(machine), (self.cluster.machine(machine).address(), DATABASE_PORT));
         let begin = self.cluster.recorder.now();
         let value: u64 = self.record(client, || Ok(http(server, "GET", "/")?.parse()?))?;
         self.record_operation(client, begin, false, value);

@@ -64,9 +64,13 @@ impl Cluster {
         MACHINES.into_iter().filter(|it| Some(*it) != removed).collect()
     }
 
+    pub fn servers(&self) -> Vec<MachineId> {
+        self.members().into_iter().filter(|it| it.is_server()).collect()
+    }
+
     /// A server of the cluster that is none of these machines.
     pub fn server_other_than(&self, machines: &[MachineId]) -> Result<&Machine> {
-        let server = self.members().into_iter().find(|it| it.is_server() && !machines.contains(it));
+        let server = self.servers().into_iter().find(|it| !machines.contains(it));
         Ok(self.machine(server.context("no other server is left")?))
     }
 
@@ -92,7 +96,7 @@ impl Cluster {
         }
 
         let first = self.machine(SERVERS[0]);
-        self.start_with_image(first.id, "corten up")?;
+        self.start_with_image(first.id, "corten up --detach")?;
         SERVERS[1..].iter().try_for_each(|server| self.join(*server, first))?;
         in_parallel(WORKERS, |worker| self.join(worker, first)).into_iter().collect::<Result<()>>()?;
         first.run(&format!("cp /var/lib/corten/admin.conf {}", kubeconfig().display()))?;
@@ -119,14 +123,14 @@ impl Cluster {
     pub fn join(&self, machine: MachineId, server: &Machine) -> Result<()> {
         let role = if machine.is_server() { "--control-plane" } else { "" };
         let command = server.run(&format!("corten token create {role}"))?;
-        self.start_with_image(machine, command.trim())
+        self.start_with_image(machine, &format!("{} --detach", command.trim()))
     }
 
-    fn start_with_image(&self, machine: MachineId, command: &str) -> Result<()> {
+    /// Runs a command that starts Corten, with the workload's image in its place.
+    pub fn start_with_image(&self, machine: MachineId, command: &str) -> Result<()> {
         let folder = "/var/lib/corten/images";
-        let script = format!(
-            "mkdir -p {folder}; cp {WORK}/pod.tar {folder}; sync {folder}/pod.tar; {command} --detach"
-        );
+        let script =
+            format!("mkdir -p {folder}; cp {WORK}/pod.tar {folder}; sync {folder}/pod.tar; {command}");
         self.machine(machine).run(&script).map(drop)
     }
 }

@@ -43,7 +43,8 @@ fn run_one(cluster: &Cluster, fault: &Fault, healthy_server: Option<MachineId>) 
         }
         _ => 0,
     };
-    if fault.kind == FaultKind::PowerCut {
+    let is_power_cut = matches!(fault.kind, FaultKind::PowerCut | FaultKind::NewAddress);
+    if is_power_cut {
         machine.save_logs(&format!("power-cut-at-{}s", recorder.now().as_secs()));
     }
     let disturbance = recorder.begin(Cause::Fault(fault.kind), machine.id);
@@ -51,7 +52,7 @@ fn run_one(cluster: &Cluster, fault: &Fault, healthy_server: Option<MachineId>) 
     if let Some(server) =
         healthy_server.filter(|_| fault.kind == FaultKind::FullDisk && machine.id.is_server())
     {
-        use_up_reserved_space(server)?;
+        use_up_reserved_space(cluster.machine(server))?;
     }
     recorder.mark_applied(disturbance);
     std::thread::sleep(fault.hold);
@@ -61,7 +62,7 @@ fn run_one(cluster: &Cluster, fault: &Fault, healthy_server: Option<MachineId>) 
     }
     lift(machine, fault.kind, pid)?;
     recorder.end(disturbance);
-    if matches!(fault.kind, FaultKind::PowerCut | FaultKind::Kill(Process::Root)) {
+    if is_power_cut || fault.kind == FaultKind::Kill(Process::Root) {
         // In place of a service manager.
         machine.run("corten up --detach")?;
     }
@@ -77,7 +78,7 @@ fn inject(machine: &Machine, kind: FaultKind, pid: u32) -> Result<()> {
         }
         FaultKind::Kill(_) => machine.run(&format!("kill -KILL {pid}")).map(drop),
         FaultKind::Stop(_) => machine.run(&format!("kill -STOP {pid}")).map(drop),
-        FaultKind::PowerCut => {
+        FaultKind::PowerCut | FaultKind::NewAddress => {
             machine.cut_power();
             Ok(())
         }
@@ -102,6 +103,10 @@ fn lift(machine: &Machine, kind: FaultKind, pid: u32) -> Result<()> {
         // Corten may have replaced it.
         FaultKind::Stop(_) => machine.run(&format!("kill -CONT {pid} || true")).map(drop),
         FaultKind::PowerCut => machine.boot(),
+        FaultKind::NewAddress => {
+            machine.change_address();
+            machine.boot()
+        }
         FaultKind::Partition => shell::run(&format!("nft delete table bridge {port}")).map(drop),
         FaultKind::Unplug => shell::run(&format!("ip link set {port} master lan")).map(drop),
         FaultKind::FullDisk => machine.run("rm -r own/filler; sync --file-system own").map(drop),
@@ -111,7 +116,7 @@ fn lift(machine: &Machine, kind: FaultKind, pid: u32) -> Result<()> {
 }
 
 /// The store allocates its log 16 MiB ahead, so a full disk reaches it only after that much has been written.
-fn use_up_reserved_space(server: MachineId) -> Result<()> {
+fn use_up_reserved_space(server: &Machine) -> Result<()> {
     let (mut api, mut random) = (Api::new(server)?, Random(0));
     for _ in 0..24 {
         let text = String::from_iter((0..50_000).map(|_| format!("{:016x}", random.number())));
@@ -128,7 +133,11 @@ fn must_be_named(fault: &Fault) -> bool {
     match fault.kind {
         FaultKind::FullDisk | FaultKind::Kill(Process::Root) => fault.hold >= LASTING,
         FaultKind::StalledDisk => fault.machine.is_server() && fault.hold >= LASTING,
-        FaultKind::PowerCut | FaultKind::Partition | FaultKind::Unplug | FaultKind::Stop(Process::Root) => {
+        FaultKind::PowerCut
+        | FaultKind::NewAddress
+        | FaultKind::Partition
+        | FaultKind::Unplug
+        | FaultKind::Stop(Process::Root) => {
             fault.hold >= if fault.machine.is_server() { LASTING } else { LONG_HOLD }
         }
         FaultKind::Kill(_) | FaultKind::Stop(_) | FaultKind::FirewallReload | FaultKind::ClockJump(_) => {

@@ -164,7 +164,7 @@ fn object_defects(members: &[MachineId], nodes: &Value, pods: &Value) -> Vec<Def
 }
 
 fn api_defects(cluster: &Cluster) -> Result<Vec<Defect>> {
-    let mut api = Api::new(cluster.server_other_than(&[])?.id)?;
+    let mut api = Api::new(cluster.server_other_than(&[])?)?;
     let (nodes, pods) = (api.get("/api/v1/nodes")?, api.get("/api/v1/namespaces/default/pods")?);
     Ok(object_defects(&cluster.members(), &nodes, &pods))
 }

@@ -97,7 +97,7 @@ pub struct CounterOperation {
     pub end: Duration,
 }
 
-/// A restore, which discards the API's writes between these two times.
+/// A restore, which discards the writes between these two times.
 #[derive(Clone, Copy, Debug)]
 pub struct Rollback {
     pub snapshot: Duration,
@@ -114,8 +114,10 @@ pub enum Cause {
     Membership,
     /// The machine is not in the cluster.
     Absence,
-    /// The server is stopped for a restore.
+    /// The server is stopped for a restore, or lost until one.
     Restore,
+    /// The database's volume moves to this machine.
+    VolumeMove,
 }
 
 /// A fault or an action on one machine.
@@ -141,6 +143,7 @@ impl fmt::Display for Disturbance {
             Cause::Membership => f.write_str("removal or join of")?,
             Cause::Absence => f.write_str("absence of")?,
             Cause::Restore => f.write_str("restore on")?,
+            Cause::VolumeMove => f.write_str("move of the volume to")?,
         }
         write!(f, " {}, from {:.1} s", self.machine, self.begin.as_secs_f64())?;
         if self.end == NEVER { Ok(()) } else { write!(f, " to {:.1} s", self.end.as_secs_f64()) }
@@ -191,7 +194,8 @@ pub struct History {
     pub requests: Vec<Request>,
     pub api_counter: Vec<CounterOperation>,
     pub database_counter: Vec<CounterOperation>,
-    pub rollbacks: Vec<Rollback>,
+    pub api_rollbacks: Vec<Rollback>,
+    pub database_rollbacks: Vec<Rollback>,
     pub disturbances: Vec<Disturbance>,
     pub isolation_probes: usize,
     pub breaches: Vec<Breach>,
@@ -244,9 +248,13 @@ impl Recorder {
     }
 
     pub fn during<T>(&self, cause: Cause, machine: MachineId, action: impl FnOnce() -> T) -> T {
-        let id = self.begin(cause, machine);
+        self.during_all(cause, &[machine], action)
+    }
+
+    pub fn during_all<T>(&self, cause: Cause, machines: &[MachineId], action: impl FnOnce() -> T) -> T {
+        let ids = Vec::from_iter(machines.iter().map(|machine| self.begin(cause, *machine)));
         let result = action();
-        self.end(id);
+        ids.into_iter().for_each(|id| self.end(id));
         result
     }
 

@@ -16,6 +16,7 @@ mod actions;
 mod checks;
 mod clients;
 mod cluster;
+mod data_actions;
 mod faults;
 mod health;
 mod history;

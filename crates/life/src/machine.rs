@@ -12,6 +12,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -47,10 +48,6 @@ ip link set eth0 down
 fsfreeze --unfreeze own 2> /dev/null
 xfs_io -x -c shutdown own
 "#;
-
-pub fn address(id: MachineId) -> Ipv4Addr {
-    Ipv4Addr::new(192, 168, 77, 11 + id.0)
-}
 
 pub fn mac(id: MachineId) -> Mac {
     [2, 0, 0, 0, 0, id.0]
@@ -95,6 +92,7 @@ pub struct Machine {
     pub id: MachineId,
     directory: PathBuf,
     power: Mutex<Option<Power>>,
+    address_changes: AtomicU8,
 }
 
 impl Machine {
@@ -102,11 +100,30 @@ impl Machine {
     pub fn create(id: MachineId) -> Result<Machine> {
         let directory = Path::new(WORK).join(id.to_string());
         shell::run(&format!(
-            "mkdir {0}; cd {0}; mkdir bin own; truncate -s 8 clock-offset; chmod -R a+rX .
-             truncate -s 8G disk; mkfs.ext4 -q -m 0 -E lazy_itable_init=1,lazy_journal_init=1 disk",
+            "mkdir {0}; cd {0}; mkdir bin own; truncate -s 8 clock-offset; chmod -R a+rX .",
             directory.display()
         ))?;
-        Ok(Machine { id, directory, power: Mutex::default() })
+        let machine = Machine { id, directory, power: Mutex::default(), address_changes: AtomicU8::new(0) };
+        machine.replace_disk().map(|()| machine)
+    }
+
+    /// Gives a machine that is off an empty disk.
+    pub fn replace_disk(&self) -> Result<()> {
+        shell::run(&format!(
+            "cd {}; rm -f disk; truncate -s 8G disk; mkfs.ext4 -q -m 0 -E lazy_itable_init=1,lazy_journal_init=1 disk",
+            self.directory.display()
+        ))
+        .map(drop)
+    }
+
+    /// No two machines ever have the same one.
+    pub fn address(&self) -> Ipv4Addr {
+        Ipv4Addr::new(192, 168, 77, 11 + self.id.0 + self.address_changes.load(Ordering::Relaxed) % 16 * 10)
+    }
+
+    /// Takes effect at the next boot.
+    pub fn change_address(&self) {
+        self.address_changes.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The name of its port on the switch.
@@ -135,7 +152,7 @@ impl Machine {
         let pid = pid.parse()?;
         *lock(&self.power) = Some(Power { keeper, pid, cgroups, pods: BTreeMap::new() });
 
-        let (id, port, address) = (self.id, self.port(), address(self.id));
+        let (id, port, address) = (self.id, self.port(), self.address());
         let mac = mac(id).map(|byte| format!("{byte:02x}")).join(":");
         // The namespace of the last boot is torn down asynchronously.
         shell::run(&format!(
@@ -167,6 +184,11 @@ impl Machine {
     /// Runs a script that must succeed. The disk is `own` in its working directory.
     pub fn run(&self, script: &str) -> Result<String> {
         self.output(script, shell::TIMEOUT)?.checked(script).with_context(|| format!("on {}", self.id))
+    }
+
+    /// The same, for a command that waits for all machines.
+    pub fn run_long(&self, script: &str) -> Result<String> {
+        self.output(script, 5 * shell::TIMEOUT)?.checked(script).with_context(|| format!("on {}", self.id))
     }
 
     /// Replaces `corten`, as a package does. Running processes keep the old file.

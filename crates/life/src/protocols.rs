@@ -10,8 +10,7 @@ use client::{Access, Gvr, HttpTransport, Patch};
 use tree::Value;
 
 use crate::cluster::kubeconfig;
-use crate::machine::address;
-use crate::schedule::MachineId;
+use crate::machine::Machine;
 
 pub const TIMEOUT: Duration = Duration::from_secs(3);
 const API_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,15 +63,16 @@ pub fn resolve_service() -> Result<()> {
     Ok(())
 }
 
-/// A blocking client of one API server. After a failure, it takes a new connection.
-pub struct Api {
-    server: MachineId,
-    client: Option<client::Client>,
+/// A blocking client of one API server. After a failure, or with a new kubeconfig, it takes a new connection.
+pub struct Api<'a> {
+    server: &'a Machine,
+    /// With the kubeconfig that it was created from.
+    client: Option<(client::Client, Vec<u8>)>,
     runtime: tokio::runtime::Runtime,
 }
 
-impl Api {
-    pub fn new(server: MachineId) -> Result<Api> {
+impl Api<'_> {
+    pub fn new(server: &Machine) -> Result<Api<'_>> {
         Ok(Api {
             server,
             client: None,
@@ -82,17 +82,18 @@ impl Api {
 
     fn call<T>(&mut self, request: impl AsyncFnOnce(&client::Client) -> Result<T>) -> Result<T> {
         let _context = self.runtime.enter();
-        let client = match self.client.take() {
-            Some(client) => client,
+        let config = std::fs::read(kubeconfig())?;
+        let client = match self.client.take().filter(|(_, earlier)| *earlier == config) {
+            Some((client, _)) => client,
             None => {
-                let server = format!("https://{}:6443", address(self.server));
+                let server = format!("https://{}:6443", self.server.address());
                 let access = Access { server, ..Access::from_kubeconfig(&kubeconfig(), None)? };
                 client::Client::new(Arc::new(HttpTransport::new(access)?), "life")
             }
         };
         let response = self.runtime.block_on(tokio::time::timeout(API_TIMEOUT, request(&client)));
         let response = response.ok().context("timed out")??;
-        self.client = Some(client);
+        self.client = Some((client, config));
         Ok(response)
     }
 

@@ -16,7 +16,7 @@ use crate::history::{Defect, History};
 use crate::machine::{WORK, enter_new_switch};
 use crate::planted::Bug;
 use crate::schedule::{MACHINES, Schedule, Step};
-use crate::{actions, clients, faults, shell};
+use crate::{actions, clients, data_actions, faults, shell};
 
 pub struct Options {
     pub schedule: Schedule,
@@ -119,7 +119,14 @@ fn carry_out(cluster: &Cluster, step: &Step, upgrade: &Path) -> Result<()> {
         Step::ChangeSetting(setting) => actions::change_setting(cluster, setting),
         Step::Remove(machine) => actions::remove(cluster, *machine),
         Step::Join(machine) => actions::join(cluster, *machine),
-        Step::Restore(server) => actions::restore(cluster, *server),
+        Step::Restore(server) => data_actions::restore_snapshot(cluster, *server),
+        Step::SetConfig(server, setting) => actions::set_config(cluster, *server, setting),
+        Step::RollOutUpgrade(server) => actions::roll_out_upgrade(cluster, *server, upgrade),
+        Step::Rotate(server, flag) => actions::rotate(cluster, *server, flag),
+        Step::AddUser(server) => actions::add_and_remove_user(cluster, *server),
+        Step::BackUp(server) => data_actions::restore_namespace(cluster, *server),
+        Step::Disaster(server) => data_actions::lose_servers(cluster, *server),
+        Step::MoveVolume(machine) => data_actions::move_volume(cluster, *machine),
         Step::Faults(faults) => faults::run(cluster, faults),
     }
 }

@@ -46,6 +46,8 @@ pub enum FaultKind {
     Kill(Process),
     Stop(Process),
     PowerCut,
+    /// A power cut, after which the machine has another IP.
+    NewAddress,
     /// No IP packet passes between this machine and the others. ARP does, and clients still reach it.
     Partition,
     /// No frame passes between this machine and the switch.
@@ -81,6 +83,20 @@ pub enum Step {
     Join(MachineId),
     /// Takes a snapshot on this server, and restores it there a little later.
     Restore(MachineId),
+    /// `corten config set` on this server.
+    SetConfig(MachineId, Setting),
+    /// `corten upgrade` on this server.
+    RollOutUpgrade(MachineId),
+    /// `corten certificate rotate` on this server, with this flag.
+    Rotate(MachineId, &'static str),
+    /// Adds a user on this server, and removes the user again.
+    AddUser(MachineId),
+    /// Makes a backup on this server, and restores a namespace from it.
+    BackUp(MachineId),
+    /// Makes a backup on this server. A little later all servers lose their disks, and this one restores it.
+    Disaster(MachineId),
+    /// Moves the database's volume to this machine, and back.
+    MoveVolume(MachineId),
     /// Faults that begin together, each on another machine.
     Faults(Vec<Fault>),
 }
@@ -93,6 +109,19 @@ pub enum StepKind {
     /// Removes a machine, or joins the removed one again.
     Membership,
     Restore,
+    /// `corten config set`
+    Config,
+    /// `corten upgrade`
+    Rollout,
+    Rotate,
+    User,
+    Backup,
+    /// All servers lose their disks, and a backup is restored.
+    Disaster,
+    /// Moves the database's volume.
+    Move,
+    /// A machine boots with another IP.
+    Address,
     Kill,
     Stop,
     PowerCut,
@@ -111,10 +140,16 @@ impl StepKind {
             StepKind::Kill | StepKind::Stop => 4,
             StepKind::Restart | StepKind::PowerCut | StepKind::Partition | StepKind::Membership => 3,
             StepKind::Upgrade | StepKind::FullDisk | StepKind::StalledDisk | StepKind::Firewall => 2,
+            StepKind::Rotate | StepKind::Address => 2,
             StepKind::Settings | StepKind::Restore | StepKind::Blackout | StepKind::Clock => 1,
+            StepKind::Config | StepKind::Rollout | StepKind::User => 1,
+            StepKind::Backup | StepKind::Disaster | StepKind::Move => 1,
         }
     }
 }
+
+/// The flags of `corten certificate rotate`.
+const ROTATIONS: [&str; 5] = ["", "--ca", "--ca", "--service-account-key", "--encryption-key"];
 
 /// Long enough for a silent node to become NotReady.
 pub const LONG_HOLD: Duration = Duration::from_secs(60);
@@ -178,12 +213,27 @@ impl Generator {
     fn step(&mut self) -> Step {
         let is_join_due = self.removed.is_some() && self.random.one_in(2);
         let kind = if is_join_due { StepKind::Membership } else { self.random.pick(&self.kinds) };
+        let database = self.database;
         match kind {
             StepKind::Restart => Step::Restart(self.member(|_| true)),
             StepKind::Upgrade => Step::Upgrade,
             StepKind::Settings => Step::ChangeSetting(self.setting()),
             StepKind::Membership => self.membership(),
             StepKind::Restore => Step::Restore(self.member(MachineId::is_server)),
+            StepKind::Config => Step::SetConfig(self.member(MachineId::is_server), self.cluster_setting()),
+            StepKind::Rollout => Step::RollOutUpgrade(self.member(MachineId::is_server)),
+            StepKind::Rotate => Step::Rotate(self.member(MachineId::is_server), self.random.pick(&ROTATIONS)),
+            StepKind::User => Step::AddUser(self.member(MachineId::is_server)),
+            StepKind::Backup => Step::BackUp(self.member(MachineId::is_server)),
+            // A lost server's volume is restored on the machine that runs the command.
+            StepKind::Disaster if database.is_server() => Step::Disaster(database),
+            StepKind::Disaster => Step::Disaster(self.member(MachineId::is_server)),
+            StepKind::Move => Step::MoveVolume(self.member(|it| it != database)),
+            StepKind::Address => {
+                let (machine, hold) =
+                    (self.member(|_| true), Duration::from_secs(self.random.pick(&[2, 15])));
+                Step::Faults(vec![Fault { kind: FaultKind::NewAddress, machine, hold }])
+            }
             StepKind::Blackout => self.blackout(),
             _ => self.faults(kind),
         }
@@ -198,6 +248,13 @@ impl Generator {
             _ => ("ingress-access-log", "true".to_owned(), false),
         };
         Setting { key, value, is_for_workers_too }
+    }
+
+    fn cluster_setting(&mut self) -> Setting {
+        let key = self.random.pick(&["snapshot-retention", "tls-san"]);
+        let number = 1 + self.random.number() % 100;
+        let value = if key == "tls-san" { format!("shared-{number}.example") } else { number.to_string() };
+        Setting { key, value, is_for_workers_too: false }
     }
 
     fn membership(&mut self) -> Step {
@@ -274,6 +331,7 @@ impl fmt::Display for FaultKind {
             FaultKind::Kill(process) => write!(f, "kill of {process}"),
             FaultKind::Stop(process) => write!(f, "stop of {process}"),
             FaultKind::PowerCut => f.write_str("power cut"),
+            FaultKind::NewAddress => f.write_str("power cut with a new address"),
             FaultKind::Partition => f.write_str("partition"),
             FaultKind::Unplug => f.write_str("unplugged cable"),
             FaultKind::FullDisk => f.write_str("full disk"),
@@ -300,6 +358,15 @@ impl fmt::Display for Step {
             Step::Remove(machine) => write!(f, "remove {machine}"),
             Step::Join(machine) => write!(f, "join {machine}"),
             Step::Restore(machine) => write!(f, "restore a snapshot on {machine}"),
+            Step::SetConfig(server, Setting { key, value, .. }) => {
+                write!(f, "config set {key}={value} on {server}")
+            }
+            Step::RollOutUpgrade(server) => write!(f, "roll out an upgrade from {server}"),
+            Step::Rotate(server, flag) => write!(f, "on {server}, rotate certificates {flag}"),
+            Step::AddUser(server) => write!(f, "add and remove a user on {server}"),
+            Step::BackUp(server) => write!(f, "back up, and restore a namespace on {server}"),
+            Step::Disaster(server) => write!(f, "lose all servers, and restore a backup on {server}"),
+            Step::MoveVolume(machine) => write!(f, "move the database to {machine} and back"),
             Step::Faults(faults) => {
                 f.write_str(&Vec::from_iter(faults.iter().map(Fault::to_string)).join(", and "))
             }
@@ -337,7 +404,14 @@ mod tests {
                     }
                     Step::Join(machine) => assert_eq!(removed.take(), Some(*machine)),
                     Step::Restart(machine) => assert_ne!(removed, Some(*machine)),
-                    Step::Restore(machine) => assert!(machine.is_server() && removed != Some(*machine)),
+                    Step::MoveVolume(to) => assert!(*to != schedule.database && removed != Some(*to)),
+                    Step::Restore(machine)
+                    | Step::SetConfig(machine, _)
+                    | Step::RollOutUpgrade(machine)
+                    | Step::Rotate(machine, _)
+                    | Step::AddUser(machine)
+                    | Step::BackUp(machine)
+                    | Step::Disaster(machine) => assert!(machine.is_server() && removed != Some(*machine)),
                     Step::Faults(faults) => {
                         let machines =
                             std::collections::BTreeSet::from_iter(faults.iter().map(|it| it.machine));
@@ -351,10 +425,11 @@ mod tests {
     }
 
     #[test]
-    fn fifty_seeds_have_every_action_and_fault() {
-        let text = String::from_iter((1..=50).map(|seed| Schedule::draw(seed, 5, &[]).to_string()));
+    fn a_hundred_seeds_have_every_action_and_fault() {
+        let text = String::from_iter((1..=100).map(|seed| Schedule::draw(seed, 5, &[]).to_string()));
         let expected = "restart,upgrade,set ,remove,join,restore,power cut,partition,unplugged,full disk,stalled disk,\
-                        firewall,clock jump by +,clock jump by -,for 30 s,for 60 s";
+                        firewall,clock jump by +,clock jump by -,for 30 s,for 60 s,config set,roll out,--ca,\
+                        --service-account-key,--encryption-key,a user,back up,lose all,move the,new address";
         let processes = ["the root", "the traffic", "the monitor", "the reaper", "a stream holder"];
         let signals = processes.iter().flat_map(|it| [format!("kill of {it}"), format!("stop of {it}")]);
         for words in expected.split(',').map(str::to_owned).chain(signals) {

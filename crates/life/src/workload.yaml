@@ -93,11 +93,11 @@ spec:
   template:
     metadata: {labels: {app: database}}
     spec:
-      nodeSelector: {kubernetes.io/hostname: DATABASE_MACHINE}
       terminationGracePeriodSeconds: 1
       containers: [{name: main, image: "life.local/pod:1", args: [database], volumeMounts: [{name: data, mountPath: /data}]}]
   volumeClaimTemplates:
-  - metadata: {name: data}
+  # The pod follows its volume.
+  - metadata: {name: data, annotations: {volume.kubernetes.io/selected-node: DATABASE_MACHINE}}
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}
 ---
 apiVersion: v1

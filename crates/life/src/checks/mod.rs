@@ -68,8 +68,8 @@ impl fmt::Display for Violation {
 
 /// All violations, the earliest first.
 pub fn violations(history: &History) -> Vec<Violation> {
-    let mut all = writes::lost("the API", &history.api_counter, &history.rollbacks);
-    all.extend(writes::lost("the database", &history.database_counter, &[]));
+    let mut all = writes::lost("the API", &history.api_counter, &history.api_rollbacks);
+    all.extend(writes::lost("the database", &history.database_counter, &history.database_rollbacks));
     all.extend(breaches(&history.breaches));
     all.extend(addresses_held_twice(&history.arp_probes));
     all.extend(unexplained_failures(&history.requests, &history.disturbances));

@@ -34,6 +34,7 @@ enum Effect {
     Membership,
     Absence,
     Restore,
+    VolumeMove,
     /// Nothing that a client may notice.
     Harmless,
 }
@@ -44,12 +45,13 @@ fn effect(cause: Cause) -> Effect {
         Cause::Membership => Effect::Membership,
         Cause::Absence => Effect::Absence,
         Cause::Restore => Effect::Restore,
+        Cause::VolumeMove => Effect::VolumeMove,
         Cause::Fault(kind) => match kind {
             FaultKind::Kill(Process::Root) | FaultKind::Stop(Process::Root) => Effect::RootDown,
             FaultKind::Kill(Process::Traffic) => Effect::TrafficKilled,
             FaultKind::Stop(Process::Traffic) => Effect::TrafficStopped,
             FaultKind::Kill(_) | FaultKind::Stop(_) | FaultKind::ClockJump(_) => Effect::Harmless,
-            FaultKind::PowerCut => Effect::PowerCut,
+            FaultKind::PowerCut | FaultKind::NewAddress => Effect::PowerCut,
             FaultKind::Unplug => Effect::Unplug,
             FaultKind::Partition => Effect::Partition,
             FaultKind::FullDisk => Effect::FullDisk,
@@ -96,6 +98,7 @@ fn window(client: Client, disturbance: &Disturbance) -> Window {
             Window::OnsetWithoutRefusal(HANG_DETECTION)
         }
         (Dns(_) | Database(_), RulesFlushed) if is_own => Window::Onset(RULE_REPAIR),
+        (Database(_), VolumeMove) => Window::Whole,
         (Database(_), Unplug | FullDisk | StalledDisk) if is_own => Window::Whole,
         // The pods of a node that is NotReady leave their Services, and its proxy learns that before it is Ready again.
         (Database(_), RootDown | Partition) if is_own => Window::Return,

@@ -130,12 +130,18 @@ fn only_writes_after_a_restored_snapshot_may_be_lost() {
         ("w1 w2 r0", &restore, true),
         ("w1 w2 w2 r1", &restore, true),
     ] {
-        let history =
-            History { api_counter: counter(operations), rollbacks: rollbacks.to_vec(), ..History::default() };
+        let history = History {
+            api_counter: counter(operations),
+            api_rollbacks: rollbacks.to_vec(),
+            ..History::default()
+        };
         assert_eq!(checks(&history), Vec::from_iter(is_lost.then_some(Check::Writes)), "{operations}");
     }
-    let history =
-        History { database_counter: counter("w1 w2 r1"), rollbacks: restore.to_vec(), ..History::default() };
+    let history = History {
+        database_counter: counter("w1 w2 r1"),
+        api_rollbacks: restore.to_vec(),
+        ..History::default()
+    };
     assert_eq!(checks(&history), [Check::Writes], "a restore leaves volumes alone");
 }
 
