@@ -1,6 +1,7 @@
 //! `cargo xtask bench`: measures the cost of startup, requests, watches and pods. It prints numbers and
 //! asserts none. `docs/performance.md` has the current figures.
 
+mod backup;
 mod cluster;
 mod dashboard;
 pub mod etcd;
@@ -12,7 +13,9 @@ mod server;
 mod servers;
 pub mod testbed;
 pub mod traffic;
+mod usage;
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -57,11 +60,21 @@ pub fn build() -> Result<()> {
     execute(&mut command("cargo", &["build", "--release", "-p", "corten", "-p", "testkit"]))
 }
 
-/// Runs the named benchmarks, or all; after `dashboard`, `etcd`, `kubectl`, `kubelet`, `proxy`, `runtime`,
+/// The `corten` that `--program FILE` names, or else a release build.
+fn program_or_build(benchmark: &str, words: &[String]) -> Result<PathBuf> {
+    match words {
+        [] => step("build (release)", build).map(|()| testbed::PROGRAM.into()),
+        [flag, file] if flag == "--program" => Ok(file.into()),
+        _ => bail!("bench {benchmark} takes --program FILE and nothing else"),
+    }
+}
+
+/// Runs the named benchmarks, or all; after `backup`, `dashboard`, `etcd`, `kubectl`, `kubelet`, `proxy`, `runtime`,
 /// `servers` or `traffic`, that module's. `--no-build` uses the programs in `target/release` as they are, and
 /// `--dist` uses the one that [`crate::dist`] has built.
 pub fn run(words: &[String]) -> Result<()> {
     match words {
+        [first, rest @ ..] if first == "backup" => return backup::run(rest),
         [first, rest @ ..] if first == "dashboard" => return dashboard::run(rest),
         [first, rest @ ..] if first == "etcd" => return etcd::run(rest),
         [first, rest @ ..] if first == "kubectl" => return kubectl::run(rest),

@@ -31,6 +31,7 @@ cargo xtask test --vm [--help] [STEP...]           install the .deb in a virtual
 cargo xtask package [--profile P | --program FILE] .deb, .rpm, archives and checksums in target/packages
 cargo xtask dist [--counted]                       the profile-guided release build: target/dist/corten
 cargo xtask bench [--no-build] [--dist] [MEASURE...] benchmark startup, requests, watches and pods
+cargo xtask bench backup [--program FILE]                benchmark backups and restores beside restic
 cargo xtask bench dashboard [--program FILE]             benchmark the dashboard in a browser
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    benchmark Corten's etcd against upstream's
 cargo xtask bench kubectl [--program FILE]               benchmark kubectl beside upstream's

@@ -56,7 +56,6 @@ pub const BUSYBOX: &[Package] = &[package("busybox-static", &["busybox"], "a she
 pub const TESTS: &[Package] = &[
     package("iproute2", &["ip"], "network namespaces for the tests"),
     package("crun", &["crun"], "the built-in runtime's default, which is compared with containerd"),
-    package("restic", &["restic"], "checks and restores backups"),
     package("etcd-server", &["etcd"], "the API server over upstream's etcd"),
     package("etcd-client", &["etcdctl"], "comparison with upstream's etcdctl"),
     package("docker-registry", &["docker-registry"], "a registry for the tests of pulls"),
@@ -103,6 +102,8 @@ pub const SHELLCHECK: &[Package] = &[package("shellcheck", &["shellcheck"], "che
 
 /// For plain HTTP requests, as a user sends them.
 pub const CURL: &[Package] = &[package("curl", &["curl"], "sends the tests' HTTP requests")];
+
+pub const RESTIC: &[Package] = &[package("restic", &["restic"], "checks and restores backups")];
 
 pub const TIME: &[Package] = &[package("time", &["time"], "measures a command's CPU time and memory")];
 

@@ -73,6 +73,7 @@ fn run_tests(args: &[String], skip_list: &Path) -> Result<()> {
             packages::SAMPLE,
             packages::BUSYBOX,
             packages::TESTS,
+            packages::RESTIC,
             packages::LIFE,
             packages::PACKAGING,
             packages::CURL,

@@ -9,11 +9,7 @@ use crate::run::{command, run as execute, step};
 use crate::{packages, web};
 
 pub fn run(words: &[String]) -> Result<()> {
-    let program: PathBuf = match words {
-        [] => step("build (release)", super::build).map(|()| testbed::PROGRAM.into())?,
-        [flag, file] if flag == "--program" => file.into(),
-        _ => bail!("bench dashboard takes --program FILE and nothing else"),
-    };
+    let program = super::program_or_build("dashboard", words)?;
     step("packages", || packages::install(&[packages::CLUSTER, packages::BROWSER]))?;
     step("npm packages", web::install_tools)?;
     let bed = Testbed::new(program.clone())?;

@@ -2,25 +2,19 @@
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::Instant;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::testbed::{self, Testbed};
 use super::traffic::median;
+use super::usage::{CPU, MEMORY, WALL, cost, wall_time};
 use crate::packages;
 use crate::run::{output, remove_directory, step};
 
 const MANY_PODS: usize = 50_000;
 /// The pods are created by so many processes at once.
 const WRITERS: usize = 10;
-
-/// Wall time in milliseconds, CPU time in milliseconds, and peak memory in MiB.
-type Cost = [f64; 3];
-const WALL: (usize, &str) = (0, "wall time, ms");
-const CPU: (usize, &str) = (1, "CPU time, ms");
-const MEMORY: (usize, &str) = (2, "peak memory, MiB");
 
 struct Bench {
     bed: Testbed,
@@ -29,11 +23,7 @@ struct Bench {
 }
 
 pub fn run(words: &[String]) -> Result<()> {
-    let program: PathBuf = match words {
-        [] => step("build (release)", super::build).map(|()| testbed::PROGRAM.into())?,
-        [flag, file] if flag == "--program" => file.into(),
-        _ => bail!("bench kubectl takes --program FILE and nothing else"),
-    };
+    let program = super::program_or_build("kubectl", words)?;
     step("packages", || packages::install(&[packages::CLUSTER, packages::TIME]))?;
     let programs = [vec![program.clone(), "kubectl".into()], vec![packages::upstream_kubectl()?]];
     let bench = Bench { bed: Testbed::new(program)?, programs };
@@ -51,9 +41,8 @@ fn pod(name: String) -> Value {
 }
 
 impl Bench {
-    /// `wrapper` is a command line that runs kubectl, or empty.
-    fn command(&self, side: usize, wrapper: &[PathBuf], args: &[&str]) -> Command {
-        let words = [wrapper, &self.programs[side]].concat();
+    fn command(&self, side: usize, args: &[&str]) -> Command {
+        let words = &self.programs[side];
         let mut command = Command::new(&words[0]);
         command
             .args(&words[1..])
@@ -70,23 +59,6 @@ impl Bench {
         Ok(path.to_string_lossy().into_owned())
     }
 
-    fn cost(&self, side: usize, args: &[&str], with_usage: bool) -> Result<Cost> {
-        let report = self.bed.path("time.txt");
-        let time = [packages::find("time")?, "--format=%U %S %M".into(), "--output".into(), report.clone()];
-        let mut command = self.command(side, if with_usage { &time } else { &[] }, args);
-        let start = Instant::now();
-        ensure!(command.stdout(Stdio::null()).status()?.success(), "{command:?} failed");
-        let wall = start.elapsed().as_secs_f64() * 1e3;
-        if !with_usage {
-            return Ok([wall, 0.0, 0.0]);
-        }
-        let text = std::fs::read_to_string(report)?;
-        let numbers: Vec<f64> = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-        let [user, system, kib] =
-            numbers[..].try_into().ok().with_context(|| format!("time printed {text}"))?;
-        Ok([wall, (user + system) * 1e3, kib / 1024.0])
-    }
-
     /// Prints the medians of so many rounds. `prepare` runs before each measurement.
     fn compare(
         &self,
@@ -99,7 +71,13 @@ impl Bench {
         let mut costs = [Vec::new(), Vec::new()];
         for side in (0..2).cycle().take(2 * rounds) {
             prepare()?;
-            costs[side].push(self.cost(side, args, figures != [WALL])?);
+            let mut command = self.command(side, args);
+            // `time` would add to a wall time of milliseconds.
+            costs[side].push(if figures == [WALL] {
+                [wall_time(&mut command)?, 0.0, 0.0]
+            } else {
+                cost(&command)?
+            });
         }
         for (index, unit) in figures {
             let [ours, upstream] =
@@ -110,10 +88,10 @@ impl Bench {
     }
 
     fn measure(&self) -> Result<()> {
-        let ours = |args: &[&str]| output(&mut self.command(0, &[], args)).map(drop);
+        let ours = |args: &[&str]| output(&mut self.command(0, args)).map(drop);
         ours(&["wait", "--for=create", "serviceaccount/default"])?;
         ours(&["create", "-f", &self.file("ten.json", (0..10).map(|number| pod(format!("few-{number}"))))?])?;
-        print!("{}", output(&mut self.command(1, &[], &["version", "--client"]))?);
+        print!("{}", output(&mut self.command(1, &["version", "--client"]))?);
         println!("| measure | Corten | upstream | ratio |\n| --- | --- | --- | --- |");
         let no_cache = || remove_directory(&self.bed.path("cache"));
         self.compare("get pods, 10 pods, cold cache", &["get", "pods"], 31, &[WALL], &no_cache)?;
@@ -129,7 +107,7 @@ impl Bench {
         for writer in 0..WRITERS {
             let pods = (0..MANY_PODS / WRITERS).map(|number| pod(format!("many-{writer}-{number}")));
             let file = self.file(&format!("pods-{writer}.json"), pods)?;
-            writers.push(self.command(0, &[], &["create", "-f", &file]).stdout(Stdio::null()).spawn()?);
+            writers.push(self.command(0, &["create", "-f", &file]).stdout(Stdio::null()).spawn()?);
         }
         for mut writer in writers {
             ensure!(writer.wait()?.success(), "creating the pods failed");

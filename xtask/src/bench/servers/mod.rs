@@ -1,6 +1,6 @@
 //! `cargo xtask bench servers`: three servers of Corten and then upstream's, idle, writing and failing over.
 
-mod lan;
+pub mod lan;
 mod upstream;
 
 use std::path::PathBuf;
