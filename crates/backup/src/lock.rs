@@ -6,32 +6,28 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aes256ctr_poly1305aes::aead::Aead as _;
-use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Key, Nonce};
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use bytes::Bytes;
+use anyhow::{Context, Result, bail, ensure};
 use nix::errno::Errno;
 use nix::unistd::Pid;
-use rustic_core::Id;
 use rustic_core::jiff::{SignedDuration, Timestamp};
 use rustic_core::repofile::MasterKey;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::cipher::Cipher;
 use crate::{Storage, lock};
 
 /// These three are restic's.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const STALE_AFTER: SignedDuration = SignedDuration::from_mins(30);
 const RECHECK_DELAY: Duration = Duration::from_millis(200);
-const NONCE_BYTES: usize = 16;
 /// The first byte of a file that is compressed.
 const ZSTD_MARK: u8 = 2;
 
 /// The lock files of a repository.
 pub struct LockFiles {
     storage: Arc<Storage>,
-    cipher: Aes256CtrPoly1305Aes,
+    cipher: Cipher,
 }
 
 fn hostname() -> String {
@@ -49,15 +45,12 @@ fn is_stale(holder: &Value, now: Timestamp) -> bool {
 
 impl LockFiles {
     pub fn new(storage: Arc<Storage>, key: &MasterKey) -> LockFiles {
-        let key = [&key.encrypt[..], &key.mac.k, &key.mac.r].concat();
-        LockFiles { storage, cipher: Aes256CtrPoly1305Aes::new(Key::from_slice(&key)) }
+        LockFiles { storage, cipher: Cipher::new(key) }
     }
 
     /// Returns the file's path.
     pub fn write(&self, holder: &Value) -> Result<String> {
-        let nonce = &hex::decode(Id::random().to_hex().as_str())?[..NONCE_BYTES];
-        let sealed = self.cipher.encrypt(Nonce::from_slice(nonce), holder.to_string().as_bytes());
-        let content = Bytes::from([nonce, &sealed.map_err(|_| anyhow!("encrypting a lock"))?].concat());
+        let content = self.cipher.seal(holder.to_string().as_bytes())?;
         let path = format!("locks/{}", hex::encode(Sha256::digest(&content)));
         self.storage.write(&path, &[content]).map(|()| path)
     }
@@ -71,8 +64,7 @@ impl LockFiles {
     }
 
     fn decode(&self, content: &[u8]) -> Option<Value> {
-        let (nonce, sealed) = content.split_at_checked(NONCE_BYTES)?;
-        let plain = self.cipher.decrypt(Nonce::from_slice(nonce), sealed).ok()?;
+        let plain = self.cipher.open(content)?;
         match plain.split_first()? {
             (&ZSTD_MARK, compressed) => serde_json::from_slice(&zstd::decode_all(compressed).ok()?).ok(),
             _ => serde_json::from_slice(&plain).ok(),

@@ -1,5 +1,7 @@
 //! The layout of a backup, and the file in it that says what it has.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -23,13 +25,16 @@ pub struct Manifest {
     /// The configuration files, and the files that settings name.
     pub files: Vec<PathBuf>,
     pub volumes: Vec<Volume>,
+    /// Where the kubelet of each node listened. One that still does has survived.
+    #[serde(default)]
+    pub kubelets: BTreeMap<String, SocketAddr>,
     /// Why the backup is partial.
     pub problems: Vec<String>,
     /// The volumes that are left out on purpose, each with the reason.
     pub omissions: Vec<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Volume {
     /// The PersistentVolume's.
@@ -39,9 +44,28 @@ pub struct Volume {
     pub node: String,
     /// Where it was on that node.
     pub path: PathBuf,
+    /// A user has created it for a directory of their own, and not the provisioner.
+    #[serde(default)]
+    pub is_static: bool,
+    /// The directory that its class names for new volumes.
+    #[serde(default)]
+    pub class_directory: Option<PathBuf>,
+    /// The size of its files.
+    #[serde(default)]
+    pub bytes: u64,
+    /// It lacks files, or is not from one point in time.
+    #[serde(default)]
+    pub is_partial: bool,
 }
 
 impl Volume {
+    pub(crate) fn is_valid(&self) -> bool {
+        crate::volume::entry::is_name(self.name.as_bytes())
+            && is_plain(&self.path)
+            && (self.is_static || self.path.ends_with(&self.name))
+            && self.class_directory.as_deref().is_none_or(is_plain)
+    }
+
     pub fn path_in_backup(&self) -> PathBuf {
         Path::new(VOLUMES).join(&self.name)
     }
@@ -56,7 +80,7 @@ impl std::fmt::Display for Volume {
     }
 }
 
-fn is_plain(path: &Path) -> bool {
+pub(crate) fn is_plain(path: &Path) -> bool {
     path.is_absolute() && path.components().all(|part| part != Component::ParentDir)
 }
 
@@ -72,9 +96,8 @@ impl Manifest {
         let format = &document["format"];
         ensure!(*format == FORMAT, "the backup has format {format}, and this corten knows format {FORMAT}");
         let manifest: Manifest = serde_json::from_value(document).context("the manifest is damaged")?;
-        let is_named = |volume: &Volume| volume.path.file_name().is_some_and(|name| *name == *volume.name);
-        let is_valid = manifest.files.iter().all(|file| is_plain(file))
-            && manifest.volumes.iter().all(|volume| is_plain(&volume.path) && is_named(volume));
+        let is_valid =
+            manifest.files.iter().all(|file| is_plain(file)) && manifest.volumes.iter().all(Volume::is_valid);
         ensure!(is_valid, "the manifest has an invalid path");
         Ok(manifest)
     }

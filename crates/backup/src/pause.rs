@@ -42,16 +42,20 @@ pub struct PausedPod {
     pub post_hook: Option<Hook>,
 }
 
-/// A running guard.
+/// A running guard. Dropping it thaws the pods.
 pub struct Pause {
     guard: Child,
+    /// Open while the pods are frozen.
+    input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
+    record: PathBuf,
+    frozen_at: Instant,
+    thawed_at: Option<Instant>,
 }
 
 impl Pause {
-    /// Starts `command`, which calls [`run_guard`], and waits until the pods are frozen. Dropping the returned pipe
-    /// thaws them.
-    pub fn start(mut command: Command, plan: &PausePlan) -> Result<(Pause, ChildStdin)> {
+    /// Starts `command`, which calls [`run_guard`], and waits until the pods are frozen.
+    pub fn start(mut command: Command, plan: &PausePlan) -> Result<Pause> {
         // Ctrl-C and Ctrl-Z must not reach it.
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut guard = command.spawn().context("starting the process that freezes pods")?;
@@ -60,13 +64,22 @@ impl Pause {
         writeln!(input, "{}", serde_json::to_string(plan)?)?;
         // If it has died, `finish` says so.
         output.read_line(&mut String::new())?;
-        Ok((Pause { guard, output }, input))
+        let (record, frozen_at) = (plan.record.clone(), Instant::now());
+        Ok(Pause { guard, input: Some(input), output, record, frozen_at, thawed_at: None })
+    }
+
+    /// Returns how long the pods were frozen.
+    pub fn thaw(&mut self) -> Duration {
+        self.input = None;
+        *self.thawed_at.get_or_insert_with(Instant::now) - self.frozen_at
     }
 
     /// Waits for the post hooks, and returns all that went wrong.
     pub fn finish(mut self) -> Vec<String> {
+        self.thaw();
         let problems = serde_json::from_reader(self.output);
         let _ = self.guard.wait();
+        thaw_abandoned(&self.record);
         problems.unwrap_or_else(|_| vec!["the process that freezes pods has failed".to_owned()])
     }
 }

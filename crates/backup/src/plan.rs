@@ -1,15 +1,20 @@
 //! Decides which volumes a backup takes, which pods it freezes together, and which hooks it runs. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use api::meta::v1::ObjectMeta;
-use kinds::volume_binding::{PROVISIONED_BY, annotation, claim_name};
+use api::storage::v1::StorageClass;
+use kinds::volume_binding::{
+    BIND_COMPLETED, PROVISIONED_BY, annotation, claim_name, reachable_from, volume_class,
+};
 use serde::{Deserialize, Serialize};
 
-use crate::manifest::Volume;
+use crate::manifest::{Volume, is_plain};
 
+pub const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Velero's label, on a claim or a PersistentVolume.
 const EXCLUDE_LABEL: &str = "velero.io/exclude-from-backup";
 /// Velero's default.
@@ -37,55 +42,140 @@ fn is_excluded(object: &ObjectMeta) -> bool {
     object.labels.as_ref().and_then(|labels| labels.get(EXCLUDE_LABEL)).is_some_and(|value| value == "true")
 }
 
-/// The one node of a volume that the provisioner has created.
-fn node_of(volume: &PersistentVolume) -> Option<&String> {
-    let terms = &volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms;
-    terms.first()?.match_expressions.as_ref()?.first()?.values.as_ref()?.first()
+/// The claims that a pod uses, as `NAMESPACE/NAME`. One that has finished uses none.
+pub fn claims_of(pod: &Pod) -> impl Iterator<Item = String> {
+    let mounted =
+        pod.spec.iter().filter(|_| !has_finished(pod)).flat_map(|spec| spec.volumes.iter().flatten());
+    mounted.filter_map(|volume| Some(qualified(&pod.metadata.namespace, &claim_name(pod, volume)?)))
 }
 
-/// Accounts for every PersistentVolume. `provisioner` is that of local volumes.
-pub fn coverage(
-    all: &[PersistentVolume],
-    claims: &[PersistentVolumeClaim],
-    node: &str,
-    provisioner: &str,
-) -> Coverage {
-    let excluded = claims.iter().filter(|claim| is_excluded(&claim.metadata));
-    let excluded = BTreeSet::from_iter(excluded.map(|claim| full_name(&claim.metadata)));
-    let mut coverage = Coverage::default();
-    for object in all {
-        let spec = object.spec.clone().unwrap_or_default();
-        let volume = Volume {
-            name: object.metadata.name.clone().unwrap_or_default(),
-            claim: spec.claim_ref.and_then(|claim| Some(qualified(&claim.namespace, &claim.name?))),
-            node: node_of(object).cloned().unwrap_or_default(),
-            path: spec.local.as_ref().map(|local| local.path.clone().into()).unwrap_or_default(),
-        };
-        let is_own = annotation(&object.metadata, PROVISIONED_BY) == Some(provisioner)
-            && volume.path.file_name().is_some_and(|name| *name == *volume.name);
-        let is_released =
-            object.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Released");
-        let omit = |reason: &str| format!("{volume} is not included: {reason}");
-        if is_excluded(&object.metadata)
-            || volume.claim.as_ref().is_some_and(|claim| excluded.contains(claim))
-        {
-            coverage.omissions.push(omit(&format!("it has the label {EXCLUDE_LABEL}")));
-        } else if spec.local.is_none() && spec.host_path.is_none() {
-            coverage.omissions.push(omit("it is not a local volume"));
-        } else if !is_own {
-            coverage
-                .problems
-                .push(format!("{volume} is missing: only volumes of {provisioner} are supported"));
-        } else if is_released && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
-            coverage.omissions.push(omit("its claim was deleted"));
-        } else if volume.node != node {
-            coverage.problems.push(format!("{volume} is missing: it is on another node, {}", volume.node));
-        } else {
-            coverage.volumes.push(volume);
-        }
+pub fn has_finished(pod: &Pod) -> bool {
+    matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+}
+
+pub fn node_of_pod(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// The objects of a cluster that say where its volumes are.
+#[derive(Default)]
+pub struct Objects {
+    pub volumes: Vec<PersistentVolume>,
+    pub claims: Vec<PersistentVolumeClaim>,
+    pub classes: Vec<StorageClass>,
+    pub nodes: Vec<Node>,
+    pub pods: Vec<Pod>,
+    /// The name of the provisioner of local volumes.
+    pub provisioner: &'static str,
+}
+
+fn describe(object: &PersistentVolume) -> Volume {
+    let claim = object.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    Volume {
+        name: object.metadata.name.clone().unwrap_or_default(),
+        claim: claim.and_then(|claim| Some(qualified(&claim.namespace, claim.name.as_ref()?))),
+        ..Volume::default()
     }
-    coverage.volumes.sort_by(|a, b| a.name.cmp(&b.name));
-    coverage
+}
+
+/// The node that a volume's affinity names, also if that is gone.
+fn named_node(volume: &PersistentVolume) -> Option<&String> {
+    let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
+    let [term] = &required.node_selector_terms[..] else { return None };
+    let by_name =
+        term.match_expressions.as_ref()?.iter().find(|it| it.key == HOSTNAME && it.operator == "In")?;
+    by_name.values.as_ref().filter(|values| values.len() == 1)?.first()
+}
+
+impl Objects {
+    pub fn node(&self, name: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.metadata.name.as_deref() == Some(name))
+    }
+
+    /// The only node on which a static volume can be, or on which it is used.
+    fn node_of_static(&self, object: &PersistentVolume, claim: Option<&String>) -> Option<String> {
+        let only =
+            |names: BTreeSet<&str>| names.first().filter(|_| names.len() == 1).map(|name| name.to_string());
+        let reachable =
+            self.nodes.iter().filter(|node| reachable_from(object, node.metadata.labels.as_ref()));
+        let users = self.pods.iter().filter(|pod| claims_of(pod).any(|used| Some(&used) == claim));
+        only(reachable.filter_map(|node| node.metadata.name.as_deref()).collect())
+            .or_else(|| named_node(object).cloned())
+            .or_else(|| only(users.filter_map(node_of_pod).collect()))
+    }
+
+    /// `None` for a volume that is not on a node's own disks.
+    ///
+    /// # Errors
+    /// The reason, if it is there and cannot be copied.
+    pub fn local_volume(&self, object: &PersistentVolume) -> Result<Option<Volume>, &'static str> {
+        let Some(spec) = &object.spec else { return Ok(None) };
+        let path = spec.local.as_ref().map(|it| &it.path).or(spec.host_path.as_ref().map(|it| &it.path));
+        let Some(path) = path else { return Ok(None) };
+        if spec.volume_mode.as_deref() == Some("Block") {
+            return Err("block devices are not supported");
+        }
+        let mut volume = Volume { path: path.into(), ..describe(object) };
+        volume.is_static = annotation(&object.metadata, PROVISIONED_BY) != Some(self.provisioner)
+            || !volume.path.ends_with(&volume.name);
+        let node = match volume.is_static {
+            true => self.node_of_static(object, volume.claim.as_ref()),
+            false => named_node(object).cloned(),
+        };
+        volume.node = node.ok_or("it is not tied to one node")?;
+        let class = self.classes.iter().find(|class| {
+            class.metadata.name.as_deref() == Some(volume_class(object))
+                && class.provisioner == self.provisioner
+        });
+        let directory = class.and_then(|class| class.parameters.as_ref()?.get("nodePath"));
+        volume.class_directory = directory.map(PathBuf::from).filter(|path| is_plain(path));
+        if volume.is_valid() { Ok(Some(volume)) } else { Err("its path is not absolute") }
+    }
+
+    /// Accounts for every PersistentVolume.
+    pub fn coverage(&self) -> Coverage {
+        let excluded = self.claims.iter().filter(|claim| is_excluded(&claim.metadata));
+        let excluded = BTreeSet::from_iter(excluded.map(|claim| full_name(&claim.metadata)));
+        let mut coverage = Coverage::default();
+        for object in &self.volumes {
+            let (named, phase) =
+                (describe(object), object.status.as_ref().and_then(|it| it.phase.as_deref()));
+            let policy =
+                object.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+            let mut omit =
+                |reason: &str| coverage.omissions.push(format!("{named} is not included: {reason}"));
+            if is_excluded(&object.metadata) || named.claim.as_ref().is_some_and(|it| excluded.contains(it)) {
+                omit(&format!("it has the label {EXCLUDE_LABEL}"));
+                continue;
+            }
+            match self.local_volume(object) {
+                Ok(None) => omit("it is not a local volume"),
+                _ if (phase, policy) == (Some("Released"), Some("Delete")) => omit("its claim was deleted"),
+                Ok(Some(volume)) if !volume.is_static || named.claim.is_some() => {
+                    coverage.volumes.push(volume)
+                }
+                Err(reason) if named.claim.is_some() => {
+                    coverage.problems.push(format!("{named} is missing: {reason}"));
+                }
+                _ => omit("no claim has used it"),
+            }
+        }
+        let has_volume =
+            |name: &String| self.volumes.iter().any(|it| it.metadata.name.as_ref() == Some(name));
+        for claim in &self.claims {
+            let name = full_name(&claim.metadata);
+            let is_bound = annotation(&claim.metadata, BIND_COMPLETED).is_some() && !excluded.contains(&name);
+            if is_bound
+                && !claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()).is_some_and(has_volume)
+            {
+                coverage
+                    .problems
+                    .push(format!("{name} is missing: it is being moved, or has lost its volume"));
+            }
+        }
+        coverage.volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        coverage
+    }
 }
 
 /// Volumes that are read at one point in time, and the pods that use them. Both are indexes.
@@ -105,12 +195,8 @@ pub fn groups(volumes: &[Volume], pods: &[Pod]) -> Vec<Group> {
     claims.for_each(|(claim, index)| by_claim.entry(claim).or_default().push(index));
     let mut groups: Vec<Group> = Vec::new();
     for (index, pod) in pods.iter().enumerate() {
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        let mounted = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        let claims =
-            mounted.filter_map(|volume| Some(qualified(&pod.metadata.namespace, &claim_name(pod, volume)?)));
-        let used = BTreeSet::from_iter(claims.filter_map(|claim| by_claim.get(&claim)).flatten().copied());
-        if used.is_empty() || matches!(phase, Some("Succeeded" | "Failed")) {
+        let used = BTreeSet::from_iter(claims_of(pod).filter_map(|it| by_claim.get(&it)).flatten().copied());
+        if used.is_empty() {
             continue;
         }
         let mut joined = Group { volumes: used.clone(), pods: [index].into() };
@@ -218,11 +304,18 @@ mod tests {
 
     #[test]
     fn every_volume_is_taken_or_named() {
-        let all = [
+        let host_path = |name| {
+            let claim = json!({"namespace": "n", "name": name});
+            volume(name, "a", |it| it["spec"] = json!({"hostPath": {"path": "/data"}, "claimRef": claim}))
+        };
+        let all = vec![
             volume("here", "a", |_| ()),
             volume("there", "b", |_| ()),
             volume("static", "a", |it| it["metadata"]["annotations"] = json!({})),
-            volume("host", "a", |it| it["spec"] = json!({"hostPath": {"path": "/"}})),
+            volume("unused", "a", |it| it["spec"] = json!({"hostPath": {"path": "/"}})),
+            host_path("used"),
+            host_path("anywhere"),
+            volume("device", "a", |it| it["spec"]["volumeMode"] = "Block".into()),
             volume("nfs", "a", |it| it["spec"]["local"] = Value::Null),
             volume("cache", "b", |_| ()),
             volume("deleted", "a", |it| it["status"] = json!({"phase": "Released"})),
@@ -233,14 +326,33 @@ mod tests {
         ];
         let claim =
             json!({"metadata": {"namespace": "n", "name": "cache", "labels": {EXCLUDE_LABEL: "true"}}});
-        let Coverage { volumes, problems, omissions } =
-            coverage(&all, &[from_value(claim).unwrap()], "a", "own");
+        let moving = json!({
+            "metadata": {"namespace": "n", "name": "moving", "annotations": {BIND_COMPLETED: "yes"}},
+            "spec": {"volumeName": "moving"},
+        });
+        let node =
+            |name| from_value(json!({"metadata": {"name": name, "labels": {HOSTNAME: name}}})).unwrap();
+        let mut user = pod("Running", &["used"], json!({}));
+        user.spec.as_mut().unwrap().node_name = Some("b".into());
+        let objects = Objects {
+            volumes: all,
+            claims: from_value(json!([claim, moving])).unwrap(),
+            nodes: vec![node("a"), node("b")],
+            pods: vec![user],
+            provisioner: "own",
+            ..Objects::default()
+        };
+        let Coverage { volumes, problems, omissions } = objects.coverage();
         let names = |lines: &[String]| {
             Vec::from_iter(lines.iter().map(|line| line.split(' ').next().unwrap().to_owned()))
         };
-        assert_eq!(Vec::from_iter(volumes.iter().map(|volume| &volume.name)), ["a-retained", "here"]);
-        assert_eq!(names(&problems), ["n/there", "n/static", "host"]);
-        assert_eq!(names(&omissions), ["n/nfs", "n/cache", "n/deleted"]);
+        let taken =
+            Vec::from_iter(volumes.iter().map(|it| format!("{} {} {}", it.name, it.node, it.is_static)));
+        let expected =
+            ["a-retained a false", "here a false", "static a true", "there b false", "used b true"];
+        assert_eq!(taken, expected);
+        assert_eq!(names(&problems), ["n/anywhere", "n/device", "n/moving"]);
+        assert_eq!(names(&omissions), ["unused", "n/nfs", "n/cache", "n/deleted"]);
     }
 
     #[test]
@@ -260,7 +372,8 @@ mod tests {
                 volumes: volumes.iter().copied().collect(),
                 pods: pods.iter().copied().collect(),
             });
-        assert_eq!(groups(&coverage(&all, &[], "a", "own").volumes, &pods), expected);
+        let objects = Objects { volumes: all.into(), provisioner: "own", ..Objects::default() };
+        assert_eq!(groups(&objects.coverage().volumes, &pods), expected);
     }
 
     #[test]

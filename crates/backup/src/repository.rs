@@ -6,13 +6,15 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use rustic_core::jiff::Timestamp;
-use rustic_core::repofile::{IndexFile, KeyFile, MasterKey, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{Chunker, IndexFile, KeyFile, MasterKey, SnapshotFile, SnapshotId};
 use rustic_core::{
     ALL_FILE_TYPES, CheckOptions, ConfigOptions, Credentials, FileType, KeyOptions, OpenStatus,
     ReadBackend as _, RepositoryBackends, RepositoryOptions, TreeId,
 };
+use sha2::{Digest as _, Sha256};
 
 use crate::backend::{Backend, path};
+use crate::cipher::{Cipher, key_file};
 use crate::lock::{LockFiles, SharedLock};
 use crate::{Storage, lock, one_line};
 
@@ -22,6 +24,23 @@ pub const CLUSTER_TAG: &str = "cluster=";
 pub const PARTIAL_TAG: &str = "partial";
 
 const REPAIR: &str = "`restic check` shows how to repair it";
+
+/// restic's chunker never splits a file of this size.
+pub const SMALL_FILE_BYTES: u64 = 512 << 10;
+/// A backup has several packs in memory. They grow with the repository.
+const PACK_BYTES: u32 = 6 << 20;
+/// `rustic_core` sets zstd up anew for each blob, which at higher levels takes longer than a small file does.
+const COMPRESSION_LEVEL: i32 = 1;
+
+/// How a session splits files into blobs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Chunking {
+    /// As the repository's configuration says.
+    ByContent,
+    /// Only for small files, which get the same blob either way. `rustic_core` would compute its chunker's tables for
+    /// each, and that takes longer than all other work on the file.
+    Whole,
+}
 
 pub struct Repository {
     pub(crate) backend: Arc<Backend>,
@@ -156,17 +175,21 @@ impl Repository {
             return Repository::unlock(backend, password);
         }
         ensure!(!has_data, "it has data, but its file config is missing; nothing was changed");
-        let credentials = Credentials::Password(password.to_owned());
+        let key = MasterKey::new();
+        let key_file = key_file(&key, password)?;
+        let credentials = Credentials::Masterkey(key.clone());
         let created =
             unopened(backend)?.init(&credentials, &KeyOptions::default(), &ConfigOptions::default());
-        let mut held = std::mem::take(&mut *lock(&backend.held));
+        lock(&backend.held).clear();
         let abandoned_keys = storage.list("keys")?;
         if storage.is_initialized()? {
             return Repository::unlock(backend, password);
         }
-        let key = created.map_err(one_line)?.key();
-        let config = held.remove("config").context("no configuration was generated")?;
-        let (key_path, key_file) = held.into_iter().next().context("no key was generated")?;
+        let mut config = created.map_err(one_line)?.config().clone();
+        (config.datapack_size, config.compression) = (Some(PACK_BYTES), Some(COMPRESSION_LEVEL));
+        config.extra_verify = Some(false);
+        let config = Cipher::new(&key).seal(&serde_json::to_vec(&config)?)?;
+        let key_path = format!("keys/{}", hex::encode(Sha256::digest(&key_file)));
         storage.write(&key_path, std::slice::from_ref(&key_file))?;
         storage.write_if_absent("config", config.clone())?;
         if storage.read("config", None)?.as_ref() != Some(&config) {
@@ -187,6 +210,20 @@ impl Repository {
 
     pub(crate) fn session(&self) -> Result<rustic_core::Repository<OpenStatus>> {
         unopened(&self.backend)?.open(&Credentials::Masterkey(self.key.clone())).map_err(one_line)
+    }
+
+    pub(crate) fn chunking_session(&self, chunking: Chunking) -> Result<rustic_core::Repository<OpenStatus>> {
+        let session = self.session()?;
+        if chunking == Chunking::ByContent {
+            return Ok(session);
+        }
+        let mut config = session.config().clone();
+        (config.chunker, config.chunk_size) = (Some(Chunker::FixedSize), Some(2 * SMALL_FILE_BYTES as usize));
+        let (held, name) = (&self.backend.held, path(FileType::Config, &rustic_core::Id::default()));
+        lock(held).insert(name.clone(), Cipher::new(&self.key).seal(&serde_json::to_vec(&config)?)?);
+        let session = self.session();
+        lock(held).remove(&name);
+        session
     }
 
     pub(crate) fn lock_files(&self) -> LockFiles {

@@ -1,32 +1,56 @@
-//! Stores streams of entries, and makes one backup of them.
+//! Stores the files of volumes, and makes one backup of their lists.
+//!
+//! Each call of [`Writer::store`] archives only the files that the repository lacks, into a snapshot that is never
+//! saved. The backup itself is archived with those snapshots and the backup before as its parents, and reads no file.
 
-use std::cmp::Ordering;
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read};
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use anyhow::{Context, Result, ensure};
 use rustic_core::jiff::Zoned;
 use rustic_core::repofile::{SnapshotFile, SnapshotSummary};
-use rustic_core::{BackupOptions, FileType, IndexedIdsStatus, ReadSource, ReadSourceEntry, RusticResult};
+use rustic_core::{BackupOptions, FileType, ReadSource, ReadSourceEntry, RusticResult, TreeId};
 
 use crate::backend::path;
 use crate::lock::SharedLock;
-use crate::repository::{CLUSTER_TAG, CORTEN_TAG, PARTIAL_TAG};
-use crate::{Backup, Entry, Repository, lock, one_line};
+use crate::node::{storable, to_entry, to_node};
+use crate::reader::{Indexed, walk};
+use crate::repository::{CLUSTER_TAG, CORTEN_TAG, Chunking, PARTIAL_TAG, SMALL_FILE_BYTES};
+use crate::volume::entry::{Entry, as_path, child};
+use crate::volume::scan::MAX_PROBLEMS;
+use crate::{Backup, OpenVolume, Repository, Timestamp, lock, manifest, one_line};
+
+/// The files that one request asks for.
+const REQUEST_FILES: usize = 1 << 16;
+const QUEUED_FILES: usize = 16;
 
 pub struct Writer<'a> {
     repository: &'a Repository,
     lock: SharedLock,
-    indexed: rustic_core::Repository<IndexedIdsStatus>,
+    /// A session whose index has all that was stored so far.
+    indexed: Option<(Chunking, Indexed)>,
     /// The backup's snapshot, without its tree.
     snapshot: SnapshotFile,
-    /// The snapshot whose unchanged files are not read again.
-    parent: Option<String>,
-    parts: Vec<SnapshotFile>,
+    /// The IDs of the snapshots that have the files of `stored`.
+    parents: Vec<String>,
+    /// A collision makes the backup fail, and cannot make it wrong: `rustic_core` compares the files itself.
+    stored: HashSet<u64>,
+    hasher: RandomState,
     added_bytes: u64,
-    has_read_error: bool,
+}
+
+/// A file of a volume, by the indexes of both.
+type FileIndex = (usize, usize);
+type Item = ReadSourceEntry<Content>;
+
+fn item(root: &Path, entry: &Entry, volume_number: u64, open: Option<Content>) -> Result<Item> {
+    let path = if entry.path.is_empty() { root.to_owned() } else { root.join(as_path(&entry.path)) };
+    Ok(ReadSourceEntry { node: to_node(entry, &path, volume_number)?, path, open })
 }
 
 impl Writer<'_> {
@@ -36,8 +60,6 @@ impl Writer<'_> {
         let lock =
             SharedLock::acquire(repository.lock_files()).with_context(|| format!("locking {location}"))?;
         repository.check_packs().with_context(|| format!("checking {location}"))?;
-        let is_own = |backup: &Backup| backup.cluster == cluster && backup.node == node;
-        let parent = repository.list()?.backups.into_iter().rfind(is_own).map(|backup| backup.id);
         let mut snapshot = SnapshotFile {
             time: Zoned::now(),
             hostname: node.to_owned(),
@@ -46,137 +68,254 @@ impl Writer<'_> {
         };
         snapshot.tags.add(CORTEN_TAG.to_owned());
         snapshot.tags.add(format!("{CLUSTER_TAG}{cluster}"));
-        let indexed = repository.session()?.to_indexed_ids().map_err(one_line)?;
-        let parts = Vec::new();
-        Ok(Writer {
-            repository,
-            lock,
-            indexed,
-            snapshot,
-            parent,
-            parts,
-            added_bytes: 0,
-            has_read_error: false,
-        })
+        let (parents, stored, hasher) = (Vec::new(), HashSet::new(), RandomState::new());
+        let mut writer =
+            Writer { repository, lock, indexed: None, snapshot, parents, stored, hasher, added_bytes: 0 };
+        if let Some(parent) = repository.list()?.backups.into_iter().rfind(|backup| backup.cluster == cluster)
+        {
+            writer.learn(parent.tree)?;
+            writer.parents.push(parent.id);
+        }
+        Ok(writer)
     }
 
-    /// Stores the files' contents ahead, so that a later pass reads only those that have changed since.
-    pub fn prefill(&mut self, entries: impl Iterator<Item = Entry> + Send + 'static) -> Result<()> {
-        self.parent = Some(self.archive(Box::new(entries), Box::new(()))?.0.id.to_hex().to_string());
-        self.reload_index()
-    }
-
-    /// Adds a stream to the backup. Two streams may share directories, but no files. `guard` is dropped once all has
-    /// been read, which is before all is uploaded.
-    pub fn add(
-        &mut self,
-        entries: impl Iterator<Item = Entry> + Send + 'static,
-        guard: impl Send + Sync + 'static,
-    ) -> Result<()> {
-        let (part, has_read_error) = self.archive(Box::new(entries), Box::new(guard))?;
-        self.has_read_error |= has_read_error;
-        self.parts.push(part);
+    /// Notes the files of an earlier backup. Those that are damaged there are stored again.
+    fn learn(&mut self, tree: TreeId) -> Result<()> {
+        let indexed = self.take_session(Chunking::Whole)?;
+        let _ = walk(&indexed, tree, &[], &mut |path, node| {
+            if node.is_file() && node.content.iter().flatten().all(|id| indexed.get_index_entry(id).is_ok()) {
+                self.stored.insert(self.fingerprint(&[], &to_entry(&node, path)));
+            }
+            Ok(())
+        });
+        self.indexed = Some((Chunking::Whole, indexed));
         Ok(())
     }
 
-    /// Makes the backup visible. It is also partial if a file could not be read.
-    pub fn commit(mut self, is_partial: bool) -> Result<Backup> {
-        self.reload_index()?;
-        if is_partial || self.has_read_error {
-            self.snapshot.tags.add(PARTIAL_TAG.to_owned());
+    fn take_session(&mut self, chunking: Chunking) -> Result<Indexed> {
+        match self.indexed.take().filter(|(own, _)| *own == chunking) {
+            Some((_, indexed)) => Ok(indexed),
+            None => self.repository.chunking_session(chunking)?.to_indexed().map_err(one_line),
         }
-        let mut summary = SnapshotSummary::default();
+    }
+
+    fn fingerprint(&self, root: &[u8], entry: &Entry) -> u64 {
+        let path = child(root.strip_prefix(b"/").unwrap_or(root), &entry.path);
+        self.hasher.hash_one((path, entry.size, entry.inode, storable(entry.mtime), storable(entry.ctime)))
+    }
+
+    fn lacks(&self, root: &Path, entry: &Entry) -> bool {
+        entry.size > 0 && !self.stored.contains(&self.fingerprint(root.as_os_str().as_bytes(), entry))
+    }
+
+    /// The indexes of the files of a volume's last scan that are not stored yet.
+    pub fn unstored(&self, volume: &OpenVolume) -> Vec<usize> {
+        (0..volume.list.len())
+            .filter(|index| self.lacks(&volume.path_in_backup, &volume.list[*index]))
+            .collect()
+    }
+
+    /// The size of those files, each rounded up for the work that any file takes.
+    pub fn unstored_cost(&self, volume: &OpenVolume) -> u64 {
+        const BYTES_PER_FILE: u64 = 32 << 10;
+        let sizes =
+            self.unstored(volume).into_iter().map(|index| volume.list[index].size.max(BYTES_PER_FILE));
+        sizes.fold(0, u64::saturating_add)
+    }
+
+    /// Stores the files of the volumes' last scans. Returns for each volume the first files that could not be read.
+    pub fn store(&mut self, volumes: &[&OpenVolume]) -> Result<Vec<Vec<String>>> {
+        let mut order = Vec::from_iter(0..volumes.len());
+        order.sort_by_key(|index| &volumes[*index].path_in_backup);
+        let files_of =
+            |volume: usize| self.unstored(volumes[volume]).into_iter().map(move |file| (volume, file));
+        let is_small = |(volume, file): &FileIndex| volumes[*volume].list[*file].size <= SMALL_FILE_BYTES;
+        let (small, large): (Vec<_>, Vec<_>) = order.into_iter().flat_map(files_of).partition(is_small);
+        let mut problems = vec![Vec::new(); volumes.len()];
+        for (chunking, files) in [(Chunking::Whole, small), (Chunking::ByContent, large)] {
+            if files.is_empty() {
+                continue;
+            }
+            let (sender, items) = sync_channel(QUEUED_FILES);
+            let mut failed = HashSet::new();
+            let mut note = |(volume, file): FileIndex, error: anyhow::Error| {
+                failed.insert((volume, file));
+                if problems[volume].len() < MAX_PROBLEMS {
+                    let path = as_path(&volumes[volume].list[file].path);
+                    problems[volume].push(format!("{path:?}: {error:#}"));
+                }
+            };
+            let feed = || feed(volumes, &files, chunking, sender, &mut note);
+            let part = self.archive(chunking, Vec::new(), Box::new(items.into_iter().map(Ok)), feed)?;
+            check_count(&part, files.len() - failed.len())?;
+            self.parents.push(part.id.to_hex().to_string());
+            for &(volume, file) in files.iter().filter(|file| !failed.contains(*file)) {
+                let root = volumes[volume].path_in_backup.as_os_str().as_bytes();
+                self.stored.insert(self.fingerprint(root, &volumes[volume].list[file]));
+            }
+        }
+        Ok(problems)
+    }
+
+    /// Saves the backup of the volumes' last scans. It is also partial if one of their files is not stored.
+    pub fn commit(mut self, volumes: Vec<OpenVolume>, mut is_partial: bool) -> Result<Backup> {
+        let folder = Entry { mode: 0o040_700, mtime: Timestamp::UNIX_EPOCH, ..Entry::default() };
+        let mut lists = vec![(PathBuf::from(manifest::VOLUMES), vec![folder])];
+        for OpenVolume { path_in_backup, mut list, .. } in volumes {
+            is_partial |= list.extract_if(.., |entry| self.lacks(&path_in_backup, entry)).count() > 0;
+            lists.push((path_in_backup, list));
+        }
+        lists.sort_by(|a, b| a.0.cmp(&b.0));
+        let files = lists.iter().flat_map(|(_, list)| list).filter(|entry| !entry.is_dir()).count();
+        let items = lists.into_iter().zip(1..).flat_map(|((root, list), number)| {
+            // An empty file needs no parent.
+            list.into_iter().map(move |it| item(&root, &it, number, (it.size == 0).then(Content::default)))
+        });
+        let parents = std::mem::take(&mut self.parents);
+        let archived = self.archive(Chunking::Whole, parents, Box::new(items), || Ok(()))?;
+        check_count(&archived, files)?;
+
+        let mut summary = archived.summary.unwrap_or_else(SnapshotSummary::default);
         summary.data_added_packed = self.added_bytes;
-        self.snapshot.summary = Some(summary);
-        let merged = self.indexed.merge_snapshots(&self.parts, &|_, _| Ordering::Equal, self.snapshot);
-        let merged = merged.map_err(one_line)?;
+        let (tree, paths) = (archived.tree, archived.paths);
+        let mut snapshot = SnapshotFile { tree, paths, summary: Some(summary), ..self.snapshot };
+        if is_partial {
+            snapshot.tags.add(PARTIAL_TAG.to_owned());
+        }
+        let backend = &self.repository.backend;
+        let is_snapshot = |path: &String| path.starts_with(FileType::Snapshot.dirname());
+        lock(&backend.held).retain(|path, _| !is_snapshot(path));
+        self.repository.session()?.save_snapshots(vec![snapshot.clone()]).map_err(one_line)?;
+        let held = lock(&backend.held).extract_if(|path, _| is_snapshot(path)).next();
+        let (name, content) = held.context("no snapshot was generated")?;
+        let id: rustic_core::Id = name.rsplit('/').next().unwrap_or_default().parse().map_err(one_line)?;
         self.lock.verify()?;
         self.repository.check_essential_files()?;
-        let (backend, path) = (&self.repository.backend, path(FileType::Snapshot, &merged.id));
-        let content = lock(&backend.held).remove(&path).context("no snapshot was generated")?;
-        backend.storage.write(&path, &[content])?;
-        Backup::of(merged.id, &merged).context("the snapshot has no tags")
+        backend.storage.write(&path(FileType::Snapshot, &id), &[content])?;
+        Backup::of(id.into(), &snapshot).context("the snapshot has no tags")
     }
 
-    fn reload_index(&mut self) -> Result<()> {
-        self.indexed = self.repository.session()?.to_indexed_ids().map_err(one_line)?;
-        Ok(())
-    }
-
-    /// Also returns whether a file was left out, since it could not be read.
-    fn archive(&mut self, entries: Entries, guard: Box<dyn Send + Sync>) -> Result<(SnapshotFile, bool)> {
+    /// Archives `items` on another thread, while `feed` runs on this one.
+    fn archive(
+        &mut self,
+        chunking: Chunking,
+        parents: Vec<String>,
+        items: Items,
+        feed: impl FnOnce() -> Result<()>,
+    ) -> Result<SnapshotFile> {
+        let indexed = self.take_session(chunking)?;
         let mut options = BackupOptions::default();
-        options.parent_opts.force = self.parent.is_none();
-        options.parent_opts.parents.extend(self.parent.clone());
+        options.parent_opts.force = parents.is_empty();
+        options.parent_opts.parents = parents;
         // In `rustic_core`, this makes it compare inodes, contrary to its name. A test holds that.
         options.parent_opts.ignore_inode = true;
-        let counts = Arc::new(Counts::default());
-        let source =
-            Source(Mutex::new(Some(Stream { entries, counts: counts.clone(), guard: guard.into() })));
-        let archived = self.indexed.archive(&options, &source, self.snapshot.clone(), &[PathBuf::from("/")]);
-        let snapshot = archived.map_err(one_line)?;
-        let summary = snapshot.summary.as_ref().context("the snapshot has no summary")?;
-        self.added_bytes += summary.data_added_packed;
-        // `rustic_core` leaves a file out after any error, and only logs that.
-        let (files, unreadable) = (counts.files.load(Relaxed), counts.unreadable.load(Relaxed));
-        let stored = summary.total_files_processed;
-        ensure!(stored + unreadable == files, "only {stored} of {files} files were stored");
-        Ok((snapshot, unreadable > 0))
+        let snapshot = self.snapshot.clone();
+        let (fed, archived) = std::thread::scope(|scope| {
+            let archiver = scope.spawn(move || {
+                let source = Source(Mutex::new(Some(items)));
+                indexed.archive(&options, &source, snapshot, &[PathBuf::from("/")]).map_err(one_line)
+            });
+            (feed(), crate::join(archiver))
+        });
+        let snapshot = archived.and_then(|snapshot| fed.map(|()| snapshot))?;
+        self.added_bytes += snapshot.summary.as_ref().map_or(0, |summary| summary.data_added_packed);
+        Ok(snapshot)
     }
 }
 
-type Entries = Box<dyn Iterator<Item = Entry> + Send>;
-
-#[derive(Default)]
-struct Counts {
-    /// All but directories.
-    files: AtomicU64,
-    unreadable: AtomicU64,
+/// `rustic_core` leaves a file out after any error, and only logs that.
+fn check_count(snapshot: &SnapshotFile, files: usize) -> Result<()> {
+    let stored = snapshot.summary.as_ref().map_or(0, |summary| summary.total_files_processed);
+    ensure!(stored == files as u64, "only {stored} of {files} files were stored");
+    Ok(())
 }
 
-struct Source(Mutex<Option<Stream>>);
-
-struct Stream {
-    entries: Entries,
-    counts: Arc<Counts>,
-    guard: Arc<dyn Send + Sync>,
+/// Passes the files from their nodes to the archiver. Fails only if that has stopped.
+fn feed(
+    volumes: &[&OpenVolume],
+    files: &[FileIndex],
+    chunking: Chunking,
+    sender: SyncSender<Item>,
+    note: &mut dyn FnMut(FileIndex, anyhow::Error),
+) -> Result<()> {
+    const STOPPED: &str = "the repository takes no more data";
+    let announce = |sender: &SyncSender<Item>, (volume, file): FileIndex, content| {
+        let item = item(&volumes[volume].path_in_backup, &volumes[volume].list[file], 0, Some(content))?;
+        sender.send(item).ok().context(STOPPED)
+    };
+    // The archiver starts on a large file only once it knows the next, or that there is none.
+    let (mut sender, mut upcoming) = (Some(sender), files.iter());
+    let mut announce_large = |sender: &mut Option<SyncSender<Item>>| {
+        let (Some(file), Some(open)) = (upcoming.next(), sender.as_ref()) else {
+            *sender = None;
+            return Ok(None);
+        };
+        let (blocks, rest) = sync_channel(2);
+        announce(open, *file, Content { rest: Some(rest), ..Content::default() }).map(|()| Some(blocks))
+    };
+    let mut next = if chunking == Chunking::ByContent { announce_large(&mut sender)? } else { None };
+    for batch in files.chunk_by(|a, b| a.0 == b.0).flat_map(|files| files.chunks(REQUEST_FILES)) {
+        let volume = volumes[batch[0].0];
+        // A broken connection fails for each file below.
+        let _ = volume.request_files(batch.iter().map(|(_, file)| *file).collect(), None);
+        for &file in batch {
+            let mut left = volume.list[file.1].size;
+            let mut blocks = std::iter::from_fn(|| volume.next_block(&mut left).transpose());
+            if let Some(pipe) = next.take() {
+                next = announce_large(&mut sender)?;
+                while let Some(block) = blocks.next().map(|block| block.map_err(|error| note(file, error))) {
+                    let is_last = block.is_err();
+                    pipe.send(block.map_err(|()| io::Error::other("unreadable"))).ok().context(STOPPED)?;
+                    if is_last {
+                        break;
+                    }
+                }
+                continue;
+            }
+            // A small file has one block.
+            match blocks.try_fold(Vec::new(), |_, block| block) {
+                Ok(data) => {
+                    let content = Content { block: io::Cursor::new(data), rest: None };
+                    announce(sender.as_ref().context(STOPPED)?, file, content)?;
+                }
+                Err(error) => note(file, error),
+            }
+        }
+    }
+    Ok(())
 }
 
-struct CountedContent {
-    content: Box<dyn Read + Send>,
-    counts: Arc<Counts>,
-    _guard: Arc<dyn Send + Sync>,
-}
+type Items = Box<dyn Iterator<Item = Result<Item>> + Send>;
+
+struct Source(Mutex<Option<Items>>);
 
 impl ReadSource for Source {
-    type Open = CountedContent;
-    type Iter = std::iter::Flatten<std::option::IntoIter<Stream>>;
+    type Open = Content;
+    type Iter = Box<dyn Iterator<Item = RusticResult<Item>> + Send>;
 
     fn size(&self) -> RusticResult<Option<u64>> {
         Ok(None)
     }
 
+    /// An item that is left out shows in the count.
     fn entries(&self) -> Self::Iter {
-        lock(&self.0).take().into_iter().flatten()
+        Box::new(lock(&self.0).take().into_iter().flatten().filter_map(Result::ok).map(Ok))
     }
 }
 
-impl Iterator for Stream {
-    type Item = RusticResult<ReadSourceEntry<CountedContent>>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let Entry { path, node, content } = self.entries.next()?;
-        self.counts.files.fetch_add(u64::from(!node.is_dir()), Relaxed);
-        let count =
-            |content| CountedContent { content, counts: self.counts.clone(), _guard: self.guard.clone() };
-        Some(Ok(ReadSourceEntry { path, node, open: content.map(count) }))
-    }
+#[derive(Default)]
+struct Content {
+    block: io::Cursor<Vec<u8>>,
+    rest: Option<Receiver<io::Result<Vec<u8>>>>,
 }
 
-impl Read for CountedContent {
+impl Read for Content {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.content.read(buffer).inspect_err(|error| {
-            self.counts.unreadable.fetch_add(u64::from(error.kind() != io::ErrorKind::Interrupted), Relaxed);
-        })
+        if self.block.position() == self.block.get_ref().len() as u64
+            && let Some(block) = self.rest.as_ref().and_then(|rest| rest.recv().ok())
+        {
+            self.block = io::Cursor::new(block?);
+        }
+        self.block.read(buffer)
     }
 }

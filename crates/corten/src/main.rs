@@ -92,6 +92,9 @@ enum Command {
     /// Back up the whole cluster with its volumes, and restore it
     #[command(subcommand)]
     Backup(commands::backup::Command),
+    /// List and move the volumes on the nodes' own disks
+    #[command(subcommand)]
+    Volume(commands::volume::Command),
     /// Save, list and restore snapshots of the cluster's state
     #[command(subcommand)]
     Snapshot(commands::snapshot::Command),
@@ -206,6 +209,7 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Dashboard(flags) => commands::dashboard::run(flags),
         Command::Down(flags) => commands::down::run(flags),
         Command::Backup(command) => commands::backup::run(command),
+        Command::Volume(command) => commands::volume::run(command),
         Command::Snapshot(command) => commands::snapshot::run(command),
         Command::Image(command) => commands::image::run(command),
         Command::Kubectl(flags) => Ok(commands::kubectl::run(flags.arguments)),

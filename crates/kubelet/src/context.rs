@@ -93,6 +93,7 @@ pub struct Context {
     pub search_domains: crate::search_domains::SearchDomains,
     pub restoration: crate::restoration::Restoration,
     pub more_metrics: crate::MetricsSources,
+    pub volume_stream: std::sync::OnceLock<crate::VolumeStreamProgram>,
 }
 
 impl Context {

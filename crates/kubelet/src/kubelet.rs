@@ -183,6 +183,7 @@ impl Kubelet {
             search_domains: Default::default(),
             restoration: Default::default(),
             more_metrics: Default::default(),
+            volume_stream: Default::default(),
             client,
             tasks,
             clock,
@@ -219,6 +220,11 @@ impl Kubelet {
 
     pub fn metrics_sources(&self) -> crate::MetricsSources {
         self.context.more_metrics.clone()
+    }
+
+    /// Makes the HTTPS server accept volume streams.
+    pub fn serve_volume_streams(&self, program: crate::VolumeStreamProgram) {
+        self.context.volume_stream.get_or_init(|| program);
     }
 
     /// Where the HTTPS server listens.

@@ -58,5 +58,6 @@ pub use network_hooks::{MetricsSources, NetworkGate};
 pub use probe::pause_file as probe_pause_file;
 pub use restoration::AddressRequest;
 pub use search_domains::DnsLookup;
+pub use server::volume_stream::{PATH as VOLUME_STREAM_PATH, VolumeStreamProgram};
 pub use server::{TlsError, log_options, query};
 pub use shutdown::offline_stop::stop_pods;

@@ -102,6 +102,7 @@ pub async fn start(
     kubelet.probe_search_domains(Box::new(|server, name| {
         Box::pin(async move { ::network::dns::look_up(server, &name).await })
     }));
+    kubelet.serve_volume_streams(volumes::stream_program(directory));
     let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
     crate::metrics::add_node(&handles.1, directory);
     if let Some(admin) = &clients.admin {

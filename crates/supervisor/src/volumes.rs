@@ -44,6 +44,17 @@ pub fn provision(directory: &Directory, settings: &Settings, client: Client, wor
     });
 }
 
+/// The program through which a server backs up and moves this node's volumes.
+pub fn stream_program(directory: &Directory) -> kubelet::VolumeStreamProgram {
+    let root = directory.root.clone();
+    let command = move || {
+        let mut command = std::process::Command::new(components::environment::own_program());
+        command.args(["backup", "agent", "--data-dir"]).arg(&root);
+        command
+    };
+    kubelet::VolumeStreamProgram { protocol: membership::backups::PROTOCOL, command: Box::new(command) }
+}
+
 /// Creates the directory of `--default-local-storage-path`, and returns any problem with it.
 fn prepare_storage_path(directory: &Directory, path: &Path) -> Option<Problem> {
     let (subject, shown) = ("--default-local-storage-path", path.display());

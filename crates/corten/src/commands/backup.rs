@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use backup::manifest::Manifest;
 use backup::{Backup, Reader, Repository, Storage};
 use clap::{Args, Subcommand};
@@ -48,22 +48,31 @@ pub enum Command {
         #[command(flatten)]
         flags: RepositoryFlags,
     },
-    /// Bring a cluster back on a machine that has none, and start it
+    /// Bring a cluster back on a machine that has none, or one namespace into a running cluster
     Restore {
         /// The backup, as `corten backup ls` shows it [default: the newest]
         id: Option<String>,
+        /// Restore only this namespace and its volumes, into the running cluster; what exists stays as it is
+        #[arg(short, long, value_name = "NAMESPACE")]
+        namespace: Option<String>,
+        /// How long a worker has to connect before its volumes are restored on this machine
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = components::flags::positive_duration)]
+        node_timeout: Duration,
         #[command(flatten)]
         flags: RepositoryFlags,
     },
     /// Freeze pods for `create`
     #[command(hide = true)]
     Guard,
+    /// Serve this node's volumes to a server, on standard input
+    #[command(hide = true)]
+    Agent(DataDirFlag),
 }
 
 #[derive(Args)]
 pub struct RepositoryFlags {
     #[command(flatten)]
-    which: DataDirFlag,
+    pub(super) which: DataDirFlag,
     /// A directory, or s3://BUCKET/FOLDER [default: the setting backup-repository]
     #[arg(long, visible_alias = "from", value_name = "REPOSITORY")]
     repository: Option<String>,
@@ -76,7 +85,7 @@ pub struct RepositoryFlags {
 }
 
 impl RepositoryFlags {
-    fn open(&self, may_create: bool) -> Result<Repository> {
+    pub(super) fn open(&self, may_create: bool) -> Result<Repository> {
         let directory = self.which.directory()?;
         // The configuration file counts without a restart, and on a machine without a cluster.
         let configured =
@@ -151,7 +160,13 @@ pub fn run(command: Command) -> Result<ExitCode> {
         Command::Create { freeze_timeout, flags } => return create(flags, freeze_timeout),
         Command::Ls { output, flags } => ls(&flags.open(false)?, output)?,
         Command::Verify { flags } => verify(&flags.open(false)?)?,
-        Command::Restore { id, flags } => return restore(&flags, id.as_deref()),
+        Command::Restore { id, namespace: Some(namespace), flags, .. } => {
+            return restore_namespace(flags, id.as_deref(), &namespace);
+        }
+        Command::Restore { id, node_timeout, flags, .. } => {
+            return restore(&flags, id.as_deref(), node_timeout);
+        }
+        Command::Agent(which) => backups::serve_stream(&which.directory()?, guard_command)?,
         Command::Guard => backup::pause::run_guard()?,
     }
     Ok(ExitCode::SUCCESS)
@@ -162,6 +177,10 @@ fn corten(arguments: &[&str]) -> std::process::Command {
     let mut command = std::process::Command::new(own_program());
     command.args(arguments).env_remove(PASSWORD_VARIABLE);
     command
+}
+
+pub(super) fn guard_command() -> std::process::Command {
+    corten(&["backup", "guard"])
 }
 
 fn megabytes(bytes: u64) -> String {
@@ -179,7 +198,7 @@ fn create(mut flags: RepositoryFlags, freeze_timeout: Duration) -> Result<ExitCo
     let directory = flags.which.directory()?;
     backups::check_source(&directory)?;
     let repository = flags.open(true)?;
-    let options = backups::Options { freeze_timeout, guard_command: || corten(&["backup", "guard"]) };
+    let options = backups::Options { freeze_timeout, guard_command };
     let (backup, manifest) =
         backups::create(&directory, &repository, &options).context("no backup was saved")?;
     print_gaps(&manifest);
@@ -225,27 +244,55 @@ fn verify(repository: &Repository) -> Result<()> {
     Ok(())
 }
 
-fn restore(flags: &RepositoryFlags, id: Option<&str>) -> Result<ExitCode> {
+fn choose(repository: &Repository, id: Option<&str>) -> Result<(Backup, Reader, Manifest)> {
+    let explain = |error| anyhow!("{}: {error}; corten backup ls lists the backups", repository.location());
+    let backup = repository.list()?.choose(id).map_err(explain)?.clone();
+    let reader = Reader::new(repository, &backup)?;
+    let manifest = backups::read_manifest(&reader)?;
+    Ok((backup, reader, manifest))
+}
+
+fn exit_code(problems: &[String]) -> ExitCode {
+    problems.iter().for_each(|problem| eprintln!("partial: {problem}"));
+    if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(PARTIAL) }
+}
+
+fn restore(flags: &RepositoryFlags, id: Option<&str>, node_timeout: Duration) -> Result<ExitCode> {
     require_root("corten backup restore")?;
     let repository = flags.open(false)?;
-    let listing = repository.list()?;
-    let backup = match listing.choose(id) {
-        Ok(backup) => backup,
-        Err(error) => bail!("{}: {error}; corten backup ls lists the backups", repository.location()),
-    };
-    let reader = Reader::new(&repository, backup)?;
-    let manifest = backups::read_manifest(&reader)?;
+    // The restored cluster may have made a newer backup since.
+    let unfinished = backups::unfinished_restore(&flags.which.directory()?);
+    let (backup, reader, manifest) = choose(&repository, id.or(unfinished.as_deref()))?;
     let directory = Directory::new(flags.which.data_dir.as_ref().unwrap_or(&manifest.data_dir))?;
     println!("restoring backup {} of {:.0} in {}", backup.short_id(), backup.time, directory.root.display());
-    backups::restore(&directory, &reader, &manifest)?;
-    drop(reader);
+    if backups::unfinished_restore(&directory).as_ref() != Some(&backup.id) {
+        backups::restore(&directory, &reader, &backup, &manifest)?;
+    }
     let started =
         corten(&["restart", "--data-dir"]).arg(&directory.root).status().context("starting the cluster")?;
-    print_gaps(&manifest);
-    let which = directory.as_flag();
-    ensure!(started.success(), "the backup is restored; fix the error above, and run corten restart{which}");
+    ensure!(
+        started.success(),
+        "the cluster has not started: fix the error above, and run this command again"
+    );
+    let cluster = backups::Cluster::connect(&directory, guard_command)?;
+    let problems = backups::finish_restore(&cluster, &reader, &manifest, node_timeout)
+        .context("the cluster runs, and the restore continues when you run this command again")?;
+    manifest.omissions.iter().for_each(|omission| println!("{omission}"));
     if manifest.has_service && Service::of(&directory).is_none() {
-        println!("to start it at boot as before, run corten install{which}");
+        println!("to start it at boot as before, run corten install{}", directory.as_flag());
     }
-    Ok(if backup.is_partial { ExitCode::from(PARTIAL) } else { ExitCode::SUCCESS })
+    println!("restored backup {}", backup.short_id());
+    Ok(exit_code(&[manifest.problems, problems].concat()))
+}
+
+fn restore_namespace(mut flags: RepositoryFlags, id: Option<&str>, namespace: &str) -> Result<ExitCode> {
+    require_root("corten backup restore")?;
+    flags.which = flags.which.or_service()?;
+    let cluster = backups::Cluster::connect(&flags.which.directory()?, guard_command)?;
+    let (backup, reader, manifest) = choose(&flags.open(false)?, id)?;
+    println!("restoring namespace {namespace} from backup {} of {:.0}", backup.short_id(), backup.time);
+    let report = backups::restore_namespace(&cluster, &reader, (&backup, &manifest), namespace)?;
+    report.existing.iter().for_each(|object| println!("{object} exists, and stays as it is"));
+    println!("restored {} objects in namespace {namespace}", report.created);
+    Ok(exit_code(&report.problems))
 }

@@ -35,6 +35,7 @@ pub mod undo;
 pub mod up;
 pub mod user;
 pub mod version;
+pub mod volume;
 pub mod why;
 
 use anyhow::{Context, Result};

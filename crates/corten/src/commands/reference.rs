@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Service", &["install", "uninstall"]),
     ("Trust", &["user", "certificate"]),
     ("Machines", &["token", "join", "invite", "node", "recover"]),
-    ("Data", &["backup", "snapshot", "image"]),
+    ("Data", &["backup", "volume", "snapshot", "image"]),
     ("Tools", &["kubectl", "kubeadm", "etcdctl", "etcdutl"]),
     (
         "Standalone components",

@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use nix::sys::signal::Signal;
+
 use crate::cluster::{BackgroundProcess, CORTEN, Cluster, eventually, run, step};
 
 /// It appends each number to a file on one volume, and then to a file on another. Its hooks leave a trace, and the
@@ -36,14 +38,16 @@ spec:
     - |
       [ -e /data/numbers ] && exec sleep 100000
       for n in $(seq 100000); do echo $n >>/log/numbers; sleep 0.05; echo $n >>/data/numbers; done
+    livenessProbe: {exec: {command: ["true"]}, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 1}
     volumeMounts: [{name: log, mountPath: /log}, {name: data, mountPath: /data}]
   volumes:
   - {name: log, persistentVolumeClaim: {claimName: log}}
   - {name: data, persistentVolumeClaim: {claimName: data}}
 "#;
 
-const HOST_PATH_VOLUME: &str = "{apiVersion: v1, kind: PersistentVolume, metadata: {name: by-hand}, \
-    spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}, storageClassName: none, hostPath: {path: /none}}}";
+const HOST_PATH_VOLUME: &str = "---\n{apiVersion: v1, kind: PersistentVolume, metadata: {name: by-hand}, \
+    spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}, storageClassName: none, hostPath: {path: /none}, \
+    claimRef: {namespace: default, name: by-hand}}}";
 
 fn last_number(cluster: &Cluster, volume: &str) -> u32 {
     eventually("the database has a number", || {
@@ -59,7 +63,7 @@ pub fn back_up_and_restore(cluster: &Cluster, new: &mut Cluster, s3: &[&str]) {
     let password = format!("--password-file={}", password.display());
     let remote = [&["--repository=s3://backups/my site/restic", &password], s3].concat();
     let local = format!("--repository={}/backups", cluster.home.display());
-    let hooks = |cluster: &Cluster, expected| {
+    let hooks = |cluster: &Cluster, expected: &str| {
         eventually("the hooks have run", || {
             cluster.sh("default", "db", "echo $(cat /data/hooks)").is(expected)
         })
@@ -71,20 +75,31 @@ pub fn back_up_and_restore(cluster: &Cluster, new: &mut Cluster, s3: &[&str]) {
     let token = cluster.kubectl(&["create", "token", "deployer"]).ok().out;
     last_number(cluster, "data");
 
-    step("pods are thawed when a backup is killed");
-    cluster.sh("default", "db", "touch /data/hold").ok();
-    let mut create = Command::new(CORTEN);
-    create.args(["backup", "create", &local, &password, "--data-dir"]).arg(&cluster.dir);
-    let killed = BackgroundProcess::start(&mut create);
-    hooks(cluster, "pre");
-    killed.signal(nix::sys::signal::Signal::SIGKILL);
-    cluster.sh("default", "db", "rm /data/hold").ok();
-    hooks(cluster, "pre post");
+    // Signals a backup during its pre hook.
+    let interrupt = |signal, earlier_hooks: &str| {
+        cluster.sh("default", "db", "touch /data/hold").ok();
+        let mut create = Command::new(CORTEN);
+        create.args(["backup", "create", "--freeze-timeout=8s", &local, &password, "--data-dir"]);
+        let backup = BackgroundProcess::start(create.arg(&cluster.dir));
+        hooks(cluster, &format!("{earlier_hooks}pre"));
+        backup.signal(signal);
+        cluster.sh("default", "db", "rm /data/hold");
+        hooks(cluster, &format!("{earlier_hooks}pre post"));
+        backup
+    };
 
-    step("a backup that lacks a volume is partial");
+    step("pods are thawed when a backup is killed");
+    interrupt(Signal::SIGKILL, "");
+
+    step("a backup that hangs freezes for a bounded time without probes, and is partial");
     cluster.apply(HOST_PATH_VOLUME);
-    let partial = cluster.corten(&["backup", "create"], &[&local, &password]);
-    assert_eq!(partial.has(&["by-hand is missing", "is partial"]).code, 3);
+    let partial = interrupt(Signal::SIGSTOP, "pre post ");
+    partial.signal(Signal::SIGCONT);
+    assert_eq!(eventually("the backup ends", || partial.ended()).code(), Some(3));
+    for expected in ["(by-hand) is missing", "took longer than 8s", "is partial"] {
+        eventually(expected, || Some(partial.err()).filter(|it| !it.contains(expected)).map_or(Ok(()), Err));
+    }
+    cluster.until_field("default", "pod/db", "{.status.containerStatuses[0].restartCount}", "0");
     new.corten(&["backup", "restore"], &[&local, &password]).fails().has(&["is partial: give its ID"]);
     let mut restic = Command::new("restic");
     run(
@@ -96,7 +111,7 @@ pub fn back_up_and_restore(cluster: &Cluster, new: &mut Cluster, s3: &[&str]) {
     step("a backup goes to S3 while the database writes");
     cluster.kubectl(&["label", "pv", "by-hand", "velero.io/exclude-from-backup=true"]).ok();
     let acknowledged = last_number(cluster, "data");
-    cluster.corten(&["backup", "create"], &remote).ok().has(&["by-hand is not included", "saved backup"]);
+    cluster.corten(&["backup", "create"], &remote).ok().has(&["(by-hand) is not included", "saved backup"]);
     cluster.corten(&["backup", "verify"], &remote).ok().has(&["1 complete, 0 partial"]);
     cluster.corten(&["backup", "restore"], &remote).fails().has(&["has a cluster", "nothing was changed"]);
 

@@ -17,6 +17,7 @@ mod crash;
 mod csi;
 mod dashboard;
 mod devices;
+mod disaster;
 mod eviction;
 mod history;
 mod host;

@@ -8,6 +8,7 @@ mod metrics;
 mod stream;
 mod system_logs;
 mod tls;
+pub mod volume_stream;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -179,6 +180,7 @@ async fn route(request: Request<Incoming>, shared: &ServerState) -> Response<Bod
         ("portForward", [namespace, pod, uid]) => {
             stream::port_forward(request, shared, namespace, pod, Some(uid)).await
         }
+        _ if path == volume_stream::PATH => volume_stream::respond(request, &shared.context),
         ("metrics", []) if get => metrics::respond(shared).await,
         ("metrics", ["cadvisor"]) if get => metrics::cadvisor(shared).await,
         ("metrics", ["slis"]) if get => {

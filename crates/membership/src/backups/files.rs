@@ -108,15 +108,20 @@ pub fn put_back(from: &Path, to: &Path, file: &Path, replaces: bool, suffix: &st
             println!("{} differs from the backup's, and stays as it is", target.display());
             return Ok(());
         }
-        set_aside(&target, suffix)?;
+        println!("the previous {} is kept as {}", target.display(), set_aside(&target, suffix)?.display());
     }
     copy(from, to, relative)
 }
 
-pub fn set_aside(path: &Path, suffix: &str) -> Result<()> {
+/// For the names of what a restore sets aside now.
+pub fn set_aside_suffix() -> String {
+    format!("before-restore-{}", jiff::Timestamp::now().strftime("%Y-%m-%dT%H%M%SZ"))
+}
+
+/// Returns its new path.
+pub fn set_aside(path: &Path, suffix: &str) -> Result<PathBuf> {
     let kept = path.with_added_extension(suffix);
     ensure!(kept.symlink_metadata().is_err(), "{} exists: run the restore again", kept.display());
     fs::rename(path, &kept).with_context(|| format!("moving {} aside", path.display()))?;
-    println!("the previous {} is kept as {}", path.display(), kept.display());
-    Ok(())
+    Ok(kept)
 }

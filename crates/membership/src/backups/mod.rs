@@ -1,9 +1,18 @@
-//! A cluster's backups: what goes into one, and how a bare machine becomes that cluster again. The crate `backup`
-//! has the repository. All of this runs in the process of `corten backup`.
+//! A cluster's backups: what goes into one, how a bare machine becomes that cluster again, and how volumes get from
+//! node to node. The crate `backup` has the repository and the volume stream. All of this runs in the process of a
+//! command, and none of it in `corten up`.
 
+mod admin_proof;
+mod cluster;
 mod create;
 mod files;
+mod host;
+mod namespace;
+mod namespace_plan;
+mod other_nodes;
+mod relocation;
 mod restore;
+mod volume_move;
 mod volumes;
 
 use std::fs;
@@ -16,8 +25,13 @@ use anyhow::{Context, Result};
 use machine::Directory;
 use machine::data_dir::pid_file::{self, MachineLock};
 
-pub use create::{Options, check_source, create};
-pub use restore::{read_manifest, restore};
+pub use backup::PROTOCOL;
+pub use cluster::{Cluster, check_source};
+pub use create::{Options, create};
+pub use host::serve_stream;
+pub use namespace::restore_namespace;
+pub use restore::{finish_restore, read_manifest, restore, unfinished_restore};
+pub use volume_move::VolumeMove;
 
 /// The names in the backup's folder `cluster`, which is laid out as a data directory otherwise.
 const SNAPSHOT_FILE: &str = "snapshot.db";

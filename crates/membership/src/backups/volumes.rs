@@ -1,140 +1,183 @@
-//! Copies this node's volumes into a backup: first while their pods run, then what has changed while they are frozen.
+//! Copies the volumes of all nodes into a backup: first while their pods run, then what has changed until they are
+//! frozen. A node that fails makes the backup partial. Only the repository can make it fail.
 
-use std::path::Path;
-use std::time::Instant;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use api::core::v1::Pod;
-use backup::manifest::{self, Volume};
-use backup::pause::{Pause, PausePlan, PausedPod};
-use backup::plan::{self, Group, Phase};
-use backup::{Entry, Findings, Timestamp, Walk, Writer};
-use kubelet::local_path::{Location, Locations};
-use machine::{Directory, Settings, cgroups};
+use backup::manifest::Volume;
+use backup::{Agent, OpenVolume, Writer, plan};
+use client::ListParams;
 
-use super::Options;
+use super::cluster::Cluster;
 
-/// Each pass takes less than the one before, unless the pods write faster than the backup.
-const MAX_LIVE_PASSES: usize = 3;
+/// Each pass takes less than the one before, unless the pods write faster than the backup reads.
+const MAX_LIVE_PASSES: usize = 4;
+/// This much is left to the last pass over a volume; see [`Writer::unstored_cost`].
+const LAST_PASS_BYTES: u64 = 16 << 20;
+/// A pod may start during the last pass, and is frozen in the next.
+const MAX_LAST_PASSES: usize = 3;
 
-pub struct VolumeCopy<'a> {
-    directory: &'a Directory,
-    settings: &'a Settings,
-    options: &'a Options,
-    /// With the paths at which they are now.
-    volumes: Vec<Volume>,
+struct VolumeCopy {
+    volume: Volume,
+    open: OpenVolume,
+    /// Why it is missing.
+    failure: Option<anyhow::Error>,
+    /// What is wrong with it otherwise.
     problems: Vec<String>,
-    /// See [`backup::settle`].
-    settled: Timestamp,
 }
 
-fn locate(directory: &Directory, volume: &Volume) -> Result<Volume, String> {
-    let path = match Locations::new(&directory.root).locate(&volume.name, &volume.path) {
-        Ok(Location::Own(parent)) => parent.join(&volume.name),
-        Ok(Location::Unrecorded) => volume.path.clone(),
-        Ok(Location::Foreign(owner)) => {
-            return Err(format!("it belongs to the cluster in {}", owner.display()));
+#[derive(Default)]
+pub struct CopiedVolumes {
+    pub volumes: Vec<Volume>,
+    pub lists: Vec<OpenVolume>,
+    pub problems: Vec<String>,
+}
+
+pub fn copy(
+    cluster: &Cluster,
+    writer: &mut Writer,
+    volumes: Vec<Volume>,
+    timeout: Duration,
+) -> Result<CopiedVolumes> {
+    let (mut copied, mut copies) = (CopiedVolumes::default(), Vec::new());
+    let mut agents = BTreeMap::<String, Result<Agent, String>>::new();
+    for volume in volumes {
+        let describe = |error| format!("{error:#}");
+        let agent = agents
+            .entry(volume.node.clone())
+            .or_insert_with(|| cluster.agent(&volume.node).map_err(describe));
+        match agent.clone().and_then(|agent| agent.open(&volume).map_err(describe)) {
+            Ok(open) => copies.push(VolumeCopy { volume, open, failure: None, problems: Vec::new() }),
+            Err(reason) => copied.problems.push(format!("{volume} is missing: {reason}")),
         }
-        Err(error) => return Err(error.to_string()),
-    };
-    path.read_dir().map_err(|error| format!("{}: {error}", path.display()))?;
-    Ok(Volume { path, ..volume.clone() })
+    }
+    copy_while_running(writer, &mut copies)?;
+    for (node, agent) in agents.iter().filter_map(|(node, agent)| Some((node, agent.as_ref().ok()?))) {
+        let is_here = |copy: &&mut VolumeCopy| copy.volume.node == *node && copy.failure.is_none();
+        let mut here = Vec::from_iter(copies.iter_mut().filter(is_here));
+        LastPass { cluster, agent, node, timeout }.run(writer, &mut here)?;
+    }
+    store(writer, &mut Vec::from_iter(copies.iter_mut().filter(|copy| copy.failure.is_none())))?;
+    for VolumeCopy { mut volume, open, failure, problems } in copies {
+        if let Some(error) = failure {
+            copied.problems.push(format!("{volume} is missing: node {}: {error:#}", volume.node));
+            continue;
+        }
+        copied.problems.extend(problems.iter().map(|problem| format!("{volume} {problem}")));
+        (volume.bytes, volume.is_partial) = (open.bytes(), !problems.is_empty());
+        // A restore puts this node's volumes back where they are.
+        if volume.node == cluster.own_node() {
+            volume.path.clone_from(&open.path);
+        }
+        println!("copied {volume} from {}", volume.node);
+        copied.volumes.push(volume);
+        copied.lists.push(open);
+    }
+    Ok(copied)
 }
 
-impl<'a> VolumeCopy<'a> {
-    pub fn new(
-        directory: &'a Directory,
-        settings: &'a Settings,
-        options: &'a Options,
-        all: Vec<Volume>,
-    ) -> Self {
-        let (mut volumes, mut problems) = (Vec::new(), Vec::new());
-        for volume in all {
-            match locate(directory, &volume) {
-                Ok(volume) => volumes.push(volume),
-                Err(reason) => problems.push(format!("{volume} is missing: {reason}")),
+/// Ends with a scan of each volume, from which the last pass starts.
+fn copy_while_running(writer: &mut Writer, copies: &mut [VolumeCopy]) -> Result<()> {
+    let mut last_costs = vec![u64::MAX; copies.len()];
+    for pass in 1..=MAX_LIVE_PASSES {
+        let mut behind = Vec::new();
+        for (copy, last_cost) in
+            copies.iter_mut().zip(&mut last_costs).filter(|(copy, _)| copy.failure.is_none())
+        {
+            copy.failure = copy.open.scan().err();
+            let cost = writer.unstored_cost(&copy.open);
+            if copy.failure.is_none() && cost > LAST_PASS_BYTES && cost <= *last_cost / 2 {
+                *last_cost = cost;
+                behind.push(&copy.open);
             }
         }
-        VolumeCopy { directory, settings, options, volumes, problems, settled: Timestamp::MIN }
+        if behind.is_empty() || pass == MAX_LIVE_PASSES {
+            break;
+        }
+        println!("copying {} of {} volumes while their pods run", behind.len(), last_costs.len());
+        // What cannot be read now is left to the last pass.
+        writer.store(&behind)?;
     }
+    Ok(())
+}
 
-    /// The entries of these volumes, which must be in order, and the findings for each.
-    fn walk(
-        &self,
-        indexes: impl Iterator<Item = usize>,
-    ) -> (impl Iterator<Item = Entry> + Send + 'static, Vec<Findings>) {
-        let walk = |volume: &Volume| Walk::new(&volume.path, &volume.path_in_backup(), self.settled);
-        let (walks, findings): (Vec<Walk>, Vec<Findings>) =
-            indexes.map(|index| walk(&self.volumes[index])).unzip();
-        (
-            std::iter::once(Entry::folder(Path::new(manifest::VOLUMES))).chain(walks.into_iter().flatten()),
-            findings,
-        )
+fn store(writer: &mut Writer, copies: &mut [&mut VolumeCopy]) -> Result<()> {
+    let unreadable = writer.store(&Vec::from_iter(copies.iter().map(|copy| &copy.open)))?;
+    for (copy, files) in copies.iter_mut().zip(unreadable) {
+        if let Some(first) = files.first().filter(|_| copy.open.agent().is_broken()) {
+            copy.failure = Some(anyhow::anyhow!("reading {first}"));
+        }
+        let lacks = files.iter().map(|file| format!("lacks {file}"));
+        let new = Vec::from_iter(lacks.filter(|problem| !copy.problems.contains(problem)));
+        copy.problems.extend(new);
     }
+    Ok(())
+}
 
-    pub fn prefill(&mut self, writer: &mut Writer) -> Result<()> {
-        for _ in 0..if self.volumes.is_empty() { 0 } else { MAX_LIVE_PASSES } {
-            println!("copying the volumes while their pods run");
-            self.settled = backup::settle(self.volumes.iter().map(|volume| volume.path.as_path()));
-            let begin = Instant::now();
-            writer.prefill(self.walk(0..self.volumes.len()).0).context("copying the volumes")?;
-            if begin.elapsed() < self.options.freeze_timeout / 4 {
+struct LastPass<'a> {
+    cluster: &'a Cluster,
+    agent: &'a Agent,
+    node: &'a str,
+    timeout: Duration,
+}
+
+impl LastPass<'_> {
+    fn run(&self, writer: &mut Writer, copies: &mut Vec<&mut VolumeCopy>) -> Result<()> {
+        for _ in 0..MAX_LAST_PASSES {
+            if copies.is_empty() {
                 break;
+            }
+            let pods =
+                self.cluster.list::<Pod>("", &ListParams::fields(format!("spec.nodeName={}", self.node)))?;
+            let volumes = Vec::from_iter(copies.iter().map(|copy| copy.volume.clone()));
+            let mut left = Vec::from_iter(copies.drain(..).map(Some));
+            for group in plan::groups(&volumes, &pods) {
+                let mut members =
+                    Vec::from_iter(group.volumes.iter().filter_map(|index| left[*index].take()));
+                let pods = group.pods.iter().map(|index| pods[*index].clone()).collect();
+                if self.capture(writer, &mut members, pods)? {
+                    copies.extend(members);
+                }
             }
         }
         Ok(())
     }
 
-    /// Returns the volumes that are in the backup, and what is wrong with them or others.
-    pub fn finish(mut self, writer: &mut Writer, pods: &[Pod]) -> Result<(Vec<Volume>, Vec<String>)> {
-        for group in plan::groups(&self.volumes, pods) {
-            let names =
-                Vec::from_iter(group.volumes.iter().map(|index| self.volumes[*index].to_string())).join(", ");
-            let problems =
-                self.last_pass(writer, &group, pods).with_context(|| format!("copying {names}"))?;
-            self.problems.extend(problems);
-            println!("copied {names}");
-        }
-        Ok((self.volumes, self.problems))
-    }
-
-    fn last_pass(&self, writer: &mut Writer, group: &Group, pods: &[Pod]) -> Result<Vec<String>> {
-        let mut problems = Vec::new();
-        let pods = group.pods.iter().filter_map(|index| self.paused_pod(&pods[*index], &mut problems));
-        let plan = PausePlan {
-            pods: pods.collect(),
-            timeout: self.options.freeze_timeout,
-            runtime: self.directory.runtime_endpoint(self.settings),
-            record: super::freeze_record(self.directory),
+    /// Returns whether another attempt could be better.
+    fn capture(&self, writer: &mut Writer, copies: &mut [&mut VolumeCopy], pods: Vec<Pod>) -> Result<bool> {
+        let names = Vec::from_iter(pods.iter().map(|pod| plan::full_name(&pod.metadata))).join(", ");
+        let mut opened = Vec::from_iter(copies.iter_mut().map(|copy| &mut copy.open));
+        let captured = self.agent.capture(&mut opened, |open| writer.unstored(open), pods, self.timeout);
+        let fail = |copies: &mut [&mut VolumeCopy], error: anyhow::Error| {
+            copies.iter_mut().for_each(|copy| copy.failure = Some(anyhow::anyhow!("{error:#}")));
+            Ok(false)
         };
-        let started = (!plan.pods.is_empty()).then(|| Pause::start((self.options.guard_command)(), &plan));
-        let (pause, thaw_on_drop) = started.transpose()?.unzip();
-        let (frozen_at, (entries, findings)) = (Timestamp::now(), self.walk(group.volumes.iter().copied()));
-        let added = writer.add(entries, thaw_on_drop);
-        problems.extend(pause.into_iter().flat_map(Pause::finish));
-        added?;
-        for (index, findings) in group.volumes.iter().zip(findings) {
-            let volume = &self.volumes[*index];
-            problems.extend(findings.problems().iter().map(|problem| format!("{volume} lacks {problem}")));
-            if findings.has_changed_since(frozen_at) {
-                problems
-                    .push(format!("{volume} is not from one point in time: it changed during the last pass"));
+        let captured = match captured {
+            Ok(captured) => captured,
+            Err(error) => return fail(copies, error),
+        };
+        for (copy, scan) in copies.iter_mut().zip(captured.scans) {
+            copy.failure = scan.err();
+            copy.problems = copy.open.problems.iter().map(|problem| format!("lacks {problem}")).collect();
+        }
+        if captured.stays_frozen {
+            store(writer, copies)?;
+        }
+        let (frozen_for, problems) = match self.agent.thaw() {
+            Ok(report) => report,
+            Err(error) => return fail(copies, error),
+        };
+        frozen_for.iter().for_each(|time| println!("froze {names} for {:.3} s", time.as_secs_f64()));
+        for copy in copies.iter_mut() {
+            copy.problems.extend(problems.iter().map(|problem| format!("may be inconsistent: {problem}")));
+            if copy.open.has_changed {
+                copy.problems
+                    .push("is not from one point in time: it changed during the last pass".to_owned());
             }
         }
-        Ok(problems)
-    }
-
-    fn paused_pod(&self, pod: &Pod, problems: &mut Vec<String>) -> Option<PausedPod> {
-        let name = plan::full_name(&pod.metadata);
-        let [pre_hook, post_hook] = [(Phase::Pre, "pre"), (Phase::Post, "post")].map(|(phase, word)| {
-            let note = |error: &String| problems.push(format!("the {word} hook of pod {name}: {error}"));
-            plan::hook(pod, phase).inspect_err(note).ok().flatten()
-        });
-        let cgroup = cgroups::pod_freezer(self.settings, pod);
-        let cgroup =
-            cgroup.inspect_err(|error| problems.push(format!("freezing pod {name}: {error:#}"))).ok()?;
-        let probe_pause_file =
-            kubelet::probe_pause_file(&self.directory.kubelet(), pod.metadata.uid.as_deref()?);
-        Some(PausedPod { name, cgroup, probe_pause_file, pre_hook, post_hook })
+        let is_intact = problems.is_empty() && copies.iter().all(|copy| copy.failure.is_none());
+        Ok(is_intact && copies.iter().any(|copy| copy.open.has_changed))
     }
 }

@@ -1,0 +1,104 @@
+//! Reads the files of a volume, and keeps those that would change once its pods are thawed.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+
+use rustic_core::jiff::Timestamp;
+use rustix::fs::{Mode, OFlags};
+
+use super::cursor::{Cursor, pinned_path};
+use super::entry::{Entry, RelativePath, timestamp};
+use super::scan::is_later;
+
+/// The largest block size of a file system. Only whole blocks can be shared.
+const REFLINK_ALIGNMENT: u64 = 64 << 10;
+/// Copies may take this fraction of a disk's free space.
+const FREE_SPACE_DIVISOR: u64 = 4;
+
+/// A regular file of a list, opened for reading.
+pub struct SourceFile(File);
+
+impl SourceFile {
+    pub fn open(cursor: &mut Cursor, entry: &Entry) -> io::Result<SourceFile> {
+        let pinned = cursor.pin(&entry.path)?;
+        let found = pinned.metadata()?;
+        if !found.is_file() || found.ino() != entry.inode {
+            return Err(io::Error::other("it has been replaced"));
+        }
+        let open = |flags: OFlags| {
+            File::options().read(true).custom_flags(flags.bits() as i32).open(pinned_path(&pinned))
+        };
+        // Only root and the owner may leave the access time alone.
+        open(OFlags::NOATIME).or_else(|_| open(OFlags::empty())).map(SourceFile)
+    }
+
+    pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        read_padded(&self.0, buffer, offset)
+    }
+
+    pub fn has_changed_since(&self, time: Timestamp) -> io::Result<bool> {
+        let found = self.0.metadata()?;
+        Ok(is_later(timestamp(found.ctime(), found.ctime_nsec() as i32), time))
+    }
+}
+
+/// A file that has shrunk is filled with zeros. Its ctime keeps that version from being used.
+fn read_padded(file: &File, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
+    while !buffer.is_empty() {
+        let count = file.read_at(buffer, offset)?;
+        if count == 0 {
+            buffer.fill(0);
+            break;
+        }
+        (buffer, offset) = (&mut buffer[count..], offset + count as u64);
+    }
+    Ok(())
+}
+
+/// Copies of files, in one file beside the volume. It has no name, so it is gone when the process is. Where the file
+/// system has reflinks, the copies share their blocks with the originals.
+pub struct Spool {
+    file: File,
+    has_reflinks: bool,
+    offsets: HashMap<RelativePath, u64>,
+    end: u64,
+}
+
+impl Spool {
+    pub fn beside(root: &File) -> io::Result<Spool> {
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        let create = || rustix::fs::openat(root, "..", flags, Mode::RUSR | Mode::WUSR).map(File::from);
+        let file = create()?;
+        let has_reflinks = file.metadata()?.dev() == root.metadata()?.dev()
+            && rustix::fs::ioctl_ficlone(&file, create()?).is_ok();
+        Ok(Spool { file, has_reflinks, offsets: HashMap::new(), end: 0 })
+    }
+
+    /// Returns whether any of the files has changed after `frozen_at`.
+    pub fn fill(&mut self, root: &File, files: &[&Entry], frozen_at: Timestamp) -> io::Result<bool> {
+        let disk = rustix::fs::fstatvfs(&self.file)?;
+        let bytes = files.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.size));
+        if !self.has_reflinks && bytes > disk.f_bavail.saturating_mul(disk.f_frsize) / FREE_SPACE_DIVISOR {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let (mut cursor, mut has_changed) = (Cursor::new(root), false);
+        for entry in files {
+            let source = SourceFile::open(&mut cursor, entry)?;
+            self.file.seek(SeekFrom::Start(self.end))?;
+            // This is `copy_file_range`, which makes a reflink where it can.
+            io::copy(&mut (&source.0).take(entry.size), &mut self.file)?;
+            has_changed |= source.has_changed_since(frozen_at)?;
+            self.offsets.insert(entry.path.clone(), self.end);
+            self.end += entry.size.next_multiple_of(if self.has_reflinks { REFLINK_ALIGNMENT } else { 1 });
+        }
+        Ok(has_changed)
+    }
+
+    /// Reads the copy of a file by offset, if there is one.
+    pub fn reader(&self, path: &[u8]) -> Option<impl Fn(&mut [u8], u64) -> io::Result<()>> {
+        let start = *self.offsets.get(path)?;
+        Some(move |buffer: &mut [u8], offset: u64| read_padded(&self.file, buffer, start + offset))
+    }
+}
