@@ -7,6 +7,7 @@ mod response;
 mod tests;
 mod upload;
 
+use std::collections::HashSet;
 use std::io::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -86,16 +87,15 @@ impl S3Client {
         if let Some(delimiter) = delimiter {
             action.with_delimiter(delimiter);
         }
-        let mut objects = Vec::new();
+        let (mut objects, mut positions) = (Vec::new(), HashSet::new());
         // A page may be short or empty, and still not be the last.
         loop {
             let response = self.fetch(action.clone(), Bytes::new(), MAX_XML_BYTES).await?;
             let page = response::parse_listing(response.body(), &prefix)?;
             objects.extend(page.objects);
-            let Some(token) = page.next_token else { break };
-            let is_new = action.query_mut().get("continuation-token") != Some(token.as_str());
-            ensure!(is_new, "the server repeats a page of the listing");
-            action.with_continuation_token(token);
+            let Some((parameter, position)) = page.next else { break };
+            ensure!(positions.insert(position.clone()), "the server repeats a page of the listing");
+            action.query_mut().insert(parameter, position);
         }
         objects.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(objects)
@@ -118,7 +118,13 @@ impl S3Client {
             action.headers_mut().insert("range", format!("bytes={start}-{}", end.saturating_sub(1)));
         }
         let fetched = unless_missing(self.fetch(action, Bytes::new(), u32::MAX as usize).await);
-        let response = fetched.with_context(|| format!("downloading {}", self.url(name)))?;
+        let response = match fetched {
+            // The range starts after the object's end.
+            Err(error) if status_of(&error) == Some(StatusCode::RANGE_NOT_SATISFIABLE) => {
+                return Ok(Some(Bytes::new()));
+            }
+            fetched => fetched.with_context(|| format!("downloading {}", self.url(name)))?,
+        };
         Ok(response.map(|response| match (response.status(), response.into_body(), range) {
             // HTTP lets a server ignore the range.
             (StatusCode::OK, all, Some(Range { start, end })) => {
@@ -144,6 +150,10 @@ impl S3Client {
         };
         self.retry(attempt).await.with_context(|| format!("downloading {}", self.url(name)))
     }
+}
+
+fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
+    error.downcast_ref::<ErrorResponse>().map(|response| response.status)
 }
 
 fn unless_missing<T>(result: Result<T>) -> Result<Option<T>> {

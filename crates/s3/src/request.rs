@@ -26,12 +26,18 @@ const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const RETRIES: usize = 8;
 /// A server that has never responded is more likely misnamed than busy.
 const RETRIES_BEFORE_FIRST_RESPONSE: usize = 2;
+/// Each attempt that times out has taken minutes.
+const RETRIES_AFTER_TIMEOUT: usize = 2;
 /// The headers that an action can have.
 const SIGNED_HEADERS: [&str; 3] = ["content-md5", "if-none-match", "range"];
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0:#}")]
 struct NetworkError(anyhow::Error);
+
+#[derive(Debug, thiserror::Error)]
+#[error("no response within {0:?} (--etcd-s3-timeout)")]
+struct Timeout(Duration);
 
 impl S3Client {
     /// Returns a successful response, whose body has at most `limit` bytes.
@@ -47,7 +53,7 @@ impl S3Client {
             let (head, mut body) = self.send(request).await?.into_parts();
             let body = self.read(&mut body, limit).await?;
             // The completion of an upload can fail after status 200 was sent.
-            match is_post.then(|| ErrorResponse::parse(head.status, &body)) {
+            match is_post.then(|| ErrorResponse::parse(head.status, &head.headers, &body)) {
                 Some(error) if error.code.is_some() => Err(error.into()),
                 _ => Ok(Response::from_parts(head, body)),
             }
@@ -65,11 +71,14 @@ impl S3Client {
             };
             let may_pass =
                 error.is::<NetworkError>() || error.downcast_ref().is_some_and(ErrorResponse::may_pass);
-            let is_known = self.has_had_response.load(Ordering::Relaxed);
+            let retries = match self.has_had_response.load(Ordering::Relaxed) {
+                true if may_pass => RETRIES,
+                true if error.is::<Timeout>() => RETRIES_AFTER_TIMEOUT,
+                false if may_pass => RETRIES_BEFORE_FIRST_RESPONSE,
+                _ => 0,
+            };
             match pauses.next() {
-                Some((done, pause)) if may_pass && (is_known || done < RETRIES_BEFORE_FIRST_RESPONSE) => {
-                    tokio::time::sleep(pause).await;
-                }
+                Some((done, pause)) if done < retries => tokio::time::sleep(pause).await,
                 _ => return Err(error),
             }
         }
@@ -104,7 +113,7 @@ impl S3Client {
             return Ok(response);
         }
         let body = self.read(response.body_mut(), MAX_XML_BYTES).await.unwrap_or_default();
-        Err(ErrorResponse::parse(response.status(), &body).into())
+        Err(ErrorResponse::parse(response.status(), response.headers(), &body).into())
     }
 
     async fn read(&self, body: &mut client::Body, limit: usize) -> Result<Bytes> {
@@ -125,6 +134,6 @@ impl S3Client {
     async fn within<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         let limit = self.target.timeout;
         let finished = tokio::time::timeout(limit, work).await;
-        finished.map_err(|_| anyhow!("no response within {limit:?} (--etcd-s3-timeout)"))
+        finished.map_err(|_| Timeout(limit).into())
     }
 }

@@ -1,8 +1,8 @@
 //! Parses the XML of responses. Elements are found by their local names: Google's namespace is not Amazon's, and
 //! other servers use none.
 
-use anyhow::{Context, Result, ensure};
-use http::StatusCode;
+use anyhow::{Context, Result};
+use http::{HeaderMap, StatusCode};
 use roxmltree::{Document, Node};
 
 use crate::Object;
@@ -11,7 +11,8 @@ use crate::Object;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Page {
     pub objects: Vec<Object>,
-    pub next_token: Option<String>,
+    /// The query parameter and its value that ask for the next page.
+    pub next: Option<(&'static str, String)>,
 }
 
 fn parse<'a>(body: &'a [u8], root: &str) -> Option<Document<'a>> {
@@ -34,40 +35,56 @@ pub fn parse_listing(body: &[u8], prefix: &str) -> Result<Page> {
     let document = parse(body, "ListBucketResult").context("the response is not an S3 listing")?;
     let root = document.root_element();
     let is_encoded = field(root, "EncodingType") == Some("url");
-    let object = |contents: Node| {
-        let mut key = field(contents, "Key").context("an object has no key")?.to_owned();
-        if is_encoded {
-            key = percent_encoding::percent_decode_str(&key.replace('+', " ")).decode_utf8_lossy().into();
-        }
+    let decode = |key: &str| match is_encoded {
+        true => percent_encoding::percent_decode_str(&key.replace('+', " ")).decode_utf8_lossy().into_owned(),
+        false => key.to_owned(),
+    };
+    let (mut objects, mut last_key) = (Vec::new(), None);
+    for contents in root.children().filter(|child| child.tag_name().name() == "Contents") {
+        let key = decode(field(contents, "Key").context("an object has no key")?);
         let name =
             key.strip_prefix(prefix).with_context(|| format!("the key {key:?} is not in the folder"))?;
         let size = field(contents, "Size").and_then(|size| size.parse().ok());
-        Ok(Object { name: name.to_owned(), size: size.with_context(|| format!("{key:?} has no size"))? })
+        let size = size.with_context(|| format!("{key:?} has no size"))?;
+        // Web consoles and servers on a file system show folders as objects.
+        if !key.ends_with('/') {
+            objects.push(Object { name: name.to_owned(), size });
+        }
+        last_key = Some(key);
+    }
+    let next = match (field(root, "IsTruncated"), field(root, "NextContinuationToken")) {
+        (Some("false"), _) | (None, None) => None,
+        (_, Some(token)) => Some(("continuation-token", token.to_owned())),
+        // A server without ListObjectsV2 responds as to the first version, which continues after a key.
+        (Some(_), None) => {
+            let marker = field(root, "NextMarker").map(decode).or(last_key);
+            Some(("marker", marker.context("the listing is cut off, and does not say how it continues")?))
+        }
     };
-    let contents = root.children().filter(|child| child.tag_name().name() == "Contents");
-    let (is_truncated, token) = (field(root, "IsTruncated"), field(root, "NextContinuationToken"));
-    ensure!(
-        is_truncated != Some("true") || token.is_some(),
-        "the listing is cut off without a continuation token: the server must support ListObjectsV2"
-    );
-    Ok(Page {
-        objects: contents.map(object).collect::<Result<_>>()?,
-        next_token: token.filter(|_| is_truncated != Some("false")).map(str::to_owned),
-    })
+    Ok(Page { objects, next })
 }
 
-/// Only `Code` and `Message` are kept: other fields echo the request.
+/// Only the code, the message and the region are kept: other fields echo the request.
 #[derive(Debug, thiserror::Error)]
 pub struct ErrorResponse {
     pub status: StatusCode,
     pub code: Option<String>,
     message: String,
+    /// The bucket's, if the server names it.
+    region: Option<String>,
 }
 
 impl ErrorResponse {
-    pub fn parse(status: StatusCode, body: &[u8]) -> ErrorResponse {
-        let [code, message] = ["Code", "Message"].map(|name| top_field(body, "Error", name));
-        ErrorResponse { status, code, message: message.unwrap_or_default() }
+    pub fn parse(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> ErrorResponse {
+        let [code, message, region] =
+            ["Code", "Message", "Region"].map(|name| top_field(body, "Error", name));
+        let header = headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
+        ErrorResponse {
+            status,
+            code,
+            message: message.unwrap_or_default(),
+            region: region.or(header.map(str::to_owned)),
+        }
     }
 
     pub fn is_missing_key(&self) -> bool {
@@ -76,15 +93,19 @@ impl ErrorResponse {
 
     /// Whether the same request may succeed later.
     pub fn may_pass(&self) -> bool {
-        const CODES: [&str; 6] = [
+        // These come with status 400 or 409, or with 200 at the end of an upload.
+        const CODES: [&str; 8] = [
             "BadDigest",
             "ConditionalRequestConflict",
+            "IncompleteBody",
             "InternalError",
             "OperationAborted",
             "RequestTimeout",
+            "ServiceUnavailable",
             "SlowDown",
         ];
-        matches!(self.status.as_u16(), 408 | 429 | 500 | 502..=504)
+        // Not 501, 505 and 507: an operation or version that is not supported, and a full disk.
+        matches!(self.status.as_u16(), 408 | 429 | 500 | 502..=504 | 508..)
             || self.code.as_deref().is_some_and(|code| CODES.contains(&code))
     }
 }
@@ -98,13 +119,21 @@ impl std::fmt::Display for ErrorResponse {
                 "the server responded with {status}, and no S3 error; check --etcd-s3-endpoint"
             );
         };
+        let other_region = self.region.as_ref().map(|region| format!("; set --etcd-s3-region={region:.40}"));
         let advice = match code.as_str() {
             "InvalidAccessKeyId" => "; check --etcd-s3-access-key",
             "SignatureDoesNotMatch" => "; check --etcd-s3-secret-key",
             "ExpiredToken" | "InvalidToken" => "; check --etcd-s3-session-token",
             "NoSuchBucket" => "; create it, or check --etcd-s3-bucket",
             "NoSuchKey" => "; corten snapshot ls lists the snapshots",
-            "PermanentRedirect" | "AuthorizationQueryParametersError" => "; check --etcd-s3-region",
+            // A redirect is not followed: the signature covers the host and the region.
+            "PermanentRedirect"
+            | "TemporaryRedirect"
+            | "AuthorizationQueryParametersError"
+            | "IllegalLocationConstraintException" => {
+                other_region.as_deref().unwrap_or("; check --etcd-s3-region")
+            }
+            "InvalidObjectState" => "; restore it from its archive storage class first",
             "AccessDenied" | "RequestTimeTooSkewed" => {
                 "; check the key's permissions and this machine's clock"
             }
