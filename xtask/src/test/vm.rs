@@ -15,6 +15,7 @@ mod pod_network;
 mod policy;
 mod proxy;
 mod pulls;
+mod quotas;
 mod removal;
 mod service;
 mod shutdown;
@@ -52,6 +53,7 @@ const STEPS: &[Step] = &[
     // These follow the steps that look for leftovers, since their servers and runtimes have files of their own.
     ("machines", "end-to-end tests with several machines pass on cgroup v2", machines::end_to_end_tests),
     ("nfs", "NFS volumes are mounted, and a silent server does not hold up a purge", nfs::volumes),
+    ("quotas", "project quotas limit local volumes on XFS and ext4", quotas::enforced_sizes),
     ("resources", "OOM scores, huge pages and LimitedSwap", isolation::resources),
     ("userns", "pods get user namespaces of their own under containerd 2", isolation::user_namespaces),
     ("rt-systemd", "the built-in runtime: limits, restart and reboot", builtin_runtime::with_systemd_driver),

@@ -6,6 +6,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
+use super::quota::{Project, assign_project};
+
 pub(super) fn within(directory: &Path, name: &str) -> io::Result<PathBuf> {
     let mut parts = Path::new(name).components();
     match (parts.next(), parts.next()) {
@@ -40,6 +42,7 @@ pub fn make(directory: &Path, name: &str) -> io::Result<()> {
     // Symlinks are not followed, and a non-empty directory keeps the mode that its user set.
     if fs::symlink_metadata(&path)?.is_dir() && fs::read_dir(&path)?.next().is_none() {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o777))?;
+        assign_project(&path, name);
     }
     Ok(())
 }
@@ -72,7 +75,9 @@ pub fn remove(directory: &Path, name: &str) -> io::Result<()> {
             format!("{} contains mount points", path.display()),
         ));
     }
-    crate::volumes::remove::tree(&path)
+    let project = Project::of(&path);
+    crate::volumes::remove::tree(&path)?;
+    project.map_or(Ok(()), Project::release)
 }
 
 #[cfg(test)]

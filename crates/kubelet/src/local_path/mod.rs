@@ -4,15 +4,18 @@
 //!
 //! The directory is created before the PersistentVolume and removed before it, so that interrupted work is
 //! noticed and finished later. [`plan`] decides, [`Locations`] finds volumes by name, and [`directory`]
-//! creates and removes them. Only volumes that [`Locations`] finds are ever removed.
+//! creates and removes them. Only volumes that [`Locations`] finds are ever removed. [`quota`] enforces a volume's
+//! size where the file system can, and [`usage`] reports use beyond it elsewhere.
 
 pub mod directory;
 mod disks;
 mod location;
 mod parameters;
 mod plan;
+pub mod quota;
 #[cfg(test)]
 mod tests;
+pub mod usage;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,6 +31,7 @@ use tracing::Instrument as _;
 
 pub use location::{Location, Locations};
 pub use parameters::unsupported_in_class;
+use quota::Project;
 
 /// The provisioner's name in StorageClasses.
 pub const PROVISIONER: &str = "corten.dev/local-path";
@@ -84,6 +88,8 @@ pub struct LocalPath {
     classes: Informer<StorageClass>,
     pods: Informer<Pod>,
     queue: WorkQueue<Item>,
+    /// The volumes whose use is to be checked.
+    checks: WorkQueue<Key>,
 }
 
 /// The index of this node's pods by the claims that they name.
@@ -112,15 +118,19 @@ impl LocalPath {
             classes: Informer::new(client.clone(), "", all(), entropy.clone()),
             pods: Informer::new(client.clone(), "", here, entropy),
             queue: WorkQueue::new(),
+            checks: WorkQueue::new(),
             config,
             client,
             clock,
         };
         this.pods.store().add_index(BY_CLAIM, claims_of);
-        let queue = this.queue.clone();
+        let (queue, checks, config) = (this.queue.clone(), this.checks.clone(), this.config.clone());
         this.volumes.add_handler(move |event| {
             if !matches!(event, Event::Deleted(_)) {
                 queue.add(Item::Volume(key_of(&**event.object())));
+                if plan::is_here(event.object(), &config) {
+                    checks.add_after(key_of(&**event.object()), usage::FIRST_CHECK);
+                }
             }
         });
         let queue = this.queue.clone();
@@ -180,6 +190,7 @@ impl LocalPath {
         for _ in 0..WORKERS {
             tasks.vital("worker", work(worker.clone(), self.queue.clone(), tasks.clone()));
         }
+        tasks.vital("usage", usage::check_volumes(worker, self.checks));
         shutdown.cancelled().await;
     }
 }
@@ -257,7 +268,12 @@ impl Worker {
         let locations = Locations::new(&self.config.data_dir);
         let create = {
             let (locations, name, desired) = (locations.clone(), name.clone(), desired.to_owned());
-            move || locations.create(&name, &desired)
+            let bytes = plan::bytes(&requested(claim));
+            move || {
+                let directory = locations.create(&name, &desired)?;
+                Project::of(&directory.join(name)).map_or(Ok(()), |project| project.limit(bytes))?;
+                Ok::<_, std::io::Error>(directory)
+            }
         };
         let directory = &match linux::run_blocking(create).await {
             Ok(directory) => directory,
@@ -300,12 +316,17 @@ impl Worker {
         }
     }
 
-    /// Expands a volume. A directory has no size limit, so only the objects are updated.
+    /// Expands a volume: first its quota, if it has one, and then the objects.
     async fn grow(&self, claim: &PersistentVolumeClaim) -> Result<(), String> {
         let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
         let Some(volume) = self.volumes.get("", name) else { return Ok(()) };
         if !plan::grows(claim, &volume, &self.config) {
             return Ok(());
+        }
+        if let Err(error) = self.raise_limit(&volume, plan::bytes(&requested(claim))).await {
+            let why = format!("raising the quota of volume {name}: {error}");
+            self.recorder.event(claim, EventType::Warning, "VolumeResizeFailed", why.clone());
+            return Err(why);
         }
         let failed = |error: client::Error| format!("expanding volume {name}: {}", error.chain());
         let size = api::resource::Quantity(requested(claim).canonical());
@@ -324,6 +345,17 @@ impl Worker {
         self.client.update_status(&updated).await.map_err(failed)?;
         self.recorder.event(claim, EventType::Normal, "VolumeResizeSuccessful", "Resize volume succeeded");
         Ok(())
+    }
+
+    async fn raise_limit(&self, volume: &PersistentVolume, bytes: u64) -> std::io::Result<()> {
+        let Some((name, named)) = plan::provisioned(volume) else { return Ok(()) };
+        let (locations, name, named) =
+            (Locations::new(&self.config.data_dir), name.to_owned(), named.to_owned());
+        let raise = move || {
+            let project = usage::find(&locations, &name, &named)?.and_then(|path| Project::of(&path));
+            project.map_or(Ok(()), |project| project.limit(bytes))
+        };
+        linux::run_blocking(raise).await
     }
 
     async fn remove_data(&self, volume: &PersistentVolume) -> Result<(), String> {

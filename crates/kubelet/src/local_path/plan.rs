@@ -9,6 +9,7 @@ use api::core::v1::{
 };
 use api::meta::v1::{LabelSelector, ObjectMeta};
 use api::storage::v1::StorageClass;
+use apimachinery::quantity::Quantity;
 use kinds::volume_binding::{
     PROVISIONED_BY, PROVISIONER_FINALIZER, SELECTED_NODE, STORAGE_PROVISIONER, annotation, capacity,
     requested, storage,
@@ -157,8 +158,12 @@ pub fn end(volume: &PersistentVolume, config: &Config) -> ReclaimAction {
     }
 }
 
-/// Whether a claim requests more than the recorded capacity of its volume on this node. A directory has no
-/// real size limit.
+/// A size as a quota's limit.
+pub fn bytes(size: &Quantity) -> u64 {
+    size.value().try_into().unwrap_or(0)
+}
+
+/// Whether a claim requests more than the recorded capacity of its volume on this node.
 pub fn grows(claim: &PersistentVolumeClaim, volume: &PersistentVolume, config: &Config) -> bool {
     let has = storage(claim.status.as_ref().and_then(|status| status.capacity.as_ref()));
     let bound = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");

@@ -95,6 +95,40 @@ async fn a_directory_stays_if_its_volume_may_have_been_made() {
     }
 }
 
+/// `None`, and a skip, outside the VM tests.
+pub fn directory_with_quotas() -> Option<tempfile::TempDir> {
+    let Some(disk) = std::env::var_os("CORTEN_TEST_QUOTA_DIR") else {
+        prerequisites::skip_unsupported("a file system with project quotas");
+        return None;
+    };
+    let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+    Some(tempfile::Builder::new().permissions(open).tempdir_in(disk).expect("tempdir"))
+}
+
+#[tokio::test]
+async fn under_a_quota_the_limit_is_set_before_the_objects_show_the_size() {
+    let Some(root) = directory_with_quotas() else { return };
+    let (worker, path) = (worker(root.path(), Server(None, 504)), root.path().join("pvc-7"));
+    let limit = || Project::of(&path).expect("a project").quota().expect("quota").limit_bytes;
+    let sized = |size: &str| {
+        let mut claim = claim();
+        let requests = tree::from_value(json!({"requests": {"storage": size}})).expect("resources");
+        claim.spec.get_or_insert_default().resources = Some(requests);
+        claim
+    };
+    assert!(worker.claim(&sized("8Mi")).await.is_err());
+    assert_eq!(limit(), 8 << 20);
+
+    worker.volumes.put(Arc::new(plan::volume(&sized("8Mi"), &class(), &worker.config).expect("a volume")));
+    let mut larger = sized("1Gi");
+    larger.spec.get_or_insert_default().volume_name = Some("pvc-7".into());
+    larger.status.get_or_insert_default().phase = Some("Bound".into());
+    assert!(worker.claim(&larger).await.is_err());
+    assert_eq!(limit(), 1 << 30);
+    let usage = usage::measure(&root.path().join("d/kubelet"), "pvc-7", &path).await.expect("measure");
+    assert!(usage.expect("it exists").is_enforced);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_claim_whose_sync_panics_is_retried() {
     let (queue, tasks) = (client::WorkQueue::new(), tasks::Tasks::default());

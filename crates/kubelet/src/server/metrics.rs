@@ -1,18 +1,20 @@
-//! The endpoints `/metrics`, `/metrics/cadvisor`, `/metrics/probes`, `/metrics/resource` and `/stats/summary`.
+//! The endpoints `/metrics`, `/metrics/cadvisor`, `/metrics/probes`, `/metrics/resource`, `/stats/summary` and
+//! `/stats/volumes/NAME`.
 
 use std::collections::BTreeMap;
 
+use api::core::v1::Pod;
 use exposition::Samples;
 use http::{Response, StatusCode};
 use jiff::Timestamp;
 use tree::{List, Value, json};
 
-use super::{Body, ServerState, full, json_of};
+use super::{Body, ServerState, full, json_of, query, text};
 use crate::pod::runtime_state::State;
 use crate::pod::{labels, spec};
 use crate::stats::cadvisor;
 use crate::stats::usage::{self, Snapshot, Usage};
-use crate::{metrics, volumes};
+use crate::{local_path, metrics, volumes};
 
 pub const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -119,7 +121,7 @@ pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
     let context = &shared.context;
     let seen = usage::measure(context, &shared.pods, &shared.rates).await;
     let total = u64::try_from(context.machine.memory).unwrap_or_default();
-    let (layers, volumes) =
+    let (layers, mut volumes) =
         if brief { Default::default() } else { tokio::join!(layers(shared), volumes_by_pod(shared)) };
     let mut node = figures(&seen.node, seen.at, Some(total));
     node["nodeName"] = json!(context.config.node_name);
@@ -136,7 +138,7 @@ pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
         }
         node["rlimit"] = json!({"time": seen.at.to_string(), "curproc": seen.node.stats.pids});
     }
-    let pods: List = seen
+    let mut pods: Vec<Value> = seen
         .pods
         .iter()
         .map(|one| {
@@ -154,12 +156,11 @@ pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
                 })
                 .collect();
             let mut out = figures(&one.usage, seen.at, None);
-            out["podRef"] = json!({"name": spec::name(&one.pod), "namespace": spec::namespace(&one.pod),
-                "uid": spec::uid(&one.pod)});
+            out["podRef"] = pod_reference(&one.pod);
             out["startTime"] = json!(one.started.map(apimachinery::time::format));
             out["containers"] = containers.into();
-            if let Some(volumes) = volumes.get(spec::uid(&one.pod)) {
-                out["volume"] = List::from_iter(volumes.iter().cloned()).into();
+            if let Some(volumes) = volumes.remove(spec::uid(&one.pod)) {
+                out["volume"] = List::from_iter(volumes).into();
             }
             if !brief {
                 out["process_stats"] = json!({"process_count": one.usage.stats.pids});
@@ -167,7 +168,26 @@ pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
             out
         })
         .collect();
-    json_of(&json!({"node": node, "pods": pods}))
+    // A pod keeps its volumes while no container runs, and a full volume may be why none does.
+    for (uid, volumes) in volumes {
+        let Some(handle) = shared.pods.get(&uid) else { continue };
+        pods.push(json!({"podRef": pod_reference(&handle.pod()), "containers": [], "volume": List::from_iter(volumes),
+            "startTime": handle.status().start_time}));
+    }
+    json_of(&json!({"node": node, "pods": List::from_iter(pods)}))
+}
+
+fn pod_reference(pod: &Pod) -> Value {
+    json!({"name": spec::name(pod), "namespace": spec::namespace(pod), "uid": spec::uid(pod)})
+}
+
+/// `/stats/volumes/NAME?path=PATH`: the use of a local-path volume, whose PersistentVolume has that path.
+pub async fn local_volume(shared: &ServerState, name: &str, uri: &http::Uri) -> Response<Body> {
+    let named = query(uri).into_iter().find(|(key, _)| key == "path").unwrap_or_default().1;
+    match local_path::usage::measure(&shared.context.config.root_dir, name, named.as_ref()).await {
+        Ok(usage) => json_of(&json!(usage)),
+        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    }
 }
 
 /// CPU and memory in the summary's format. Without a limit, the available memory is omitted.

@@ -194,6 +194,7 @@ async fn route(request: Request<Incoming>, shared: &ServerState) -> Response<Bod
                 .any(|(key, value)| key == "only_cpu_and_memory" && value == "true");
             metrics::summary(shared, brief).await
         }
+        ("stats", ["volumes", name]) if get => metrics::local_volume(shared, name, request.uri()).await,
         ("configz", []) if get => configz(shared),
         _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
     }

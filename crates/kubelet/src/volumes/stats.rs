@@ -43,7 +43,7 @@ pub struct Amounts {
 
 #[derive(Clone)]
 pub(crate) enum Source {
-    /// As upstream, the figures are those of the whole file system that holds the path.
+    /// As upstream, the figures are those of the whole file system that holds the path, unless a quota limits it.
     FileSystem(PathBuf),
     Driver(Arc<csi::Request>),
 }
@@ -121,7 +121,7 @@ async fn measure(context: Arc<Context>, key: Key, source: Source) {
             context.tasks.catch_panic("volume-stats", csi::measure(&context, &request)).await.flatten()
         }
         Source::FileSystem(path) => {
-            linux::run_blocking(move || linux::mount::usage(&path)).await.ok().map(|it| {
+            linux::run_blocking(move || crate::local_path::usage::file_system(&path)).await.ok().map(|it| {
                 let inodes_used = it.inodes.saturating_sub(it.inodes_free);
                 VolumeStats {
                     bytes: Some(Amounts { total: it.capacity, used: it.used, available: it.available }),
