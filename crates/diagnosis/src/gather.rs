@@ -11,6 +11,7 @@ use http_body_util::BodyExt;
 use tree::Value;
 
 use crate::analysis::{LOG_LINES, Step, analyze};
+use crate::backup_record::{self, BackupRecord};
 use crate::fields::Fields;
 use crate::resource::{EVENTS, Resource};
 use crate::snapshot::{Listing, LogSource, Read, Response, Snapshot, reduce};
@@ -91,6 +92,13 @@ async fn fetch(client: &Client, read: &Read) -> Result<Response, Failure> {
         }
         Read::Log(source) => within(NODE_TIMEOUT, log(client, source)).await,
         Read::VolumeUsage(node) => within(NODE_TIMEOUT, volume_usage(client, node)).await,
+        Read::BackupRecord => {
+            let object = within(TIMEOUT, client.get(backup_record::NAMESPACE, backup_record::NAME)).await?;
+            Ok(match BackupRecord::decode(&object) {
+                Ok(record) => Response::BackupRecord(Box::new(record)),
+                Err(error) => Response::Failed(error.to_string()),
+            })
+        }
     }
 }
 

@@ -8,11 +8,12 @@
 //! [`LocalNode::diagnose`] explains a node that is cut off from the API, from what its own machine sees.
 //!
 //! **Invariants.**
-//! - The values of Secrets and ConfigMaps are dropped as they arrive.
+//! - The values of Secrets and ConfigMaps are dropped as they arrive, except for the [`backup_record`].
 //! - A report's text has no control characters, and each word of its commands is quoted for a shell.
 //! - Nothing is written, watched or spawned.
 
 mod analysis;
+pub mod backup_record;
 mod fields;
 mod gather;
 mod local_node;

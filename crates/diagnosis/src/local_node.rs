@@ -90,18 +90,21 @@ impl LocalNode {
             Err(_) => 2,
         })?;
         let mut problem = match (self.certificate_end.filter(|end| *end < self.now), &main.result) {
-            (Some(end), _) => {
+            // A node renews an expired certificate by itself, once it runs and reaches a server.
+            (Some(_), Ok(401 | 403)) if !self.is_running => return None,
+            (Some(end), Ok(401 | 403)) => {
                 let problem =
                     self.problem(Cause::NodeRejected, format!("the node's certificate expired at {end}"));
                 let problem = problem.detail(format!("the clock here says {}", self.clock()));
-                self.join_again(problem, "if that is right, join the node again")
+                self.join_again(
+                    problem,
+                    "if that is right, and the node has not renewed it within a minute, join it again",
+                )
             }
-            (None, Ok(status)) => self.refused(&main.url, *status),
-            (None, Err(error)) if error.contains("invalid peer certificate") => {
-                self.untrusted(&main.url, error)
-            }
-            (None, Err(error)) if error.contains("fatal alert") => self.refused(&main.url, 401),
-            (None, Err(error)) => self.unreachable(&main.url, error),
+            (_, Ok(status)) => self.refused(&main.url, *status),
+            (_, Err(error)) if error.contains("invalid peer certificate") => self.untrusted(&main.url, error),
+            (_, Err(error)) if error.contains("fatal alert") => self.refused(&main.url, 401),
+            (_, Err(error)) => self.unreachable(&main.url, error),
         };
         for ServerResponse { url, result } in &self.servers {
             let result = result.as_ref().map_or_else(String::clone, |status| format!("status {status}"));
@@ -222,6 +225,12 @@ mod tests {
             ),
             (node(&[Ok(401)]), NodeRejected, "corten down --data-dir /d && corten join URL"),
             (node(&[Ok(404)]), NodeRejected, "corten restart --data-dir /d"),
+            (LocalNode { is_running: false, ..expired.clone() }, NodeNotReady, "corten restart"),
+            (
+                LocalNode { servers: node(&[refused]).servers, ..expired.clone() },
+                ServerUnreachable,
+                "is refused",
+            ),
             (expired, NodeRejected, "expired at 1970"),
             (moved, NodeNotReady, "no longer has its node IP 192.0.2.9"),
             (stopped, NodeNotReady, "a\\u{1b}[2J"),

@@ -89,6 +89,7 @@ pub enum Cause {
     VolumeMount,
     VolumeStranded,
     VolumeFull,
+    VolumeOverSize,
     CannotStart,
     PodFailed,
     NotReady,
@@ -114,6 +115,10 @@ pub enum Cause {
     DrainBlocked,
     NetworkPolicy,
     DnsBlocked,
+    BackupFailed,
+    BackupPartial,
+    BackupOld,
+    BackupRetention,
     Condition,
 }
 

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use apimachinery::labels::Selector;
 use tree::Value;
 
+use crate::backup_record::BackupRecord;
 use crate::fields::Fields;
 use crate::resource::{EVENTS, Resource};
 
@@ -37,6 +38,7 @@ pub enum Read {
     Log(LogSource),
     /// The usage of the volumes on the node with this name, from its kubelet.
     VolumeUsage(String),
+    BackupRecord,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +63,7 @@ impl Read {
             Read::Get { resource, namespace, .. } => (format!("get {}", resource.plural), namespace.as_str()),
             Read::Discovery => ("discover the resources".to_owned(), ""),
             Read::VolumeUsage(_) => ("read the usage of volumes".to_owned(), ""),
+            Read::BackupRecord => ("read the record of backups".to_owned(), ""),
             Read::Log(source) => ("read logs".to_owned(), source.namespace.as_str()),
         };
         let place = if namespace.is_empty() { "" } else { " in " };
@@ -75,6 +78,7 @@ pub enum Response {
     Log(String),
     /// By the namespace and name of the claim.
     VolumeUsage(BTreeMap<(String, String), Value>),
+    BackupRecord(Box<BackupRecord>),
     NotFound,
     Failed(String),
 }

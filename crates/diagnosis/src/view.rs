@@ -36,7 +36,7 @@ impl<'a> Lookup<'a> {
 
 pub struct View<'a> {
     snapshot: &'a Snapshot,
-    now: Timestamp,
+    pub now: Timestamp,
     /// Whether everything in the scope is examined, so that no rule needs to follow a Service to its pods.
     pub is_overview: bool,
     is_whole_cluster: bool,

@@ -11,9 +11,6 @@ use crate::resource::SERVICES;
 use crate::text::between;
 use crate::view::View;
 
-const ALLOW_EXTERNAL_NAMES: &str = "mkdir -p /etc/corten/config.yaml.d && echo 'ingress-external-names: true' \
-                                    >/etc/corten/config.yaml.d/external-names.yaml && corten restart";
-
 /// `has_missing_backend`: another rule has found a Service or a port that does not exist.
 pub fn examine(view: &View, ingress: &Value, has_missing_backend: bool) -> Vec<Problem> {
     let ports = ingress.items("status.loadBalancer.ingress").iter().flat_map(|entry| entry.items("ports"));
@@ -62,7 +59,7 @@ fn with_fix(problem: Problem, ingress: &Value, message: &str) -> Problem {
     let is_unsupported = message.contains(" is not supported;") || message.contains(" is refused;");
     if message.contains("--ingress-external-names") {
         let fix = "if all who may create Services may publish machines outside the cluster, allow that";
-        problem.fix(fix).host_command("every server", ALLOW_EXTERNAL_NAMES, &[])
+        problem.fix(fix).host_command("a server", "corten config set ingress-external-names=true", &[])
     } else if let Some(key) = annotation(message).filter(|_| is_unsupported) {
         let fix = "the annotation asks for a protection: give that in another way, and then remove it";
         problem.fix(fix).command(ingress.namespace(), "annotate ingress/{} {}-", &[ingress.name(), key])

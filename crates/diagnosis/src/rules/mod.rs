@@ -2,6 +2,7 @@
 //! that called it puts its own object in front.
 
 mod admission;
+mod backups;
 mod budgets;
 mod claims;
 mod conditions;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tree::Value;
 
-use super::pods;
+use super::{backups, pods};
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem};
 use crate::resource::{self, CONFIG_MAPS, NAMESPACES, PODS, Resource};
@@ -41,6 +41,7 @@ pub fn examine(view: &View, namespaces: &[String]) -> Vec<Problem> {
             problems.extend(super::examine(view, object));
         }
         problems.extend(contents(view, ""));
+        problems.extend(backups::examine(view));
     }
     for name in namespaces.iter().collect::<BTreeSet<_>>() {
         let lookup = view.optional(|| view.get(&NAMESPACES, "", name));

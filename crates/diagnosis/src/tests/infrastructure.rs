@@ -22,6 +22,12 @@ fn with_event(mut state: Recorded, object: &str, reason: &str, message: &str) ->
         "involvedObject": {"uid": uid}, "reason": reason, "message": message, "lastTimestamp": time}))
 }
 
+fn with_backups(state: Recorded) -> Recorded {
+    let metadata = json!({"namespace": "kube-system", "name": "corten-backups"});
+    let data = json!({"record.json": crate::backup_record::tests::GOLDEN});
+    state.with(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}))
+}
+
 /// The part of the overview that is about one object.
 fn in_overview(state: &Recorded, object: &str) -> Report {
     let mut report = overview(state, &[]);
@@ -60,7 +66,7 @@ fn an_ingress_has_the_errors_of_its_status_and_not_those_of_old_events() {
         |error: &str| json!([{"ip": "192.0.2.1", "ports": [{"error": format!("corten.dev/{error}")}]}]);
     for (error, part) in [
         ("UnsupportedAnnotation", "kubectl -n shop annotate ingress/front a.test/waf-"),
-        ("InvalidBackend", "# on every server\n    mkdir"),
+        ("InvalidBackend", "# on a server\n    corten config set ingress-external-names=true"),
         ("InvalidPath", "describe ingress/front"),
     ] {
         set(&mut state, "shop ingress/front", "status.loadBalancer.ingress", status(error));
@@ -76,7 +82,11 @@ fn a_volume_ties_its_pod_to_a_node_that_is_down_full_or_gone() {
     let conditions =
         |ready: &str| json!([{"type": "Ready", "status": ready}, {"type": "DiskPressure", "status": "True"}]);
     set(&mut state, "node/node1", "status.conditions", conditions("True"));
-    check(&state.why("shop pod/keep-0"), &[VolumeFull], &["node1, whose disk is full"]);
+    check(
+        &state.why("shop pod/keep-0"),
+        &[VolumeFull],
+        &["node1, whose disk is full", "move shop/data-keep-0 --to NODE\n"],
+    );
     set(&mut state, "node/node1", "status.conditions", conditions("Unknown"));
     check(
         &state.why("shop pod/keep-0"),
@@ -92,6 +102,10 @@ fn a_volume_ties_its_pod_to_a_node_that_is_down_full_or_gone() {
         );
     }
     check(&in_overview(&state, "pvc/data-keep-0"), &[], &[]);
+    let restore = "corten volume move shop/data-keep-0 --to NODE --from-backup";
+    check(&state.why("pv/pvc-"), &[VolumeStranded], &[restore, "# on a server\n    corten token create"]);
+    let parts = ["is from 2026-03-01T03:00:00Z", &format!("# on a server\n    {restore}")];
+    check(&with_backups(state.clone()).why("pv/pvc-"), &[VolumeStranded], &parts);
     // A zone may get a node again.
     let zone = json!([{"matchExpressions": [{"key": "topology.kubernetes.io/zone", "operator": "In", "values": ["a"]}]}]);
     set(&mut state, "pv/pvc-", "spec.nodeAffinity.required.nodeSelectorTerms", zone);
@@ -106,7 +120,7 @@ fn a_full_volume_is_the_cause_of_a_crash() {
     let mut state = Recorded::broken();
     let measure = |state: &mut Recorded, free: i64, inodes: i64| {
         let volume = json!({"pvcRef": {"namespace": "shop", "name": "data-keep-0"}, "capacityBytes": 1 << 30,
-            "availableBytes": free, "inodes": 100, "inodesFree": inodes});
+            "availableBytes": free, "usedBytes": 9, "inodes": 100, "inodesFree": inodes});
         set(state, "node/node1", "summary", json!({"pods": [{"volume": [volume]}]}));
     };
     measure(&mut state, 1 << 29, 1);
@@ -118,12 +132,42 @@ fn a_full_volume_is_the_cause_of_a_crash() {
     crashed["containerStatuses"][0]["name"] =
         state.object("shop pod/keep-0")["spec"]["containers"][0]["name"].clone();
     set(&mut state, "shop pod/keep-0", "status", crashed);
-    check(&in_overview(&state, "statefulset/keep"), &[VolumeFull], &["5 of 1024 MiB", "exit code 3"]);
+    check(
+        &in_overview(&state, "statefulset/keep"),
+        &[VolumeFull],
+        &["the disk under", "5 of 1024 MiB", "exit code 3", "corten volume move"],
+    );
+    let mut at_quota = state.clone();
+    at_quota.object("node/node1")["summary"]["pods"][0]["volume"][0]["usedBytes"] = json!(1019 << 20);
+    check(
+        &at_quota.why("shop pod/keep-0"),
+        &[VolumeFull],
+        &["patch pvc/data-keep-0", r#"{"storage":"2Gi"}"#],
+    );
     set(&mut state, "pv/pvc-", "spec.local", Value::Null);
     set(&mut state, "storageclass/local-path", "allowVolumeExpansion", json!(true));
     check(&state.why("shop pod/keep-0"), &[VolumeFull], &[r#"{"storage":"2Gi"}"#]);
     state.forbidden = vec!["proxy"];
     check(&state.why("shop pod/keep-0"), &[CrashLoop], &[]);
+}
+
+#[test]
+fn a_volume_beyond_its_size_is_a_warning_until_it_is_expanded() {
+    let message = "the volume uses 3Gi, more than its size of 1Gi, and no quota limits it";
+    let mut state = with_event(Recorded::broken(), "shop pvc/data-keep-0", "VolumeSizeExceeded", message);
+    let parts = ["warning:", "uses 3Gi of 1Gi", r#"{"storage":"6Gi"}"#];
+    check(&in_overview(&state, "pvc/data-keep-0"), &[VolumeOverSize], &parts);
+    set(&mut state, "shop pvc/data-keep-0", "status.capacity.storage", "6Gi".into());
+    check(&state.why("shop pvc/data-keep-0"), &[], &[]);
+}
+
+#[test]
+fn the_overview_of_the_cluster_has_its_backups() {
+    let mut state = with_backups(Recorded::broken());
+    let parts = ["the password is wrong", "# on s1\n    corten backup create --repository '/mnt/my backups'"];
+    check(&in_overview(&state, "configmap/corten-backups"), &[BackupFailed, BackupRetention], &parts);
+    state.forbidden = vec!["configmaps"];
+    check(&in_overview(&state, "configmap/corten-backups"), &[], &[]);
 }
 
 #[test]
