@@ -7,7 +7,7 @@
 //! `membership::backups` puts these together for a cluster.
 //!
 //! **Invariant.** A backup is one restic snapshot, which is written last. Until then, only data that nothing refers
-//! to is added, and no data is ever deleted.
+//! to is added, and only [`Repository::prune`] deletes any.
 
 mod backend;
 mod cipher;
@@ -19,6 +19,7 @@ pub mod pause;
 pub mod plan;
 mod reader;
 mod repository;
+mod retention;
 mod storage;
 mod stream;
 #[cfg(test)]
@@ -29,6 +30,7 @@ mod writer;
 pub use mirror::{Mirror, Transfer};
 pub use reader::Reader;
 pub use repository::{Backup, Listing, Repository};
+pub use retention::Pruned;
 pub use rustic_core::jiff::Timestamp;
 pub use storage::Storage;
 pub use stream::Placement;

@@ -22,6 +22,8 @@ use crate::{Storage, lock, one_line};
 pub const CORTEN_TAG: &str = "corten";
 pub const CLUSTER_TAG: &str = "cluster=";
 pub const PARTIAL_TAG: &str = "partial";
+/// On a scheduled backup. [`Backup::schedule`] follows it.
+pub const SCHEDULE_TAG: &str = "schedule=";
 
 const REPAIR: &str = "`restic check` shows how to repair it";
 
@@ -44,7 +46,7 @@ pub enum Chunking {
 
 pub struct Repository {
     pub(crate) backend: Arc<Backend>,
-    key: MasterKey,
+    pub(crate) key: MasterKey,
     /// The paths and contents of the files without which nothing can be decrypted.
     essential_files: [(String, Bytes); 2],
 }
@@ -58,6 +60,8 @@ pub struct Backup {
     /// The server that has made it.
     pub node: String,
     pub is_partial: bool,
+    /// The owner of the schedule that has made it, which alone may delete it; `None` if it was made by hand.
+    pub schedule: Option<String>,
     /// The size of its files, and by how much it has made the repository grow.
     pub bytes: u64,
     pub added_bytes: u64,
@@ -82,6 +86,7 @@ impl Backup {
             cluster: cluster.to_owned(),
             node: snapshot.hostname.clone(),
             is_partial: snapshot.tags.contains(PARTIAL_TAG),
+            schedule: snapshot.tags.iter().find_map(|tag| tag.strip_prefix(SCHEDULE_TAG)).map(str::to_owned),
             bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
             added_bytes: summary.map_or(0, |summary| summary.data_added_packed),
             tree: snapshot.tree,

@@ -79,6 +79,11 @@ impl Writer<'_> {
         Ok(writer)
     }
 
+    /// Sets [`Backup::schedule`].
+    pub fn set_schedule(&mut self, owner: &str) {
+        self.snapshot.tags.add(format!("{}{owner}", crate::repository::SCHEDULE_TAG));
+    }
+
     /// Notes the files of an earlier backup. Those that are damaged there are stored again.
     fn learn(&mut self, tree: TreeId) -> Result<()> {
         let indexed = self.take_session(Chunking::Whole)?;
