@@ -197,9 +197,9 @@ mod tests {
             let restore = |backup: Backup| {
                 let target = tempfile::tempdir().unwrap();
                 let reader = Reader::new(&self.repository, &backup).unwrap();
-                reader.extract("/volumes/v".as_ref(), &target.path().join("v")).unwrap();
-                assert!(fs::read(target.path().join("v/own")).unwrap() == noise(&backup.node));
-                assert_eq!(fs::read(target.path().join("v/shared")).unwrap(), b"shared");
+                reader.extract("/volumes/v".as_ref(), target.path()).unwrap();
+                assert!(fs::read(target.path().join("own")).unwrap() == noise(&backup.node));
+                assert_eq!(fs::read(target.path().join("shared")).unwrap(), b"shared");
                 backup.node
             };
             self.repository.list().unwrap().backups.into_iter().map(restore).collect()

@@ -5,6 +5,8 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod address_conflicts;
+pub mod backup_record;
+pub mod backup_schedule;
 pub mod backups;
 pub mod ca_refresh;
 pub mod cluster_info;

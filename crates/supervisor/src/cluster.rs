@@ -212,6 +212,14 @@ impl<'a> Startup<'a> {
             Part::Snapshots => {
                 let server = self.server.as_ref().with_context(too_early)?;
                 server::start_snapshots(settings, server, &store?.store, world, tasks)?;
+                crate::backups::start(
+                    directory,
+                    settings,
+                    server.cluster_id.clone(),
+                    &server.admin,
+                    world,
+                    tasks,
+                )?;
             }
             Part::Controllers => {
                 let (server, link) = self.server.as_ref().zip(self.link.as_ref()).with_context(too_early)?;

@@ -108,6 +108,7 @@ pub async fn start(
     if let Some(admin) = &clients.admin {
         let (scheduler, snapshots) = (admin.scheduler.clone(), admin.snapshots.clone());
         crate::metrics::add_server(&handles.1, directory, settings, scheduler, snapshots, world);
+        crate::backups::add_metrics(&handles.1, &admin.client, world);
     }
     let admin = clients.admin.as_ref();
     crate::network::guard_pods(directory, settings, &kubelet, other_runtime, tasks).await;

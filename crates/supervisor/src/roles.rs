@@ -36,7 +36,7 @@ pub enum Part {
     ApiServer,
     /// The etcd API for `corten etcdctl` and `corten snapshot`.
     StoreSocket,
-    /// The scheduled snapshots.
+    /// The scheduled snapshots and backups.
     Snapshots,
     /// The controller manager, the scheduler, the add-ons and the approval of nodes.
     Controllers,

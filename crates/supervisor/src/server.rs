@@ -45,6 +45,7 @@ pub struct Server {
     store: etcd::Store,
     /// `None` if none are scheduled.
     pub snapshots: Option<Snapshots>,
+    pub cluster_id: Option<String>,
     bundle: Bundle,
     signing: AuthorityFiles,
     root_ca: RootCa,
@@ -154,10 +155,10 @@ pub async fn start_api_server(
     }
     let ca = &bundle.authority.certificate;
     let cluster_id = cluster_record::establish(directory, settings, &opened.store, ca).await;
-    let (snapshots, mark) = configs::snapshots(directory, settings, cluster_id)?;
+    let (snapshots, mark) = configs::snapshots(directory, settings, cluster_id.clone())?;
     let _ = admission.snapshot_mark.set(mark);
     let _ = admission.admin.set(admin.clone());
-    Ok(Server { handle, admin, store: opened.store.clone(), snapshots, bundle, signing, root_ca })
+    Ok(Server { handle, admin, store: opened.store.clone(), snapshots, cluster_id, bundle, signing, root_ca })
 }
 
 /// Then connects this server's node.

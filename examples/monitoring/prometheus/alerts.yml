@@ -109,6 +109,13 @@ groups:
     annotations:
       summary: "The scheduled snapshot on {{ $labels.node }} is {{ $value | humanizeDuration }} late."
       description: "corten logs on that server shows why it fails."
+  - alert: CortenBackupProblem
+    expr: max by (reason) (corten_backup_problem) > 0
+    for: 30m
+    labels: {severity: warning}
+    annotations:
+      summary: "The cluster's backups have a problem: {{ $labels.reason }}."
+      description: "corten why shows the cause and its fix."
   - alert: CortenAPIErrors
     expr: sum by (node) (rate(apiserver_request_total{code=~"5..|429"}[5m])) / sum by (node) (rate(apiserver_request_total[5m])) > 0.05
     for: 10m

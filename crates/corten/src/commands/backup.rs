@@ -20,6 +20,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde_json::json;
 
 use super::Output;
+use super::backup_upkeep::{self, PruneFlags, Recording};
 use super::snapshot_s3::S3Flags;
 
 const PASSWORD_VARIABLE: &str = "CORTEN_BACKUP_PASSWORD";
@@ -33,6 +34,9 @@ pub enum Command {
         /// The longest that a pod is frozen for the last pass over its volumes
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = components::flags::positive_duration)]
         freeze_timeout: Duration,
+        /// Let the retention delete it
+        #[arg(long, hide = true)]
+        scheduled: bool,
         #[command(flatten)]
         flags: RepositoryFlags,
     },
@@ -45,6 +49,13 @@ pub enum Command {
     },
     /// Read and check all data in a repository
     Verify {
+        #[command(flatten)]
+        flags: RepositoryFlags,
+    },
+    /// Delete the scheduled backups beyond the retention, and the data that no backup needs
+    Prune {
+        #[command(flatten)]
+        prune: PruneFlags,
         #[command(flatten)]
         flags: RepositoryFlags,
     },
@@ -85,20 +96,26 @@ pub struct RepositoryFlags {
 }
 
 impl RepositoryFlags {
-    pub(super) fn open(&self, may_create: bool) -> Result<Repository> {
+    /// The repository's location, and the password file of the settings.
+    fn resolve(&self) -> Result<(String, Option<PathBuf>)> {
         let directory = self.which.directory()?;
         // The configuration file counts without a restart, and on a machine without a cluster.
         let configured =
             up_flags::Flags::parse(&["--data-dir".into(), directory.root.clone().into()])?.control_plane;
         let saved = directory.settings()?.map(|settings| settings.control_plane).unwrap_or_default();
         let location = self.repository.clone().or(configured.backup_repository).or(saved.backup_repository);
-        let location = location.filter(|text| !text.is_empty());
-        let storage =
-            self.storage(&directory, &location.context("give --repository, or set backup-repository")?)?;
+        let location = location
+            .filter(|text| !text.is_empty())
+            .context("give --repository, or set backup-repository")?;
+        Ok((location, configured.backup_password_file.or(saved.backup_password_file)))
+    }
+
+    pub(super) fn open(&self, may_create: bool) -> Result<Repository> {
+        let (location, password_file) = self.resolve()?;
+        let storage = self.storage(&self.which.directory()?, &location)?;
         let is_new = !storage.is_initialized()?;
         ensure!(may_create || !is_new, "there is no repository in {}", storage.location());
-        let password =
-            self.password(configured.backup_password_file.or(saved.backup_password_file), is_new)?;
+        let password = self.password(password_file, is_new)?;
         if !is_new {
             return Repository::open(storage, &password);
         }
@@ -157,7 +174,13 @@ fn prompt(label: &str) -> Result<String> {
 
 pub fn run(command: Command) -> Result<ExitCode> {
     match command {
-        Command::Create { freeze_timeout, flags } => return create(flags, freeze_timeout),
+        Command::Create { freeze_timeout, scheduled, flags } => {
+            return create(flags, freeze_timeout, scheduled);
+        }
+        Command::Prune { prune, mut flags } => {
+            flags.which = flags.which.or_service()?;
+            backup_upkeep::prune(&flags.which.directory()?, &flags.open(false)?, &prune)?;
+        }
         Command::Ls { output, flags } => ls(&flags.open(false)?, output)?,
         Command::Verify { flags } => verify(&flags.open(false)?)?,
         Command::Restore { id, namespace: Some(namespace), flags, .. } => {
@@ -192,15 +215,17 @@ fn print_gaps(manifest: &Manifest) {
     manifest.problems.iter().for_each(|problem| eprintln!("partial: {problem}"));
 }
 
-fn create(mut flags: RepositoryFlags, freeze_timeout: Duration) -> Result<ExitCode> {
+fn create(mut flags: RepositoryFlags, freeze_timeout: Duration, is_scheduled: bool) -> Result<ExitCode> {
     require_root("corten backup create")?;
     flags.which = flags.which.or_service()?;
     let directory = flags.which.directory()?;
-    backups::check_source(&directory)?;
-    let repository = flags.open(true)?;
-    let options = backups::Options { freeze_timeout, guard_command };
-    let (backup, manifest) =
-        backups::create(&directory, &repository, &options).context("no backup was saved")?;
+    let settings = backups::check_source(&directory)?;
+    let schedule = settings.cluster_id.filter(|_| is_scheduled);
+    let options = backups::Options { freeze_timeout, guard_command, schedule };
+    let recording = Recording::begin(&directory, &settings.node_name, &flags.resolve()?.0);
+    let saved = flags.open(true).and_then(|it| Ok((backups::create(&directory, &it, &options)?, it)));
+    recording.finish(saved.as_ref().map(|((backup, manifest), _)| (backup, &manifest.problems[..])));
+    let ((backup, manifest), repository) = saved.context("no backup was saved")?;
     print_gaps(&manifest);
     let (id, size, added) = (backup.short_id(), megabytes(backup.bytes), megabytes(backup.added_bytes));
     println!("saved backup {id} in {}: {size}, {added} added", repository.location());
@@ -218,7 +243,7 @@ fn ls(repository: &Repository, output: Output) -> Result<()> {
         let items = listing.backups.iter().map(|backup| {
             json!({
                 "id": backup.id, "time": time(backup), "cluster": backup.cluster, "node": backup.node,
-                "partial": backup.is_partial, "bytes": backup.bytes,
+                "partial": backup.is_partial, "bytes": backup.bytes, "scheduled": backup.schedule.is_some(),
             })
         });
         println!("{:#}", json!({"backups": Vec::from_iter(items)}));

@@ -1,6 +1,7 @@
 //! The commands for users of a cluster, such as `up`, `status` and `snapshot`.
 
 pub mod backup;
+mod backup_upkeep;
 pub mod certificate;
 pub mod check;
 mod cluster_flags;

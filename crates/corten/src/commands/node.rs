@@ -30,10 +30,13 @@ pub enum Command {
         which: DataDirFlag,
         /// Its name, as `corten status` shows it
         name: String,
+        /// Do not ask if it has volumes
+        #[arg(short, long)]
+        yes: bool,
     },
 }
 
-pub fn run(Command::Remove { which, name }: Command) -> Result<ExitCode> {
+pub fn run(Command::Remove { which, name, yes }: Command) -> Result<ExitCode> {
     require_root("corten node remove")?;
     let directory = which.or_service()?.directory()?;
     let settings =
@@ -50,21 +53,24 @@ pub fn run(Command::Remove { which, name }: Command) -> Result<ExitCode> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?
-        .block_on(remove(&directory, &settings, &name))?;
+        .block_on(remove(&directory, &settings, &name, yes))?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn remove(directory: &Directory, settings: &Settings, name: &str) -> Result<()> {
+async fn remove(directory: &Directory, settings: &Settings, name: &str, yes: bool) -> Result<()> {
     let servers = survey::of_local_member(directory, MemberConfig::of(settings).as_ref()).await?;
     let server = servers.iter().find(|server| server.name == name);
     if let Some(server) = server {
         check_removal(&servers, server.id).with_context(|| format!("{name} was not removed"))?;
+    }
+    let access = machine::admin_kubeconfig::access(directory)?;
+    let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-node-remove");
+    let has_volumes = super::volume::stranded::confirm(&client, name, yes).await?;
+    if let Some(server) = server {
         remove_member(directory, server)
             .await
             .with_context(|| format!("removing {name} from the store's members"))?;
     }
-    let access = machine::admin_kubeconfig::access(directory)?;
-    let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-node-remove");
     // The removed server may have been the leader, so the first attempts can fail.
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     let attempt = async || {
@@ -84,7 +90,9 @@ async fn remove(directory: &Directory, settings: &Settings, name: &str) -> Resul
             Err(_) => tokio::time::sleep(Duration::from_millis(250)).await,
         }
     }
-    println!("removed {name}; if the machine still exists, run corten uninstall --purge there");
+    let when =
+        if has_volumes { "once you no longer need its volumes" } else { "if the machine still exists" };
+    println!("removed {name}; {when}, run corten uninstall --purge there");
     if server.is_some() {
         println!(
             "that keeps its snapshots and retained volumes, and a server's keys; --purge-all deletes them too"

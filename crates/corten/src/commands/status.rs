@@ -18,6 +18,7 @@ use machine::problems::{Problem, Problems};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::service::Service;
 use machine::{Directory, Role, Settings, check, snapshots};
+use membership::backup_record::{self, BackupRecord};
 use membership::replication::survey::{self, Server};
 use membership::saved_state;
 use serde::Serialize;
@@ -67,6 +68,8 @@ struct Status {
     /// Empty unless the store is replicated.
     servers: Vec<Server>,
     last_snapshot: Option<Snapshot>,
+    /// `None` on a machine that is no server.
+    backups: Option<BackupRecord>,
     nodes: Vec<NodeStatus>,
     pods: Option<PodCounts>,
     problems: Vec<Problem>,
@@ -206,6 +209,12 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
     let pods = client.list::<Pod>("", &own("spec.nodeName")).await.context("listing pods")?.items;
     let runs = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
     status.pods = Some(PodCounts { running: pods.iter().filter(runs).count(), total: pods.len() });
+    if !joined {
+        let (record, problems) =
+            backup_record::examine(&client, directory, World::real().clock.now()).await?;
+        status.backups = Some(record);
+        status.problems.extend(problems);
+    }
     Ok(())
 }
 
@@ -289,6 +298,7 @@ fn print_running(status: &Status, which: &str) {
             status.last_snapshot.as_ref().map(|last| format!("{}, {}", last.time, last.file.display()));
         row("snapshot", snapshot.or(Some(format!("none yet; corten snapshot save{which} takes one"))));
     }
+    row("backup", status.backups.as_ref().and_then(backup_record::summary));
     status.servers.iter().for_each(|server| row("server", Some(server.to_string())));
     for node in &status.nodes {
         let state = if node.ready { "Ready".to_owned() } else { format!("not ready: {}", node.message) };

@@ -159,6 +159,13 @@ fn another_machine_joins() {
     };
     more();
 
+    let listed = c.corten(&["volume", "ls"], &["-o", "json"]).ok().json();
+    for (index, node) in ["first", "second"].into_iter().enumerate() {
+        let volume = &listed["volumes"][index];
+        let is_measured = volume["state"] == "Available" && volume["usedBytes"].as_u64() > Some(0);
+        assert!(volume["node"] == node && is_measured, "{listed}");
+    }
+
     step("the second node has names without the first one's process");
     kill(Pid::from_raw(c.pid()), Signal::SIGKILL).unwrap();
     let more_on_second = || {

@@ -16,6 +16,7 @@ mod component_args;
 mod crash;
 mod csi;
 mod dashboard;
+mod data_upkeep;
 mod devices;
 mod disaster;
 mod eviction;

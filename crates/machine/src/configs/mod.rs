@@ -1,6 +1,7 @@
 //! The one place where each part's own configuration is derived from the settings. `supervisor` hands these
 //! to the parts, none of which holds the settings while it runs.
 
+pub mod backups;
 pub mod certificates;
 pub mod component_options;
 pub mod kubelet;

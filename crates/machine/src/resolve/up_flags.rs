@@ -101,7 +101,7 @@ pub struct Flags {
     #[command(flatten, next_help_heading = "Datastore")]
     pub etcd: EtcdFlags,
     /// When to take snapshots, in cron syntax; empty for never [default: "0 */12 * * *"]
-    #[arg(long, value_name = "SCHEDULE", value_parser = schedule, alias = "etcd-snapshot-schedule-cron")]
+    #[arg(long, value_name = "SCHEDULE", value_parser = crate::settings::options::schedule, alias = "etcd-snapshot-schedule-cron")]
     pub snapshot_schedule: Option<String>,
     /// How many snapshots are kept; 0 for all [default: 5]
     #[arg(long, value_name = "N", alias = "etcd-snapshot-retention")]
@@ -147,11 +147,4 @@ fn validity(text: &str) -> Result<Duration> {
         bail!("must be between 15s and {}h", longest.as_secs() / 3600);
     }
     Ok(given)
-}
-
-fn schedule(text: &str) -> Result<String> {
-    if !text.is_empty() {
-        kinds::cron::parse(text)?;
-    }
-    Ok(text.to_owned())
 }

@@ -48,6 +48,7 @@ pub(crate) fn validate(directory: &Directory, settings: &Settings) -> Result<()>
     options.service_node_port_range.as_deref().map_or(Ok(()), apiserver_args::check_node_ports)?;
     kubeconfigs::Permissions::of(options)?;
     crate::configs::traffic::validate(settings)?;
+    crate::configs::backups::BackupSchedule::of(settings)?;
     let arguments =
         [&options.kube_apiserver_arg, &options.kube_controller_manager_arg, &options.kube_scheduler_arg];
     if arguments.iter().all(|arguments| arguments.is_empty()) {
@@ -165,6 +166,9 @@ mod tests {
             ("--acme-server=https://a.test", "need --acme-email"),
             ("--acme-email=a@b.test --acme-server=http://a.test", "--acme-server"),
             ("--acme-email=a@b.test --acme-ca-file=FILES/policy", "--acme-ca-file"),
+            ("--backup-schedule=@daily", "needs --backup-repository"),
+            ("--backup-schedule=@daily --backup-repository=/r", "needs --backup-password-file"),
+            ("--backup-schedule=@daily --backup-repository=/r --backup-password-file=FILES/none", ""),
             ("--write-kubeconfig-mode=rw", "--write-kubeconfig-mode"),
             ("--write-kubeconfig-group=no-such-group", "--write-kubeconfig-group"),
             ("--kubelet-arg=node-ip=192.0.2.9", "use --node-ip"),

@@ -1,5 +1,6 @@
 //! The settings of a machine, and the options of which they consist.
 
+pub mod backup_retention;
 pub(crate) mod config_file;
 pub mod history_options;
 pub(crate) mod migration;

@@ -275,6 +275,15 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_password_file: Option<PathBuf>,
+    /// When one of the servers makes a backup, in cron syntax [default: never]
+    #[arg(long, value_name = "SCHEDULE", value_parser = schedule)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_schedule: Option<String>,
+    /// Which scheduled backups are kept: a number, 0 for all, or a list with last, hourly, daily, weekly, monthly and
+    /// yearly [default: last=3,daily=7,weekly=4,monthly=6]
+    #[arg(long, value_name = "RULES", value_parser = super::backup_retention::valid)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_retention: Option<String>,
     /// Pass a flag to the API server
     #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -287,6 +296,13 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kube_scheduler_arg: Vec<String>,
+}
+
+pub(crate) fn schedule(text: &str) -> Result<String> {
+    if !text.is_empty() {
+        kinds::cron::parse(text)?;
+    }
+    Ok(text.to_owned())
 }
 
 fn repository(text: &str) -> Result<String, &'static str> {

@@ -1,15 +1,15 @@
 //! Scheduled snapshots of the store, in a format that upstream's `etcdutl` also reads. [`plan`] decides when
-//! to take and delete them, and [`Snapshots::run`] does so while the cluster runs. [`upload`] copies them to
+//! to take and delete them, and [`Snapshots::run`] does so while the cluster runs, in the loop of [`schedule`]. [`upload`] copies them to
 //! S3.
 
 pub mod plan;
+pub mod schedule;
 pub mod upload;
 
 use std::fs;
 use std::io::{BufWriter, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use apimachinery::clock::Clock;
@@ -18,6 +18,7 @@ use etcd::Store;
 use etcd::bbolt::Snapshot;
 use etcd::client::Client;
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use kinds::cron::Schedule;
 use tokio_util::sync::CancellationToken;
 
@@ -28,9 +29,6 @@ use upload::Uploader;
 /// The defaults: twice a day, with more than two days of history.
 const SCHEDULE: &str = "0 */12 * * *";
 const RETENTION: usize = 5;
-
-/// The longest sleep, since the wall clock may be set meanwhile.
-const MAX_SLEEP: Duration = Duration::from_secs(600);
 
 /// Where the cluster's state is stored.
 pub enum State {
@@ -81,41 +79,41 @@ impl Snapshots {
     }
 
     /// Takes snapshots on schedule until `shutdown`. A failure is logged and retried.
-    pub async fn run(mut self, state: State, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
-        let state = Arc::new(state);
-        let zone = linux::time::time_zone();
-        let (mut pause, mut begin) = (Duration::ZERO, clock.now());
-        loop {
-            tokio::select! {
-                biased;
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
-            }
-            if let Some(uploader) = &mut self.uploader {
-                let upload = Box::pin(uploader.catch_up(&self.directory, &self.mark, clock.now()));
-                let Some(()) = shutdown.run_until_cancelled(upload).await else { return };
-            }
-            let now = clock.now();
-            begin = begin.min(now);
-            let names = list(&self.directory).unwrap_or_default();
-            let Some(due) = plan::due(&self.schedule, &names, &self.mark, begin, now, &zone) else { return };
-            pause = MAX_SLEEP;
-            if due > now {
-                let wait = Duration::try_from(due.duration_since(now)).unwrap_or(MAX_SLEEP);
-                pause = pause.min(wait);
-                continue;
-            }
-            let (directory, retention, state) = (self.directory.clone(), self.retention, Arc::clone(&state));
-            let mark = self.mark.clone();
-            let taken = tokio::task::spawn_blocking(move || take(&state, &directory, &mark, now, retention));
-            match taken.await.map_err(anyhow::Error::from).and_then(|taken| taken) {
-                Ok(path) => {
-                    tracing::info!(path = %path.display(), "snapshot taken");
-                    (pause, begin) = (Duration::ZERO, now);
-                }
-                Err(error) => tracing::error!("taking a snapshot: {error:#}"),
-            }
+    pub async fn run(self, state: State, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
+        let (state, zone) = (Arc::new(state), linux::time::time_zone());
+        schedule::repeat(SnapshotJob { snapshots: self, state, zone, begin: clock.now() }, clock, shutdown)
+            .await;
+    }
+}
+
+struct SnapshotJob {
+    snapshots: Snapshots,
+    state: Arc<State>,
+    zone: TimeZone,
+    /// Where the schedule starts while this server has no snapshot.
+    begin: Timestamp,
+}
+
+impl schedule::Job for SnapshotJob {
+    const ACTIVITY: &str = "taking a snapshot";
+
+    async fn due(&mut self, now: Timestamp) -> Result<Option<Timestamp>> {
+        let Snapshots { schedule, directory, mark, uploader, .. } = &mut self.snapshots;
+        if let Some(uploader) = uploader {
+            Box::pin(uploader.catch_up(directory, mark, now)).await;
         }
+        self.begin = self.begin.min(now);
+        Ok(plan::due(schedule, &list(directory).unwrap_or_default(), mark, self.begin, now, &self.zone))
+    }
+
+    async fn run(&mut self, now: Timestamp) -> Result<()> {
+        let (Snapshots { directory, mark, retention, .. }, state) =
+            (self.snapshots.clone(), self.state.clone());
+        let path =
+            tokio::task::spawn_blocking(move || take(&state, &directory, &mark, now, retention)).await??;
+        tracing::info!(path = %path.display(), "snapshot taken");
+        self.begin = now;
+        Ok(())
     }
 }
 
@@ -168,6 +166,8 @@ pub fn list(directory: &Path) -> Result<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

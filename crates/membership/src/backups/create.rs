@@ -20,6 +20,8 @@ pub struct Options {
     pub freeze_timeout: Duration,
     /// The command that calls [`backup::pause::run_guard`].
     pub guard_command: fn() -> Command,
+    /// Sets [`Backup::schedule`].
+    pub schedule: Option<String>,
 }
 
 /// The backup is partial if the manifest has problems.
@@ -32,6 +34,7 @@ pub fn create(
     let settings = &cluster.host.settings;
     let _lock = super::lock(directory)?;
     let mut writer = Writer::begin(repository, &cluster.identity()?, &settings.node_name)?;
+    options.schedule.iter().for_each(|owner| writer.set_schedule(owner));
 
     let staging = Scratch::new(directory.state().join("backup"))?;
     let files = stage(directory, settings, &staging.0)?;

@@ -1,0 +1,111 @@
+//! The parts of `corten backup` that keep backups going: the record of each attempt, and `prune`.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use backup::{Backup, Repository};
+use clap::Args;
+use components::world::World;
+use jiff::Timestamp;
+use machine::Directory;
+use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::resolve::up_flags;
+use machine::settings::backup_retention::{self, Retention};
+use membership::backup_record::{self, Attempt, BackupRecord, Outcome};
+
+use super::local_server::{Server, block_on};
+
+#[derive(Args)]
+pub struct PruneFlags {
+    /// Which scheduled backups to keep, such as 10 or daily=7,weekly=4 [default: the setting backup-retention]
+    #[arg(long, value_name = "RULES")]
+    retention: Option<Retention>,
+    /// How long to wait for backups and restores that are using the repository
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = components::flags::duration)]
+    lock_timeout: Duration,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+fn update_record(directory: &Directory, change: impl Fn(&mut BackupRecord)) -> Result<()> {
+    let which = DataDirFlag { data_dir: Some(directory.root.clone()) };
+    block_on(async {
+        backup_record::update(&Server::connect(&which, "backup")?.client, change).await.map(drop)
+    })
+}
+
+/// An attempt to make a backup, which `status`, `why` and the metrics are to show.
+pub struct Recording<'a> {
+    directory: &'a Directory,
+    attempt: Attempt,
+}
+
+impl Recording<'_> {
+    pub fn begin<'a>(directory: &'a Directory, node: &str, repository: &str) -> Recording<'a> {
+        let (started, node, repository) = (World::real().clock.now(), node.to_owned(), repository.to_owned());
+        let (outcome, id, message) = (Outcome::Failed, String::new(), String::new());
+        Recording {
+            directory,
+            attempt: Attempt { started, ended: started, node, repository, outcome, id, message },
+        }
+    }
+
+    /// Takes the backup with the reasons why it is partial, or the error.
+    pub fn finish(self, result: Result<(&Backup, &[String]), &anyhow::Error>) {
+        let (outcome, id, message) = match result {
+            Ok((backup, problems)) if backup.is_partial => {
+                (Outcome::Partial, backup.short_id(), problems.join("; "))
+            }
+            Ok((backup, _)) => (Outcome::Complete, backup.short_id(), String::new()),
+            Err(error) => (Outcome::Failed, "", format!("{error:#}")),
+        };
+        let (ended, message) = (World::real().clock.now(), backup_record::message(&message));
+        let attempt = Attempt { ended, outcome, id: id.to_owned(), message, ..self.attempt };
+        if let Err(error) = update_record(self.directory, |record| record.add(attempt.clone())) {
+            eprintln!("warning: corten status will not show this backup: {error:#}");
+        }
+    }
+}
+
+/// Deletes only what the schedule of this cluster has made. The cluster's ID changes in a restore, so a cluster and
+/// its restored copy leave each other's backups alone.
+pub fn prune(directory: &Directory, repository: &Repository, flags: &PruneFlags) -> Result<()> {
+    let settings =
+        directory.settings()?.with_context(|| format!("no cluster in {}", directory.root.display()))?;
+    let owner =
+        settings.cluster_id.context("the cluster has no ID: run this on a server that has started")?;
+    // As for the repository, the configuration file counts without a restart.
+    let file = up_flags::Flags::parse(&["--data-dir".into(), directory.root.clone().into()])?.control_plane;
+    let rules =
+        file.backup_retention.or(settings.control_plane.backup_retention).filter(|text| !text.is_empty());
+    let retention =
+        flags.retention.map_or_else(|| rules.as_deref().unwrap_or(backup_retention::DEFAULT).parse(), Ok)?;
+    let mut is_confirmed = Ok(true);
+    let choose = |own: &[Backup]| {
+        // The repository's library has another version of this type.
+        let time = |backup: &Backup| {
+            Timestamp::from_nanosecond(backup.time.as_nanosecond()).unwrap_or(Timestamp::MAX)
+        };
+        let times = Vec::from_iter(own.iter().map(|backup| (time(backup), !backup.is_partial)));
+        let surplus = retention.surplus(&times, World::real().clock.now(), &linux::time::time_zone());
+        if !surplus.is_empty() && !flags.yes && std::io::stdin().is_terminal() {
+            surplus
+                .iter()
+                .for_each(|index| eprintln!("backup {} of {:.0}", own[*index].short_id(), own[*index].time));
+            is_confirmed =
+                super::ask(&format!("Delete {} of {} scheduled backups?", surplus.len(), own.len()));
+        }
+        if matches!(is_confirmed, Ok(true)) { surplus } else { Vec::new() }
+    };
+    let pruned = repository.prune(&owner, flags.lock_timeout, choose)?;
+    ensure!(is_confirmed?, "no backup was deleted");
+    for backup in &pruned.deleted {
+        println!("deleted backup {} of {:.0}", backup.short_id(), backup.time);
+    }
+    println!("pruned {}: {:.1} MB freed", repository.location(), pruned.freed_bytes as f64 / 1e6);
+    // A prune needs no running cluster. The next scheduled one then clears the record.
+    let _ = update_record(directory, |record| record.failed_prune = None);
+    Ok(())
+}
