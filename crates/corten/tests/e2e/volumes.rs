@@ -132,6 +132,24 @@ fn volumes() {
     c.kubectl(&["delete", "pod", "scratch"]).ok();
     eventually("its claim went with it", || c.kubectl(&["get", "pvc,pv", "-o", "name"]).is(""));
 
+    step("the volume of a pod that keeps crashing is still measured, since it may be full");
+    c.apply(&SCRATCH.replace("exec sleep 100000", "exit 1"));
+    c.until_field(
+        "default",
+        "pod/scratch",
+        "{.status.containerStatuses[0].state.waiting.reason}",
+        "CrashLoopBackOff",
+    );
+    let node = c.field("default", "pod/scratch", "{.spec.nodeName}").ok().out;
+    eventually("the summary has it while no container runs", || {
+        let summary =
+            c.kubectl(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/stats/summary")]).ok().json();
+        let pod = &summary["pods"][0];
+        let has_it = pod["containers"][0].is_null() && pod["volume"][0]["pvcRef"]["name"] == "scratch-space";
+        if has_it { Ok(()) } else { Err(summary) }
+    });
+    c.kubectl(&["delete", "pod", "scratch"]).ok();
+
     step("the class goes with --disable local-storage, and comes back");
     for (flags, expect) in [("--disable=local-storage", ""), ("--reset=disable", "local-path")] {
         c.corten(&["down"], &[]).ok();
