@@ -45,9 +45,11 @@ fn key_pair(key: &PrivateKeyDer<'_>) -> Result<KeyPair> {
     KeyPair::try_from(pkcs8).ok().context(UNSUPPORTED)
 }
 
-/// The file's text without a byte order mark, if it is PEM.
+/// The file's text without a byte order mark and with line feeds, if it is PEM.
 fn pem_text(bytes: &[u8]) -> Option<String> {
-    Some(encoding_rs::UTF_8.decode(bytes).0.into_owned()).filter(|text| text.contains("-----BEGIN "))
+    let text = encoding_rs::UTF_8.decode(bytes).0;
+    let text = if text.contains('\n') { text.into_owned() } else { text.replace('\r', "\n") };
+    text.contains("-----BEGIN ").then_some(text)
 }
 
 /// A key file as PEM that every part reads. One that is already so stays the same, byte for byte.
@@ -126,8 +128,9 @@ mod tests {
             let certificate = certificate_of(key);
             let plain = [certificate.as_bytes(), key.as_bytes()];
             assert!(load(plain[0], plain[1]).unwrap() == plain);
-            let saved_as: [fn(&str) -> Vec<u8>; 4] = [
+            let saved_as: [fn(&str) -> Vec<u8>; 5] = [
                 der,
+                |text| text.replace('\n', "\r").into(),
                 |text| text.replace('\n', "\r\n").into(),
                 |text| format!("\u{feff}{text}").into(),
                 |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),

@@ -9,7 +9,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::encoding::{certificate_as_pem, key_as_pem};
 use crate::file::write_file;
 use crate::issue::{CertKeyPair, CertificateAuthority, LEAF_DAYS, Subject, service_account_key};
-use crate::{identity, plan};
+use crate::{bundle, identity, plan};
 
 /// A directory of certificates and keys, such as `D/pki`.
 #[derive(Clone, Debug)]
@@ -17,6 +17,8 @@ pub struct Store {
     directory: PathBuf,
     /// The lifetime of a new leaf certificate, in seconds. CAs are valid for longer.
     validity: i64,
+    /// Whether leaf certificates are issued even if they are not due.
+    reissues: bool,
 }
 
 impl Store {
@@ -24,12 +26,17 @@ impl Store {
     pub fn open(directory: &Path) -> Result<Store> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("creating the certificate directory {}", directory.display()))?;
-        Ok(Store { directory: directory.to_owned(), validity: LEAF_DAYS * 86_400 })
+        Ok(Store { directory: directory.to_owned(), validity: LEAF_DAYS * 86_400, reissues: false })
     }
 
     /// Sets the lifetime of leaf certificates. Existing ones with a longer lifetime are reissued.
     pub fn with_validity(self, seconds: i64) -> Store {
         Store { validity: seconds, ..self }
+    }
+
+    /// A store whose [`Store::leaf`] always issues a new certificate.
+    pub fn reissuing(&self) -> Store {
+        Store { reissues: true, ..self.clone() }
     }
 
     /// The lifetime of a new leaf certificate, in seconds.
@@ -60,6 +67,8 @@ impl Store {
     }
 
     /// Reads a CA, which may be the user's own. A file that other parts could not read is converted to plain PEM.
+    /// Of several certificates, that of the key is moved to the front, where all parts look for it. So replacing the key
+    /// file is all it takes to make another CA of the file the signer.
     fn authority_pair(&self, name: &str) -> Result<Option<CertKeyPair>> {
         let (certificate, key) = (self.certificate_path(name), self.key_path(name));
         if !certificate.try_exists()? || !key.try_exists()? {
@@ -72,12 +81,16 @@ impl Store {
         };
         let (is_certificate_converted, certificate_text) = read(&certificate, certificate_as_pem)?;
         let (is_key_converted, key_text) = read(&key, key_as_pem)?;
-        let pair = CertKeyPair { certificate: certificate_text, key: key_text };
+        let mut pair = CertKeyPair { certificate: certificate_text, key: key_text };
+        let is_sorted = sort_signer_first(&mut pair);
         identity::certified_key(&pair)
             .with_context(|| format!("{} is not the key of {}", key.display(), certificate.display()))?;
-        if is_certificate_converted || is_key_converted {
+        if is_certificate_converted || is_key_converted || is_sorted {
             self.write(name, &pair)?;
-            tracing::info!(authority = name, "converted the CA's files to plain PEM");
+            tracing::info!(
+                authority = name,
+                "rewrote the CA's files as plain PEM, with its own certificate first"
+            );
         }
         Ok(Some(pair))
     }
@@ -87,7 +100,7 @@ impl Store {
         write_file(&self.certificate_path(name), pair.certificate.as_bytes(), 0o644)
     }
 
-    /// Loads the named CA. It is created if missing, and renewed with the same key if it expires soon or is
+    /// Loads the named CA. It is created if missing. A root is renewed with the same key if it expires soon or is
     /// not valid yet. An existing key is never replaced, nor is a certificate that is unparsable or has lost
     /// its key: that would lock out everything that trusts it.
     pub fn authority(&self, name: &str, common_name: &str, now: Timestamp) -> Result<CertificateAuthority> {
@@ -102,7 +115,8 @@ impl Store {
         };
         let facts = plan::parse_certificate(&pair.certificate)
             .with_context(|| format!("{} is not a certificate", self.certificate_path(name).display()))?;
-        if !plan::expires_soon(&facts, now) && !plan::is_not_yet_valid(&facts, now) {
+        let is_due = plan::expires_soon(&facts, now) || plan::is_not_yet_valid(&facts, now);
+        if !is_due || !bundle::is_root(&pair.certificate) {
             if now.as_second() < facts.not_before {
                 tracing::warn!(
                     authority = name,
@@ -111,7 +125,7 @@ impl Store {
             }
             return Ok(CertificateAuthority { pair });
         }
-        let authority = CertificateAuthority::new(common_name, Some(&pair.key), now)?;
+        let authority = CertificateAuthority { pair }.renewed(now)?;
         self.write(name, &authority.pair)?;
         tracing::info!(certificate = name, "renewed the certificate authority");
         Ok(authority)
@@ -131,7 +145,7 @@ impl Store {
         let pem = pair.as_ref().map(|pair| pair.certificate.as_str());
         let signed = pem.is_some_and(|pem| signed_by(pem, &authority.pair.certificate));
         match (plan::renewal_reason(pem, signed, subject, self.validity, now), pair) {
-            (None, Some(pair)) => Ok((pair, false)),
+            (None, Some(pair)) if !self.reissues => Ok((pair, false)),
             (due, _) => {
                 let pair = authority.sign_for(subject, now, self.validity)?;
                 self.write(name, &pair)?;
@@ -156,6 +170,22 @@ impl Store {
         write_file(&private, key.as_bytes(), 0o600)?;
         Ok((key, public_key))
     }
+}
+
+/// Returns whether the certificate file has changed. It is published, so a key in it goes too.
+fn sort_signer_first(pair: &mut CertKeyPair) -> bool {
+    let mut all = bundle::split(&pair.certificate);
+    let is_signer = |certificate: &String| {
+        identity::certified_key(&CertKeyPair { certificate: certificate.clone(), key: pair.key.clone() })
+            .is_ok()
+    };
+    let has_key = pair.certificate.contains("PRIVATE KEY-----");
+    let Some(index) = all.iter().position(is_signer).filter(|index| *index > 0 || has_key) else {
+        return false;
+    };
+    all[..=index].rotate_right(1);
+    pair.certificate = all.concat();
+    true
 }
 
 fn half(there: &Path, missing: &Path) -> anyhow::Error {
