@@ -144,17 +144,29 @@ pub async fn encryption(
     store: &Store,
     world: &World,
 ) -> Result<Option<Arc<Encryption>>> {
+    encryption_read_by(read, file, reloads, etcd, store, world).await
+}
+
+/// Like [`encryption`], with a custom function that reads the file.
+pub async fn encryption_read_by(
+    read: impl Fn(&Path) -> Result<String> + Clone + Send + Sync + 'static,
+    file: Option<&Path>,
+    reloads: bool,
+    etcd: Option<&EtcdFlags>,
+    store: &Store,
+    world: &World,
+) -> Result<Option<Arc<Encryption>>> {
     let etcd = etcd.and_then(EtcdFlags::mirror);
     // With an external etcd, another server may start encrypting at any time.
     if file.is_none() && etcd.is_none() && !encryption::is_used(store) {
         return Ok(None);
     }
     let reread = |file: &Path| -> encryption::ConfigReader {
-        let file = file.to_owned();
+        let (file, read) = (file.to_owned(), read.clone());
         Box::new(move || read(&file).map_err(|error| format!("{error:#}")))
     };
     let config = encryption::Config {
-        text: file.map(read).transpose().context("--encryption-provider-config")?,
+        text: file.map(&read).transpose().context("--encryption-provider-config")?,
         reread: file.filter(|_| reloads).map(reread),
         prefix: etcd.map_or(apiserver::storage::ROOT.into(), |etcd| etcd.remote_prefix),
     };

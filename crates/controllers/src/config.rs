@@ -44,6 +44,24 @@ impl RootCa {
     }
 }
 
+/// The key that signs the tokens in Secrets. The holder of a clone can replace it while the controllers run.
+#[derive(Clone, Debug)]
+pub struct TokenKey(watch::Sender<Arc<SigningKey>>);
+
+impl TokenKey {
+    pub fn new(key: Arc<SigningKey>) -> TokenKey {
+        TokenKey(watch::Sender::new(key))
+    }
+
+    pub fn set(&self, key: Arc<SigningKey>) {
+        self.0.send_replace(key);
+    }
+
+    pub(crate) fn get(&self) -> Arc<SigningKey> {
+        self.0.borrow().clone()
+    }
+}
+
 /// Removes a file or directory tree, and succeeds if it does not exist.
 pub type RemoveTree = fn(std::path::PathBuf) -> BoxFuture<'static, std::io::Result<()>>;
 
@@ -89,7 +107,7 @@ pub struct Config {
     /// The maximum lifetime of issued certificates.
     pub signing_duration: Duration,
     /// The key that signs the tokens stored in Secrets. Without it, these Secrets get no token.
-    pub service_account_key: Option<Arc<SigningKey>>,
+    pub service_account_key: Option<TokenKey>,
     /// Auto-generated legacy service account tokens are cleaned up once they have been unused for this long.
     pub legacy_token_clean_up_period: Duration,
     /// Whether objects whose owners are gone are deleted.

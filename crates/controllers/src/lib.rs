@@ -91,10 +91,11 @@ mod write_tracker;
 
 pub use certificates::signer::{AuthorityFiles, Signers};
 pub use concurrency::Concurrency;
-pub use config::{Config, ConfigError, RemoveTree, RootCa};
+pub use config::{Config, ConfigError, RemoveTree, RootCa, TokenKey};
 pub use error::{Error, Result};
 pub use metrics::Metrics;
 pub use podautoscaler::AutoscalerConfig;
 pub use registry::{help, names};
 pub use service_pods::EndpointsConfig;
+pub use serviceaccount::tokens::legacy_token_claims;
 pub use start::Controllers;

@@ -74,7 +74,7 @@ enum Command {
     /// Add, list and remove the people who may use the cluster
     #[command(subcommand)]
     User(commands::user::Command),
-    /// List the certificates
+    /// List the certificates, or replace certificates and keys
     #[command(subcommand)]
     Certificate(commands::certificate::Command),
     /// Make this server a cluster of its own, after most of the servers are lost

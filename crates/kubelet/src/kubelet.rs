@@ -78,6 +78,27 @@ impl Sandboxes {
     }
 }
 
+/// Renews the pods' service account tokens ahead of time, after the key that signs them has changed.
+#[derive(Clone)]
+pub struct TokenRenewal {
+    context: Arc<Context>,
+    pods: Pods,
+}
+
+impl TokenRenewal {
+    /// Makes every token due.
+    pub fn begin(&self) {
+        self.context.tokens.outdate_all();
+    }
+
+    /// Wakes the pods whose tokens are still due, and returns whether there are none.
+    pub fn advance(&self) -> bool {
+        let outdated = self.context.tokens.outdated_pods();
+        outdated.iter().for_each(|uid| self.pods.wake(uid));
+        outdated.is_empty()
+    }
+}
+
 impl Kubelet {
     /// Checks the prerequisites and binds the ports. Must be called within a tokio runtime.
     pub async fn build(
@@ -195,6 +216,10 @@ impl Kubelet {
 
     pub fn sandboxes(&self) -> Sandboxes {
         Sandboxes { context: self.context.clone(), pods: self.pods.clone() }
+    }
+
+    pub fn token_renewal(&self) -> TokenRenewal {
+        TokenRenewal { context: self.context.clone(), pods: self.pods.clone() }
     }
 
     /// Lets the pod network hold containers back. A pod passes the gates in the order of these calls.

@@ -34,6 +34,9 @@ pub struct ClusterRecord {
     /// Whether Secrets are encrypted at rest.
     #[serde(skip)]
     pub is_encrypted: bool,
+    /// The names of the [added keys](crate::encryption_keys) that they are encrypted with.
+    #[serde(skip)]
+    pub added_keys: std::collections::BTreeSet<String>,
     /// The names of the users of `corten user`.
     #[serde(skip)]
     pub users: Vec<String>,
@@ -56,6 +59,7 @@ impl ClusterRecord {
                 .iter()
                 .map(|kv| String::from_utf8_lossy(&kv.key[prefix.len()..]).into_owned())
                 .collect(),
+            added_keys: secrets.iter().filter_map(|kv| crate::encryption_keys::name_in(&kv.value)).collect(),
             is_encrypted: secrets.iter().any(|kv| kv.value.starts_with(b"k8s:enc:")),
             ..record
         })
@@ -153,6 +157,16 @@ pub async fn establish(
     let saved = directory.remember(Learned::ClusterId(id.clone()));
     let saved = saved.inspect_err(|error| tracing::warn!("saving the cluster's ID: {error:#}"));
     saved.is_ok().then_some(id)
+}
+
+/// Changes the CA in the record, if the store has one.
+pub async fn set_ca(store: &Store, ca: &str) -> Result<()> {
+    let Some(stored) = store.get(KEY.as_bytes()) else { return Ok(()) };
+    let record = serde_json::from_slice(&stored.value).with_context(|| format!("reading {KEY}"))?;
+    store
+        .put(Put::new(KEY, serde_json::to_vec(&ClusterRecord { ca: Some(ca.to_owned()), ..record })?))
+        .await?;
+    Ok(())
 }
 
 async fn write(settings: &Settings, store: &Store, ca: &str) -> Result<()> {

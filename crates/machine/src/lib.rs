@@ -15,6 +15,7 @@ pub mod configs;
 pub mod container_runtime;
 pub mod data_dir;
 pub mod encryption_file;
+pub mod encryption_keys;
 pub mod ip;
 pub mod kubeconfigs;
 pub mod kubelet_root;

@@ -1,66 +1,92 @@
 //! Keeps a joined node's copy of the cluster CA certificate from expiring. The control plane renews the
 //! certificate with the same key, and publishes it in a ConfigMap.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use api::core::v1::ConfigMap;
 use apimachinery::clock::Clock;
 use client::Client;
-use go_compat::pem;
+use kubeadm::token::ca_hash;
+use machine::Directory;
 use machine::certificates::rotate::CHECK_INTERVAL;
+use machine::data_dir::known_servers::KnownServers;
+use pki::bundle;
 use pki::file::write_file;
+use pki::identity::certificates;
 use pki::plan::{expires_soon, parse_certificate};
 use pki::store::signed_by;
 use tokio_util::sync::CancellationToken;
 
+use crate::discovery;
+
 /// The ConfigMap that holds the cluster CA in every namespace.
 pub(crate) const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Until shutdown, replaces the certificate in `file` when it expires soon and a newer one is published.
-/// Users of the file reload it.
-pub async fn follow(file: PathBuf, client: Client, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
+/// Until shutdown, replaces the node's CA certificate when it expires soon and a newer one is published. Users of the
+/// file reload it. `joined` is the URL of the join.
+pub async fn follow(
+    directory: Directory,
+    joined: String,
+    client: Client,
+    clock: Arc<dyn Clock>,
+    shutdown: CancellationToken,
+) {
     let looks = async {
         loop {
-            if let Err(error) = look(&file, &client, &*clock).await {
-                tracing::warn!("renewing {}: {error:#}", file.display());
+            let looked = look(&directory, &joined, &client, &*clock).await;
+            if let Err(error) = &looked {
+                tracing::warn!("renewing {}: {error:#}", directory.authority().display());
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            tokio::time::sleep(if looked.is_ok() { CHECK_INTERVAL } else { RETRY_INTERVAL }).await;
         }
     };
     shutdown.run_until_cancelled(looks).await;
 }
 
-async fn look(file: &Path, client: &Client, clock: &dyn Clock) -> Result<()> {
-    let kept = std::fs::read_to_string(file)?;
-    if !parse_certificate(&kept).is_some_and(|facts| expires_soon(&facts, clock.now())) {
+async fn look(directory: &Directory, joined: &str, client: &Client, clock: &dyn Clock) -> Result<()> {
+    let (file, now) = (directory.authority(), clock.now());
+    let kept = std::fs::read_to_string(&file)?;
+    let Some(facts) = parse_certificate(&kept).filter(|facts| expires_soon(facts, now)) else {
         return Ok(());
+    };
+    let published = match facts.not_after < now.as_second() {
+        true => from_handshake(&kept, KnownServers::load(directory, joined)).await?,
+        false => {
+            let map = client.get::<ConfigMap>("kube-system", ROOT_CA_CONFIG_MAP).await;
+            let data = map.context("reading the published CA certificate")?.data;
+            data.and_then(|mut data| data.remove("ca.crt")).unwrap_or_default()
+        }
+    };
+    // The servers renew theirs at about the same time, and warn of one that they cannot renew.
+    if let Some(newer) = successor(&kept, &published) {
+        write_file(&file, newer.as_bytes(), 0o644)?;
+        tracing::info!("saved the renewed CA certificate");
     }
-    let published: ConfigMap = client
-        .get("kube-system", ROOT_CA_CONFIG_MAP)
-        .await
-        .context("reading the published CA certificate")?;
-    let published = published.data.as_ref().and_then(|data| data.get("ca.crt"));
-    let newer = published.and_then(|published| successor(&kept, published));
-    write_file(
-        file,
-        newer.context("the cluster has published no newer CA certificate with the same key")?.as_bytes(),
-        0o644,
-    )?;
-    tracing::info!("saved the renewed CA certificate");
     Ok(())
 }
 
-/// Returns only the first certificate of `published`, and only if it has the same key as `kept`, is signed by
-/// that key, and expires later. Write access to the ConfigMap therefore cannot make a node trust another key.
+/// An expired certificate verifies no server, so no request can be sent. Its key still identifies the renewed one, as a
+/// token's hash does.
+async fn from_handshake(kept: &str, servers: KnownServers) -> Result<String> {
+    let hash =
+        certificates(kept)?.first().and_then(|der| ca_hash(der)).context("reading the CA certificate")?;
+    let urls = Vec::from_iter(servers.others().into_iter().chain([servers.current]));
+    let attempts = urls.iter().map(|url| Box::pin(discovery::verify_server(url, &hash)));
+    Ok(futures::future::select_ok(attempts).await?.0.ca)
+}
+
+/// `kept` with its first certificate replaced by that of `published`, if that has the same key, expires later, and for a
+/// root is signed by that key. Write access to the ConfigMap therefore cannot make a node trust another key.
 fn successor(kept: &str, published: &str) -> Option<String> {
-    let is_same = signed_by(published, kept) && signed_by(kept, published);
-    if !is_same || parse_certificate(published)?.not_after <= parse_certificate(kept)?.not_after {
-        return None;
-    }
-    let (_, first) = x509_parser::pem::parse_x509_pem(published.as_bytes()).ok()?;
-    Some(pem::encode("CERTIFICATE", &first.contents))
+    let (mut all, first) = (bundle::split(kept), bundle::split(published).into_iter().next()?);
+    let old = std::mem::replace(all.first_mut()?, first.clone());
+    // The issuer of an intermediate is not known here.
+    let is_authentic = if bundle::is_root(&old) { signed_by(&first, &old) } else { bundle::is_ca(&first) };
+    let is_later = parse_certificate(&first)?.not_after > parse_certificate(&old)?.not_after;
+    (bundle::has_key_of(&old, &first) && is_authentic && is_later).then(|| all.concat())
 }
 
 #[cfg(test)]
@@ -79,6 +105,7 @@ mod tests {
         let (renewed, foreign) = (made(Some(&first.pair.key), 2034), made(None, 2034));
         assert_eq!(successor(kept, &renewed).as_ref(), Some(&renewed));
         assert_eq!(successor(kept, &format!("{renewed}{foreign}")).as_ref(), Some(&renewed));
+        assert_eq!(successor(&format!("{kept}{foreign}"), &renewed), Some(format!("{renewed}{foreign}")));
 
         let signed = first.sign(&Subject::client("kubernetes", &[]), at(2040)).unwrap().certificate;
         let earlier = made(Some(&first.pair.key), 2026);

@@ -65,8 +65,8 @@ pub async fn verify_server(url: &str, hash: &str) -> Result<VerifiedServer> {
         let chain = handshake(stream, anyone).await.with_context(|| format!("starting TLS with {url}"))?;
         let Some(ca) = pinned(&chain, hash) else {
             bail!(
-                "{url} does not have the CA that the token names: the token is another cluster's, or a \
-                 proxy on the way terminates TLS; the token was not sent"
+                "{url} does not have the CA that the token names: the token is another cluster's or older \
+                 than its CA, or a proxy on the way terminates TLS; the token was not sent"
             );
         };
         let verifier = tls::server_verifier(pki::identity::authorities(&ca)?);

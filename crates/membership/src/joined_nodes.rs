@@ -12,6 +12,7 @@ use tree::{Value, json};
 
 use crate::ca_refresh::ROOT_CA_CONFIG_MAP;
 use crate::node_roles::grant_to_nodes;
+use crate::rotation_record::ANNOUNCEMENT;
 use crate::{cluster_info, node_approver};
 
 /// The role for provisioning local volumes; see [`addons::storage_class`].
@@ -22,6 +23,8 @@ const CA_READERS: &str = "corten:root-ca-reader";
 const DNS_READERS: &str = "corten:dns-custom-reader";
 /// The role that tells each node which load balancer addresses it announces.
 const LEASE_READERS: &str = "corten:load-balancer-lease-reader";
+/// The role that lets each node follow a key rotation.
+const ROTATION_READERS: &str = "corten:key-rotation-reader";
 /// The role that lets each node open its tunnels.
 const TUNNEL_OPENERS: &str = "corten:node-tunnel";
 
@@ -74,6 +77,8 @@ async fn grant_node_roles(client: &Client) -> Result<()> {
     }
     let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["coredns-custom"], "verbs": read});
     grant_to_nodes(client, "kube-system", DNS_READERS, rule).await?;
+    let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [ANNOUNCEMENT], "verbs": read});
+    grant_to_nodes(client, "kube-system", ROTATION_READERS, rule).await?;
     let rule =
         json!({"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["list", "watch"]});
     grant_to_nodes(client, "kube-system", LEASE_READERS, rule).await

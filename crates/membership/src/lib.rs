@@ -1,6 +1,7 @@
 //! How machines become and stay part of a cluster: tokens, [`join`], the approval of nodes, [`replication`]
 //! among the servers, a worker's [`failover`] between them, a node's [`saved_state`] without them, and the [`restore`]
-//! that leaves one server. Also how they leave it ([`node_removal`]), and the cluster's [`users`].
+//! that leaves one server. Also how they leave it ([`node_removal`]), the cluster's [`users`], and the
+//! [`key_rotation`].
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -15,11 +16,13 @@ pub mod failover;
 pub mod join;
 pub mod joined_nodes;
 pub mod moved_server;
+pub mod key_rotation;
 mod node_approver;
 pub mod node_removal;
 pub mod node_roles;
 pub mod replication;
 pub mod restore;
+pub mod rotation_record;
 pub mod saved_state;
 pub mod server_tokens;
 pub mod snapshot;

@@ -12,19 +12,20 @@ use etcd::bbolt::{Checksum, Contents, Restore, checksum};
 use etcd::disk::{Disk as _, RealDisk, read_only};
 use kubeadm::token;
 use linux::file::rename_durably;
+use machine::certificates::succession::retired_cas;
 use machine::cgroups::has_cgroups;
 use machine::cluster_record::ClusterRecord;
 use machine::data_dir::kept::KeptFolder;
 use machine::data_dir::pid_file;
 use machine::ip::ranges;
 use machine::settings::options::ControlPlaneOptions;
-use machine::{Directory, Role, Settings, encryption_file, snapshots};
+use machine::{Directory, Role, Settings, encryption_file, encryption_keys, snapshots};
 use pki::encoding::signing_key;
 use pki::file::write_file;
 use pki::identity::{Identity, certificates};
 use pki::issue::CertKeyPair;
 
-use crate::replication::admission::SHARED_FILES;
+use crate::replication::admission::{ROTATED_FILES, SHARED_FILES};
 use crate::replication::peer_tls;
 use crate::snapshot::save;
 
@@ -79,9 +80,14 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
         let (revision, record) = build_store(&fresh, &contents)?;
         if let Some((own, recorded)) = ca.as_ref().zip(record.ca.as_ref())
             && !is_same_ca(own, recorded)
+            && !pki::bundle::has_key_of(&retired_cas(&keys), recorded)
         {
-            bail!("the keys in {} are another cluster's: {KEYS_REMEDY}", keys.display());
+            bail!(
+                "the keys in {} are another cluster's, or from before a rotation: {KEYS_REMEDY}",
+                keys.display()
+            );
         }
+        check_added_keys(&record, &keys, directory)?;
         let kept = directory.settings()?;
         // Without settings, the first start asks for the file.
         if let Some(kept) = kept.as_ref().filter(|_| record.is_encrypted && !flags.new_keys)
@@ -109,6 +115,11 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
     if !record.users.is_empty() {
         let users = record.users.join(", ").replace(char::is_control, " ");
         println!("it brings back these users with their tokens, even if they were removed since: {users}");
+    }
+    if ca.zip(record.ca.as_ref()).is_some_and(|(own, recorded)| !is_same_ca(&own, recorded)) {
+        println!(
+            "its CA has been replaced since: after the start, corten certificate rotate --ca renews the tokens in its Secrets"
+        );
     }
     let unknown = record.unknown_flags().join(", ");
     if settings.is_none() && !unknown.is_empty() {
@@ -178,6 +189,20 @@ fn read_ca(keys: &Path) -> Result<String> {
         signing_key(&text::read(file)?).with_context(|| format!("reading {}", file.display()))?;
     }
     Ok(pair.certificate)
+}
+
+/// The file of `keys` takes the place of this machine's, if there is one.
+fn check_added_keys(record: &ClusterRecord, keys: &Path, directory: &Directory) -> Result<()> {
+    let folder = if keys.join(encryption_keys::FILE).exists() { keys } else { &directory.pki() };
+    let added = encryption_keys::load(folder)?;
+    if let Some(name) = record.added_keys.iter().find(|name| added.iter().all(|key| key.name != **name)) {
+        bail!(
+            "its Secrets are encrypted with the key {name}, which is not in {}: copy that file from after the \
+             rotation; nothing was changed",
+            keys.join(encryption_keys::FILE).display()
+        );
+    }
+    Ok(())
 }
 
 /// CAs are compared by key, since their certificates are renewed.
@@ -254,10 +279,11 @@ fn replace(directory: &Directory, settings: Option<&Settings>, flags: &KeyFlags)
 /// The peer CA always goes: a new one keeps the former members out. The next start reissues the certificates.
 fn replace_keys(directory: &Directory, flags: &KeyFlags) -> Result<()> {
     let pki = pki::store::Store::open(&directory.pki())?;
-    for name in SHARED_FILES.into_iter().chain([encryption_file::COPY]) {
+    for name in SHARED_FILES.into_iter().chain(ROTATED_FILES).chain([encryption_file::COPY]) {
         let (file, is_peer_ca) = (directory.pki().join(name), name.starts_with(peer_tls::CA));
         let source = flags.keys.as_ref().map(|keys| keys.join(name)).filter(|it| it.exists() && !is_peer_ca);
-        let is_replaced = (flags.new_keys || flags.keys.is_some()) && SHARED_FILES.contains(&name);
+        let decrypts = [encryption_file::COPY, encryption_keys::FILE].contains(&name);
+        let is_replaced = (flags.new_keys || flags.keys.is_some()) && !decrypts;
         if let Some(source) = source {
             let mode = if name.ends_with(".crt") || name.ends_with(".pub") { 0o644 } else { 0o600 };
             write_file(&file, text::read(&source)?.as_bytes(), mode)?;

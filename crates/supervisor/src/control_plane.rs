@@ -8,10 +8,8 @@ use client::{Client, SharedInformers};
 use components::controller_manager::in_process as controller_args;
 use components::scheduler::in_process as scheduler_args;
 use components::world::World;
-use controllers::{AuthorityFiles, Controllers, RootCa, Signers};
+use controllers::{AuthorityFiles, Controllers, RootCa, Signers, TokenKey};
 use futures::future::BoxFuture;
-use kinds::jwt::SigningKey;
-use machine::certificates::rotate::Bundle;
 use machine::configs::{self, component_options};
 use machine::snapshots::Snapshots;
 use machine::{Directory, Settings};
@@ -25,7 +23,7 @@ pub fn start_controllers(
     directory: &Directory,
     settings: &Settings,
     server: &Arc<ApiServer>,
-    (bundle, signing, root_ca): (&Bundle, AuthorityFiles, RootCa),
+    (token_key, signing, root_ca): (TokenKey, AuthorityFiles, RootCa),
     world: &World,
     tasks: &Tasks,
 ) -> Result<()> {
@@ -33,10 +31,9 @@ pub fn start_controllers(
     let config = configs::configure(directory, &controller_args::COMPONENT, || {
         controller_args::config(&component_options::controllers(settings))
     })?;
-    let key = SigningKey::from_pem(bundle.service_account_key.as_bytes());
     let config = controllers::Config {
         signers: Signers::all(&signing),
-        service_account_key: Some(Arc::new(key.context("reading the service account key")?)),
+        service_account_key: Some(token_key),
         root_ca,
         ..config
     };

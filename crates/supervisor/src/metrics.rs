@@ -9,6 +9,7 @@ use components::world::World;
 use exposition::Samples;
 use futures::future::BoxFuture;
 use kubelet::MetricsSources;
+use machine::certificates::EXPIRATION_METRIC;
 use machine::configs::membership::MemberConfig;
 use machine::problems::{Problem, Problems, Severity};
 use machine::snapshots::{self, Snapshots};
@@ -46,10 +47,11 @@ impl ActiveScheduler {
 
 /// Adds the metrics that every node has.
 pub fn add_node(sources: &MetricsSources, directory: &Directory) {
-    let (problems, root) = (Problems::of(directory), directory.root.clone());
+    let (problems, root, pki) = (Problems::of(directory), directory.root.clone(), directory.pki());
     add_blocking(sources, move |text| {
         write_problems(text, &problems.list());
         write_disk(text, &root);
+        write_certificates(text, &pki);
         exposition::process::write(text);
     });
 }
@@ -97,6 +99,21 @@ fn add_blocking(sources: &MetricsSources, write: impl Fn(&mut String) + Send + S
         };
         Box::pin(async move { tokio::task::spawn_blocking(render).await.unwrap_or_default() })
     });
+}
+
+fn write_certificates(text: &mut String, pki: &Path) {
+    // A file may hold the same CA twice, and a series must not appear twice.
+    let mut ends = std::collections::BTreeMap::new();
+    for file in pki::inventory::files(pki).unwrap_or_default() {
+        for it in file.read().unwrap_or_default() {
+            ends.entry((file.name.clone(), it.subject, it.issuer)).or_insert(it.info.not_after);
+        }
+    }
+    let mut family =
+        Samples::gauge(text, EXPIRATION_METRIC, "When each CA and certificate of this machine expires.");
+    for ((name, subject, issuer), end) in &ends {
+        family.sample(&[("name", name), ("subject", subject), ("issuer", issuer)], end);
+    }
 }
 
 fn write_problems(text: &mut String, problems: &[Problem]) {

@@ -11,6 +11,7 @@ use machine::certificates::worker::{access_as_joined, own_certificates};
 use machine::data_dir::{invitation, reserve};
 use machine::{Directory, Role, Settings};
 use membership::ca_refresh;
+use membership::key_rotation::node::NodeKeys;
 use membership::saved_state::SavedState;
 use tasks::Tasks;
 
@@ -57,9 +58,10 @@ impl Clients {
         for certificate in [own, serving] {
             certificate.start_rotation(client("kubelet"), renewals.clone(), tasks);
         }
-        let (file, own, clock) = (directory.authority(), client("kubelet"), world.clock.clone());
+        let own = (directory.clone(), access.server.clone(), client("kubelet"), world.clock.clone());
         tasks.restarting("ca-refresh", move |tasks| {
-            ca_refresh::follow(file.clone(), own.clone(), clock.clone(), tasks.shutdown().clone())
+            let (directory, joined, client, clock) = own.clone();
+            ca_refresh::follow(directory, joined, client, clock, tasks.shutdown().clone())
         });
         Ok(Clients {
             kubelet: client("kubelet"),
@@ -96,6 +98,7 @@ pub async fn start(
     }
     let address = (config.address, config.port).into();
     let server = settings.server.as_deref().unwrap_or("in-process");
+    let for_keys = clients.admin.as_ref().map_or(&clients.kubelet, |admin| &admin.client).clone();
     let kubelet = build_kubelet(config, clients.kubelet, server, clients.renewals, world, tasks)
         .await
         .context("starting the kubelet")?;
@@ -103,6 +106,15 @@ pub async fn start(
         Box::pin(async move { ::network::dns::look_up(server, &name).await })
     }));
     kubelet.serve_volume_streams(volumes::stream_program(directory));
+    let keys = Arc::new(NodeKeys {
+        directory: directory.clone(),
+        node_name: settings.node_name.clone(),
+        client: for_keys,
+        tokens: kubelet.token_renewal(),
+        certificates: (settings.role() == Role::Worker).then(|| own_certificates(directory, settings, world)),
+        world: world.clone(),
+    });
+    tasks.restarting("key-rotation/node", move |tasks| keys.clone().follow(tasks.shutdown().clone()));
     let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
     crate::metrics::add_node(&handles.1, directory);
     if let Some(admin) = &clients.admin {

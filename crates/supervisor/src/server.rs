@@ -1,26 +1,33 @@
 //! Starts the parts that only a server has: its certificates, its API server, its snapshots and its controllers.
 
 use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
 
 use addons::storage_class;
 use anyhow::{Context, Result};
 use apiserver::authentication::request_header;
 use apiserver::proxy::node_feed::NodeFeed;
+use apiserver::server::ApiServer;
 use client::Client;
 use components::api_server::{self, ServerHandle};
 use components::apiserver::{Credentials, in_process as apiserver_args};
-use components::certificates::authority_files;
 use components::datastore::Datastore;
 use components::world::World;
-use controllers::{AuthorityFiles, RootCa};
-use machine::certificates::rotate::{self, Bundle, CertificateSpec, Identities};
+use controllers::{AuthorityFiles, RootCa, TokenKey};
+use kinds::jwt::{SigningKey, VerifyingKey};
+use machine::certificates::expiry;
+use machine::certificates::rotate::{self, Bundle, CertificateSpec, Identities, Renewer};
 use machine::configs::membership::{AdmissionConfig, JoinedNodesConfig};
 use machine::configs::{self, component_options};
 use machine::kubeconfigs::Kubeconfigs;
 use machine::settings::options::Feature;
 use machine::snapshots::{self, Snapshots, State};
-use machine::{Directory, Settings, cluster_record, encryption_file};
+use machine::{Directory, Settings, cluster_record, encryption_file, encryption_keys};
 use membership::joined_nodes;
+use membership::key_rotation::coordinator::Coordinator;
+use membership::key_rotation::ledger::Ledger;
+use membership::key_rotation::{self, server::ServerKeys};
 use membership::replication::admission::Admission;
 use membership::replication::encryption_config::SharedConfig;
 use membership::replication::stand_in;
@@ -46,7 +53,8 @@ pub struct Server {
     /// `None` if none are scheduled.
     pub snapshots: Option<Snapshots>,
     pub cluster_id: Option<String>,
-    bundle: Bundle,
+    ledger: Ledger,
+    token_key: TokenKey,
     signing: AuthorityFiles,
     root_ca: RootCa,
 }
@@ -63,6 +71,7 @@ pub fn prepare_certificates(
     }
     let spec = configs::certificates::spec(settings)?;
     let bundle = rotate::ensure(&pki, &spec, world.clock.now())?;
+    expiry::report(directory, &bundle.authority.certificate, world.clock.now());
     let kubeconfigs = Kubeconfigs::start(directory, settings, &bundle)?;
     Ok(Certificates { pki, spec, bundle, kubeconfigs })
 }
@@ -79,12 +88,12 @@ pub async fn start_api_server(
     let Certificates { pki, spec, bundle, mut kubeconfigs } = certificates;
     let identities = Identities::new(&bundle)?;
     let of_kubelets = pki::identity::CaBundle::new(&bundle.authority.certificate)?;
-    let signing = authority_files(&pki.certificate_path("ca"), &pki.key_path("ca"));
+    let signing = signing_ca(&pki);
     cluster_record::refuse_empty_etcd(directory, settings, &opened.store)?;
     let is_new_cluster = !opened.store.has_prefix(b"/registry/namespaces/");
     if settings.is_replicated() {
         let own_file = settings.encryption_provider_config.clone();
-        let shared = SharedConfig::start(directory, own_file, &opened.store, &bundle.authority.key).await?;
+        let shared = SharedConfig::start(directory, own_file, &opened.store).await?;
         let own = tasks.clone();
         tasks.job("shared-encryption", async move { own.fail("shared-encryption", shared.run().await) });
     }
@@ -103,8 +112,10 @@ pub async fn start_api_server(
         },
     };
     let file = encryption_file::file(directory, settings);
+    let (keys, etcd) = (directory.pki(), settings.etcd.as_ref());
+    let read = move |file: &Path| encryption_keys::read_with_added(&keys, file);
     let encryption =
-        api_server::encryption(file.as_deref(), true, settings.etcd.as_ref(), &opened.store, world).await?;
+        api_server::encryption_read_by(read, file.as_deref(), true, etcd, &opened.store, world).await?;
     let history = crate::history::config(directory, settings)?;
     let built = configs::configure(directory, &apiserver_args::COMPONENT, || {
         let (arguments, identity) = (
@@ -112,7 +123,7 @@ pub async fn start_api_server(
             identities.api_server.clone(),
         );
         arguments.build(credentials, identity, opened.store.clone(), world, tasks, |config| {
-            config.encryption = encryption;
+            config.encryption = encryption.clone();
             config.history = history;
             config.whole = true;
             config.authentication.has_records = true;
@@ -128,6 +139,8 @@ pub async fn start_api_server(
     let apiserver_args::Server { server, certificates, agreement, auditor } = built?;
     let root_ca = RootCa::new(&bundle.authority.certificate);
     let (trusting, published) = (server.clone(), root_ca.clone());
+    let token_key = TokenKey::new(signing_key(&bundle)?);
+    let (of_controllers, own_directory, clock) = (token_key.clone(), directory.clone(), world.clock.clone());
     let renewed = move |bundle: &Bundle| {
         // The CAs are renewed too, and an expired one verifies nothing.
         trusting.authenticator.trust_clients_of(bundle.authority.certificate.as_bytes())?;
@@ -135,11 +148,14 @@ pub async fn start_api_server(
         trusting.stand_in.iter().for_each(|stand_in| stand_in.trust(&bundle.authority.certificate));
         of_kubelets.set(&bundle.authority.certificate)?;
         published.set(&bundle.authority.certificate);
+        load_token_keys(&trusting, &of_controllers, bundle)?;
+        expiry::report(&own_directory, &bundle.authority.certificate, clock.now());
         kubeconfigs.write(bundle)
     };
+    let renewer = Renewer::new(pki, spec, identities.clone(), renewed);
     tasks.vital(
         "certificates",
-        rotate::rotate(pki, spec, identities.clone(), world.clock.clone(), renewed, tasks.shutdown().clone()),
+        rotate::rotate(renewer.clone(), world.clock.clone(), tasks.shutdown().clone()),
     );
     let address = SocketAddr::new(settings.ranges.wildcard_address(), settings.secure_port);
     let serving = api_server::start(server.clone(), address, certificates, &agreement, auditor, tasks);
@@ -158,7 +174,35 @@ pub async fn start_api_server(
     let (snapshots, mark) = configs::snapshots(directory, settings, cluster_id.clone())?;
     let _ = admission.snapshot_mark.set(mark);
     let _ = admission.admin.set(admin.clone());
-    Ok(Server { handle, admin, store: opened.store.clone(), snapshots, cluster_id, bundle, signing, root_ca })
+    let (ledger, encryption) = (Ledger::new(&opened.store, settings), encryption.zip(file));
+    let keys = ServerKeys { directory: directory.clone(), server, renewer, encryption, world: world.clone() };
+    let own = ledger.clone();
+    tasks.restarting("key-rotation/server", move |_| key_rotation::server::run(own.clone(), keys.clone()));
+    Ok(Server { handle, admin, store: opened.store.clone(), snapshots, cluster_id, ledger, token_key, signing, root_ca })
+}
+
+/// `ca.crt` may hold several CAs, of which the first one signs.
+fn signing_ca(pki: &pki::store::Store) -> AuthorityFiles {
+    let (certificates, key) = (pki.certificate_path("ca"), pki.key_path("ca"));
+    AuthorityFiles::new(move || {
+        let first = pki::bundle::split(&std::fs::read_to_string(&certificates)?).into_iter().next();
+        Ok([first.unwrap_or_default().into_bytes(), std::fs::read(&key)?])
+    })
+}
+
+fn signing_key(bundle: &Bundle) -> Result<Arc<SigningKey>> {
+    let key = SigningKey::from_pem(bundle.service_account_key.as_bytes());
+    key.map(Arc::new).context("reading the service account key")
+}
+
+fn load_token_keys(server: &ApiServer, of_controllers: &TokenKey, bundle: &Bundle) -> Result<()> {
+    let (signing, public) = (signing_key(bundle)?, bundle.service_account_public_key.as_bytes());
+    if let Some(verifier) = server.authenticator.service_accounts() {
+        verifier.rotate(VerifyingKey::from_pem(public).context("reading the service account keys")?);
+    }
+    server.issuer.iter().for_each(|issuer| issuer.rotate(signing.clone()));
+    of_controllers.set(signing);
+    Ok(())
 }
 
 /// Then connects this server's node.
@@ -170,7 +214,8 @@ pub async fn start_controllers(
     world: &World,
     tasks: &Tasks,
 ) -> Result<()> {
-    let authority = (&server.bundle, server.signing.clone(), server.root_ca.clone());
+    let authority = (server.token_key.clone(), server.signing.clone(), server.root_ca.clone());
+    let ledger = server.ledger.clone();
     let (admin, store, server) = (&server.admin, &server.store, &server.handle.server);
     control_plane::start_controllers(directory, settings, server, authority, world, tasks)?;
     control_plane::start_scheduler(directory, settings, server, link.scheduler.clone(), world, tasks)?;
@@ -184,6 +229,16 @@ pub async fn start_controllers(
         joined_nodes::run(directory, config, admin, world, tasks.shutdown().clone())
     });
     membership::moved_server::call_workers(directory, settings, admin, tasks);
+    let coordinator = Coordinator {
+        ledger,
+        directory: directory.clone(),
+        joined_nodes: JoinedNodesConfig::of(settings),
+        server: server.clone(),
+        admin: admin.clone(),
+        world: world.clone(),
+    };
+    let leads = link.leads.subscribe();
+    tasks.restarting("key-rotation/coordinator", move |_| coordinator.clone().run(leads.clone()));
     link.connect(server);
     Ok(())
 }

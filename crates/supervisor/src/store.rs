@@ -6,6 +6,7 @@ use components::world::World;
 use etcd::mirror::MirrorError;
 use machine::configs::membership::MemberConfig;
 use machine::{Directory, Settings, cluster_store, node_address};
+use membership::key_rotation::{self, ledger::Ledger};
 use membership::replication::survey::NO_MAJORITY_REMEDY;
 use membership::replication::{member, members};
 use tasks::Tasks;
@@ -92,9 +93,13 @@ pub async fn open(
             return Err(ended.and_then(Result::err).unwrap_or_else(|| Stopped.into()));
         }
     }
+    let (ledger, own, pki) = (Ledger::new(&opened.store, settings), tls.clone(), directory.pki());
+    tasks.restarting("key-rotation/peer", move |_| {
+        key_rotation::peer::run(ledger.clone(), own.clone(), pki.clone())
+    });
     let (directory, store, is_witness) = (directory.clone(), opened.store.clone(), replication.witness);
     tasks.restarting("store/members", move |_| {
-        members::run(directory.clone(), store.clone(), tls.clone(), is_witness)
+        members::run(directory.clone(), store.clone(), tls.client(), is_witness)
     });
     progress.report(&format!("store, as one of {} members", opened.store.members().len()));
     Ok(opened)

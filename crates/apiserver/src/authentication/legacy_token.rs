@@ -22,6 +22,13 @@ pub const ISSUER: &str = "kubernetes/serviceaccount";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 /// The day of the last use, `2026-11-21`.
 pub const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
+/// An annotation with the [`fingerprint`] of the token that a key rotation has replaced in the Secret. That token
+/// stays valid for as long as its key does, so that its clients can change over.
+pub const PREVIOUS_TOKEN: &str = "corten.dev/previous-token-sha256";
+
+pub fn fingerprint(token: &str) -> String {
+    hex::encode(super::hash(token))
+}
 
 #[derive(Deserialize)]
 pub(super) struct Claims {
@@ -115,7 +122,8 @@ fn objects(token: &str, claims: &Claims, lookup: &Lookup) -> Result<(Value, Valu
         .ok_or("Token has been invalidated")?;
     let kept =
         secret["data"]["token"].as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default();
-    if !same(&kept, token.as_bytes()) {
+    let previous = secret["metadata"]["annotations"][PREVIOUS_TOKEN].as_str();
+    if !same(&kept, token.as_bytes()) && previous.is_none_or(|previous| previous != fingerprint(token)) {
         return Err("Token does not match server's copy".into());
     }
     let account = lookup("serviceaccounts", namespace, name)

@@ -8,7 +8,7 @@
 //! which an external [`signer`] may hold.
 //!
 //! Only `corten up` has [`user_token`]s, the `revocation` of users and nodes by [`records`], and the renewal for an
-//! `expired_node`.
+//! `expired_node`. Before it drops a key, it looks for clients with [`old_tokens`].
 
 pub mod bootstrap_token;
 pub mod configuration;
@@ -18,6 +18,7 @@ pub mod issuer;
 pub mod key_set;
 pub mod legacy_token;
 pub mod oidc;
+pub mod old_tokens;
 pub mod records;
 mod remarks;
 pub mod request_header;
@@ -396,6 +397,11 @@ impl Authenticator {
             return Ok(Some((user.into(), None)));
         }
         fault.map_or(Ok(None), Err)
+    }
+
+    /// Verifies every token again at its next use.
+    pub fn forget_tokens(&self) {
+        self.cache.clear();
     }
 
     /// Replaces the client CA bundle (PEM).

@@ -12,6 +12,7 @@ use super::{
     CREDENTIAL_ID, Identity, Lookup, TokenError, UserInfo, authenticated, jwt,
     key_set::KeySet,
     legacy_token,
+    old_tokens::OldTokens,
     remarks::{Remark, TokenUseCounts},
     signer::Signer,
 };
@@ -169,6 +170,7 @@ pub struct Verifier {
     lookup: bool,
     /// Secrets whose tokens were used.
     pub legacy_used: legacy_token::UsedSecrets,
+    pub old_tokens: OldTokens,
     pub(super) uses: TokenUseCounts,
 }
 
@@ -186,6 +188,7 @@ impl Verifier {
             signer: None,
             lookup,
             legacy_used: legacy_token::UsedSecrets::default(),
+            old_tokens: OldTokens::default(),
             uses: TokenUseCounts::default(),
         }
     }
@@ -223,6 +226,23 @@ impl Verifier {
 
     /// `None` if the token does not claim to be from one of our issuers.
     pub fn authenticate(
+        &self,
+        token: &str,
+        audiences: Option<&[String]>,
+        lookup: &Lookup,
+        now: Timestamp,
+    ) -> Result<Option<VerifiedToken>, TokenError> {
+        let mut verified = self.validate(token, audiences, lookup, now)?;
+        if let Some(verified) = &mut verified
+            && self.old_tokens.record(token, &verified.authenticated.user, now)
+        {
+            // The cache would hide its next uses.
+            verified.expires = now;
+        }
+        Ok(verified)
+    }
+
+    fn validate(
         &self,
         token: &str,
         audiences: Option<&[String]>,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use apimachinery::time::format_duration;
+use arc_swap::ArcSwap;
 
 use super::{
     jwt,
@@ -21,13 +22,18 @@ pub struct Issuer {
 }
 
 enum Key {
-    Own(Box<jwt::SigningKey>),
+    Own(ArcSwap<jwt::SigningKey>),
     Signer(Arc<Signer>),
 }
 
 impl Issuer {
     pub fn new(issuer: impl Into<String>, key: jwt::SigningKey) -> Self {
-        Self { issuer: issuer.into(), longest_seconds: None, extend: true, key: Key::Own(Box::new(key)) }
+        Self {
+            issuer: issuer.into(),
+            longest_seconds: None,
+            extend: true,
+            key: Key::Own(ArcSwap::from_pointee(key)),
+        }
     }
 
     /// Creates an issuer with an external signer. Without `longest_seconds`, the signer's limit applies.
@@ -50,6 +56,13 @@ impl Issuer {
         Ok(Self { issuer, longest_seconds: Some(longest), extend: true, key: Key::Signer(signer) })
     }
 
+    /// Signs with another key from now on, unless there is an external signer.
+    pub fn rotate(&self, key: Arc<jwt::SigningKey>) {
+        if let Key::Own(own) = &self.key {
+            own.store(key);
+        }
+    }
+
     /// The lifetime of an extended token.
     pub fn extended_seconds(&self) -> i64 {
         match &self.key {
@@ -63,7 +76,7 @@ impl Issuer {
     pub async fn issue(&self, request: Request<'_>) -> Result<String, String> {
         let claims = claims(&self.issuer, request);
         match &self.key {
-            Key::Own(key) => key.sign(&claims).map_err(|e| e.to_string()),
+            Key::Own(key) => key.load().sign(&claims).map_err(|e| e.to_string()),
             Key::Signer(signer) => signer.sign(claims).await,
         }
     }

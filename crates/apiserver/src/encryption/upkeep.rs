@@ -76,6 +76,11 @@ impl Encryption {
         }
     }
 
+    /// Whether this is the text of the configuration that is in force.
+    pub fn is_using(&self, text: &str) -> bool {
+        self.upkeep.reloads.is_in_use(text)
+    }
+
     async fn probe(&self, providers: &Providers) {
         let now = self.lens.clock.now();
         futures::future::join_all(providers.plugins().map(|kms| kms.probe(now))).await;

@@ -112,7 +112,7 @@ impl SigningFlags {
         if let Some(path) = &self.service_account_private_key_file {
             let key = SigningKey::from_pem(read(path)?.as_bytes());
             let key = key.with_context(|| format!("reading the key in {}", path.display()))?;
-            config.service_account_key = Some(Arc::new(key));
+            config.service_account_key = Some(controllers::TokenKey::new(Arc::new(key)));
         }
         Ok(())
     }

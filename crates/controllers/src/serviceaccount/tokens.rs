@@ -7,12 +7,11 @@ use api::ByteString;
 use api::core::v1::{Secret, ServiceAccount};
 use api::meta::v1::DeleteOptions;
 use client::{Client, Event, Key, ListParams, Store, WorkQueue, key_of, with_uid};
-use kinds::jwt::SigningKey;
 use tree::json;
 
 use crate::context::{Context, name, namespace, uid};
 use crate::error::ErrorContext;
-use crate::{Error, Result, RootCa};
+use crate::{Error, Result, RootCa, TokenKey};
 
 pub(super) const TYPE: &str = "kubernetes.io/service-account-token";
 pub(super) const ACCOUNT: &str = "kubernetes.io/service-account.name";
@@ -124,12 +123,24 @@ fn plan(
     Ok(Some(fresh))
 }
 
+/// The claims of the token in a Secret.
+pub fn legacy_token_claims(namespace: &str, secret: &str, account: &str, account_uid: &str) -> tree::Value {
+    json!({
+        "iss": ISSUER,
+        "sub": format!("system:serviceaccount:{namespace}:{account}"),
+        "kubernetes.io/serviceaccount/namespace": namespace,
+        "kubernetes.io/serviceaccount/secret.name": secret,
+        "kubernetes.io/serviceaccount/service-account.name": account,
+        "kubernetes.io/serviceaccount/service-account.uid": account_uid,
+    })
+}
+
 struct Controller {
     client: Client,
     accounts: Store<ServiceAccount>,
     secrets: Store<Secret>,
     root_ca: RootCa,
-    key: Arc<SigningKey>,
+    key: TokenKey,
 }
 
 impl Controller {
@@ -200,16 +211,8 @@ impl Controller {
     }
 
     fn token(&self, secret: &Secret, account: &ServiceAccount) -> Result<String> {
-        let (space, account_name) = (namespace(account), name(account));
-        let claims = json!({
-            "iss": ISSUER,
-            "sub": format!("system:serviceaccount:{space}:{account_name}"),
-            "kubernetes.io/serviceaccount/namespace": space,
-            "kubernetes.io/serviceaccount/secret.name": name(secret),
-            "kubernetes.io/serviceaccount/service-account.name": account_name,
-            "kubernetes.io/serviceaccount/service-account.uid": uid(account),
-        });
-        self.key.sign(&claims).map_err(|error| Error::NotYet(error.to_string()))
+        let claims = legacy_token_claims(namespace(account), name(secret), name(account), uid(account));
+        self.key.get().sign(&claims).map_err(|error| Error::NotYet(error.to_string()))
     }
 
     async fn delete(&self, secret: &Secret) -> Result<()> {

@@ -31,7 +31,8 @@ fn token_of(account: &str, name: &str) -> Value {
 async fn secrets_of_service_accounts() {
     let key = Arc::new(SigningKey::from_pem(KEY).unwrap());
     let public = [Arc::new(key.public.clone())];
-    let world = World::with(|config| config.service_account_key = Some(key)).await;
+    let world =
+        World::with(|config| config.service_account_key = Some(controllers::TokenKey::new(key))).await;
     let account =
         |secret: &str| json!({"metadata": {"name": "a", "namespace": "n"}, "secrets": [{"name": secret}]});
     world.fake.put("serviceaccounts", account("s"));
@@ -77,7 +78,8 @@ async fn a_renewed_authority_reaches_maps_and_secrets() {
     let root_ca = RootCa::new("OLD");
     let world = World::with(|config| {
         config.root_ca = root_ca.clone();
-        config.service_account_key = Some(Arc::new(SigningKey::from_pem(KEY).unwrap()));
+        config.service_account_key =
+            Some(controllers::TokenKey::new(Arc::new(SigningKey::from_pem(KEY).unwrap())));
     })
     .await;
     world.fake.put("secrets", token_of("default", "s"));

@@ -38,7 +38,10 @@ impl Server {
             bail!("the cluster is not running: corten up{} starts it", directory.as_flag());
         }
         let access = machine::admin_kubeconfig::access(&directory)?;
-        let client = Client::new(Arc::new(HttpTransport::new(access)?), &format!("corten-{command}"));
+        let client = Client::new(
+            Arc::new(HttpTransport::new(access)?),
+            &format!("corten-{}", command.replace(' ', "-")),
+        );
         Ok(Server { directory, settings, client })
     }
 }

@@ -199,7 +199,7 @@ fn another_machine_joins() {
     step("started again as it was, but for its copy of the CA, which is about to expire");
     machine.corten("down", &[]);
     let read = |dir: &Path, name: &str| std::fs::read_to_string(dir.join("pki").join(name)).unwrap();
-    std::fs::write(machine.dir.join("pki/ca.crt"), ending_tomorrow(&read(&c.dir, "ca.key"))).unwrap();
+    std::fs::write(machine.dir.join("pki/ca.crt"), ending_in(1, &read(&c.dir, "ca.key"))).unwrap();
     machine.corten("up", &["--detach"]).has(&["node second is Ready"]);
     eventually("it has the cluster's", || {
         if read(&machine.dir, "ca.crt") == read(&c.dir, "ca.crt") {
@@ -250,24 +250,26 @@ fn a_joined_machine_renews_its_certificates() {
     machine.corten("status", &[]).has(&["second: Ready"]);
     c.kubectl(&["exec", "p", "--", "echo", "still", "here"]).ok().has(&["still here"]);
 
-    step("it is off until both have expired, and comes back by itself");
+    step("it is off until both have expired, and its copy of the CA too, and comes back by itself");
     machine.stop();
     eventually("two expired certificates", || {
         let mut list = Command::new(CORTEN);
         let listed = run(list.args(["certificate", "ls", "--data-dir"]).arg(&machine.dir), "").ok();
         if listed.out.matches(" expired ").count() == 2 { Ok(()) } else { Err(listed) }
     });
-    machine.corten("up", &["--detach"]);
+    let key = std::fs::read_to_string(c.dir.join("pki/ca.key")).unwrap();
+    std::fs::write(machine.dir.join("pki/ca.crt"), ending_in(-1, &key)).unwrap();
+    machine.corten("up", &["--detach"]).has(&["node second is Ready"]);
     eventually("the pod's log", || c.kubectl(&["logs", "p"]).is("here"));
 }
 
 /// An older certificate of the cluster CA.
-fn ending_tomorrow(key: &str) -> String {
+fn ending_in(days: i64, key: &str) -> String {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "kubernetes");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let now = time::OffsetDateTime::from_unix_timestamp(SystemClock.now().as_second()).unwrap();
-    params.not_after = now + time::Duration::DAY;
+    params.not_after = now + time::Duration::days(days);
     params.self_signed(&rcgen::KeyPair::from_pem(key).unwrap()).unwrap().pem()
 }
 

@@ -12,7 +12,7 @@ use crate::lan::{FREE_ADDRESS, Host, Lan};
 use crate::shared_manifests;
 
 /// A web server on the worker, which stays up whatever happens to the servers.
-const WEB: &str = r#"
+pub const WEB: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}
@@ -49,7 +49,7 @@ spec:
       containers: [{name: job, image: "e2e.local/busybox:1", command: ["true"]}]
 "#;
 
-const ENCRYPTION: &str = r#"
+pub const ENCRYPTION: &str = r#"
 apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources: [{resources: [secrets], providers: [{aesgcm: {keys: [{name: one, secret: MDEyMzQ1Njc4OWFiY2RlZg==}]}}, {identity: {}}]}]

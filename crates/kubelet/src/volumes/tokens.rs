@@ -42,6 +42,8 @@ pub struct Tokens {
     client: Client,
     clock: Arc<dyn Clock>,
     cache: Mutex<Cache>,
+    /// Tokens that were requested before this are renewed at their next use.
+    outdated_before: Mutex<Option<Instant>>,
 }
 
 #[derive(Clone)]
@@ -82,7 +84,7 @@ impl Token {
 
 impl Tokens {
     pub fn new(client: Client, clock: Arc<dyn Clock>) -> Tokens {
-        Tokens { client, clock, cache: Mutex::default() }
+        Tokens { client, clock, cache: Mutex::default(), outdated_before: Mutex::default() }
     }
 
     /// Returns a valid token for a pod's service account, bound to the pod, and the time at which to call
@@ -102,9 +104,10 @@ impl Tokens {
         let (old, (response, requested)) = {
             let mut cache = self.cache();
             let held = cache.entry(id.clone()).or_default();
-            if let Some((token, _)) =
-                held.token.as_ref().filter(|(t, requested)| t.is_fresh(now, requested.elapsed()))
-            {
+            let is_current = |(token, requested): &&(Token, Instant)| {
+                token.is_fresh(now, requested.elapsed()) && !self.is_outdated(*requested)
+            };
+            if let Some((token, _)) = held.token.as_ref().filter(is_current) {
                 return Ok((token.clone(), token.refresh_at()));
             }
             let old = held.token.as_ref().filter(|(t, _)| now < t.expires).map(|(t, _)| t.clone());
@@ -153,6 +156,21 @@ impl Tokens {
             Token::of(response.map_err(|e| format!("failed to fetch token: {}", e.chain()))?, issued)
         }));
         asking.map(|ended| ended.map_err(|e| e.to_string())?).boxed().shared()
+    }
+
+    /// Makes every token due. Each stays in use until its successor has arrived.
+    pub fn outdate_all(&self) {
+        *self.outdated_before.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    fn is_outdated(&self, requested: Instant) -> bool {
+        self.outdated_before.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| requested < at)
+    }
+
+    /// The UIDs of the pods with a token that [`Tokens::outdate_all`] has made due.
+    pub fn outdated_pods(&self) -> Vec<String> {
+        let is_due = |held: &CacheEntry| held.token.as_ref().is_some_and(|(_, at)| self.is_outdated(*at));
+        self.cache().iter().filter(|(_, held)| is_due(held)).map(|((uid, _), _)| uid.clone()).collect()
     }
 
     /// Forgets a pod's tokens.

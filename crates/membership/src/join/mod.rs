@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use components::environment::is_detached;
 use components::world::World;
 use kubeadm::token::{self, JoinToken};
+use machine::certificates::succession::retired_cas;
 use machine::certificates::worker::{self, own_certificates};
 use machine::data_dir::invitation::{self, Invitation, InvitedNode};
 use machine::ip::node_ips;
@@ -16,10 +17,10 @@ use machine::preflight::{self, require_root};
 use machine::resolve::join_flags::Flags;
 use machine::resolve::{self, up_flags};
 use machine::{Directory, Role, Settings, node_address};
+use pki::bundle::{has_key_of, has_signed};
 use pki::file::write_file;
 use pki::issue::CertKeyPair;
 use pki::plan::parse_certificate;
-use pki::store::signed_by;
 
 use crate::discovery;
 use server::ServerMembership;
@@ -92,7 +93,7 @@ fn as_server(
     let token = flags
         .token()?
         .context("a server needs --token; corten token create --control-plane prints the whole command")?;
-    if kept.is_some() && !has_ca_of(&components::text::read(&directory.authority())?, &token) {
+    if kept.is_some() && !has_ca_of(&all_cas(directory)?, &token) {
         bail!(
             "{} is a server of another cluster than the token's; nothing was changed",
             directory.root.display()
@@ -101,6 +102,11 @@ fn as_server(
     let (url, role) = (flags.target.to_string_lossy().into_owned(), flags.role());
     let (flags, membership) = server::prepare(flags.for_machine(), directory, kept, (&url, &token), role)?;
     Ok((flags, Membership::Server(membership.map(Box::new))))
+}
+
+/// With those that a rotation has replaced, so that the command of the first join still starts the machine.
+fn all_cas(directory: &Directory) -> Result<String> {
+    Ok(format!("{}\n{}", components::text::read(&directory.authority())?, retired_cas(&directory.pki())))
 }
 
 fn has_ca_of(ca: &str, token: &JoinToken) -> bool {
@@ -116,9 +122,20 @@ fn with_invitation(
 ) -> Result<(up_flags::Flags, Membership)> {
     let text = components::text::read(file)?;
     let invited = invitation::read(&text).with_context(|| format!("reading {}", file.display()))?;
-    let is_signer = |ca: &str| signed_by(&invited.kubelet.certificate, ca);
+    let is_signer = |ca: &str| has_signed(ca, &invited.kubelet.certificate);
+    if file != directory.node_conf() && kept.is_some() && is_signer(&retired_cas(&directory.pki())) {
+        eprintln!(
+            "the invitation is from before the CA was replaced; the node starts with its present certificates"
+        );
+        return with_invitation(flags, directory, kept, &directory.node_conf());
+    }
     refuse_another_cluster(directory, kept.as_ref(), "invitation", is_signer)?;
     let Invitation { server, node, authority, .. } = invited;
+    // The node's own copy may have been renewed since.
+    let end = |ca: &str| parse_certificate(ca).map(|facts| facts.not_after);
+    let own = components::text::read(&directory.authority()).ok();
+    let authority =
+        own.filter(|own| has_key_of(own, &authority) && end(own) >= end(&authority)).unwrap_or(authority);
     if !is_for(&flags, &node) {
         let InvitedNode { name, address, .. } = node;
         bail!(
@@ -236,7 +253,7 @@ fn refuse_another_cluster(
     let authority = directory.authority();
     if let Some(server) = kept.map(Settings::api_server_url)
         && authority.exists()
-        && !is_its_ca(&components::text::read(&authority)?)
+        && !is_its_ca(&all_cas(directory)?)
     {
         bail!(
             "{} is a node of the cluster at {server}, and the {credential} is another cluster's: corten \

@@ -26,7 +26,7 @@ use pki::file::write_file;
 use tokio::time::Instant;
 
 use crate::discovery::{self, VerifiedServer};
-use crate::replication::admission::{JoinRequest, JoinResponse, SHARED_FILES, TRY_AGAIN};
+use crate::replication::admission::{JoinRequest, JoinResponse, ROTATED_FILES, SHARED_FILES, TRY_AGAIN};
 use crate::replication::token;
 
 /// The first server takes a snapshot and restarts meanwhile.
@@ -179,7 +179,7 @@ impl ServerMembership {
         directory.create()?;
         self.set_stale_store_aside(directory)?;
         write_file(&directory.authority(), self.ca.as_bytes(), 0o644)?;
-        for name in SHARED_FILES {
+        for name in SHARED_FILES.into_iter().chain(ROTATED_FILES) {
             if let Some(text) = self.response.files.get(name) {
                 write_file(
                     &directory.pki().join(name),

@@ -10,10 +10,11 @@ use apiserver::server::JoinHandler;
 use client::Client;
 use components::world::World;
 use etcd::{Put, Store};
+use machine::certificates::succession::{CROSS_CERTIFICATES, RETIRED_CAS};
 use machine::configs::membership::AdmissionConfig;
 use machine::data_dir::learned::Learned;
 use machine::settings::stored;
-use machine::{Directory, snapshots};
+use machine::{Directory, encryption_keys, snapshots};
 use serde::{Deserialize, Serialize};
 use tasks::Tasks;
 use tokio::sync::Mutex;
@@ -21,6 +22,7 @@ use tokio::sync::Mutex;
 use super::token::{self, TokenRecord};
 use super::{Restart, peer_tls};
 use crate::address_conflicts;
+use crate::rotation_record::Rotation;
 
 /// The files in `D/pki` that all servers share. A witness gets only the first two.
 pub(crate) const SHARED_FILES: [&str; 8] = [
@@ -33,6 +35,8 @@ pub(crate) const SHARED_FILES: [&str; 8] = [
     "sa.pub",
     "sa.key",
 ];
+/// Those that servers share once keys have been rotated.
+pub(crate) const ROTATED_FILES: [&str; 3] = [CROSS_CERTIFICATES, RETIRED_CAS, encryption_keys::FILE];
 /// The response code that asks the client to repeat its request.
 pub(crate) const TRY_AGAIN: u16 = 503;
 
@@ -148,6 +152,12 @@ impl Admission {
                 "this cluster uses --etcd-servers; only one with the built-in store can grow".to_owned(),
             );
         }
+        if let Some(rotation) = Rotation::in_progress(&self.store) {
+            let command = rotation.scope.command();
+            return conflict(format!(
+                "the cluster's keys are being replaced: finish that first, with {command}"
+            ));
+        }
         if self.config.is_unreachable {
             return conflict(format!(
                 "other machines cannot reach this server's node IP {}: restart it with --node-ip",
@@ -222,12 +232,14 @@ impl Admission {
 
     fn response(&self, is_witness: bool) -> Result<String> {
         let names = &SHARED_FILES[..if is_witness { 2 } else { SHARED_FILES.len() }];
+        let rotated =
+            ROTATED_FILES.iter().filter(|name| !is_witness && self.directory.pki().join(name).exists());
         let read =
             |name: &&str| Ok(((*name).to_owned(), components::text::read(&self.directory.pki().join(name))?));
         Ok(serde_json::to_string(&JoinResponse {
             cluster_id: self.store.status().cluster_id,
             members: self.store.members().into_iter().map(|member| (member.id, member.peer_urls)).collect(),
-            files: names.iter().map(read).collect::<Result<_>>()?,
+            files: names.iter().chain(rotated).map(read).collect::<Result<_>>()?,
             settings: self.config.stored_settings.clone(),
         })?)
     }

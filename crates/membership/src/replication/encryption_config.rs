@@ -3,6 +3,7 @@
 //! A server with `--encryption-provider-config` publishes that file in the store, and the others keep a copy in
 //! `D/pki`. The published file is encrypted with a key that is derived from the CA's, so neither a snapshot nor a
 //! witness reveals it. It is never deleted: a server that has lost its flag must not take the keys from the others.
+//! After the CA has been replaced, any server with the file encrypts it again.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::{Digest as _, Sha256};
 
 use super::Restart;
+use crate::rotation_record::{Phase, Rotation};
 
 /// Its value is a nonce, and the file's text under AES-256-GCM.
 const KEY: &str = "/corten/v1/encryption-config";
@@ -23,9 +25,11 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct SharedConfig {
     store: Store,
-    cipher: LessSafeKey,
-    /// The file of the flag, and its text as it was last published.
-    own: Option<(PathBuf, Option<String>)>,
+    ca_key: PathBuf,
+    /// The file of the flag.
+    own: Option<PathBuf>,
+    /// Its text as it was last published.
+    published: Option<String>,
     copy: PathBuf,
 }
 
@@ -35,11 +39,9 @@ impl SharedConfig {
         directory: &Directory,
         own_file: Option<PathBuf>,
         store: &Store,
-        ca_key: &str,
     ) -> Result<SharedConfig> {
-        let own = own_file.map(|path| (path, None));
-        let mut shared =
-            SharedConfig { store: store.clone(), cipher: cipher(ca_key)?, own, copy: copy_path(directory) };
+        let (ca_key, copy) = (directory.pki().join("ca.key"), copy_path(directory));
+        let mut shared = SharedConfig { store: store.clone(), ca_key, own: own_file, published: None, copy };
         shared.synchronize().await?;
         Ok(shared)
     }
@@ -65,17 +67,28 @@ impl SharedConfig {
     }
 
     async fn synchronize(&mut self) -> Result<()> {
-        let Some((path, published)) = &mut self.own else {
-            let Some(stored) = self.store.get(KEY.as_bytes()) else { return Ok(()) };
-            return update_copy(&self.copy, &unseal(&self.cipher, &stored.value)?);
+        let stored = self.store.get(KEY.as_bytes());
+        if stored.is_none() && self.own.is_none() {
+            return Ok(());
+        }
+        // Only then do the servers have different keys.
+        let is_switching = Rotation::in_progress(&self.store).is_some_and(|it| it.phase == Phase::Switch);
+        let cipher = cipher(&components::text::read(&self.ca_key)?)?;
+        let (path, is_outdated) = match (&self.own, stored.map(|stored| unseal(&cipher, &stored.value))) {
+            (None, Some(opened)) if opened.is_ok() || !self.copy.exists() => {
+                return update_copy(&self.copy, &opened?);
+            }
+            (own, opened) => {
+                (own.as_ref().unwrap_or(&self.copy), !is_switching && !matches!(opened, Some(Ok(_))))
+            }
         };
         let text = components::text::read(path)?;
-        if published.as_ref() != Some(&text) {
+        if is_outdated || (self.own.is_some() && self.published.as_ref() != Some(&text)) {
             apiserver::encryption::configuration::read(&text).map_err(anyhow::Error::msg)?;
             let mut nonce = [0; NONCE_LEN];
             World::real().entropy.fill(&mut nonce);
-            self.store.put(Put::new(KEY, seal(&self.cipher, nonce, &text)?)).await?;
-            *published = Some(text);
+            self.store.put(Put::new(KEY, seal(&cipher, nonce, &text)?)).await?;
+            self.published = Some(text);
         }
         Ok(())
     }

@@ -33,7 +33,7 @@ pub async fn open(
     config: &MemberConfig,
     world: &World,
     tasks: &Tasks,
-) -> Result<(Datastore, ClientTls)> {
+) -> Result<(Datastore, PeerTls)> {
     let (path, address, own_url) = (directory.store(), config.peer_address, config.peer_url.clone());
     let (replication, api_server) = (&config.replication, config.api_server);
     let tls = PeerTls::load(directory, config)?;
@@ -110,8 +110,8 @@ pub async fn open(
         relocation::run(store.clone(), wire.clone(), client.clone(), own_url.clone(), hints),
     );
     tasks.graceful().vital("peer-listener", wire.serve(listener, Some(tls.server()), peers_stop.clone()));
-    tasks.vital("peer-certificate", tls.keep_renewed());
-    Ok((datastore::start_member(store, replica, peers_stop)?, client))
+    tasks.vital("peer-certificate", tls.clone().keep_renewed());
+    Ok((datastore::start_member(store, replica, peers_stop)?, tls))
 }
 
 /// Not random: a start that is interrupted while it converts the store must be repeated with the same ID.

@@ -1,6 +1,6 @@
 //! Mutual TLS between members, under a CA of its own. Each member issues and renews its own certificate.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -27,6 +27,8 @@ pub struct PeerTls {
     pki: pki::store::Store,
     subject: Subject,
     current: Arc<ArcSwap<Configs>>,
+    /// Held while the files change.
+    files: Arc<Mutex<()>>,
 }
 
 impl PeerTls {
@@ -44,7 +46,7 @@ impl PeerTls {
             ..Subject::server(&config.node_name, Vec::new(), vec![config.peer_address.ip()])
         };
         let current = Arc::new(ArcSwap::from_pointee(configs(&pki, &subject)?));
-        Ok(PeerTls { pki, subject, current })
+        Ok(PeerTls { pki, subject, current, files: Arc::default() })
     }
 
     pub fn client(&self) -> ClientTls {
@@ -57,13 +59,20 @@ impl PeerTls {
         Arc::new(move || current.load().1.clone())
     }
 
+    /// Lets `change` write files, issues the certificate if it is due or with `reissues`, and loads everything.
+    pub(crate) fn reload(&self, change: impl FnOnce() -> Result<()>, reissues: bool) -> Result<()> {
+        let _files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        change()?;
+        let pki = if reissues { &self.pki.reissuing() } else { &self.pki };
+        configs(pki, &self.subject).map(|configs| self.current.store(Arc::new(configs)))
+    }
+
     /// Never returns. It looks at least once a minute, since timers do not notice that the clock was set.
     pub(crate) async fn keep_renewed(self) {
         loop {
             tokio::time::sleep(look_every(self.pki.validity()).min(Duration::from_secs(60))).await;
-            match configs(&self.pki, &self.subject) {
-                Ok(configs) => self.current.store(Arc::new(configs)),
-                Err(error) => tracing::error!("renewing the peer certificate: {error:#}"),
+            if let Err(error) = self.reload(|| Ok(()), false) {
+                tracing::error!("renewing the peer certificate: {error:#}");
             }
         }
     }
