@@ -29,6 +29,7 @@ cargo xtask up [--no-sample] [corten up's flags]   build, start a cluster, deplo
 cargo xtask test [--full] [nextest's filters]      install what the tests need, run all of them; --full: the long forms too
 cargo xtask test --vm [--help] [STEP...]           install the .deb in a virtual machine with systemd, and try it there
 cargo xtask package [--profile P | --program FILE] .deb, .rpm, archives and checksums in target/packages
+cargo xtask package --sign-key FILE [--checksums DIR] sign the checksums with a minisign key; of DIR instead of a new build
 cargo xtask dist [--counted]                       the profile-guided release build: target/dist/corten
 cargo xtask bench [--no-build] [--dist] [MEASURE...] benchmark startup, requests, watches and pods
 cargo xtask bench backup [--program FILE]                benchmark backups and restores beside restic

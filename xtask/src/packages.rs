@@ -56,6 +56,7 @@ pub const BUSYBOX: &[Package] = &[package("busybox-static", &["busybox"], "a she
 pub const TESTS: &[Package] = &[
     package("iproute2", &["ip"], "network namespaces for the tests"),
     package("crun", &["crun"], "the built-in runtime's default, which is compared with containerd"),
+    package("minisign", &["minisign"], "checks the signature of the packages"),
     package("etcd-server", &["etcd"], "the API server over upstream's etcd"),
     package("etcd-client", &["etcdctl"], "comparison with upstream's etcdctl"),
     package("docker-registry", &["docker-registry"], "a registry for the tests of pulls"),

@@ -6,6 +6,7 @@
 pub mod images;
 mod layout;
 mod program;
+mod signing;
 #[cfg(test)]
 mod tests;
 
@@ -25,12 +26,34 @@ pub enum Compression {
     Quick,
 }
 
+const USAGE: &str = "cargo xtask package takes one of --profile NAME, --program FILE and --checksums DIRECTORY, and --sign-key FILE";
+
 pub fn run(args: &[String]) -> Result<()> {
-    let given = match args {
-        [] => None,
-        [flag, value] if flag == "--profile" || flag == "--program" => Some((flag.as_str(), value.as_str())),
-        _ => bail!("cargo xtask package takes --profile NAME or --program FILE"),
+    let (mut given, mut key) = (None, None);
+    for pair in args.chunks(2) {
+        match (pair[0].as_str(), pair.get(1)) {
+            // Read first, so that a wrong password wastes no build.
+            ("--sign-key", Some(file)) => key = Some(signing::read_key(Path::new(file))?),
+            (flag @ ("--profile" | "--program" | "--checksums"), Some(value)) if given.is_none() => {
+                given = Some((flag, value.as_str()));
+            }
+            _ => bail!(USAGE),
+        }
+    }
+    let directory = match given {
+        Some(("--checksums", directory)) => finish(Path::new(directory)).map(|()| directory.into())?,
+        _ => make(given)?,
     };
+    print!("{}", std::fs::read_to_string(directory.join("SHA256SUMS"))?);
+    match key {
+        Some(key) => println!("signed; machines need upgrade-key: {}", signing::sign(&directory, &key)?),
+        None => println!("not signed; corten upgrade needs --sign-key FILE here"),
+    }
+    Ok(())
+}
+
+/// Returns the directory of the packages.
+fn make(given: Option<(&str, &str)>) -> Result<PathBuf> {
     step("packaging tools", || packages::install(&[packages::PACKAGING]))?;
     let path = match given {
         Some(("--program", file)) => file.into(),
@@ -43,8 +66,7 @@ pub fn run(args: &[String]) -> Result<()> {
     step("packages", || write_all(&program, compression, &directory))?;
     step("component images", || images::write(&program, &directory).and_then(|()| finish(&directory)))?;
     println!("{} has, for glibc {} or newer:", directory.display(), program.glibc);
-    print!("{}", std::fs::read_to_string(directory.join("SHA256SUMS"))?);
-    Ok(())
+    Ok(directory)
 }
 
 /// Builds `corten` with a cargo profile.
@@ -131,6 +153,8 @@ fn write_archive(
 
 /// Adds `install.sh`, and `SHA256SUMS` for all that is in the directory.
 pub fn finish(directory: &Path) -> Result<()> {
+    // It would be that of the earlier checksums. There may be none.
+    let _ = std::fs::remove_file(directory.join(signing::SIGNATURE));
     layout::copy(&root().join("install.sh"), &directory.join("install.sh"))?;
     let files = layout::names(directory)?.into_iter().filter(|name| name != "SHA256SUMS");
     let sums = output(command("sha256sum", &["--"]).args(files).current_dir(directory))?;
