@@ -111,6 +111,8 @@ install_tar() {
     if ! grep -qsF "$program" /etc/systemd/system/corten.service /etc/init.d/corten; then
         cat "$unpacked/share/doc/corten/REQUIREMENTS"
         echo "Corten is installed. To start a cluster as a service: sudo $program install"
+    elif [ -n "${CORTEN_NO_RESTART:-}" ]; then
+        : # The service itself runs this script, for `corten upgrade`.
     elif systemctl is-active --quiet corten 2>/dev/null || rc-service corten status >/dev/null 2>&1; then
         "$program" restart
     fi

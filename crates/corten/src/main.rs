@@ -47,9 +47,14 @@ enum Command {
     Check(commands::check::Flags),
     /// Print Corten's log
     Logs(commands::logs::Flags),
-    /// Show the settings
+    /// Show the settings, and change those of the whole cluster
     #[command(subcommand)]
     Config(commands::config::Command),
+    /// Upgrade every machine, one at a time, and go back if one fails
+    Upgrade(commands::upgrade::Flags),
+    /// Follow or abort a change of settings or an upgrade
+    #[command(subcommand)]
+    Rollout(commands::rollout::Command),
     /// Print the versions of Corten and Kubernetes
     Version(commands::version::Flags),
     /// Print the completion script for a shell
@@ -190,6 +195,8 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Check(flags) => commands::check::run(flags),
         Command::Logs(flags) => commands::logs::run(flags),
         Command::Config(command) => commands::config::run(command),
+        Command::Upgrade(flags) => commands::upgrade::run(flags),
+        Command::Rollout(command) => commands::rollout::run(command),
         Command::Version(flags) => commands::version::run(flags),
         Command::Completion(flags) => commands::reference::completion(flags, Cli::command()),
         Command::Man(flags) => commands::reference::man(flags, Cli::command()),

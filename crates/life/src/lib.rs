@@ -28,6 +28,7 @@ mod protocols;
 mod run;
 mod schedule;
 mod shell;
+pub mod signed_source;
 
 pub use checks::{Check, Violation};
 pub use planted::Bug;

@@ -23,6 +23,7 @@ pub mod node_roles;
 pub mod replication;
 pub mod restore;
 pub mod rotation_record;
+pub mod rollout;
 pub mod saved_state;
 pub mod server_tokens;
 pub mod snapshot;

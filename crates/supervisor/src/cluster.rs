@@ -9,6 +9,8 @@ use components::datastore::{self, Datastore};
 use components::world::World;
 use futures::future::LocalBoxFuture;
 use machine::{Directory, Role, Settings, configs, pod_logs, snapshots};
+use membership::rollout::agent::{self, Link};
+use membership::rollout::records::Records;
 use membership::saved_state::SERVER_TIMEOUT;
 use tasks::Tasks;
 
@@ -38,6 +40,8 @@ struct Parts {
 struct Startup<'a> {
     directory: &'a Directory,
     settings: &'a Settings,
+    /// The flags of `up` that a restart would have.
+    arguments: &'a [String],
     progress: &'a Progress,
     world: World,
     tasks: &'a Tasks,
@@ -57,6 +61,7 @@ struct Startup<'a> {
 pub async fn start<'a>(
     directory: &'a Directory,
     settings: &'a Settings,
+    arguments: &'a [String],
     progress: &'a Progress,
     tasks: &'a Tasks,
 ) -> Result<Cluster<'a>> {
@@ -66,6 +71,7 @@ pub async fn start<'a>(
     let startup = Startup {
         directory,
         settings,
+        arguments,
         progress,
         world: World::real(),
         tasks,
@@ -176,11 +182,17 @@ impl<'a> Startup<'a> {
 
     async fn finish(self) -> Result<Parts> {
         let Startup { directory, settings, progress, world, tasks, store, server, node_client, .. } = self;
+        let records = store.as_ref().map(|opened| Link::Store(Records::new(&opened.store, settings)));
+        let link =
+            records.or(node_client.clone().map(Link::Servers)).context("there is no store and no server")?;
         let parts = Parts { server: server.map(|server| server.handle), store, tasks: tasks.clone() };
-        match node_client {
-            Some(client) => parts.ready(client, directory, settings, &world, progress, tasks).await,
-            None => Ok(parts),
-        }
+        let parts = match node_client {
+            Some(client) => parts.ready(client, directory, settings, &world, progress, tasks).await?,
+            None => parts,
+        };
+        // Last, since its first report says that the start has succeeded.
+        agent::start(directory, settings, self.arguments, link, tasks);
+        Ok(parts)
     }
 
     /// Only the store may leave a wait unfinished.

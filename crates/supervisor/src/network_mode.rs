@@ -55,7 +55,7 @@ fn adopt(directory: &Directory, role: Role, own: PodNetworkMode, published: PodN
         problems.clear(SUBJECT);
         return Ok(());
     } else if role != Role::Worker {
-        "start all servers with the same --pod-network".to_owned()
+        format!("give all servers one mode: corten config set{flag} pod-network=MODE")
     } else if replaces_plugin(own, published) {
         format!("run `corten down{flag}` here, which stops this node's pods, and start the node again")
     } else {

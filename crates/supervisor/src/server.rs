@@ -31,6 +31,7 @@ use membership::key_rotation::{self, server::ServerKeys};
 use membership::replication::admission::Admission;
 use membership::replication::encryption_config::SharedConfig;
 use membership::replication::stand_in;
+use membership::rollout::{self, records::Records};
 use tasks::{Finished, Tasks};
 
 use crate::node_link::NodeLink;
@@ -128,6 +129,9 @@ pub async fn start_api_server(
             config.whole = true;
             config.authentication.has_records = true;
             config.join_handler = Some(admission.handler());
+            let records = Records::new(&opened.store, settings);
+            config.rollout_handler =
+                Some(rollout::endpoint::handler(directory, records, tasks.shutdown().clone()));
             config.node_tunnels = true;
             config.node_feed = Some(route_feed);
             config.stand_in_authority =

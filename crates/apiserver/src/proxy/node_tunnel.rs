@@ -122,7 +122,7 @@ impl Tunnels {
 }
 
 /// The node that has sent a request itself, without impersonation.
-pub(super) fn calling_node<'a>(user: &'a UserInfo, headers: &HeaderMap) -> Option<&'a str> {
+pub(crate) fn calling_node<'a>(user: &'a UserInfo, headers: &HeaderMap) -> Option<&'a str> {
     let is_impersonated = headers.keys().any(|name| name.as_str().starts_with("impersonate-"));
     crate::authorization::node::identity(user).filter(|name| !name.is_empty() && !is_impersonated)
 }

@@ -9,6 +9,7 @@ pub mod metrics_endpoint;
 mod pipeline;
 mod rapid_reset;
 mod request_metrics;
+mod rollout_endpoint;
 mod streams;
 pub mod tls;
 mod upkeep;
@@ -42,7 +43,7 @@ use crate::storage::Storage;
 use crate::{admission, audit, authentication, authorization};
 
 pub use self::listener::serve;
-pub use crate::state::{ApiServer, JoinHandler};
+pub use crate::state::{ApiServer, JoinHandler, RolloutHandler};
 
 /// The server's configuration. [`Config::new`] has upstream's defaults.
 pub struct Config {
@@ -119,6 +120,8 @@ pub struct Config {
     pub egress: Egress,
     /// The controller manager and the scheduler run in this process, so ComponentStatus need not probe them.
     pub whole: bool,
+    /// Serves `corten config set` and `corten upgrade`.
+    pub rollout_handler: Option<RolloutHandler>,
     /// Admits further servers to a cluster of `corten up`.
     pub join_handler: Option<JoinHandler>,
     /// Serves the Ingress's routes to workers.
@@ -178,6 +181,7 @@ impl Config {
             stand_in_authority: None,
             egress: Egress::default(),
             whole: false,
+            rollout_handler: None,
             join_handler: None,
             node_feed: None,
             node_tunnels: false,
@@ -290,6 +294,7 @@ impl ApiServer {
                 egress: config.egress,
                 whole: config.whole,
                 checks_tasks: config.tasks.is_some(),
+                rollout_handler: config.rollout_handler,
                 join_handler: config.join_handler,
                 node_feed: config.node_feed,
                 flags: config.flags,

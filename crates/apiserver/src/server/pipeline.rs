@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 use tree::Value;
 
-use super::{metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metrics};
+use super::{metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metrics, rollout_endpoint};
 use crate::aggregator::stand_in;
 use crate::authentication::revocation::{REVOKED, RevocationSignal};
 use crate::authentication::{self, AuthenticationResult, Remark, expired_node};
@@ -19,7 +19,7 @@ use crate::connection::Address;
 use crate::network_peer::{self, PeerView};
 use crate::proxy::{backend, node_feed, node_tunnel};
 use crate::request::{Peer, Query, RequestInfo, UserInfo};
-use crate::state::{ApiServer, JoinHandler};
+use crate::state::{ApiServer, JoinHandler, RolloutHandler};
 use crate::{
     aggregator, audit, authorization, boxed_future, browser_headers, discovery, flowcontrol, handlers,
     health, history, metrics, metrics_api, negotiation, openapi, response, storage, zpages,
@@ -80,6 +80,12 @@ impl ApiServer {
         let output = negotiation::for_error(request.headers(), &query);
         let mut response = match RequestInfo::new(request.method(), request.uri(), &query) {
             Ok(info) if let Some(late) = self.ending.refusal(&peer, &info) => limit_unauthenticated(late),
+            Ok(info)
+                if info.path == RolloutHandler::PATH
+                    && let Some(handler) = &self.settings.rollout_handler =>
+            {
+                boxed_future(|| rollout_endpoint::serve(self, handler, &peer, &info, request)).await
+            }
             Ok(info) => {
                 let route = stand_in::route(self, &peer, &info, &request);
                 let mut measured = request_metrics::start(self, &info, &query, request.headers());
@@ -405,7 +411,7 @@ impl ApiServer {
         }
     }
 
-    async fn authenticate(
+    pub(super) async fn authenticate(
         self: &Arc<Self>,
         peer: &Peer,
         info: &RequestInfo,
@@ -527,7 +533,7 @@ fn mark_auth_failure(mut response: Response<Body>) -> Response<Body> {
 
 /// Marks a response as unauthenticated, and caps the size of an error. Responses sent before authentication
 /// are marked too, or one such request would make its connection count as authenticated.
-fn limit_unauthenticated(mut response: Response<Body>) -> Response<Body> {
+pub(super) fn limit_unauthenticated(mut response: Response<Body>) -> Response<Body> {
     let code = response.status();
     if code.as_u16() >= 400
         && http_body::Body::size_hint(response.body()).lower() > MAX_UNAUTHENTICATED_ERROR_BYTES

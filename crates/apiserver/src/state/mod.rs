@@ -146,6 +146,7 @@ pub struct Settings {
     pub whole: bool,
     /// Whether `/healthz` has the check `tasks`.
     pub checks_tasks: bool,
+    pub rollout_handler: Option<RolloutHandler>,
     pub join_handler: Option<JoinHandler>,
     pub node_feed: Option<crate::proxy::node_feed::NodeFeed>,
     pub flags: BTreeMap<String, String>,
@@ -165,6 +166,25 @@ impl JoinHandler {
 impl std::fmt::Debug for JoinHandler {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(JoinHandler::PATH)
+    }
+}
+
+type HandleRollout = dyn Fn(Option<String>, bytes::Bytes) -> futures::future::BoxFuture<'static, (u16, bytes::Bytes)>
+    + Send
+    + Sync;
+
+/// Turns the name of the calling node, if it is one, and the body of a request to [`RolloutHandler::PATH`] into a status
+/// code and a body. The handler decides who may do what, so that no role can grant it.
+#[derive(Clone)]
+pub struct RolloutHandler(pub Arc<HandleRollout>);
+
+impl RolloutHandler {
+    pub const PATH: &str = "/corten/v1/rollout";
+}
+
+impl std::fmt::Debug for RolloutHandler {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(RolloutHandler::PATH)
     }
 }
 

@@ -1,4 +1,4 @@
-//! `corten config show`: the settings that the next start would use, and where each comes from.
+//! `corten config`: shows the settings that the next start would use, and changes those of the whole cluster.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -8,17 +8,46 @@ use clap::{Arg, Args, Subcommand};
 use machine::Settings;
 use machine::resolve::arguments::{self, NOT_KEYS, Source, Sources};
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::resolve::{self, up_flags};
+use machine::resolve::{self, cluster_settings, up_flags};
 use machine::service::Service;
-use machine::settings::{s3_secrets, saved_settings};
+use machine::settings::{ClusterSettings, s3_secrets, saved_settings};
+use membership::rollout::model::{Change, Phase};
+use membership::rollout::preview::Preview;
 use serde::Serialize;
 
 use super::Output;
+use super::rollout::{self, RolloutFlags, Session};
 
 #[derive(Subcommand)]
 pub enum Command {
     /// Print each setting with its value and its source
     Show(Flags),
+    /// Change settings on all servers, and restart them in turn; go back if one fails
+    Set {
+        /// Repeat a key to give it a list
+        #[arg(value_name = "KEY=VALUE", required = true)]
+        assignments: Vec<String>,
+        #[command(flatten)]
+        flags: RolloutFlags,
+    },
+    /// Return settings to their defaults on all servers, in the same way
+    Unset {
+        /// The settings' names
+        #[arg(value_name = "KEY", required = true)]
+        keys: Vec<String>,
+        #[command(flatten)]
+        flags: RolloutFlags,
+    },
+    /// Validate the next start, for a rollout; other versions of Corten run this
+    #[command(hide = true)]
+    Preview {
+        /// Use these instead of the saved ones
+        #[arg(long, value_name = "JSON")]
+        cluster_settings: Option<String>,
+        /// The flags of `corten up`
+        #[arg(last = true)]
+        flags: Vec<OsString>,
+    },
 }
 
 #[derive(Args)]
@@ -68,10 +97,37 @@ impl NextStart {
     }
 }
 
-pub fn run(Command::Show(own): Command) -> Result<ExitCode> {
+pub fn run(command: Command) -> Result<ExitCode> {
+    match command {
+        Command::Show(flags) => show(flags),
+        Command::Set { assignments, flags } => {
+            change(cluster_settings::parse_assignments(&assignments)?, &flags)
+        }
+        Command::Unset { keys, flags } => change(cluster_settings::parse_removals(&keys)?, &flags),
+        Command::Preview { cluster_settings, flags } => preview(cluster_settings.as_deref(), &flags),
+    }
+}
+
+fn change(changes: ClusterSettings, flags: &RolloutFlags) -> Result<ExitCode> {
+    let session = Session::connect(&flags.which, "config")?;
+    session.follow(session.begin(rollout::new_id(), Change::Settings(changes), flags)?, Phase::Done)
+}
+
+fn preview(of_cluster: Option<&str>, words: &[OsString]) -> Result<ExitCode> {
+    let cluster_settings = of_cluster.map(serde_json::from_str).transpose()?;
+    let flags = up_flags::Flags { cluster_settings, ..up_flags::Flags::parse(words)? };
+    let directory = flags.which.directory()?;
+    let settings = resolve::resolve(&directory, directory.settings()?.as_ref(), &flags)?;
+    machine::preflight::check_machine(&settings)?;
+    println!("{}", serde_json::to_string(&Preview::new(&settings, &flags.sources))?);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show(own: Flags) -> Result<ExitCode> {
     let words = own.config.iter().map(|file| format!("--config={file}")).chain(own.flags).collect();
     let NextStart { flags, settings, service } = NextStart::of(&own.which, words)?;
     let directory = flags.which.directory()?;
+    let flags = cluster_settings::apply(&flags, &settings.cluster_settings)?;
     let flag = if service.is_some() { "flag of the service" } else { "flag" };
     let mut rows = rows(&flags.sources, directory.settings_path().exists(), &settings, flag);
     if let Some(row) = rows.iter_mut().find(|row| row.key == "data-dir") {
@@ -103,6 +159,7 @@ fn rows(sources: &Sources, exists: bool, requested: &Settings, flag: &str) -> Ve
                     Source::Flag => flag,
                     Source::Environment => "environment",
                     Source::File(place) => place,
+                    Source::Cluster => "cluster",
                 };
                 // `--enable` can take an item out of the file's `disable`, and the other way round.
                 let is_switch = ["enable", "disable"].contains(&key);

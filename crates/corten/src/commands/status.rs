@@ -13,6 +13,7 @@ use machine::certificates::worker;
 use machine::configs::membership::MemberConfig;
 use machine::data_dir::pid_file;
 use machine::data_dir::run_record::{Log, RunRecord};
+use machine::data_dir::trial::Trial;
 use machine::preflight::require_root;
 use machine::problems::{Problem, Problems};
 use machine::resolve::data_dir_flag::DataDirFlag;
@@ -24,6 +25,7 @@ use membership::saved_state;
 use serde::Serialize;
 use traffic::Serving;
 
+use super::machine_comparison::MachineComparison;
 use super::{Output, logs};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,6 +62,8 @@ struct Status {
     resident_bytes: Option<u64>,
     /// The version of the running process, which may be older than this binary after an upgrade.
     version: Option<String>,
+    /// Whether that program is not installed yet, because an upgrade is under way.
+    is_on_trial: bool,
     kubernetes_version: Option<String>,
     server: Option<String>,
     kubeconfig: Option<PathBuf>,
@@ -70,6 +74,8 @@ struct Status {
     last_snapshot: Option<Snapshot>,
     /// `None` on a machine that is no server.
     backups: Option<BackupRecord>,
+    #[serde(flatten)]
+    comparison: MachineComparison,
     nodes: Vec<NodeStatus>,
     pods: Option<PodCounts>,
     problems: Vec<Problem>,
@@ -136,6 +142,7 @@ fn observe(directory: &Directory) -> Result<Status> {
     status.resident_bytes = resident_bytes(pid);
     let record = RunRecord::read(directory).filter(|record| i32::try_from(record.pid) == Ok(pid));
     status.version = record.map(|record| record.version);
+    status.is_on_trial = Trial::holds_formats(directory);
     status.server = (settings.role() != Role::Witness).then(|| settings.api_server_url());
     if let Some(joined) = &settings.server {
         status.server = Some(machine::data_dir::known_servers::KnownServers::load(directory, joined).current);
@@ -206,6 +213,11 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
     let nodes = client.list::<Node>("", &own("metadata.name")).await.context("listing nodes")?;
     status.nodes = nodes.items.iter().map(node_status).collect();
     status.problems.extend(membership::address_conflicts::problems(directory, settings, &client).await?);
+    if !joined {
+        // It fails if the running server is older than this program, which the version's row says.
+        status.comparison =
+            MachineComparison::observe(&client, directory, &nodes.items).await.unwrap_or_default();
+    }
     let pods = client.list::<Pod>("", &own("spec.nodeName")).await.context("listing pods")?.items;
     let runs = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
     status.pods = Some(PodCounts { running: pods.iter().filter(runs).count(), total: pods.len() });
@@ -278,7 +290,7 @@ fn print_running(status: &Status, which: &str) {
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let mut version = format!("corten {}", status.version.as_deref().unwrap_or("of unknown version"));
     version.extend(status.kubernetes_version.iter().map(|kubernetes| format!(", Kubernetes {kubernetes}")));
-    if status.version.as_deref() != Some(env!("CARGO_PKG_VERSION")) {
+    if status.version.as_deref() != Some(env!("CARGO_PKG_VERSION")) && !status.is_on_trial {
         version.push_str(&format!("; corten restart{which} runs {}", env!("CARGO_PKG_VERSION")));
     }
     row("version", Some(version));
@@ -300,6 +312,7 @@ fn print_running(status: &Status, which: &str) {
     }
     row("backup", status.backups.as_ref().and_then(backup_record::summary));
     status.servers.iter().for_each(|server| row("server", Some(server.to_string())));
+    status.comparison.rows(which).into_iter().for_each(|(name, text)| row(name, Some(text)));
     for node in &status.nodes {
         let state = if node.ready { "Ready".to_owned() } else { format!("not ready: {}", node.message) };
         row("node", Some(format!("{}: {state}", node.name)));

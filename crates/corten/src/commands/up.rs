@@ -11,6 +11,7 @@ use components::executor;
 use components::logging;
 use go_compat::shell_quote;
 use machine::data_dir::run_record::Log;
+use machine::data_dir::trial::Trial;
 use machine::data_dir::{pid_file, reserve};
 use machine::preflight::{self, check_machine};
 use machine::problems::Problems;
@@ -21,7 +22,7 @@ use membership::replication::Restart;
 use supervisor::progress::Progress;
 use tokio_util::sync::CancellationToken;
 
-use super::detach;
+use super::{detach, trial};
 
 /// The longest that a cluster which cannot become Ready delays the start of others.
 const START_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -52,6 +53,8 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     // `detach` may come from the configuration file, which the background process and the service also read.
     if flags.detach && !is_detached() && Manager::of_this_process().is_none() {
         detach::run(&directory, std::env::args_os().skip(1))?;
+    } else if let Some(code) = trial::guard(&directory, &flags.sources.command_line())? {
+        return Ok(code);
     } else {
         claim_and_serve(&flags, &directory)?;
     }
@@ -75,14 +78,16 @@ fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
     Problems::reset(directory);
     membership::backups::thaw_abandoned(directory);
     let progress = Progress::new(directory, log, is_detached().then_some(detach::READY_TIMEOUT));
-    serve(flags, directory, &progress).inspect_err(|error| progress.fail(error))
+    let run = trial::Run::new(directory, flags.sources.command_line());
+    run.end(serve(flags, directory, &progress, &run), false).inspect_err(|error| progress.fail(error))
 }
 
-fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()> {
+fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial::Run<'_>) -> Result<()> {
+    Trial::begin_start(directory)?;
     let turn = pid_file::turn(pid_file::START_LOCK, START_LOCK_TIMEOUT);
     let dropped = directory.settings()?.map(|kept| resolve::dropped_from_file(&kept, flags));
     let settings = resolve::resolve_and_save(directory, flags)?;
-    for key in dropped.into_iter().flatten() {
+    for key in dropped.into_iter().flatten().filter(|key| !settings.cluster_settings.contains_key(key)) {
         progress.report(&format!("{key} is no longer in the configuration file, and returns to its default"));
     }
     super::secret_flags::report_readable_files(directory, &flags.sources);
@@ -103,11 +108,12 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
     }
 
     let runtime = executor::runtime()?;
+    let reported = CancellationToken::new();
     let ended = runtime.block_on(async {
-        let reported = CancellationToken::new();
         let tasks =
             executor::process_tasks(reported.clone(), supervisor::task_problems::registry(directory))?;
         let shutdown = tasks.shutdown();
+        membership::rollout::enforce_timeout(directory, &tasks);
         let boot = tasks.job("boot-timeout", async {
             tokio::time::sleep(BOOT_TIMEOUT).await;
             notify::ready();
@@ -118,7 +124,8 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
             let (directory, settings) = (directory.clone(), settings.clone());
             tokio::task::spawn_blocking(move || check::host(&directory, Some(&settings)))
         };
-        let cluster = supervisor::cluster::start(directory, &settings, progress, &tasks).await;
+        let cluster =
+            supervisor::cluster::start(directory, &settings, &run.arguments, progress, &tasks).await;
         let host = host.await.unwrap_or_default();
         if cluster.is_err() && must_move() {
             return Err(start_again(true)).context("restarting with the new node IP");
@@ -143,6 +150,8 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress) -> Result<()
             ended => ended,
         }
     });
+    // Before systemd hears of a stop.
+    let ended = run.end(ended, reported.is_cancelled());
     notify::stopping();
     runtime.shutdown_timeout(Duration::from_secs(2));
     if units::machine_is_stopping() {

@@ -49,6 +49,7 @@ mod proxy_modes;
 mod quick_start;
 mod recovery;
 mod registry;
+mod rollout;
 mod runtime;
 mod s3;
 mod scaling;

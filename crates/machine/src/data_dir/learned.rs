@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use anyhow::{Context, Result};
 
 use super::Directory;
+use crate::settings::ClusterSettings;
 use crate::settings::options::PodNetworkMode;
 
 pub enum Learned {
@@ -17,6 +18,8 @@ pub enum Learned {
     NextPodNetwork(Option<PodNetworkMode>),
     /// No worker looks for this server at its former address.
     WorkersHaveFollowed,
+    /// The cluster's settings. A key that they no longer have returns to its default.
+    ClusterSettings(ClusterSettings),
 }
 
 impl Directory {
@@ -32,6 +35,10 @@ impl Directory {
             Learned::Peers(peers) => next.replication.get_or_insert_default().peers = peers,
             Learned::NextPodNetwork(mode) => next.next_pod_network = mode,
             Learned::WorkersHaveFollowed => next.former_address = None,
+            Learned::ClusterSettings(values) => {
+                next.cluster_settings.values_mut().for_each(Vec::clear);
+                next.cluster_settings.extend(values);
+            }
         }
         if next != saved {
             self.save(&next)?;

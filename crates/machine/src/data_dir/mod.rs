@@ -11,6 +11,7 @@ pub mod pid_file;
 pub mod reserve;
 pub mod restart_notice;
 pub mod run_record;
+pub mod trial;
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -160,6 +161,10 @@ impl Directory {
             serde_json::to_vec_pretty(&stored::encode(settings)).context("writing the cluster's settings")?;
         text.push(b'\n');
         if let Some((format, earlier)) = self.settings_in_earlier_format() {
+            // The start after the trial resolves and learns all of it again.
+            if trial::Trial::holds_formats(self) {
+                return Ok(());
+            }
             migration::migrate_files(self, format, &earlier)?;
         }
         write_file(&self.settings_path(), &text, 0o644)?;

@@ -27,6 +27,8 @@ pub enum Source {
     Environment,
     /// `FILE:LINE`, or several of them for a list that was appended to.
     File(String),
+    /// `corten config set`.
+    Cluster,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,9 +51,14 @@ impl Sources {
         self.settings.get(key).is_some_and(|setting| matches!(setting.source, Source::File(_)))
     }
 
+    pub fn is_from_cluster(&self, key: &str) -> bool {
+        self.settings.get(key).is_some_and(|setting| setting.source == Source::Cluster)
+    }
+
     /// The command-line flags, in a form that is independent of the working directory and environment.
     pub fn command_line(&self) -> Vec<String> {
-        let typed = self.settings.iter().filter(|(key, _)| !self.is_from_file(key));
+        let typed =
+            self.settings.iter().filter(|(key, _)| !self.is_from_file(key) && !self.is_from_cluster(key));
         let typed = typed.filter(|(key, _)| !["detach", "reset"].contains(&key.as_str()));
         // All users can read a service's arguments. Secrets are saved in the data directory.
         let typed = typed.filter(|(key, _)| !s3_secrets::is_secret(key));
@@ -107,12 +114,12 @@ fn without_requirements(command: &Command) -> Command {
     command.clone().mut_args(|arg| arg.requires(Resettable::<clap::Id>::Reset))
 }
 
-fn names_a_path(flag: &Arg) -> bool {
+pub(super) fn names_a_path(flag: &Arg) -> bool {
     flag.get_value_names()
         .is_some_and(|names| names.iter().any(|name| ["FILE", "DIR", "D"].contains(&name.as_str())))
 }
 
-fn find<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
+pub(super) fn find<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
     let has_name = |flag: &&Arg| {
         flag.get_long() == Some(key) || flag.get_all_aliases().is_some_and(|all| all.contains(&key))
     };
@@ -161,7 +168,7 @@ fn file_settings(command: &Command, entries: &[Entry]) -> Result<BTreeMap<String
 }
 
 /// Returns the flag's canonical name and the entry's values, validated by the flag's parser.
-fn read_entry<'a>(command: &'a Command, entry: &Entry) -> Result<(&'a str, Vec<String>)> {
+pub(super) fn read_entry<'a>(command: &'a Command, entry: &Entry) -> Result<(&'a str, Vec<String>)> {
     let written = entry.key.as_str();
     if NOT_KEYS.contains(&written) || (JOIN_ONLY.contains(&written) && find(command, written).is_some()) {
         bail!("--{written} can only be given on the command line");
@@ -200,7 +207,7 @@ fn as_words(command: &Command, key: &str, values: &[String]) -> Vec<String> {
     }
 }
 
-fn unknown_key(own: &Command, key: &str) -> anyhow::Error {
+pub(super) fn unknown_key(own: &Command, key: &str) -> anyhow::Error {
     if find(&command::<up_flags::Flags>("up"), key).is_some() {
         return anyhow!("{key} is a setting of servers, and corten join takes it only with --control-plane");
     }

@@ -1,7 +1,8 @@
 //! Resolves the settings of a start, the first and every later one alike. A flag beats the configuration file,
-//! which beats what the data directory remembers, which beats the default.
+//! which beats the cluster's settings, which beat what the data directory remembers, which beats the default.
 
 pub mod arguments;
+pub mod cluster_settings;
 pub mod data_dir_flag;
 pub mod join_flags;
 pub mod joining;
@@ -66,6 +67,15 @@ pub fn save_if_changed(directory: &Directory, kept: Option<&Settings>, settings:
 
 /// Applies the flags to the saved settings, and validates the result. Saves nothing.
 pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
+    let mut of_cluster = match (&flags.cluster_settings, &flags.joining) {
+        (Some(given), _) => given.clone(),
+        (None, Some(Joining::Member { cluster, replication })) if !replication.witness => {
+            cluster.cluster_settings.clone()
+        }
+        (None, _) => kept.map(|kept| kept.cluster_settings.clone()).unwrap_or_default(),
+    };
+    let flags = &cluster_settings::apply(flags, &of_cluster)?;
+    of_cluster.retain(|_, values| !values.is_empty());
     let mut settings = match kept {
         Some(kept) => remembered(kept, flags)?,
         None => defaults(directory, flags)?,
@@ -73,6 +83,7 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) ->
     if let Some(joining) = &flags.joining {
         settings = joining.apply(settings, kept.is_none());
     }
+    settings.cluster_settings = of_cluster;
     let settings = with_options(with_flags(settings, flags)?, flags)?;
     let settings =
         node_ip::resolve(directory, with_runtime(directory, settings, flags), flags, kept.is_none())?;
@@ -186,7 +197,7 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
     settings.node = saved_settings::overlay(&settings.node, &flags.node)?;
     let earlier: Vec<Feature> =
         enabled.into_iter().filter(|feature| !flags.node.enable.contains(feature)).collect();
-    if !flags.sources.is_from_file("enable") {
+    if !flags.sources.is_from_file("enable") && !flags.sources.is_from_cluster("enable") {
         settings
             .node
             .enable
@@ -205,11 +216,12 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
     ] {
         *path = path.as_ref().map(std::path::absolute).transpose()?;
     }
-    // A flag overrides the file, which overrides the saved settings.
+    // A flag overrides the file, which overrides the cluster's settings, and those the saved ones.
     let rank = |key, given: &[Feature]| match (given.is_empty(), flags.sources.is_from_file(key)) {
         (true, _) => 0,
-        (false, true) => 1,
-        (false, false) => 2,
+        _ if flags.sources.is_from_cluster(key) => 1,
+        (false, true) => 2,
+        (false, false) => 3,
     };
     node.resolve_switches(rank("enable", &flags.node.enable).cmp(&rank("disable", &flags.node.disable)))?;
     settings.disable_unless_enabled();

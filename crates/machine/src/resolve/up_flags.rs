@@ -14,6 +14,7 @@ use super::data_dir_flag::DataDirFlag;
 use super::joining::Joining;
 use crate::ip::dual_stack::NodeIps;
 use crate::ip::ranges::Cidrs;
+use crate::settings::ClusterSettings;
 use crate::settings::options::{ControlPlaneOptions, NodeOptions};
 use crate::settings::s3_options::S3Options;
 
@@ -128,6 +129,9 @@ pub struct Flags {
     pub joined_ip: Option<NodeIps>,
     #[arg(skip)]
     pub sources: Sources,
+    /// Replaces the saved copy of the cluster's settings, to see what a change would do.
+    #[arg(skip)]
+    pub cluster_settings: Option<ClusterSettings>,
 }
 
 impl Flags {

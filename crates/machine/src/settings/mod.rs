@@ -12,6 +12,7 @@ pub mod s3_secrets;
 pub mod saved_settings;
 pub mod stored;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
@@ -31,6 +32,10 @@ pub const SECURE_PORT: u16 = 6443;
 
 /// The first port that the kubelet tries.
 const KUBELET_PORT: u16 = 10250;
+
+/// What `corten config set` has set: the values of each key, as on the command line. A key without values is being
+/// unset, and returns to its default at the next start.
+pub type ClusterSettings = BTreeMap<String, Vec<String>>;
 
 /// A machine's settings, saved in `D/cluster.json` so that later starts need no flags. [`crate::resolve`] creates
 /// them, and they do not change while a process runs. Read saved ones only through [`stored`], which migrates them.
@@ -122,6 +127,9 @@ pub struct Settings {
     /// The keys whose values came from the configuration file at the last start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys_from_file: Vec<String>,
+    /// A server's copy of the cluster's settings, which it needs before its store is open.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cluster_settings: ClusterSettings,
 }
 
 /// This machine's place among several servers.
@@ -173,6 +181,7 @@ impl Settings {
             next_pod_network: None,
             config: None,
             keys_from_file: Vec::new(),
+            cluster_settings: ClusterSettings::new(),
         }
     }
 

@@ -155,6 +155,17 @@ pub struct NodeOptions {
     #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kube_proxy_arg: Vec<String>,
+    /// A minisign public key whose packages `corten upgrade` may install on this machine
+    #[arg(long, value_name = "KEY", value_delimiter = ',', value_parser = minisign_key)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub upgrade_key: Vec<String>,
+}
+
+/// The algorithm, the key's ID and an Ed25519 key, in base64.
+fn minisign_key(text: &str) -> Result<String, &'static str> {
+    let bytes = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, text);
+    let is_valid = text.is_empty() || bytes.is_ok_and(|bytes| bytes.len() == 42 && bytes.starts_with(b"Ed"));
+    is_valid.then(|| text.to_owned()).ok_or("expected the second line of minisign.pub, which starts with RW")
 }
 
 impl NodeOptions {
@@ -186,7 +197,7 @@ pub struct ControlPlaneOptions {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vip: Option<Ipv4Addr>,
     /// The port on which servers replicate the store, once there are several [default: 2380]
-    #[arg(long, value_name = "PORT")]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer_port: Option<u16>,
     /// How pods reach those of other nodes. auto uses direct routes on the same link and VXLAN beyond it; none

@@ -1,7 +1,8 @@
 //! What a machine is in its cluster.
 
 /// A machine gets its role at its first start or its join, and keeps it until its data is purged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub enum Role {
     /// Runs the store, the control plane and a node, alone or as one of several.
     Server,

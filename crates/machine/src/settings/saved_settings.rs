@@ -103,6 +103,32 @@ pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
     Ok(settings)
 }
 
+/// `settings` with the cluster's settings of `earlier`, and with its values for these flags.
+pub(crate) fn restore<'a>(
+    settings: &Settings,
+    earlier: &Settings,
+    keys: impl Iterator<Item = &'a String>,
+) -> Result<Settings> {
+    let (mut json, before) = (serde_json::to_value(settings)?, serde_json::to_value(earlier)?);
+    // Each of these two takes items out of the other.
+    for key in keys.map(String::as_str).chain(["disable", "enable", "cluster-settings"]) {
+        let pointer = pointer(key);
+        let Some((parent, name)) = pointer.rsplit_once('/') else { continue };
+        let parent = parent.split('/').skip(1).fold(&mut json, |object, name| &mut object[name]);
+        if parent.is_null() {
+            *parent = Value::Object(serde_json::Map::new());
+        }
+        match (before.pointer(&pointer), parent) {
+            (Some(value), parent) => parent[name] = value.clone(),
+            (None, Value::Object(fields)) => drop(fields.remove(name)),
+            (None, _) => {}
+        }
+    }
+    let mut restored: Settings = serde_json::from_value(json)?;
+    restored.s3.secrets = settings.s3.secrets.clone();
+    Ok(restored)
+}
+
 /// The fields of `given` that are set, and those of `kept` for the rest. An empty string unsets a field.
 pub fn overlay<T: Serialize + DeserializeOwned>(kept: &T, given: &T) -> Result<T> {
     let mut all = serde_json::Map::new();

@@ -60,9 +60,10 @@ pub fn prepare(
     let has_runtime_flags = runtime.container_runtime_endpoint.is_some()
         || !runtime.registry_mirror.is_empty()
         || !runtime.allowed_unsafe_sysctls.is_empty();
-    if witness && (flags.node != NodeOptions::default() || has_runtime_flags || !flags.eviction.is_empty()) {
+    let for_witness = NodeOptions { upgrade_key: flags.node.upgrade_key.clone(), ..NodeOptions::default() };
+    if witness && (flags.node != for_witness || has_runtime_flags || !flags.eviction.is_empty()) {
         bail!(
-            "a witness runs no pods, so it takes none of a node's settings except --node-name and --node-ip"
+            "a witness runs no pods, so it takes none of a node's settings except --node-name, --node-ip and --upgrade-key"
         );
     }
     if !witness {
