@@ -87,7 +87,7 @@ pub fn rotate(cluster: &Cluster, server: MachineId, flag: &str) -> Result<()> {
     let copy = format!("cp /var/lib/corten/admin.conf {0}.new; mv {0}.new {0}", kubeconfig().display());
     // The clients take each new `admin.conf`, as they would on the server itself.
     let script = format!(
-        "corten certificate rotate {flag} & rotation=$!
+        "corten certificate rotate {flag} --grace-period 3s & rotation=$!
          while kill -0 $rotation 2> /dev/null; do {copy}; sleep 0.1; done
          wait $rotation; {copy}; corten certificate ls"
     );

@@ -17,6 +17,12 @@ pub const LOCAL_BALANCER: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 201);
 pub const CLUSTER_BALANCER: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 202);
 
 const SETTINGS: &str = "/etc/corten/config.yaml.d";
+const KEYS: &str = "/etc/corten/keys.yaml";
+const ENCRYPTION: &str = "apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources:
+- resources: [secrets]
+  providers: [{secretbox: {keys: [{name: one, secret: bGlmZSB0ZXN0LCBsaWZlIHRlc3QsIGxpZmUgdGVzdC4=}]}}]";
 
 pub struct Cluster {
     machines: Vec<Machine>,
@@ -84,11 +90,12 @@ impl Cluster {
         for machine in &self.machines {
             machine.boot()?;
             // The host may have a configuration of its own.
-            machine.run("rm -rf /etc/corten")?;
+            machine.run(&format!("rm -rf /etc/corten; mkdir /etc/corten; echo '{ENCRYPTION}' > {KEYS}"))?;
         }
         for (key, value, is_for_workers_too) in [
             ("vip", VIRTUAL_IP.to_string(), false),
             ("load-balancer-pool", format!("[{LOCAL_BALANCER}-{CLUSTER_BALANCER}]"), false),
+            ("encryption-provider-config", KEYS.to_owned(), false),
             // By default a node takes no pods for five minutes after its disk was full.
             ("eviction-pressure-transition-period", "5s".to_owned(), true),
         ] {

@@ -182,7 +182,17 @@ pub async fn start_api_server(
     let keys = ServerKeys { directory: directory.clone(), server, renewer, encryption, world: world.clone() };
     let own = ledger.clone();
     tasks.restarting("key-rotation/server", move |_| key_rotation::server::run(own.clone(), keys.clone()));
-    Ok(Server { handle, admin, store: opened.store.clone(), snapshots, cluster_id, ledger, token_key, signing, root_ca })
+    Ok(Server {
+        handle,
+        admin,
+        store: opened.store.clone(),
+        snapshots,
+        cluster_id,
+        ledger,
+        token_key,
+        signing,
+        root_ca,
+    })
 }
 
 /// `ca.crt` may hold several CAs, of which the first one signs.

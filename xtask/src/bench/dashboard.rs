@@ -1,8 +1,6 @@
 //! `cargo xtask bench dashboard`: the page's size and speed in a headless Chromium, with up to 50,000 pods.
 
-use std::path::PathBuf;
-
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use super::testbed::{self, Testbed};
 use crate::run::{command, run as execute, step};

@@ -4,7 +4,7 @@
 //! **Invariant.** An object or a volume that exists stays as it is. So a restore that was cut off can be run again.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,8 +68,16 @@ fn read_objects(directory: &Directory, reader: &Reader, namespace: &str) -> Resu
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let opened = datastore::open(&staged.store(), &world)?;
     let read = || {
-        let encryption =
-            components::api_server::encryption(file.as_deref(), false, None, &opened.store, &world);
+        let pki = staged.pki();
+        let with_rotated_keys = move |file: &Path| machine::encryption_keys::read_with_added(&pki, file);
+        let encryption = components::api_server::encryption_read_by(
+            with_rotated_keys,
+            file.as_deref(),
+            false,
+            None,
+            &opened.store,
+            &world,
+        );
         let encryption = runtime.block_on(encryption)?;
         let store = encryption.as_ref().map_or_else(|| opened.store.clone(), |it| it.store());
         let (mut objects, within) = (Vec::new(), format!("/{namespace}/"));

@@ -247,9 +247,12 @@ fn settings_here(directory: &Directory, saved: Settings, is_in_place: bool) -> S
     if node_address::is_missing(&settings) {
         let (old, new) = (settings.advertise_address, node_address::first(settings.ranges));
         println!(
-            "the node IP changes from {old} to {new}: clients and nodes that know only {old} cannot connect"
+            "the node IP changes from {old} to {new}: workers follow, but kubeconfigs with {old} need the new one"
         );
         (settings.advertise_address, settings.secondary_address, settings.address_given) = (new, None, false);
+        // The server then calls the workers that have survived.
+        (settings.former_address, settings.address_interface, settings.replaced_address) =
+            (Some(old), None, None);
     }
     settings
 }
