@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use components::world::World;
 use machine::data_dir::pid_file;
-use machine::data_dir::trial::Stage;
+use machine::data_dir::trial::{Stage, Trial};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use membership::rollout::awaited;
 use membership::rollout::endpoint::{self, Command as Request, Refusal};
@@ -94,7 +94,16 @@ pub struct Session {
 
 impl Session {
     pub fn connect(which: &DataDirFlag, command: &str) -> Result<Session> {
-        let server = Server::connect(&which.clone().or_service()?, command)?;
+        let which = which.clone().or_service()?;
+        let (directory, begin) = (which.directory()?, Instant::now());
+        // It may be between two programs.
+        while Trial::read(&directory).is_some()
+            && pid_file::running(&directory.pid_file())?.is_none()
+            && begin.elapsed() < REQUEST_TIMEOUT
+        {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let server = Server::connect(&which, command)?;
         Ok(Session { server, runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()? })
     }
 

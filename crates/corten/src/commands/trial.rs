@@ -28,6 +28,8 @@ use tokio_util::sync::CancellationToken;
 const GUARDED: &str = "CORTEN_GUARDED";
 /// The exit code with which a program on trial hands over to the installed one.
 const HAND_OVER: i32 = 75;
+/// The one with which it says that a signal has stopped it. A broken program may exit with 0.
+const STOPPED: u8 = 76;
 /// How much longer than the trial's timeout the guard waits. The program knows the reason, so it should act first.
 const GRACE: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,6 +37,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn is_guarded() -> bool {
     std::env::var_os(GUARDED).is_some()
+}
+
+/// The exit code of `up` after an orderly stop.
+pub fn code_after_stop() -> ExitCode {
+    if is_guarded() { ExitCode::from(STOPPED) } else { ExitCode::SUCCESS }
 }
 
 /// `up` also for a machine that has joined in this process, since its token may have expired.
@@ -69,7 +76,7 @@ impl<'a> Run<'a> {
         match result {
             result if is_signalled => {
                 Trial::update(self.directory, |trial| trial.is_running = false)?;
-                return if is_switch { Ok(()) } else { result };
+                return if is_switch || is_guarded() { Ok(()) } else { result };
             }
             Err(_) if is_switch => {}
             Err(error) if is_on_trial => Trial::fail(self.directory, &format!("{error:#}"))?,
@@ -122,10 +129,6 @@ async fn watch(
     timeout_seconds: u64,
     signalled: &CancellationToken,
 ) -> Option<String> {
-    // Only the program clears this, so one that exits at once with 0 has not been stopped.
-    if let Err(error) = Trial::update(directory, |trial| trial.is_running = true) {
-        return Some(format!("{error:#}"));
-    }
     // systemd ignores what a child sends, and the boot must not wait for a trial.
     let child = match up(&program.path, arguments).env(GUARDED, "1").env_remove("NOTIFY_SOCKET").spawn() {
         Ok(child) => Pid::from_raw(child.id().cast_signed()),
@@ -133,7 +136,7 @@ async fn watch(
     };
     notify::ready();
     let (begin, limit) = (Instant::now(), Duration::from_secs(timeout_seconds).saturating_add(GRACE));
-    let (mut stopping, mut is_late) = (None, false);
+    let (mut ending_since, mut is_late, mut is_terminated) = (None, false, false);
     let status = loop {
         // This also reaps the processes that `up` has started before it became the guard.
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -143,26 +146,20 @@ async fn watch(
         }
         let stage = Trial::read(directory).map(|trial| trial.stage);
         is_late |= stage == Some(Stage::Trying) && begin.elapsed() > limit;
-        let must_stop = is_late || signalled.is_cancelled();
-        // The child may have exited since.
-        match stopping {
-            None if must_stop => (stopping, _) = (Some(Instant::now()), kill(child, Signal::SIGTERM)),
-            // It is stopping by itself.
-            None if !matches!(stage, Some(Stage::Trying | Stage::Healthy)) => stopping = Some(Instant::now()),
-            Some(since) if since.elapsed() > STOP_TIMEOUT && (is_late || !signalled.is_cancelled()) => {
-                _ = kill(child, Signal::SIGKILL);
-            }
-            Some(_) | None => {}
+        // An error means that the child has exited since.
+        if (is_late || signalled.is_cancelled()) && !std::mem::replace(&mut is_terminated, true) {
+            let _ = kill(child, Signal::SIGTERM);
+        }
+        // A stop that the user has asked for may take longer, since it can include the pods.
+        let has_ended = is_late || !matches!(stage, Some(Stage::Trying | Stage::Healthy));
+        if has_ended && ending_since.get_or_insert_with(Instant::now).elapsed() > STOP_TIMEOUT {
+            let _ = kill(child, Signal::SIGKILL);
         }
     };
     let name = format!("corten {}", program.version);
     match status {
         _ if is_late => Some(format!("{name} was not healthy after {timeout_seconds} s")),
-        WaitStatus::Exited(_, code)
-            if code != HAND_OVER && Trial::read(directory).is_some_and(|it| !it.is_running) =>
-        {
-            None
-        }
+        WaitStatus::Exited(_, code) if code == i32::from(STOPPED) => None,
         WaitStatus::Exited(_, code) => Some(format!("{name} has exited with code {code}")),
         WaitStatus::Signaled(_, signal, _) => Some(format!("{name} was killed by {signal}")),
         _ => Some(format!("{name} has ended")),

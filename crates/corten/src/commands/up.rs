@@ -56,7 +56,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     } else if let Some(code) = trial::guard(&directory, &flags.sources.command_line())? {
         return Ok(code);
     } else {
-        claim_and_serve(&flags, &directory)?;
+        return claim_and_serve(&flags, &directory).map(|()| trial::code_after_stop());
     }
     Ok(ExitCode::SUCCESS)
 }

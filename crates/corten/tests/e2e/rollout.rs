@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use life::signed_source::SigningKey;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::cluster::{BackgroundProcess, CORTEN, TIMEOUT, eventually, step};
 use crate::lan::{Host, Lan};
@@ -135,7 +137,8 @@ fn settings_and_programs_change_in_turn_and_go_back_after_a_failure() {
 
     step("packages that the key has not signed are refused, also by a worker alone");
     let (source, broken) = (top.join("source"), top.join("broken"));
-    let upgrade = |source: &Path| a.release(&text(&program(a)), &["upgrade"], &[&text(source)]);
+    // The worker uses a, which must pass the packages on.
+    let upgrade = |source: &Path| b.release(&text(&program(b)), &["upgrade"], &[&text(source)]);
     write_broken_program(&broken, "exit 0");
     SigningKey::generate().unwrap().write_source(&broken, "broken", &source).unwrap();
     upgrade(&source).fails().has(&["not signed by this machine's upgrade-key"]);
@@ -192,12 +195,42 @@ fn settings_and_programs_change_in_turn_and_go_back_after_a_failure() {
         return;
     }
 
+    step("a start that fails with the new value goes back");
+    let tokens = top.join("tokens.csv");
+    std::fs::write(&tokens, "secret,alice,1\n").unwrap();
+    let assignment = format!("kube-apiserver-arg=token-auth-file={}", text(&tokens));
+    let failing = BackgroundProcess::start(&mut a.command(CORTEN, &["config", "set"], &[&assignment]));
+    failing.until("the file has been checked", |out| out.contains("trying"));
+    std::fs::remove_file(&tokens).unwrap();
+    assert!(!eventually("it exits", || failing.ended()).success());
+    eventually("it names the file", || {
+        Some(failing.err()).filter(|it| !it.contains("tokens.csv")).map_or(Ok(()), Err)
+    });
+    assert_eq!([a, b].map(|server| setting(server, "kube-apiserver-arg")), ["- default"; 2]);
+
     step("a program that hangs is stopped");
     write_broken_program(&broken, "exec sleep 3600");
     key.write_source(&broken, "hangs", &source).unwrap();
     a.corten(&["upgrade"], &[&text(&source), "--timeout=30s"])
         .fails()
         .has(&["b: corten", "not healthy after 30 s"]);
+
+    step("a trial outlasts a restart and a stop, and can be aborted");
+    key.write_source(&top.join("corten"), "aborted", &source).unwrap();
+    let aborted = BackgroundProcess::start(&mut a.command(CORTEN, &["upgrade"], &[&text(&source)]));
+    aborted.until("it has begun", |out| out.contains("a: restarting"));
+    foreground.signal(Signal::SIGTERM);
+    aborted.until("it waits for the worker", |out| out.contains("x: healthy"));
+    a.release(&text(&program(a)), &["restart"], &[]).ok();
+    let guard = std::fs::read_to_string(running_program(a).with_file_name("stat")).unwrap();
+    kill(Pid::from_raw(guard.split(' ').nth(3).unwrap().parse().unwrap()), Signal::SIGTERM).unwrap();
+    let state = || a.corten(&["status"], &["-o", "json"]).json();
+    eventually("it has stopped", || if state()["state"] == "stopped" { Ok(()) } else { Err("it runs") });
+    a.release(&text(&program(a)), &["up"], &["--detach"]).ok();
+    assert!(has_build(&running_program(a), "aborted"));
+    assert_eq!(state()["rollout"]["waitingFor"].to_string(), r#"["w"]"#);
+    b.corten(&["rollout", "abort"], &[]).ok().has(&["x: has gone back"]);
+    assert!(has_build(&running_program(a), "new"));
 
     step("a server that is off is named, and learns later what it has missed");
     configure(b, "");
