@@ -34,6 +34,7 @@ use futures::future::BoxFuture;
 
 pub use local_node::{LocalNode, ServerResponse};
 pub use report::{Cause, Fix, Link, ObjectRef, Problem, Report, Severity};
+pub use rules::{MOVING_FROM_BACKUP, MOVING_TO};
 
 /// What to diagnose.
 #[derive(Clone, Debug)]

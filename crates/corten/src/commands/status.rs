@@ -226,6 +226,7 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
             backup_record::examine(&client, directory, World::real().clock.now()).await?;
         status.backups = Some(record);
         status.problems.extend(problems);
+        status.problems.extend(membership::backups::move_problems(&client, directory).await);
     }
     Ok(())
 }

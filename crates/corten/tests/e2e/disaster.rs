@@ -81,6 +81,25 @@ spec:
   volumes: [{name: notes, persistentVolumeClaim: {claimName: notes}}]
 "#;
 
+/// Its pod holds the last pass of a move up, until the file `release` exists.
+const SLOW_TO_STOP: &str = r#"
+apiVersion: apps/v1
+kind: ReplicaSet
+metadata: {name: slow, namespace: shop}
+spec:
+  selector: {matchLabels: {app: slow}}
+  template:
+    metadata: {labels: {app: slow}}
+    spec:
+      terminationGracePeriodSeconds: 600
+      containers:
+      - name: slow
+        image: e2e.local/busybox:1
+        command: [sh, -c, "touch /data/slow; until [ -e /data/release ]; do sleep 0.1; done"]
+        volumeMounts: [{name: data, mountPath: /data}]
+      volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+"#;
+
 /// So the servers reach the worker only through its tunnels.
 const NAT: &str = r#"table inet nat-gateway { chain input { type filter hook input priority -10; iifname "eth0" ct state new reject; }; }"#;
 
@@ -156,8 +175,31 @@ fn every_acknowledged_write_survives_moves_and_the_loss_of_all_machines() {
     a.corten(&["user", "add"], &["maria", "--role=view"]).ok();
     let number = acknowledged(a);
 
-    step("a move takes all volumes of the pod, and continues after a cut");
+    step("a move is reported in its last pass, and a second command makes it lose no data");
+    a.kubectl(&["apply", "-f", "-"], SLOW_TO_STOP).ok();
+    exec(a, "db-0", "test -e /data/slow");
     let mut command = a.command(CORTEN, &["volume", "move"], &["shop/data", "--to", "c"]);
+    let first = BackgroundProcess::start(&mut command);
+    let until_in_shop = |what: &str, expected: &str| {
+        let words = Vec::from_iter(["get", "-n", "shop"].into_iter().chain(what.split(' ')));
+        eventually(what, || a.kubectl(&words, "").is(expected))
+    };
+    until_in_shop("pvc/data -o jsonpath={.status.phase}", "Lost");
+    until_in_shop("pods -l app=slow -o jsonpath={..deletionGracePeriodSeconds}", "600");
+    b.kubectl(&["delete", "-n", "shop", "replicaset/slow"], "").ok();
+    b.corten(&["why"], &["-n", "shop", "pvc/data"]).has(&["corten volume move shop/data --to c"]);
+    b.corten(&["status"], &[]).has(&["are stopped until its move from w to c is finished"]);
+    b.corten(&["volume", "ls"], &[]).ok().has(&["Moving"]);
+    with_backups(a, "volume move shop/log --to c").fails().has(&["another move in namespace shop"]);
+    with_backups(b, "volume move shop/data --to c").fails().has(&["the volume stays on w"]);
+    exec(a, "db-0", "touch /data/release");
+    assert!(!eventually("it has ended", || first.ended()).success());
+    check_database(a, "w", number);
+    until_in_shop("pods -l app=slow -o name", "");
+    with_backups(b, "volume move shop/data --to w").ok().has(&["cancelled the move to c"]);
+    assert_eq!([w, c].map(volumes_of), [2, 0]);
+
+    step("a move takes all volumes of the pod, and continues after a cut");
     let cut_off = BackgroundProcess::start(&mut command);
     cut_off.until("the last pass begins", |output| output.contains("stopping the pods"));
     cut_off.signal(Signal::SIGKILL);
@@ -168,7 +210,12 @@ fn every_acknowledged_write_survives_moves_and_the_loss_of_all_machines() {
     a.kubectl(&["describe", "-n", "shop", "pvc/data"], "").ok().has(&["VolumeMoving"]);
     with_backups(a, "volume move shop/data --to nowhere").fails().has(&["there is no node nowhere"]);
     let number = acknowledged(a);
-    a.corten(&["volume", "move"], &["shop/log", "--to", "w"]).ok().has(&["shop/data", "restarts shop/db-0"]);
+    let back =
+        BackgroundProcess::start(&mut a.command(CORTEN, &["volume", "move"], &["shop/log", "--to", "w"]));
+    let output = back.until("the last pass begins", |output| output.contains("stopping the pods"));
+    assert!(output.contains("shop/data") && output.contains("restarts shop/db-0"), "{output}");
+    back.signal(Signal::SIGHUP);
+    assert!(eventually("it outlasts its terminal", || back.ended()).success(), "{}", back.err());
     check_database(a, "w", number);
     assert_eq!([w, c].map(volumes_of), [2, 0]);
 

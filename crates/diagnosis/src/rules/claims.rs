@@ -10,6 +10,10 @@ use crate::text::some_of;
 use crate::view::{Lookup, View};
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// The annotations of a claim while `corten volume move` replaces its PersistentVolume: the new node, and `true` if the
+/// data comes from a backup.
+pub const MOVING_TO: &str = "corten.dev/moving-to";
+pub const MOVING_FROM_BACKUP: &str = "corten.dev/moving-from-backup";
 
 /// The name of the claim of a pod's volume, if it has one.
 pub fn name(pod: &Value, volume: &Value) -> Option<String> {
@@ -70,6 +74,15 @@ fn unbound(view: &View, claim: &Value, has_pod: bool) -> Option<Problem> {
         claim.text("spec.resources.requests.storage")
     );
     if phase == "Lost" {
+        let annotations = claim.at("metadata.annotations");
+        if let Some(node) = annotations[MOVING_TO].as_str() {
+            let flag = if annotations[MOVING_FROM_BACKUP].is_null() { "" } else { " --from-backup" };
+            let name = format!("{}/{}", claim.namespace(), claim.name());
+            let problem = problem(&format!("its volume is being moved to {node}"))
+                .fix("if the move is no longer running, finish it; do not delete the claim");
+            let command = format!("corten volume move {{}} --to {{}}{flag}");
+            return Some(problem.host_command("a server", &command, &[&name, node]));
+        }
         let fix = "restore the PersistentVolume, or delete the claim and create it again";
         return Some(problem(&format!("its volume {volume} is gone")).fix(fix));
     }

@@ -27,6 +27,7 @@ mod workloads;
 
 use tree::Value;
 
+pub use self::claims::{MOVING_FROM_BACKUP, MOVING_TO};
 use crate::fields::Fields;
 use crate::report::Problem;
 use crate::resource::group;

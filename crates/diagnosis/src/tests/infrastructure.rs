@@ -77,6 +77,26 @@ fn an_ingress_has_the_errors_of_its_status_and_not_those_of_old_events() {
 }
 
 #[test]
+fn a_claim_that_is_lost_in_a_move_gets_the_command_that_finishes_it() {
+    let (mut state, claim) = (Recorded::drained(), "shop pvc/data-keep-0");
+    set(&mut state, claim, "status.phase", "Lost".into());
+    for (annotations, part) in [
+        (json!({}), "restore the PersistentVolume"),
+        (
+            json!({"corten.dev/moving-to": "b"}),
+            "# on a server\n    corten volume move shop/data-keep-0 --to b\n",
+        ),
+        (
+            json!({"corten.dev/moving-to": "b", "corten.dev/moving-from-backup": "true"}),
+            "--to b --from-backup\n",
+        ),
+    ] {
+        set(&mut state, claim, "metadata.annotations", annotations);
+        check(&state.why(claim), &[UnboundClaim], &[part]);
+    }
+}
+
+#[test]
 fn a_volume_ties_its_pod_to_a_node_that_is_down_full_or_gone() {
     let mut state = Recorded::drained();
     let conditions =

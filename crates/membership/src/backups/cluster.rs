@@ -21,6 +21,7 @@ use machine::data_dir::pid_file;
 use machine::{Directory, Role, Settings};
 use pki::issue::CertKeyPair;
 use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
 use tree::json;
 
 use super::admin_proof;
@@ -89,6 +90,15 @@ impl Cluster {
         let transport = Arc::new(runtime.block_on(async { HttpTransport::new(access) })?);
         let client = Client::new(transport.clone(), "corten-backup");
         Ok(Cluster { host, client, transport, credentials, runtime })
+    }
+
+    /// From now on, this process outlasts Ctrl-C and the loss of its terminal. tokio never removes its handlers.
+    pub(super) fn ignore_terminal_signals(&self) -> Result<()> {
+        let _context = self.runtime.enter();
+        [SignalKind::interrupt(), SignalKind::hangup()]
+            .into_iter()
+            .try_for_each(|kind| signal(kind).map(drop))
+            .context("handling signals")
     }
 
     pub(super) fn own_node(&self) -> &str {

@@ -7,6 +7,7 @@ mod cluster;
 mod create;
 mod files;
 mod host;
+mod move_status;
 mod namespace;
 mod namespace_plan;
 mod other_nodes;
@@ -16,7 +17,7 @@ mod volume_move;
 mod volumes;
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,6 +30,7 @@ pub use backup::PROTOCOL;
 pub use cluster::{Cluster, check_source};
 pub use create::{Options, create};
 pub use host::serve_stream;
+pub use move_status::{detached_volumes, move_problems};
 pub use namespace::restore_namespace;
 pub use restore::{finish_restore, read_manifest, restore, unfinished_restore};
 pub use volume_move::VolumeMove;
@@ -46,6 +48,11 @@ fn freeze_record(directory: &Directory) -> PathBuf {
 /// Thaws the pods of a backup whose processes were all killed.
 pub fn thaw_abandoned(directory: &Directory) {
     backup::pause::thaw_abandoned(&freeze_record(directory));
+}
+
+/// Prints a line, and goes on if the terminal or the pipe is gone. For the time in which a move has stopped pods.
+fn print_or_drop(line: &str) {
+    let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 fn lock(directory: &Directory) -> Result<MachineLock> {

@@ -8,6 +8,9 @@
 //!
 //! A PersistentVolume's node is immutable, so it is replaced by one of the same name, to which its claim binds again.
 //! While it is missing, no new pod of that claim can start.
+//!
+//! **Invariant.** Each write of the state requires the version that its command last saw, and each phase begins with
+//! one. So of two commands for one move, only the last to write goes on.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,22 +18,25 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::core::v1::{ConfigMap, LocalVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod};
-use api::meta::v1::{DeleteOptions, ObjectMeta};
+use api::meta::v1::{DeleteOptions, ObjectMeta, Preconditions};
 use backup::manifest::Volume;
 use backup::plan::{self, HOSTNAME};
 use backup::{Agent, Host as _, Reader};
-use client::{Gvr, ListParams, Object as _, Patch};
+use client::{Client, Gvr, ListParams, Object as _, Patch};
+use diagnosis::{MOVING_FROM_BACKUP, MOVING_TO};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tree::json;
 
 use super::cluster::{Cluster, wait_until};
+use super::print_or_drop;
 use crate::users::optional;
 
 const FORMAT: u64 = 1;
 const NAMESPACE: &str = "kube-system";
 const LABEL: &str = "corten.dev/volume-move";
 const KEY: &str = "move.json";
+const TAKEN_OVER: &str = "another command has taken this move over";
 /// For each step, and for a pod after its grace period.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -59,6 +65,9 @@ pub struct Relocation {
     pub objects: Vec<PersistentVolume>,
     /// The deleted pods that no controller creates again.
     pub pods: Vec<Pod>,
+    /// The ConfigMap's resource version, once it exists.
+    #[serde(skip)]
+    pub revision: Option<String>,
 }
 
 /// What a new object takes over from the one that it replaces.
@@ -110,22 +119,27 @@ pub fn fill_draft(
 /// Makes its draft the volume on a node, and returns its path there.
 pub fn commit(agent: &Agent, volume: &Volume, node: &str) -> Result<PathBuf> {
     let placed = agent.commit(volume).with_context(|| format!("putting {volume} in place on {node}"))?;
-    placed
-        .kept
-        .iter()
-        .for_each(|kept| println!("{node} had another copy of {volume}, which is kept as {kept:?}"));
+    placed.kept.iter().for_each(|kept| {
+        print_or_drop(&format!("{node} had another copy of {volume}, which is kept as {kept:?}"))
+    });
     Ok(placed.path)
 }
 
 impl Relocation {
     /// Those that are under way or were cut off.
     pub fn list(cluster: &Cluster) -> Result<Vec<Relocation>> {
+        cluster.call(async { Ok(Relocation::read_all(&cluster.client).await) })?
+    }
+
+    pub async fn read_all(client: &Client) -> Result<Vec<Relocation>> {
         let decode = |map: &ConfigMap| {
             let text = map.data.as_ref().and_then(|data| data.get(KEY)).map_or("", String::as_str);
             Relocation::decode(text)
+                .map(|it| Relocation { revision: map.metadata.resource_version.clone(), ..it })
                 .with_context(|| format!("reading the ConfigMap {NAMESPACE}/{}", map.name()))
         };
-        cluster.list::<ConfigMap>(NAMESPACE, &ListParams::labels(LABEL))?.iter().map(decode).collect()
+        let maps = client.list::<ConfigMap>(NAMESPACE, &ListParams::labels(LABEL)).await;
+        maps.context("listing the moves of volumes")?.items.iter().map(decode).collect()
     }
 
     fn decode(text: &str) -> Result<Relocation> {
@@ -134,7 +148,7 @@ impl Relocation {
         Ok(serde_json::from_value(document)?)
     }
 
-    fn record_name(&self) -> String {
+    pub fn record_name(&self) -> String {
         let first = self.volumes.first().filter(|_| !self.takes_all_pods).map_or(&self.from, |it| &it.name);
         format!("corten-volume-move-{}", hex::encode(&Sha256::digest(first)[..8]))
     }
@@ -143,19 +157,31 @@ impl Relocation {
         self.phase = phase;
         let (name, mut document) = (self.record_name(), serde_json::to_value(&*self)?);
         document["format"] = FORMAT.into();
-        let object = json!({"apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"name": name.as_str(), "labels": {LABEL: "true"}}, "data": {KEY: document.to_string()}});
-        let patch = Patch::Apply { object, field_manager: "corten".to_owned(), force: true };
-        let saved = cluster.call(cluster.client.patch::<ConfigMap>(NAMESPACE, &name, &patch));
-        saved.map(drop).context("saving the state of the move")
+        let metadata = json!({"namespace": NAMESPACE, "name": name.as_str(), "labels": {LABEL: "true"}});
+        let mut object: ConfigMap =
+            tree::from_value(json!({"metadata": metadata, "data": {KEY: document.to_string()}}))?;
+        object.metadata.resource_version.clone_from(&self.revision);
+        // The backup may have the state of a move that was under way.
+        if self.revision.is_none() && self.restore.is_some() {
+            self.forget(cluster)?;
+        }
+        let saved = match self.revision {
+            Some(_) => cluster.call(cluster.client.update(&object)),
+            None => cluster.call(cluster.client.create(&object)),
+        };
+        let is_outdated =
+            |it: &client::Error| it.is_conflict() || it.is_already_exists() || it.is_not_found();
+        ensure!(!saved.as_ref().is_err_and(is_outdated), TAKEN_OVER);
+        self.revision = saved.context("saving the state of the move")?.metadata.resource_version;
+        Ok(())
     }
 
     pub fn forget(&self, cluster: &Cluster) -> Result<()> {
-        let deleted = cluster.call(cluster.client.delete::<ConfigMap>(
-            NAMESPACE,
-            &self.record_name(),
-            &Default::default(),
-        ));
+        let preconditions = Some(Preconditions { resource_version: self.revision.clone(), uid: None });
+        let options = DeleteOptions { preconditions, ..DeleteOptions::default() };
+        let deleted =
+            cluster.call(cluster.client.delete::<ConfigMap>(NAMESPACE, &self.record_name(), &options));
+        ensure!(!deleted.as_ref().is_err_and(client::Error::is_conflict), TAKEN_OVER);
         optional(deleted).map(drop).context("deleting the state of the move")
     }
 
@@ -173,8 +199,20 @@ impl Relocation {
         Ok(pods)
     }
 
+    /// For `corten why`, whose user may be able to read only the claims' namespace. `None` removes the annotations.
+    fn annotate_claims(&self, cluster: &Cluster, to: Option<&str>) {
+        let from_backup = to.filter(|_| self.is_from_backup).map(|_| "true");
+        let [to, from_backup] = [to, from_backup].map(|text| text.map_or(json!(null), |text| json!(text)));
+        let patch = json!({"metadata": {"annotations": {MOVING_TO: to, MOVING_FROM_BACKUP: from_backup}}});
+        let patch = Patch::Merge(patch);
+        for (namespace, name) in self.volumes.iter().filter_map(|it| it.claim.as_ref()?.split_once('/')) {
+            let _ = cluster.call(cluster.client.patch::<PersistentVolumeClaim>(namespace, name, &patch));
+        }
+    }
+
     /// Explains the event `ClaimLost` that follows. The move does not depend on it.
     fn announce(&self, cluster: &Cluster) {
+        self.annotate_claims(cluster, Some(&self.to));
         let (now, to) = (apimachinery::time::format(jiff::Timestamp::now()), &self.to);
         let flag = if self.is_from_backup { " --from-backup" } else { "" };
         for claim in self.objects.iter().filter_map(|object| object.spec.as_ref()?.claim_ref.as_ref()) {
@@ -251,6 +289,7 @@ impl Relocation {
     /// Brings the volumes and their pods back on the source. The drafts stay for another attempt.
     pub fn undo(&mut self, cluster: &Cluster) -> Result<()> {
         if self.phase != Phase::Copying {
+            self.save(cluster, self.phase)?;
             let original = |old: &PersistentVolume| PersistentVolume {
                 metadata: inherited(&old.metadata),
                 ..old.clone()
@@ -270,6 +309,11 @@ impl Relocation {
                     _ => Ok(true),
                 }
             })?;
+            // The caller goes on to delete the other copy.
+            let place =
+                |volume: &PersistentVolume| volume.spec.clone().map(|it| (it.node_affinity, it.local));
+            let present = cluster.get::<PersistentVolume>("", new.name())?;
+            ensure!(present.is_some_and(|it| place(&it) == place(new)), TAKEN_OVER);
         }
         for old in &self.pods {
             let new = Pod { metadata: inherited(&old.metadata), ..old.clone() };
@@ -288,7 +332,9 @@ impl Relocation {
                 let claim = cluster.get::<PersistentVolumeClaim>(namespace, name)?;
                 Ok(claim.and_then(|claim| claim.status?.phase).as_deref() != Some("Lost"))
             })
-        })
+        })?;
+        self.annotate_claims(cluster, None);
+        Ok(())
     }
 }
 

@@ -11,8 +11,12 @@ use backup::manifest::Volume;
 use backup::plan::{self, Objects};
 use backup::{Backup, Mirror, Reader, Repository};
 use kinds::pod::scheduling::{accepts_node, untolerated};
+use machine::data_dir::pid_file::{self, MachineLock};
+use rustix::io::Errno;
+use sha2::{Digest as _, Sha256};
 
 use super::cluster::{Cluster, is_ready};
+use super::print_or_drop;
 use super::relocation::{Phase, Relocation, belongs_to_node, fill_draft};
 
 const MAX_LIVE_PASSES: usize = 5;
@@ -26,6 +30,15 @@ pub struct VolumeMove<'a> {
     relocation: Relocation,
     /// The pods that it stops, as `NAMESPACE/NAME`.
     pub pods: Vec<String>,
+    _lock: MachineLock,
+}
+
+/// Keeps a second command on this server from taking a running move over. Volumes that move together have one namespace.
+fn lock(cluster: &Cluster, claim: &str) -> Result<MachineLock> {
+    let namespace = claim.split('/').next().unwrap_or_default();
+    let name = format!("move-{}.lock", hex::encode(&Sha256::digest(namespace)[..8]));
+    let lock = pid_file::turn(cluster.host.directory.state().join(name), Duration::ZERO);
+    lock.with_context(|| format!("another move in namespace {namespace} is running on this server"))
 }
 
 /// The claim's volume, and those that share a pod with it, which could not run on two nodes.
@@ -93,28 +106,33 @@ impl<'a> VolumeMove<'a> {
         to: &str,
         is_from_backup: bool,
     ) -> Result<Option<Self>> {
+        let _lock = lock(cluster, claim)?;
         let has_claim =
             |it: &Relocation| it.volumes.iter().any(|volume| volume.claim.as_deref() == Some(claim));
         let mut earlier = Relocation::list(cluster)?.into_iter().find(has_claim);
         let is_same = |it: &Relocation| it.to == to && it.is_from_backup == is_from_backup;
         if let Some(relocation) = earlier.take_if(|it| is_same(it) && it.phase != Phase::Copying) {
-            return Ok(Some(VolumeMove { cluster, relocation, pods: Vec::new() }));
+            return Ok(Some(VolumeMove { cluster, relocation, pods: Vec::new(), _lock }));
         }
         if let Some(earlier) = earlier.as_mut().filter(|it| !is_same(it)) {
             ensure!(earlier.from == to || cluster.get::<Node>("", to)?.is_some(), "there is no node {to}");
             cancel(cluster, earlier)?;
         }
         let objects = cluster.objects()?;
-        let relocation = plan_move(&objects, claim, to, is_from_backup)?;
+        let mut relocation = plan_move(&objects, claim, to, is_from_backup)?;
         if relocation.from == to && !is_from_backup {
             return Ok(None);
         }
-        if let Some(earlier) = earlier.filter(is_same) {
-            earlier.forget(cluster)?;
+        match earlier.filter(is_same) {
+            Some(earlier) if earlier.record_name() == relocation.record_name() => {
+                relocation.revision = earlier.revision
+            }
+            Some(earlier) => earlier.forget(cluster)?,
+            None => {}
         }
         let pods = objects.pods.iter().filter(|pod| relocation.uses_volumes(pod));
         let pods = pods.map(|pod| plan::full_name(&pod.metadata)).collect();
-        Ok(Some(VolumeMove { cluster, relocation, pods }))
+        Ok(Some(VolumeMove { cluster, relocation, pods, _lock }))
     }
 
     pub fn volumes(&self) -> &[Volume] {
@@ -134,19 +152,26 @@ impl<'a> VolumeMove<'a> {
     pub fn run(mut self) -> Result<()> {
         let (cluster, relocation) = (self.cluster, &mut self.relocation);
         let mut stopped_at = None;
+        if relocation.phase != Phase::Copying {
+            cluster.ignore_terminal_signals()?;
+        }
         if relocation.phase != Phase::Switching
             && let Err(error) = copy(cluster, relocation, &mut stopped_at)
         {
             let undone = if relocation.phase == Phase::Stopping { relocation.undo(cluster) } else { Ok(()) };
             undone.with_context(|| format!("{error:#}; and going back has failed, so run this again"))?;
+            // That disk may be the one of the node's store and pods.
+            if is_out_of_space(&error) {
+                give_up(cluster, relocation)?;
+            }
             bail!("{error:#}; the volume stays on {}", relocation.from);
         }
         relocation
             .switch(cluster)
             .context("the copy is complete, and running this again finishes the move")?;
-        stopped_at
-            .iter()
-            .for_each(|time| println!("the pods were held back for {:.3} s", time.elapsed().as_secs_f64()));
+        if let Some(time) = stopped_at {
+            print_or_drop(&format!("the pods were held back for {:.3} s", time.elapsed().as_secs_f64()));
+        }
         let source = cluster.agent(&relocation.from);
         for volume in &relocation.volumes {
             let place = format!("{} on {}", volume.path.display(), relocation.from);
@@ -156,8 +181,8 @@ impl<'a> VolumeMove<'a> {
                 .and_then(|it| it.remove(volume))
             {
                 Ok(true) => {}
-                Ok(false) => println!("{place} stays, since Corten has not created it"),
-                Err(error) => println!("{place} stays, and you can delete it: {error:#}"),
+                Ok(false) => print_or_drop(&format!("{place} stays, since Corten has not created it")),
+                Err(error) => print_or_drop(&format!("{place} stays, and you can delete it: {error:#}")),
             }
         }
         relocation.forget(cluster)
@@ -256,8 +281,22 @@ fn cancel(cluster: &Cluster, relocation: &mut Relocation) -> Result<()> {
         return relocation.forget(cluster);
     }
     relocation.undo(cluster)?;
+    give_up(cluster, relocation)
+}
+
+/// A node's errors arrive as text.
+fn is_out_of_space(error: &anyhow::Error) -> bool {
+    let text = format!("{error:#}");
+    [Errno::NOSPC, Errno::DQUOT].iter().any(|it| text.ends_with(&format!("(os error {})", it.raw_os_error())))
+}
+
+/// Deletes the drafts and the state of a move whose volumes are tied to the source.
+fn give_up(cluster: &Cluster, relocation: &mut Relocation) -> Result<()> {
+    // The drafts are not this command's if another has taken the move over.
+    relocation.save(cluster, Phase::Copying)?;
+    let to = &relocation.to;
     let discard = |agent: backup::Agent| relocation.volumes.iter().try_for_each(|it| agent.discard_draft(it));
-    if let Err(error) = cluster.agent(&to).and_then(discard) {
+    if let Err(error) = cluster.agent(to).and_then(discard) {
         println!("a part of the copy stays on {to}, in the folder .incoming beside its volumes: {error:#}");
     }
     println!("cancelled the move to {to}");
@@ -275,7 +314,8 @@ fn copy(cluster: &Cluster, relocation: &mut Relocation, stopped_at: &mut Option<
     }
     relocation.save(cluster, relocation.phase)?;
     let report = |volume: &Volume, transfer: backup::Transfer| {
-        println!("copied {} files of {volume}: {:.1} MB", transfer.files, transfer.bytes as f64 / 1e6);
+        let (files, megabytes) = (transfer.files, transfer.bytes as f64 / 1e6);
+        print_or_drop(&format!("copied {files} files of {volume}: {megabytes:.1} MB"));
     };
     let mut last_time = Duration::MAX;
     for _ in 0..if relocation.phase == Phase::Copying { MAX_LIVE_PASSES } else { 0 } {
@@ -288,7 +328,8 @@ fn copy(cluster: &Cluster, relocation: &mut Relocation, stopped_at: &mut Option<
             break;
         }
     }
-    println!("stopping the pods for the last pass; if this is cut off, run it again");
+    cluster.ignore_terminal_signals()?;
+    print_or_drop("stopping the pods for the last pass; Ctrl-C no longer stops the move");
     *stopped_at = Some(Instant::now());
     relocation.detach(cluster)?;
     for (volume, mirror) in &mut mirrors {
@@ -342,6 +383,14 @@ mod tests {
             nodes: from_value(json!(nodes.map(node))).unwrap(),
             pods: vec![from_value(pod).unwrap()],
             ..Objects::default()
+        }
+    }
+
+    #[test]
+    fn a_full_disk_is_recognized_in_a_nodes_message() {
+        for (errno, expected) in [(Errno::NOSPC, true), (Errno::DQUOT, true), (Errno::IO, false)] {
+            let error = anyhow::anyhow!("writing \"(os error 28)\": {}", std::io::Error::from(errno));
+            assert_eq!(is_out_of_space(&error.context("copying")), expected, "{errno}");
         }
     }
 

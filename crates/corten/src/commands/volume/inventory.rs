@@ -28,6 +28,8 @@ pub enum State {
     Unknown,
     NodeDown,
     NodeRemoved,
+    /// A move has deleted its PersistentVolume, and has not created the new one yet.
+    Moving,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -99,6 +101,11 @@ pub async fn list(client: &Client) -> Result<Vec<LocalVolume>> {
     let volumes = client.list::<PersistentVolume>("", &all).await.context("listing volumes")?.items;
     let nodes = client.list::<Node>("", &all).await.context("listing nodes")?.items;
     let mut found = Vec::from_iter(volumes.iter().filter_map(|volume| describe(volume, &nodes)));
+    for mut volume in membership::backups::detached_volumes(client).await? {
+        volume.status = Some(tree::from_value(tree::json!({"phase": "Bound"}))?);
+        let detached = describe(&volume, &nodes).filter(|it| found.iter().all(|other| other.name != it.name));
+        found.extend(detached.map(|it| LocalVolume { state: State::Moving, ..it }));
+    }
     found.sort_by(|a, b| (&a.claim, &a.name).cmp(&(&b.claim, &b.name)));
     Ok(found)
 }

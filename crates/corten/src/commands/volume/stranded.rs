@@ -31,7 +31,7 @@ pub async fn confirm(client: &Client, node: &str, is_confirmed: bool) -> Result<
     }
     let commands = Vec::from_iter(volumes.iter().filter_map(move_command));
     let asks = !is_confirmed && std::io::stdin().is_terminal();
-    if asks && first.state == State::Available && !commands.is_empty() {
+    if asks && first.state != State::NodeDown && !commands.is_empty() {
         eprintln!("to lose no data, move them first:");
         commands.iter().for_each(|command| eprintln!("  {command}"));
     } else if !commands.is_empty() {
