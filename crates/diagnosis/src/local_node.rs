@@ -148,10 +148,10 @@ impl LocalNode {
         }
         let problem = self
             .problem(Cause::ServerUntrusted, format!("{url} is not a server of the cluster that this node joined"))
-            .detail("its certificate is from another CA: the cluster was created anew, or another machine has the address")
-            .detail("to keep the old cluster, restore it with its keys instead")
-            .fix(format!("to move to the new cluster, delete this node with its volumes, and join; {NEW_TOKEN}"));
-        self.corten(problem, "corten down --purge FLAG && corten join URL --token TOKEN --detach FLAG")
+            .detail("its certificate is from another CA: the cluster was created anew, or restored with an earlier CA, or another machine has the address")
+            .detail("if it is a new cluster, the join refuses: restore the old one, or delete this node and its volumes with corten down --purge")
+            .fix(format!("join again, which keeps this node's volumes; {NEW_TOKEN}"));
+        self.corten(problem, "corten stop FLAG && corten join URL --token TOKEN --detach FLAG")
     }
 
     fn unreachable(&self, url: &str, error: &str) -> Problem {
@@ -218,6 +218,11 @@ mod tests {
             (node(&[Err("failed to lookup address")]), ServerUnreachable, "getent hosts 192.0.2.1"),
             (node(&[refused, Ok(503)]), ServerUnreachable, "192.0.2.2:6443 cannot serve"),
             (node(&[refused, Err("invalid peer certificate: BadSignature")]), ServerUntrusted, "another CA"),
+            (
+                node(&[Err("invalid peer certificate")]),
+                ServerUntrusted,
+                "corten stop --data-dir /d && corten join",
+            ),
             (
                 node(&[Err("invalid peer certificate: certificate not valid yet")]),
                 ServerUntrusted,

@@ -95,8 +95,8 @@ impl OtherNodes<'_> {
             } else if running.contains(&node) {
                 problems.extend(volumes.iter().map(|volume| {
                     format!(
-                        "{volume} stays on {node}, which is running and has not connected: let it join, or stop it \
-                         and run corten volume move {} --to NODE --from-backup",
+                        "{volume} stays on {node}, which is running and has not connected: to keep its data, \
+                         stop Corten there and join it again; to take the backup's, run corten volume move {} --to NODE --from-backup",
                         volume.claim.as_deref().unwrap_or("CLAIM")
                     )
                 }));
