@@ -222,8 +222,19 @@ fn create(mut flags: RepositoryFlags, freeze_timeout: Duration, is_scheduled: bo
     let settings = backups::check_source(&directory)?;
     let schedule = settings.cluster_id.filter(|_| is_scheduled);
     let options = backups::Options { freeze_timeout, guard_command, schedule };
-    let recording = Recording::begin(&directory, &settings.node_name, &flags.resolve()?.0);
-    let saved = flags.open(true).and_then(|it| Ok((backups::create(&directory, &it, &options)?, it)));
+    let (location, _) = flags.resolve()?;
+    let recording = Recording::begin(&directory, &settings.node_name, &location);
+    let open = || {
+        // A new repository below the mount point would hide that backups no longer leave this disk.
+        let is_missing = || anyhow::Ok(!flags.storage(&directory, &location)?.is_initialized()?);
+        ensure!(
+            !(is_scheduled && is_missing()? && recording.has_used_repository()?),
+            "the repository of the last backup is no longer in {location}: mount its disk, or create a new one with \
+             a backup by hand"
+        );
+        flags.open(true)
+    };
+    let saved = open().and_then(|it| Ok((backups::create(&directory, &it, &options)?, it)));
     recording.finish(saved.as_ref().map(|((backup, manifest), _)| (backup, &manifest.problems[..])));
     let ((backup, manifest), repository) = saved.context("no backup was saved")?;
     print_gaps(&manifest);

@@ -52,6 +52,16 @@ impl Recording<'_> {
         }
     }
 
+    /// Whether the last backup went to this repository.
+    pub fn has_used_repository(&self) -> Result<bool> {
+        let which = DataDirFlag { data_dir: Some(self.directory.root.clone()) };
+        // This replaces a record that is damaged.
+        let record = block_on(async {
+            backup_record::update(&Server::connect(&which, "backup")?.client, |_| {}).await
+        })?;
+        Ok(record.last_saved.is_some_and(|it| it.repository == self.attempt.repository))
+    }
+
     /// Takes the backup with the reasons why it is partial, or the error.
     pub fn finish(self, result: Result<(&Backup, &[String]), &anyhow::Error>) {
         let (outcome, id, message) = match result {

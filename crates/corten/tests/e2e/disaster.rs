@@ -227,6 +227,10 @@ fn every_acknowledged_write_survives_moves_and_the_loss_of_all_machines() {
         "",
     )
     .ok();
+    std::fs::rename(&repository, file("unmounted")).unwrap();
+    with_backups(b, "backup create --scheduled").fails().has(&["mount its disk"]);
+    assert!(!std::fs::exists(&repository).unwrap());
+    std::fs::rename(file("unmounted"), &repository).unwrap();
     with_backups(a, "volume move shop/data --to a --from-backup").fails().has(&["node w still has"]);
 
     step("a namespace comes back into the running cluster");
