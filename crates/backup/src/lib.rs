@@ -9,6 +9,7 @@
 //! **Invariant.** A backup is one restic snapshot, which is written last. Until then, only data that nothing refers
 //! to is added, and only [`Repository::prune`] deletes any.
 
+mod ambiguous_blobs;
 mod backend;
 mod cipher;
 mod lock;

@@ -74,6 +74,7 @@ impl Repository {
         let options = PruneOptions::default().instant_delete(true).ignore_snaps(ids.clone());
         let plan = session.prune_plan(&options).map_err(one_line).context("nothing was deleted")?;
         let before = self.stored_bytes()?;
+        self.copy_ambiguous_blobs().context("nothing was deleted")?;
         session.delete_snapshots(&ids).map_err(one_line)?;
         session.prune(&options, plan).map_err(one_line)?;
         Ok(Pruned { deleted, freed_bytes: before.saturating_sub(self.stored_bytes()?) })
@@ -177,7 +178,7 @@ mod tests {
         /// Each backup has a file of its own, and one that all share. Its name is stored as its node's.
         fn back_up(&self, name: &str, owner: Option<&str>, is_partial: bool) {
             let volume = self.dir.path().join(name);
-            fs::create_dir(&volume).unwrap();
+            fs::create_dir_all(&volume).unwrap();
             fs::write(volume.join("own"), noise(name))
                 .and_then(|()| fs::write(volume.join("shared"), "shared"))
                 .unwrap();
@@ -203,6 +204,14 @@ mod tests {
                 backup.node
             };
             self.repository.list().unwrap().backups.into_iter().map(restore).collect()
+        }
+
+        fn check_with_restic(&self) {
+            prerequisites::require_programs(&["restic"]);
+            let mut restic = std::process::Command::new("restic");
+            restic.env("RESTIC_PASSWORD", "password").args(["--no-cache", "check", "--read-data", "--repo"]);
+            let output = restic.arg(self.dir.path().join("r")).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
         }
 
         fn files(&self, folder: &str) -> Vec<PathBuf> {
@@ -231,11 +240,23 @@ mod tests {
         assert_eq!(fixture.restorable(), ["by-hand", "of-another", "complete"]);
         assert!(fixture.prune_all().unwrap().deleted.is_empty() && fixture.files("locks").is_empty());
 
-        prerequisites::require_programs(&["restic"]);
-        let mut restic = std::process::Command::new("restic");
-        restic.env("RESTIC_PASSWORD", "password").args(["--no-cache", "check", "--read-data", "--repo"]);
-        let output = restic.arg(fixture.dir.path().join("r")).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        fixture.check_with_restic();
+    }
+
+    #[test]
+    fn a_file_and_a_directory_with_the_same_blob_id_both_outlast_a_prune() {
+        let fixture = Fixture::new();
+        for name in ["first", "second", "third"] {
+            let volume = fixture.dir.path().join(name);
+            fs::create_dir_all(volume.join("empty")).unwrap();
+            // The tree of an empty directory.
+            fs::write(volume.join("graph.json"), "{\"nodes\":[]}\n").unwrap();
+            fixture.back_up(name, Some("a"), false);
+            fixture.prune_all().unwrap();
+            assert_eq!(fixture.restorable(), [name]);
+        }
+        fixture.repository.verify().unwrap();
+        fixture.check_with_restic();
     }
 
     #[test]
