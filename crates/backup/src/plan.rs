@@ -19,6 +19,7 @@ pub const HOSTNAME: &str = "kubernetes.io/hostname";
 const EXCLUDE_LABEL: &str = "velero.io/exclude-from-backup";
 /// Velero's default.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
+const FREEZING_PROGRAMS: [&str; 2] = ["fsfreeze", "xfs_freeze"];
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
@@ -249,8 +250,16 @@ pub fn hook(pod: &Pod, phase: Phase) -> Result<Option<Hook>, String> {
             false => vec![command.clone()],
         };
         // Velero's manual suggests it for disks of their own. Here it would freeze the node's file system.
-        if command.first().ok_or("its command is empty")?.rsplit('/').next() == Some("fsfreeze") {
+        let program = command.first().ok_or("its command is empty")?.rsplit('/').next();
+        if program.is_some_and(|program| FREEZING_PROGRAMS.contains(&program)) {
             return Ok(None);
+        }
+        // A script may do more than that, so it is not skipped in silence.
+        let mut words = command.iter().flat_map(|it| it.split(|it: char| !it.is_alphanumeric() && it != '_'));
+        if let Some(word) = words.find(|word| FREEZING_PROGRAMS.contains(word)) {
+            return Err(format!(
+                "it runs {word}, which would freeze the node's disk: remove that, since the pod is frozen anyway"
+            ));
         }
         let first = || Some(pod.spec.as_ref()?.containers.first()?.name.clone());
         let name = find(prefix, "container").or_else(first).unwrap_or_default();
@@ -384,6 +393,8 @@ mod tests {
             (Phase::Post, "post.command=x;post.on-error=Continue;post.timeout=no", r#"id-a ["x"] 30s false"#),
             (Phase::Post, "command=x;pre.command=x", "none"),
             (Phase::Pre, r#"pre.command=["/sbin/fsfreeze","--freeze","/data"]"#, "none"),
+            (Phase::Pre, r#"pre.command=["sh","-c","sync&&/sbin/fsfreeze -f /data"]"#, "it runs fsfreeze"),
+            (Phase::Post, r#"post.command=["sudo","xfs_freeze","-u","/data"]"#, "it runs xfs_freeze"),
             (Phase::Pre, "pre.command=[x]", "its command is not a JSON list"),
             (Phase::Pre, "pre.command=[]", "its command is empty"),
             (Phase::Pre, "pre.command=x;pre.container=c", "the pod runs no container"),
