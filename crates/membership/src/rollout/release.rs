@@ -39,8 +39,9 @@ impl Release {
         let signature =
             Signature::decode(signature).map_err(|_| anyhow!("{SIGNATURE} is not a minisign signature"))?;
         let mut keys = keys.iter().filter_map(|key| PublicKey::from_base64(key).ok());
+        // Like minisign, this accepts the legacy format, in which the text is signed and not its hash.
         ensure!(
-            keys.any(|key| key.verify(checksums.as_bytes(), &signature, false).is_ok()),
+            keys.any(|key| key.verify(checksums.as_bytes(), &signature, true).is_ok()),
             "{CHECKSUMS} is not signed by this machine's upgrade-key, or was changed after it was signed"
         );
         let release = Release::parse(checksums)?;
@@ -166,6 +167,21 @@ mod tests {
                 outcome(&String::from_utf8(changed).unwrap(), &signature, &keys).contains("not signed by")
             );
         }
+    }
+
+    #[test]
+    fn a_signature_in_the_legacy_format_is_accepted() {
+        // From `minisign -S -l`.
+        let keys = ["RWSEpC9bTjHRuXAe5I8U5l09uksEP1Yt16ncIfmzCoNb0fGTbRwmsMT2".to_owned()];
+        let signature = "untrusted comment: c\n\
+            RWSEpC9bTjHRuWUKhS0M2aG/K88hhWyAXpJbKaiib3sTYNmyi/RX3WeNdC03vkeCjojExYcu+Gv9xD9Bz2Gau5E7T1GRpjQ6DwI=\n\
+            trusted comment: t\n\
+            G8JaLJOh7YA51k5KJo1wcdbR5F/3SuILh4qqzAV+CjnpbceFr7MXf7RKPBV9CCN/8kRwr8QVhy7wvEBt7f5eBg==\n";
+        let text = checksums("corten-2.0.0-linux-amd64.tar.gz");
+        let verify = |text: &str, signature: &str| Release::verify(text, signature, &keys, "1.0.0");
+        verify(&text, signature).unwrap();
+        assert!(verify(&text.replace("2.0.0", "3.0.0"), signature).is_err());
+        assert!(verify(&text, &signature.replace("comment: t", "comment: u")).is_err());
     }
 
     #[test]
