@@ -1,5 +1,6 @@
 //! The house rules: which crate and module may depend on which, limits on files, and refused words and names.
 
+mod formats;
 mod layers;
 mod names;
 mod words;
@@ -71,7 +72,8 @@ const LONGEST_FILE: usize = 1000;
 
 /// One message for each violation.
 fn violations() -> Result<Vec<String>> {
-    let mut found = [layers::violations()?, names::violations()?, words::violations()?].concat();
+    let mut found =
+        [formats::violations()?, layers::violations()?, names::violations()?, words::violations()?].concat();
     let rules: BTreeMap<&str, &str> = MAY_DEPEND.iter().copied().collect();
     let own: Vec<String> = crates()?;
     for name in &own {

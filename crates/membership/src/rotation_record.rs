@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use etcd::Store;
+use machine::Settings;
 use serde::{Deserialize, Serialize};
 
 pub const FORMAT: u32 = 1;
@@ -22,6 +23,14 @@ pub const QUIET_WAIT: Duration = Duration::from_secs(15);
 pub const OLD_TOKEN_USED: &str = "an old token was used within the grace period by";
 pub const NO_RESPONSE: &str = "it does not respond";
 pub const LATE_NODE: &str = "node ";
+
+/// The prefix of its keys in the store that a running machine has.
+pub fn prefix(settings: &Settings) -> String {
+    match settings.etcd {
+        Some(_) => format!("{}/{EXTERNAL_FOLDER}", apiserver::storage::ROOT),
+        None => PREFIX.to_owned(),
+    }
+}
 
 /// What is replaced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,7 +144,12 @@ impl Rotation {
 
     /// The one in progress in a built-in store, if there is one.
     pub fn in_progress(store: &Store) -> Option<Rotation> {
-        let stored = store.get(format!("{PREFIX}{RECORD}").as_bytes())?;
+        Rotation::in_progress_below(store, PREFIX)
+    }
+
+    /// The same for any store, with its [`prefix`].
+    pub fn in_progress_below(store: &Store, prefix: &str) -> Option<Rotation> {
+        let stored = store.get(format!("{prefix}{RECORD}").as_bytes())?;
         Rotation::parse(&stored.value).ok().filter(|rotation| rotation.phase != Phase::Done)
     }
 }

@@ -237,6 +237,7 @@ fn settings_and_programs_change_in_turn_and_go_back_after_a_failure() {
     b.kill();
     let waiting = BackgroundProcess::start(&mut a.command(CORTEN, &["config", "unset"], &["etcd-s3-region"]));
     waiting.until("it names b", |out| out.contains("waiting for b"));
+    a.corten(&["certificate", "rotate"], &[]).fails().has(&["the change of etcd-s3-region is under way"]);
     a.corten(&["rollout", "abort"], &[]).ok().has(&["is undone"]);
     a.corten(&["config", "unset"], &["etcd-s3-region", "--skip", "b"]).ok().has(&["b was skipped"]);
     assert_eq!(setting(a, "etcd-s3-region"), "us-east-1 default");

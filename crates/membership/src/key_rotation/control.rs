@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use apimachinery::clock::Entropy;
 use components::flags::etcd::EtcdFlags;
 use etcd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use etcd::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
+use etcd::proto::mvccpb::KeyValue;
 use machine::cluster_store::{call_error, local_client};
 use machine::{Directory, Settings, snapshots};
+use serde::de::DeserializeOwned;
 
 use crate::rotation_record::{EXTERNAL_FOLDER, FORMAT, PREFIX, Phase, RECORD, Rotation, Scope};
 
@@ -57,6 +59,8 @@ impl Request {
 pub struct RecordClient {
     store: etcd::client::Client,
     key: String,
+    /// Empty, or the prefix in an external etcd.
+    root: String,
 }
 
 impl RecordClient {
@@ -65,19 +69,36 @@ impl RecordClient {
             snapshots::external_etcd(settings)?.zip(settings.etcd.as_ref().and_then(EtcdFlags::mirror));
         Ok(match external {
             Some((store, config)) => {
-                let key = format!("/{}/{EXTERNAL_FOLDER}{RECORD}", config.remote_prefix.trim_matches('/'));
-                RecordClient { store, key }
+                let root = format!("/{}", config.remote_prefix.trim_matches('/'));
+                RecordClient { store, key: format!("{root}/{EXTERNAL_FOLDER}{RECORD}"), root }
             }
-            None => RecordClient { store: local_client(directory)?, key: format!("{PREFIX}{RECORD}") },
+            None => RecordClient {
+                store: local_client(directory)?,
+                key: format!("{PREFIX}{RECORD}"),
+                root: String::new(),
+            },
         })
+    }
+
+    async fn get(&self, key: String) -> Result<Option<KeyValue>> {
+        // A learner serves only such reads. A write checks the revision.
+        let range = RangeRequest { key: key.into(), serializable: true, ..Default::default() };
+        let found = self.store.kv().range(range).await.map_err(|status| call_error(status.message()))?;
+        Ok(found.into_inner().kvs.pop())
+    }
+
+    /// Another of Corten's records, by its key in the built-in store.
+    pub async fn read_other<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
+        let stored = self.get(format!("{}{key}", self.root)).await?;
+        stored
+            .map(|kv| serde_json::from_slice(&kv.value))
+            .transpose()
+            .with_context(|| format!("reading {key}"))
     }
 
     /// With its revision, which is 0 if there is none.
     pub async fn read(&self) -> Result<(Option<Rotation>, i64)> {
-        // A learner serves only such reads. A write checks the revision.
-        let range = RangeRequest { key: self.key.clone().into(), serializable: true, ..Default::default() };
-        let found = self.store.kv().range(range).await.map_err(|status| call_error(status.message()))?;
-        match found.into_inner().kvs.pop() {
+        match self.get(self.key.clone()).await? {
             Some(kv) => Ok((Some(Rotation::parse(&kv.value)?), kv.mod_revision)),
             None => Ok((None, 0)),
         }

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::envelope::Envelope;
-use crate::rotation_record::{EXTERNAL_FOLDER, PREFIX, Phase, RECORD, Rotation};
+use crate::rotation_record::{self, PREFIX, Phase, RECORD, Rotation};
 
 /// How often a rotation in progress is looked at, for what the store does not announce.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -55,10 +55,9 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn new(store: &Store, settings: &Settings) -> Ledger {
-        let external = || format!("{}/{EXTERNAL_FOLDER}", apiserver::storage::ROOT);
         Ledger {
             store: store.clone(),
-            prefix: if settings.etcd.is_some() { external() } else { PREFIX.to_owned() },
+            prefix: rotation_record::prefix(settings),
             own_name: settings.node_name.clone(),
             is_replicated: settings.is_replicated(),
         }

@@ -12,7 +12,7 @@ use machine::{Directory, Role};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::model::{Change, Report, Rollout, View};
+use super::model::{Change, Report, Rollout, State, View};
 use super::records::Records;
 use super::{packages, plan};
 use crate::replication::token::hash;
@@ -134,7 +134,16 @@ async fn respond(
             match command {
                 Command::View => {}
                 Command::Begin(new) => {
-                    records.change(|state| plan::begin(state, &new).map_err(conflict)).await?
+                    let begin = |state: State| match records.rotation() {
+                        Some(rotation) if state.rollout.as_ref().is_none_or(|last| last.id != new.id) => {
+                            Err(anyhow!(
+                                "a key rotation is in progress: finish it first, with {}",
+                                rotation.scope.command()
+                            ))
+                        }
+                        _ => plan::begin(state, &new),
+                    };
+                    records.change(|state| begin(state).map_err(conflict)).await?
                 }
                 Command::Skip(names) => records.change(|state| Ok(plan::skip(state, &names))).await?,
                 Command::Abort => records.change(|state| plan::abort(state).map_err(conflict)).await?,
@@ -151,6 +160,8 @@ mod tests {
 
     use super::super::plan::tests::upgrade;
     use super::*;
+    use crate::rotation_record::tests::example;
+    use crate::rotation_record::{PREFIX, Phase, RECORD, Rotation};
 
     #[tokio::test]
     async fn each_request_needs_its_own_credential() {
@@ -186,6 +197,15 @@ mod tests {
             assert_eq!(records.state().unwrap().0.active().is_some(), is_active, "{body}");
         }
         assert_eq!(handle(None, "{".into()).await.0, 400);
+
+        records.change(|_| Ok(State::default())).await.unwrap();
+        for (phase, code) in [(Phase::Drain, 409), (Phase::Done, 200)] {
+            let rotation = serde_json::to_vec(&Rotation { phase, ..example() }).unwrap();
+            opened.store.put(etcd::Put::new(format!("{PREFIX}{RECORD}"), rotation)).await.unwrap();
+            let body = serde_json::to_vec(&begin(&proof(&directory).unwrap())).unwrap();
+            assert_eq!(handle(None, body.into()).await.0, code, "{phase}");
+            assert_eq!(records.state().unwrap().0.active().is_some(), code == 200);
+        }
         opened.close();
     }
 }

@@ -10,20 +10,28 @@ use machine::{Role, Settings};
 use super::action::Orders;
 use super::model::{Machine, Report, State, View};
 use super::plan;
+use crate::rotation_record::{self, Rotation};
 
 /// The version of the format is part of the keys.
 const PREFIX: &str = "/corten/v1/rollout/";
 /// Of an external etcd, Corten uses only this tree. No API resource can be stored here, since its group needs a dot.
 const PREFIX_IN_EXTERNAL_ETCD: &str = "/registry/corten/v1/rollout/";
+const STATE: &str = "state";
 const NODES: &str = "/registry/minions/";
 /// How often a server looks at the reports during a rollout.
 const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The key of the [`State`] in the built-in store.
+pub fn built_in_state_key() -> String {
+    format!("{PREFIX}{STATE}")
+}
 
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct Records {
     store: Store,
     prefix: &'static str,
+    rotation_prefix: String,
     is_replicated: bool,
     own_name: String,
 }
@@ -33,13 +41,14 @@ impl Records {
         Records {
             store: store.clone(),
             prefix: if settings.etcd.is_some() { PREFIX_IN_EXTERNAL_ETCD } else { PREFIX },
+            rotation_prefix: rotation_record::prefix(settings),
             is_replicated: settings.is_replicated(),
             own_name: settings.node_name.clone(),
         }
     }
 
     fn state_key(&self) -> String {
-        format!("{}state", self.prefix)
+        format!("{}{STATE}", self.prefix)
     }
 
     fn report_key(&self, name: &str) -> String {
@@ -53,6 +62,11 @@ impl Records {
             serde_json::from_slice(&stored.value).context("reading the rollout's state")?,
             stored.mod_revision,
         ))
+    }
+
+    /// The key rotation in progress.
+    pub(super) fn rotation(&self) -> Option<Rotation> {
+        Rotation::in_progress_below(&self.store, &self.rotation_prefix)
     }
 
     /// The servers and witnesses that the store knows.

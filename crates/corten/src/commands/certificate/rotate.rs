@@ -13,6 +13,8 @@ use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::{admin_kubeconfig, encryption_file, encryption_keys, kubeconfigs};
 use membership::key_rotation::control::{RecordClient, Request};
 use membership::replication::survey;
+use membership::rollout::model::State;
+use membership::rollout::records::built_in_state_key;
 use membership::rotation_record::{
     LATE_NODE, NO_RESPONSE, OLD_TOKEN_USED, Phase, QUIET_WAIT, Rotation, Scope,
 };
@@ -68,6 +70,7 @@ pub fn run(flags: &Flags) -> Result<()> {
         in_time(check_skipped(flags, &server)).await?;
         if last.is_none_or(|last| last.phase == Phase::Done) {
             confirm(flags, &server, request.scope)?;
+            in_time(check_no_rollout(&records)).await?;
         }
         let rotation = in_time(submit(&records, &request, &server.settings.node_name)).await?;
         let rotation = follow(&records, rotation, flags.timeout).await?;
@@ -115,6 +118,16 @@ async fn check_skipped(flags: &Flags, Server { directory, settings, client }: &S
         client.get::<Node>("", name).await.context("--skip")?;
     }
     Ok(())
+}
+
+/// A machine on trial may go back, and a rotation cannot.
+async fn check_no_rollout(records: &RecordClient) -> Result<()> {
+    let state: State = records.read_other(&built_in_state_key()).await?.unwrap_or_default();
+    let Some(active) = state.active() else { return Ok(()) };
+    bail!(
+        "{} is under way: corten rollout watch follows it; rotate the keys when it has ended",
+        active.change
+    )
 }
 
 fn confirm(flags: &Flags, server: &Server, scope: Scope) -> Result<()> {
