@@ -1,6 +1,6 @@
 //! `corten user`: gives people access to the cluster, and takes it away.
 
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
@@ -74,7 +74,13 @@ async fn add(flags: &AddFlags) -> Result<()> {
     let token = users::add(&client, &*World::real().entropy, name, &flags.role, namespace).await?;
     let cluster = admin_kubeconfig::name(&directory, &settings);
     let server = format!("https://{}", settings.public_endpoint());
-    print!("{}", kubeadm::kubeconfig::with_token(&cluster, &server, &ca, name, &token, namespace)?);
+    let kubeconfig = kubeadm::kubeconfig::with_token(&cluster, &server, &ca, name, &token, namespace)?;
+    let mut output = std::io::stdout();
+    if let Err(error) = output.write_all(kubeconfig.as_bytes()).and_then(|()| output.flush()) {
+        // That was the only copy of the token, and the user's name would be taken.
+        users::remove(&client, name).await.with_context(|| format!("writing the kubeconfig: {error}"))?;
+        bail!("writing the kubeconfig: {error}; {name} was not added");
+    }
     Ok(())
 }
 
