@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
@@ -56,7 +55,7 @@ fn begin(session: &Session, id: &str, flags: &Flags) -> Result<View> {
     let keys = NextStart::of(&which, Vec::new())?.settings.node.upgrade_key;
     let release = Release::verify(&checksums, &signature, &keys, env!("CARGO_PKG_VERSION"))?;
 
-    let origin = format!("https://{}", SocketAddr::new(settings.advertise_address, settings.secure_port));
+    let origin = packages::origin_url(settings);
     let mut upgrade = Upgrade {
         version: release.version.to_string(),
         checksums,

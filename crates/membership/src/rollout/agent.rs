@@ -47,6 +47,7 @@ struct Agent {
     /// On a server, the values with which it runs.
     settings: Option<ClusterSettings>,
     member: Option<MemberConfig>,
+    origin_url: String,
     link: Link,
     tasks: Tasks,
 }
@@ -69,6 +70,7 @@ pub fn start(directory: &Directory, settings: &Settings, arguments: &[String], l
         arguments: arguments.to_vec(),
         settings: (settings.role() == Role::Server).then(|| cluster_settings::effective(settings)),
         member: MemberConfig::of(settings),
+        origin_url: packages::origin_url(settings),
         link,
         tasks: tasks.clone(),
     };
@@ -137,6 +139,7 @@ impl Agent {
 
     /// An error means that the step is tried again.
     async fn step(&self, state: &State) -> Result<Next> {
+        self.correct_origin(state).await?;
         let (directory, trial) = (&self.directory, Trial::read(&self.directory));
         let set_stage = |stage| Trial::update(directory, |trial| trial.stage = stage);
         match (action::next(trial.as_ref(), state), trial, &state.rollout) {
@@ -181,6 +184,18 @@ impl Agent {
                 Ok(Next::WaitForOrders)
             }
         }
+    }
+
+    /// The server that has an upgrade's files may come back with another address.
+    async fn correct_origin(&self, state: &State) -> Result<()> {
+        if let Link::Store(records) = &self.link
+            && let Some(Rollout { id, change: Change::Upgrade(upgrade), .. }) = state.active()
+            && upgrade.origin != self.origin_url
+            && packages::source_folder(&self.directory, id).exists()
+        {
+            records.change(|state| Ok(plan::with_origin(state, id, &self.origin_url))).await?;
+        }
+        Ok(())
     }
 
     async fn prepare(&self, rollout: &Rollout, settings: &ClusterSettings) -> Result<Trial> {

@@ -4,6 +4,7 @@
 //! travel in pieces, so a download that is cut off goes on where it was.
 
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use client::{Access, Client, HttpTransport, Secret};
 use linux::run_blocking;
-use machine::Directory;
 use machine::certificates::API_SERVER_NAME;
+use machine::{Directory, Settings};
 
 use super::endpoint::{Request, call};
 use super::model::Upgrade;
@@ -35,6 +36,11 @@ fn all_folders(directory: &Directory) -> PathBuf {
 /// Where the origin keeps the files for all machines.
 pub fn source_folder(directory: &Directory, rollout: &str) -> PathBuf {
     all_folders(directory).join(rollout).join("source")
+}
+
+/// The URL at which the other machines get them from this server.
+pub fn origin_url(settings: &Settings) -> String {
+    format!("https://{}", SocketAddr::new(settings.advertise_address, settings.secure_port))
 }
 
 /// Where a machine keeps those that it installs.

@@ -94,6 +94,16 @@ pub fn skip(mut state: State, names: &BTreeSet<String>) -> State {
     state
 }
 
+/// Records where the files of the upgrade with this ID are now.
+pub fn with_origin(mut state: State, id: &str, origin: &str) -> State {
+    if let Some(Rollout { change: Change::Upgrade(upgrade), .. }) =
+        state.rollout.as_mut().filter(|rollout| rollout.id == id && !rollout.phase.is_over())
+    {
+        origin.clone_into(&mut upgrade.origin);
+    }
+    state
+}
+
 pub fn abort(mut state: State) -> Result<State> {
     match &mut state.rollout {
         Some(Rollout { phase: phase @ (Phase::Prepare | Phase::Try), failure, .. }) => {
@@ -219,6 +229,15 @@ pub(super) mod tests {
         assert_eq!(begin(undone.clone(), &upgrade()).unwrap(), undone);
         assert_eq!(begin(undone, &other).unwrap().rollout, Some(other));
         abort(advance(state, &machines("HHH"))).unwrap_err();
+    }
+
+    #[test]
+    fn an_upgrade_follows_its_origin_and_is_still_resumed_by_the_same_command() {
+        let state = begin(State::default(), &upgrade()).unwrap();
+        assert_eq!(with_origin(state.clone(), "2a", "moved"), state);
+        let resumed = begin(with_origin(state, "1f", "moved"), &Rollout { id: "2a".into(), ..upgrade() });
+        let change = resumed.unwrap().rollout.unwrap().change;
+        assert!(matches!(change, Change::Upgrade(upgrade) if upgrade.origin == "moved"));
     }
 
     #[test]
