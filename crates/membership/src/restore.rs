@@ -27,12 +27,15 @@ use pki::issue::CertKeyPair;
 
 use crate::replication::admission::{ROTATED_FILES, SHARED_FILES};
 use crate::replication::peer_tls;
+use crate::rotation_record::Rotation;
 use crate::snapshot::save;
 
-/// A restored store continues far above any revision that can have been issued since the snapshot, so that
-/// clients with an old resource version do not mistake new data for what they have cached. Upstream advises
-/// the same with `--bump-revision`.
+/// The bump that upstream advises for `--bump-revision`.
 const SKIP_REVISIONS: i64 = 1_000_000_000;
+/// More than any cluster keeps up. Revisions stay exact in JavaScript for 2,800 years.
+const REVISIONS_PER_MILLISECOND: i64 = 100;
+/// 2026-01-01, in Unix milliseconds.
+const REVISION_EPOCH: i64 = 1_767_225_600_000;
 
 #[derive(Args, Default)]
 pub struct KeyFlags {
@@ -77,7 +80,7 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
     }
     let was_interrupted = fresh.exists() && !directory.has_store();
     let prepare = || {
-        let (revision, record) = build_store(&fresh, &contents)?;
+        let (revision, record, rotation) = build_store(&fresh, &contents)?;
         if let Some((own, recorded)) = ca.as_ref().zip(record.ca.as_ref())
             && !is_same_ca(own, recorded)
             && !pki::bundle::has_key_of(&retired_cas(&keys), recorded)
@@ -101,14 +104,15 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
             );
         }
         let settings = kept.map(|kept| settings_for(kept, &record, ca.as_deref(), directory));
-        anyhow::Ok((revision, settings.transpose()?, record))
+        anyhow::Ok((revision, settings.transpose()?, record, rotation))
     };
     let prepared = prepare();
     // What an interrupted restore has left keeps `corten up` from creating an empty cluster.
     if prepared.is_err() && !was_interrupted {
         let _ = remove(&fresh);
     }
-    let (revision, settings, record) = prepared.with_context(|| format!("restoring {}", file.display()))?;
+    let (revision, settings, record, rotation) =
+        prepared.with_context(|| format!("restoring {}", file.display()))?;
     let is_member = directory.settings()?.is_some_and(|kept| kept.is_replicated());
     replace(directory, settings.as_ref(), flags).with_context(|| format!("restoring {}", file.display()))?;
     println!("restored {}, at revision {revision}; corten up starts the cluster", file.display());
@@ -119,6 +123,12 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
     if ca.zip(record.ca.as_ref()).is_some_and(|(own, recorded)| !is_same_ca(&own, recorded)) {
         println!(
             "its CA has been replaced since: after the start, corten certificate rotate --ca renews the tokens in its Secrets"
+        );
+    }
+    if let Some(Rotation { scope, .. }) = rotation {
+        println!(
+            "it was taken during a key rotation, which does not go on: after the start, {} replaces the keys again",
+            scope.command()
         );
     }
     let unknown = record.unknown_flags().join(", ");
@@ -213,17 +223,29 @@ fn is_same_ca(own: &str, bundle: &str) -> bool {
     keys(own).first().is_some_and(|key| keys(bundle).contains(key))
 }
 
-/// Returns the new store's revision, and what it says about its cluster.
-fn build_store(fresh: &Path, contents: &Contents) -> Result<(i64, ClusterRecord)> {
+/// A restored store continues above every revision that a client can have seen, or that client's watches would miss
+/// changes. A fixed distance from the snapshot is not enough: a second restore would repeat the revisions of the first.
+/// The clock is what two restores have in common, also on two machines. `now` is in Unix milliseconds.
+fn revisions_to_skip(snapshot_revision: i64, now: i64) -> i64 {
+    let by_clock = (now - REVISION_EPOCH) * REVISIONS_PER_MILLISECOND;
+    let is_clock_set = by_clock > snapshot_revision.max(SKIP_REVISIONS);
+    if is_clock_set { by_clock - snapshot_revision } else { SKIP_REVISIONS }
+}
+
+/// Returns the new store's revision, what it says about its cluster, and the rotation that the snapshot was taken in.
+fn build_store(fresh: &Path, contents: &Contents) -> Result<(i64, ClusterRecord, Option<Rotation>)> {
     remove(fresh)?;
     datastore::make_directory(fresh)?;
+    let now = World::real().clock.now().as_millisecond();
     let restore = Restore {
         cluster_id: datastore::new_id(&World::real()),
         settings: Vec::new(),
-        skip_revisions: Some(SKIP_REVISIONS),
+        skip_revisions: Some(revisions_to_skip(contents.meta().revision, now)),
     };
     let revision = contents.restore(&(Arc::new(RealDisk::new(fresh)) as _), restore)?;
-    Ok((revision, datastore::read_stopped(fresh, ClusterRecord::read)?.unwrap_or_default()))
+    let read = |store: &etcd::Store| Ok((ClusterRecord::read(store)?, Rotation::discard(store)?));
+    let (record, rotation) = datastore::read_stopped(fresh, read)?.unwrap_or_default();
+    Ok((revision, record, rotation))
 }
 
 /// The settings of the restored cluster, whose CA is `ca` or a new one. It has one server.
@@ -368,6 +390,46 @@ mod tests {
         let note = |folder: &PathBuf| std::fs::read_to_string(folder.join("store/note")).unwrap();
         assert_eq!(Vec::from_iter(entries(&directory.kept()).unwrap().iter().map(note)), ["first", "second"]);
         assert_eq!(directory.settings().unwrap(), before);
+    }
+
+    #[test]
+    fn a_later_restore_continues_above_all_revisions_of_an_earlier_one() {
+        let restored = |snapshot, now| snapshot + revisions_to_skip(snapshot, now);
+        let (now, minute) = (REVISION_EPOCH + 400 * 86_400_000, 60_000);
+        let first = restored(500, now);
+        let second = restored(first + 100, now + minute);
+        assert!(second > first + 1_000_000);
+        for snapshot in [1, 500, SKIP_REVISIONS + 500, first + 100, second + 100] {
+            assert!(restored(snapshot, now + 2 * minute) > second + 1_000_000, "{snapshot}");
+        }
+        // A clock that is not set, or is behind.
+        assert_eq!(restored(500, 0), 500 + SKIP_REVISIONS);
+        assert_eq!(restored(second, now), second + SKIP_REVISIONS);
+    }
+
+    #[test]
+    fn a_rotation_in_the_snapshot_does_not_go_on() {
+        use crate::key_rotation::control::Request;
+        use crate::rotation_record::{PREFIX, RECORD, Scope};
+        let (temporary, world) = (tempfile::tempdir().unwrap(), World::real());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let (directory, _) = runtime.block_on(cluster(temporary.path(), "a", 1));
+        let request =
+            Request { scope: Scope { ca: true, ..Scope::default() }, grace: None, skipped: Vec::new() };
+        let record = serde_json::to_vec(&request.merged(None, "a", &*world.entropy).unwrap()).unwrap();
+        let keys =
+            [format!("{PREFIX}{RECORD}"), "/registry/configmaps/kube-system/corten-key-rotation".to_owned()];
+        let (opened, file) =
+            (datastore::open(&directory.store(), &world).unwrap(), temporary.path().join("b.db"));
+        for key in &keys {
+            runtime.block_on(opened.store.put(etcd::Put::new(key.clone(), record.clone()))).unwrap();
+        }
+        snapshots::save(&opened.store, &file).unwrap();
+        opened.close();
+
+        restore(&directory, &file, &KeyFlags::default()).unwrap();
+        let has_any = |store: &etcd::Store| Ok(keys.iter().any(|key| store.get(key.as_bytes()).is_some()));
+        assert_eq!(datastore::read_stopped(&directory.store(), has_any).unwrap(), Some(false));
     }
 
     #[tokio::test]

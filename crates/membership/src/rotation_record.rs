@@ -4,7 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use etcd::Store;
+use etcd::{KeyRange, Store};
+use kubeadm::token::NAMESPACE;
 use machine::Settings;
 use serde::{Deserialize, Serialize};
 
@@ -151,6 +152,18 @@ impl Rotation {
     pub fn in_progress_below(store: &Store, prefix: &str) -> Option<Rotation> {
         let stored = store.get(format!("{prefix}{RECORD}").as_bytes())?;
         Rotation::parse(&stored.value).ok().filter(|rotation| rotation.phase != Phase::Done)
+    }
+
+    /// Blocks. Takes the one in progress out of a store that is being restored. It has probably ended since, and its
+    /// keys are no longer saved, so it would begin again unasked and lock out every copy of `admin.conf`.
+    pub(crate) fn discard(store: &Store) -> Result<Option<Rotation>> {
+        let Some(rotation) = Rotation::in_progress(store) else { return Ok(None) };
+        let announcement = format!("{}/configmaps/{NAMESPACE}/{ANNOUNCEMENT}", apiserver::storage::ROOT);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        for keys in [KeyRange::key(announcement), KeyRange::prefix(PREFIX)] {
+            runtime.block_on(store.delete(keys)).context("discarding the key rotation")?;
+        }
+        Ok(Some(rotation))
     }
 }
 
