@@ -42,8 +42,5 @@ pub fn local_client(directory: &Directory) -> Result<etcd::client::Client> {
 
 /// The error for the message of a failed call of [`local_client`].
 pub fn call_error(message: &str) -> anyhow::Error {
-    match message.ends_with("for learner") {
-        true => anyhow!("this server does not vote yet: run the command on the first one"),
-        false => anyhow!("{}", message.trim_start_matches("etcdserver: ")),
-    }
+    anyhow!("{}", message.trim_start_matches("etcdserver: "))
 }

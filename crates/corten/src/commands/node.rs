@@ -118,7 +118,7 @@ async fn remove_member(directory: &Directory, server: &Server) -> Result<()> {
             Ok(_) => return Ok(()),
             // An earlier attempt has succeeded after all.
             Err(status) if status.message().ends_with("member not found") => return Ok(()),
-            Err(status) if status.message().ends_with("for learner") || Instant::now() >= deadline => {
+            Err(status) if Instant::now() >= deadline => {
                 return Err(cluster_store::call_error(status.message()));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(250)).await,

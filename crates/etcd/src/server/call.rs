@@ -331,7 +331,8 @@ impl Server {
         let (status, call) = (self.store().status(), CALLS.get(call));
         let (method, kind) = call.map_or(("", ""), |call| (call.method, call.kind));
         // Range is allowed, because a learner can serve serializable reads.
-        if status.is_learner && !matches!(method, "Status" | "Range" | "Snapshot" | "Check") {
+        let is_local = matches!(method, "Status" | "Range" | "Snapshot" | "Check");
+        if status.is_learner && !is_local && !self.config().learner_forwards {
             return Err(errors::NOT_SUPPORTED_FOR_LEARNER);
         }
         let version = headers.get("client-api-version").map(|version| version.to_str());

@@ -37,6 +37,8 @@ pub struct Config {
     pub v2: bool,
     /// The bcrypt cost of password hashes. Each step doubles the work; `--bcrypt-cost`.
     pub bcrypt_cost: u32,
+    /// As a learner, pass writes and linearizable reads to the leader. etcd refuses them.
+    pub learner_forwards: bool,
 }
 
 impl Default for Config {
@@ -57,6 +59,7 @@ impl Default for Config {
             cors: Vec::new(),
             v2: false,
             bcrypt_cost: 10,
+            learner_forwards: false,
         }
     }
 }

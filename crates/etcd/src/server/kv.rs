@@ -26,7 +26,7 @@ impl Server {
         if request.serializable {
             self.metrics().range.add(1);
         } else {
-            if self.store().status().is_learner {
+            if self.store().status().is_learner && !self.config().learner_forwards {
                 return Err(errors::NOT_SUPPORTED_FOR_LEARNER);
             }
             self.metrics().range.add(1);

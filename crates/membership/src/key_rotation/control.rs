@@ -81,7 +81,7 @@ impl RecordClient {
     }
 
     async fn get(&self, key: String) -> Result<Option<KeyValue>> {
-        // A learner serves only such reads. A write checks the revision.
+        // This works without a majority too. A write checks the revision.
         let range = RangeRequest { key: key.into(), serializable: true, ..Default::default() };
         let found = self.store.kv().range(range).await.map_err(|status| call_error(status.message()))?;
         Ok(found.into_inner().kvs.pop())
