@@ -21,6 +21,7 @@ pub mod plan;
 mod reader;
 mod repository;
 mod retention;
+mod scrub;
 mod storage;
 mod stream;
 #[cfg(test)]

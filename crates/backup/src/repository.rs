@@ -25,7 +25,7 @@ pub const PARTIAL_TAG: &str = "partial";
 /// On a scheduled backup. [`Backup::schedule`] follows it.
 pub const SCHEDULE_TAG: &str = "schedule=";
 
-const REPAIR: &str = "`restic check` shows how to repair it";
+pub const REPAIR: &str = "`restic check --read-data` shows how to repair it";
 
 /// restic's chunker never splits a file of this size.
 pub const SMALL_FILE_BYTES: u64 = 512 << 10;
@@ -270,14 +270,20 @@ impl Repository {
         check().with_context(|| format!("verifying {}", self.location()))
     }
 
-    /// A backup does not store again what the index has, so that must exist.
-    pub(crate) fn check_packs(&self) -> Result<()> {
+    /// With their sizes.
+    pub(crate) fn indexed_packs(&self) -> Result<Vec<(rustic_core::Id, u32)>> {
         let (session, mut indexed) = (self.session()?, Vec::new());
         for file in session.stream_files::<IndexFile>().map_err(one_line)? {
             let (_, index) =
                 file.map_err(one_line).with_context(|| format!("reading the index; {REPAIR}"))?;
             indexed.extend(index.packs.iter().map(|pack| (*pack.id, pack.pack_size())));
         }
+        Ok(indexed)
+    }
+
+    /// A backup does not store again what the index has, so that must exist.
+    pub(crate) fn check_packs(&self) -> Result<()> {
+        let indexed = self.indexed_packs()?;
         // Listed later, since another backup may add both meanwhile.
         let sizes =
             HashMap::<_, _>::from_iter(self.backend.list_with_size(FileType::Pack).map_err(one_line)?);

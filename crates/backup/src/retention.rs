@@ -244,6 +244,26 @@ mod tests {
     }
 
     #[test]
+    fn daily_scrubs_read_each_pack_once_in_a_month_and_find_a_flipped_bit() {
+        let (fixture, day) = (Fixture::new(), 24 * 3600);
+        ["first", "second"].iter().for_each(|name| fixture.back_up(name, Some("a"), false));
+        let month = || (100..130).map(|number| fixture.repository.scrub(number * day, (number + 1) * day));
+        let packs = fixture.repository.indexed_packs().unwrap();
+        assert_eq!(month().map(Result::unwrap).sum::<usize>(), packs.len());
+        // A clock that was set back.
+        assert_eq!(fixture.repository.scrub(day, 0).unwrap(), 0);
+
+        let name = crate::backend::path(FileType::Pack, &packs[0].0);
+        let file = fixture.dir.path().join("r").join(&name);
+        let mut content = fs::read(&file).unwrap();
+        content[20] ^= 1;
+        fs::remove_file(&file).and_then(|()| fs::write(&file, content)).unwrap();
+        let errors = Vec::from_iter(month().filter_map(Result::err).map(|error| error.to_string()));
+        assert!(errors.len() == 1 && errors[0].starts_with(&format!("{name} is damaged")), "{errors:?}");
+        fixture.repository.scrub(0, 365 * day).unwrap_err();
+    }
+
+    #[test]
     fn a_file_and_a_directory_with_the_same_blob_id_both_outlast_a_prune() {
         let fixture = Fixture::new();
         for name in ["first", "second", "third"] {

@@ -30,6 +30,10 @@ pub struct BackupRecord {
     pub schedule: Option<ScheduleState>,
     /// The last scheduled `corten backup prune`, if it has failed.
     pub failed_prune: Option<Attempt>,
+    /// The last scheduled `corten backup verify`, if it has failed.
+    pub failed_verify: Option<Attempt>,
+    /// Where the next one continues. This stays while they fail, so damage is found again until it is repaired.
+    pub verified_until: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +96,7 @@ pub enum Reason {
     Partial,
     Old,
     Retention,
+    Verify,
 }
 
 #[derive(Debug)]
@@ -146,6 +151,11 @@ impl BackupRecord {
             let summary = format!("old backups were not deleted at {:.0}: {}", prune.ended, prune.message);
             Finding::about(prune, Reason::Retention, summary, "correct that, and delete them", "prune")
         });
+        let verify = self.failed_verify.as_ref().map(|verify| {
+            let summary = format!("backups may not be restorable; at {:.0}: {}", verify.ended, verify.message);
+            let fix = "repair the repository or use a new one, back up, and verify it";
+            Finding { severity: Severity::Error, ..Finding::about(verify, Reason::Verify, summary, fix, "verify") }
+        });
         let backup =
             self.failed().or_else(|| self.overdue(now)).or_else(|| self.partial()).or_else(|| self.old(now));
         let backup = backup.map(|finding| {
@@ -155,7 +165,7 @@ impl BackupRecord {
             };
             Finding { summary: format!("{}; {newest}", finding.summary), ..finding }
         });
-        backup.into_iter().chain(retention).collect()
+        backup.into_iter().chain(verify).chain(retention).collect()
     }
 
     fn failed(&self) -> Option<Finding> {
@@ -236,6 +246,17 @@ pub(crate) mod tests {
         for end in 0..GOLDEN.trim_end().len() {
             assert!(matches!(decode(&GOLDEN[..end]), Err(RecordError::Damaged(_))), "{end}");
         }
+    }
+
+    #[test]
+    fn a_failed_verification_outlasts_a_complete_backup() {
+        let golden = decode(GOLDEN).unwrap();
+        let mut record = BackupRecord { failed_verify: golden.last.clone(), ..BackupRecord::default() };
+        let attempt = Attempt { outcome: Complete, ..golden.last.unwrap() };
+        record.add(attempt.clone());
+        let [finding] = &record.findings(attempt.ended)[..] else { panic!("{record:?}") };
+        assert_eq!((finding.reason, finding.severity), (Reason::Verify, Severity::Error));
+        assert!(finding.command.as_ref().unwrap().starts_with("corten backup verify"));
     }
 
     #[test]

@@ -119,6 +119,7 @@ pub enum Cause {
     BackupPartial,
     BackupOld,
     BackupRetention,
+    BackupVerify,
     Condition,
 }
 

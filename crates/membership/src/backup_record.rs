@@ -77,7 +77,11 @@ pub async fn examine(
         }
     };
     let problems = record.findings(now).into_iter().map(|finding| {
-        let subject = if finding.reason == Reason::Retention { "backup retention" } else { "backup" };
+        let subject = match finding.reason {
+            Reason::Retention => "backup retention",
+            Reason::Verify => "backup repository",
+            Reason::Failed | Reason::Partial | Reason::Old => "backup",
+        };
         let command = finding
             .command
             .map(|command| format!("; on {}: {command}{}", finding.machine, directory.as_flag()));

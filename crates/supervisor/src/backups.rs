@@ -61,13 +61,14 @@ pub fn add_metrics(sources: &MetricsSources, admin: &Client, world: &World) {
 
 fn render(record: &BackupRecord, now: Timestamp) -> String {
     let (mut text, findings) = (String::new(), record.findings(now));
-    let help = "1 if the last backup failed, is partial or is old, or if old backups were not deleted.";
+    let help = "1 if the last backup failed, is partial or is old, or if a prune or a verification failed.";
     let mut problems = Samples::gauge(&mut text, "corten_backup_problem", help);
     for (name, reason) in [
         ("failed", Reason::Failed),
         ("partial", Reason::Partial),
         ("old", Reason::Old),
         ("retention", Reason::Retention),
+        ("verify", Reason::Verify),
     ] {
         problems
             .sample(&[("reason", name)], u8::from(findings.iter().any(|finding| finding.reason == reason)));

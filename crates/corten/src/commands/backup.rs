@@ -49,6 +49,9 @@ pub enum Command {
     },
     /// Read and check all data in a repository
     Verify {
+        /// Read only the part that has become due since then, in a cycle of 30 days
+        #[arg(long, hide = true)]
+        due_since: Option<jiff::Timestamp>,
         #[command(flatten)]
         flags: RepositoryFlags,
     },
@@ -182,7 +185,14 @@ pub fn run(command: Command) -> Result<ExitCode> {
             backup_upkeep::prune(&flags.which.directory()?, &flags.open(false)?, &prune)?;
         }
         Command::Ls { output, flags } => ls(&flags.open(false)?, output)?,
-        Command::Verify { flags } => verify(&flags.open(false)?)?,
+        Command::Verify { due_since: Some(since), flags } => {
+            let now = components::world::World::real().clock.now();
+            println!("verified {} packs", flags.open(false)?.scrub(since.as_second(), now.as_second())?);
+        }
+        Command::Verify { flags, .. } => {
+            verify(&flags.open(false)?)?;
+            backup_upkeep::record_verified(&flags.which.directory()?, &flags.resolve()?.0);
+        }
         Command::Restore { id, namespace: Some(namespace), flags, .. } => {
             return restore_namespace(flags, id.as_deref(), &namespace);
         }

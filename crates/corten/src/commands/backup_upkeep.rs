@@ -79,6 +79,12 @@ impl Recording<'_> {
     }
 }
 
+/// Clears the schedule's finding about this repository. That needs a running cluster, which `verify` does not.
+pub fn record_verified(directory: &Directory, repository: &str) {
+    let clear = |record: &mut BackupRecord| drop(record.failed_verify.take_if(|it| it.repository == repository));
+    let _ = update_record(directory, clear);
+}
+
 /// Deletes only what the schedule of this cluster has made. The cluster's ID changes in a restore, so a cluster and
 /// its restored copy leave each other's backups alone.
 pub fn prune(directory: &Directory, repository: &Repository, flags: &PruneFlags) -> Result<()> {

@@ -22,6 +22,7 @@ pub fn examine(view: &View) -> Vec<Problem> {
             Reason::Partial => Cause::BackupPartial,
             Reason::Old => Cause::BackupOld,
             Reason::Retention => Cause::BackupRetention,
+            Reason::Verify => Cause::BackupVerify,
         };
         let object = ObjectRef::new(&CONFIG_MAPS, NAMESPACE, NAME);
         let mut problem =

@@ -1,5 +1,5 @@
-//! Scheduled backups. At the time that [`plan`] gives, a server takes a Lease, and runs `corten backup create` and
-//! then `corten backup prune` as processes of their own. So its own process never holds a repository's index or key.
+//! Scheduled backups. At the time that [`plan`] gives, a server takes a Lease, and runs `corten backup create`,
+//! `verify` and `prune` as processes of their own. So its own process never holds a repository's index or key.
 
 mod plan;
 
@@ -55,9 +55,10 @@ pub async fn run(
 
 /// For a server without a schedule: no backup is due any longer. Another server that has one records it again.
 pub async fn end(client: &Client) -> Result<()> {
-    backup_record::update(client, |record| (record.schedule, record.failed_prune) = (None, None))
-        .await
-        .map(drop)
+    let clear = |record: &mut BackupRecord| {
+        (record.schedule, record.failed_prune, record.failed_verify) = (None, None, None);
+    };
+    backup_record::update(client, clear).await.map(drop)
 }
 
 struct BackupJob {
@@ -144,16 +145,27 @@ impl BackupJob {
             record.schedule = Some(self.server.after_run(state, is_saved, ended));
         };
         backup_record::update(&self.client, finish).await?;
+        // In a damaged repository, an old backup may be the only one that can be restored.
+        if !is_saved || !self.verify(before.verified_until.unwrap_or(now), ended).await? {
+            return Ok(());
+        }
         let failed_prune = match &self.config.retention {
-            Some(rules) if is_saved => {
-                self.corten(&["prune", LOCK_TIMEOUT, &format!("--retention={rules}")]).await
-            }
-            Some(_) => return Ok(()),
+            Some(rules) => self.corten(&["prune", LOCK_TIMEOUT, &format!("--retention={rules}")]).await,
             None => None,
         };
         backup_record::update(&self.client, |record| record.failed_prune.clone_from(&failed_prune))
             .await
             .map(drop)
+    }
+
+    /// Reads the part of the repository that has become due, and returns whether it is intact.
+    async fn verify(&self, since: Timestamp, now: Timestamp) -> Result<bool> {
+        let failure = self.corten(&["verify", &format!("--due-since={since}")]).await;
+        let finish = |record: &mut BackupRecord| {
+            record.failed_verify.clone_from(&failure);
+            record.verified_until = Some(if failure.is_none() { now } else { since });
+        };
+        backup_record::update(&self.client, finish).await.map(|_| failure.is_none())
     }
 
     /// Runs `corten backup`, and returns its failure.
