@@ -1,19 +1,23 @@
 //! `corten backup create`: the objects first, then the volumes that they name, then the manifest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use api::core::v1::Node;
 use backup::manifest::{self, Manifest, Volume};
+use backup::plan::Objects;
 use backup::{Backup, Repository, Writer};
+use client::ListParams;
 use machine::service::Service;
 use machine::{Directory, Settings};
 
 use super::cluster::{Cluster, kubelet_address};
 use super::{FILES_FOLDER, PLAIN_ENTRIES, SNAPSHOT_FILE, Scratch, create_private, files, volumes};
+
+const STAGING_ATTEMPTS: usize = 5;
 
 pub struct Options {
     /// The longest that a pod is frozen.
@@ -36,13 +40,12 @@ pub fn create(
     let mut writer = Writer::begin(repository, &cluster.identity()?, &settings.node_name)?;
     options.schedule.iter().for_each(|owner| writer.set_schedule(owner));
 
-    let staging = Scratch::new(directory.state().join("backup"))?;
-    let files = stage(directory, settings, &staging.0)?;
+    let (staging, files, objects) = stage_between_moves(&cluster)?;
     let (coverage, kubelets) = {
-        let objects = cluster.objects()?;
         let address = |node: &Node| Some((node.metadata.name.clone()?, kubelet_address(node)?));
         (objects.coverage(), objects.nodes.iter().filter_map(address).collect())
     };
+    drop(objects);
     let mut copied = volumes::copy(&cluster, &mut writer, coverage.volumes, options.freeze_timeout)?;
 
     let manifest = Manifest {
@@ -65,6 +68,32 @@ pub fn create(
     Ok((writer.commit(copied.lists, !manifest.problems.is_empty())?, manifest))
 }
 
+/// Whether a volume has been replaced by one of the same name, as a move does.
+fn has_moved(before: &Objects, after: &Objects) -> bool {
+    let uids = |objects: &Objects| {
+        BTreeMap::from_iter(objects.volumes.iter().map(|it| (it.metadata.name.clone(), it.metadata.uid.clone())))
+    };
+    let (old, new) = (uids(before), uids(after));
+    let mut bound = before.claims.iter().map(|claim| claim.spec.as_ref().and_then(|it| it.volume_name.clone()));
+    bound.any(|name| new.contains_key(&name) && new.get(&name) != old.get(&name))
+}
+
+/// The snapshot and the manifest must agree on the node of each volume.
+fn stage_between_moves(cluster: &Cluster) -> Result<(Scratch, BTreeSet<PathBuf>, Objects)> {
+    let (directory, all) = (&cluster.host.directory, &ListParams::default());
+    for _ in 0..STAGING_ATTEMPTS {
+        let before =
+            Objects { claims: cluster.list("", all)?, volumes: cluster.list("", all)?, ..Objects::default() };
+        let staging = Scratch::new(directory.state().join("backup"))?;
+        let files = stage(directory, &cluster.host.settings, &staging.0)?;
+        let objects = cluster.objects()?;
+        if !has_moved(&before, &objects) {
+            return Ok((staging, files, objects));
+        }
+    }
+    bail!("volumes keep moving to other nodes: back up when that has ended")
+}
+
 /// Copies all but the volumes into `staging`. Returns the files that are from outside the data directory.
 fn stage(directory: &Directory, settings: &Settings, staging: &Path) -> Result<BTreeSet<PathBuf>> {
     let outside = staging.join(FILES_FOLDER);
@@ -80,4 +109,32 @@ fn stage(directory: &Directory, settings: &Settings, staging: &Path) -> Result<B
     let configuration = files::configuration(directory, settings)?;
     configuration.iter().try_for_each(|file| files::copy(Path::new("/"), &outside, file))?;
     Ok(configuration)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_a_move_repeats_the_snapshot() {
+        let objects = |volumes: &[(&str, &str)]| Objects {
+            claims: from_value(json!([{"spec": {"volumeName": "a"}}, {"spec": {}}])).unwrap(),
+            volumes: Vec::from_iter(
+                volumes.iter().map(|(name, uid)| from_value(json!({"metadata": {"name": name, "uid": uid}})).unwrap()),
+            ),
+            ..Objects::default()
+        };
+        let (first, second) = (&[("a", "1")][..], &[("a", "2")][..]);
+        for (before, after, expected) in [
+            (first, first, false),
+            (first, &[("a", "1"), ("new", "3")], false),
+            (first, &[], false),
+            (first, second, true),
+            (&[], second, true),
+        ] {
+            assert_eq!(has_moved(&objects(before), &objects(after)), expected, "{before:?} {after:?}");
+        }
+    }
 }
