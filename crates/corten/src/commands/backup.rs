@@ -323,7 +323,10 @@ fn restore(flags: &RepositoryFlags, id: Option<&str>, node_timeout: Duration) ->
     let cluster = backups::Cluster::connect(&directory, guard_command)?;
     let problems = backups::finish_restore(&cluster, &reader, &manifest, node_timeout)
         .context("the cluster runs, and the restore continues when you run this command again")?;
+    // The backup's own record has only the backups before it.
+    Recording::of(&directory, &backup, &flags.resolve()?.0).finish(Ok((&backup, &manifest.problems)));
     manifest.omissions.iter().for_each(|omission| println!("{omission}"));
+    println!("the keys are those of {:.0}: if you have rotated any since, rotate them again", backup.time);
     if manifest.has_service && Service::of(&directory).is_none() {
         println!("to start it at boot as before, run corten install{}", directory.as_flag());
     }

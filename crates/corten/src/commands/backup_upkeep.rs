@@ -40,6 +40,12 @@ fn update_record(directory: &Directory, change: impl Fn(&mut BackupRecord)) -> R
 pub struct Recording<'a> {
     directory: &'a Directory,
     attempt: Attempt,
+    is_running: bool,
+}
+
+/// The repository's library has another version of this type.
+fn time_of(backup: &Backup) -> Timestamp {
+    Timestamp::from_nanosecond(backup.time.as_nanosecond()).unwrap_or(Timestamp::MAX)
 }
 
 impl Recording<'_> {
@@ -49,7 +55,14 @@ impl Recording<'_> {
         Recording {
             directory,
             attempt: Attempt { started, ended: started, node, repository, outcome, id, message },
+            is_running: true,
         }
+    }
+
+    /// For a backup that was made earlier.
+    pub fn of<'a>(directory: &'a Directory, backup: &Backup, repository: &str) -> Recording<'a> {
+        let (Recording { attempt, .. }, time) = (Recording::begin(directory, &backup.node, repository), time_of(backup));
+        Recording { directory, attempt: Attempt { started: time, ended: time, ..attempt }, is_running: false }
     }
 
     /// Whether the last backup went to this repository.
@@ -71,9 +84,15 @@ impl Recording<'_> {
             Ok((backup, _)) => (Outcome::Complete, backup.short_id(), String::new()),
             Err(error) => (Outcome::Failed, "", format!("{error:#}")),
         };
-        let (ended, message) = (World::real().clock.now(), backup_record::message(&message));
+        let ended = if self.is_running { World::real().clock.now() } else { self.attempt.ended };
+        let message = backup_record::message(&message);
         let attempt = Attempt { ended, outcome, id: id.to_owned(), message, ..self.attempt };
-        if let Err(error) = update_record(self.directory, |record| record.add(attempt.clone())) {
+        let add = |record: &mut BackupRecord| {
+            if self.is_running || record.last.as_ref().is_none_or(|last| last.started < attempt.started) {
+                record.add(attempt.clone());
+            }
+        };
+        if let Err(error) = update_record(self.directory, add) {
             eprintln!("warning: corten status will not show this backup: {error:#}");
         }
     }
@@ -100,11 +119,7 @@ pub fn prune(directory: &Directory, repository: &Repository, flags: &PruneFlags)
         flags.retention.map_or_else(|| rules.as_deref().unwrap_or(backup_retention::DEFAULT).parse(), Ok)?;
     let mut is_confirmed = Ok(true);
     let choose = |own: &[Backup]| {
-        // The repository's library has another version of this type.
-        let time = |backup: &Backup| {
-            Timestamp::from_nanosecond(backup.time.as_nanosecond()).unwrap_or(Timestamp::MAX)
-        };
-        let times = Vec::from_iter(own.iter().map(|backup| (time(backup), !backup.is_partial)));
+        let times = Vec::from_iter(own.iter().map(|backup| (time_of(backup), !backup.is_partial)));
         let surplus = retention.surplus(&times, World::real().clock.now(), &linux::time::time_zone());
         if !surplus.is_empty() && !flags.yes && std::io::stdin().is_terminal() {
             surplus

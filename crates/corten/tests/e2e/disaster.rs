@@ -244,11 +244,13 @@ fn every_acknowledged_write_survives_moves_and_the_loss_of_all_machines() {
 
     step("the servers are lost, and the worker keeps its newer data");
     let number = acknowledged(a);
-    with_backups(a, "backup create").ok();
+    let saved = with_backups(a, "backup create").ok().out;
+    let id = &saved.split_once("saved backup ").unwrap().1[..8];
     std::fs::copy(a.dir.join("admin.conf"), file("old.conf")).unwrap();
     exec(a, "db-0", "touch /data/newer");
     destroy(&[a, b, c]);
-    with_backups(a, "backup restore --node-timeout=2m").ok().has(&["maria", "w has survived", "b is lost"]);
+    with_backups(a, "backup restore --node-timeout=2m").ok().has(&["maria", "w has survived", "b is lost", "rotate them again"]);
+    a.corten(&["status"], &[]).has(&[id]);
     a.kubectl(&["get", "nodes", "--kubeconfig", &file("old.conf")], "").ok();
     exec(a, "db-0", "test -e /data/newer");
     assert_eq!(exec(a, "notes", "cat /notes/file").trim(), "written");
