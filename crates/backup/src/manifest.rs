@@ -66,6 +66,11 @@ impl Volume {
             && self.class_directory.as_deref().is_none_or(is_plain)
     }
 
+    /// For opening the copy that a move has left on another node. The node's own record alone says where that is.
+    pub fn as_moved(&self) -> Volume {
+        Volume { is_static: false, path: Path::new("/dev/null").join(&self.name), ..self.clone() }
+    }
+
     pub fn path_in_backup(&self) -> PathBuf {
         Path::new(VOLUMES).join(&self.name)
     }

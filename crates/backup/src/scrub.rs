@@ -21,7 +21,8 @@ impl Repository {
     /// damaged, and goes in the order in which they became due. So repeating it from the same `since` costs little.
     pub fn scrub(&self, since: i64, until: i64) -> Result<usize> {
         let _lock = self.lock_for_reading()?;
-        let mut packs = Vec::from_iter(self.indexed_packs()?.into_iter().map(|(id, _)| (wait(&id, since), id)));
+        let mut packs =
+            Vec::from_iter(self.indexed_packs()?.into_iter().map(|(id, _)| (wait(&id, since), id)));
         packs.retain(|(wait, _)| *wait < until - since);
         packs.sort_unstable();
         for (_, id) in &packs {

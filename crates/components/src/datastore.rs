@@ -206,7 +206,8 @@ pub fn serve(store: &Store, path: &Path, tasks: &Tasks) -> Result<()> {
     let listener = UnixListener::bind(path).with_context(doing)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).with_context(doing)?;
     // The disk is the only limit. The second of two servers is a learner, and every command works there too.
-    let config = etcd::server::Config { quota_bytes: None, learner_forwards: true, ..etcd::server::Config::default() };
+    let config =
+        etcd::server::Config { quota_bytes: None, learner_forwards: true, ..etcd::server::Config::default() };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).context("etcd's tokens")?;
     let server = Server::new(store.clone(), config, tokens, crate::world::for_etcd());
     let shutdown = tasks.shutdown().clone();

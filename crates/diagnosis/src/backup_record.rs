@@ -152,9 +152,13 @@ impl BackupRecord {
             Finding::about(prune, Reason::Retention, summary, "correct that, and delete them", "prune")
         });
         let verify = self.failed_verify.as_ref().map(|verify| {
-            let summary = format!("backups may not be restorable; at {:.0}: {}", verify.ended, verify.message);
+            let summary =
+                format!("backups may not be restorable; at {:.0}: {}", verify.ended, verify.message);
             let fix = "repair the repository or use a new one, back up, and verify it";
-            Finding { severity: Severity::Error, ..Finding::about(verify, Reason::Verify, summary, fix, "verify") }
+            Finding {
+                severity: Severity::Error,
+                ..Finding::about(verify, Reason::Verify, summary, fix, "verify")
+            }
         });
         let backup =
             self.failed().or_else(|| self.overdue(now)).or_else(|| self.partial()).or_else(|| self.old(now));

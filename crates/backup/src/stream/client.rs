@@ -147,6 +147,11 @@ impl OpenVolume {
         self.list.iter().fold(0, |sum, entry| sum.saturating_add(entry.size))
     }
 
+    /// When a file or a directory was last written, at the last scan.
+    pub fn modified(&self) -> Option<crate::Timestamp> {
+        self.list.iter().map(|entry| entry.mtime).max()
+    }
+
     pub(crate) fn connection(&self) -> RefMut<'_, Connection> {
         self.agent.0.borrow_mut()
     }

@@ -321,7 +321,7 @@ fn restore(flags: &RepositoryFlags, id: Option<&str>, node_timeout: Duration) ->
         "the cluster has not started: fix the error above, and run this command again"
     );
     let cluster = backups::Cluster::connect(&directory, guard_command)?;
-    let problems = backups::finish_restore(&cluster, &reader, &manifest, node_timeout)
+    let problems = backups::finish_restore(&cluster, &reader, (&backup, &manifest), node_timeout)
         .context("the cluster runs, and the restore continues when you run this command again")?;
     // The backup's own record has only the backups before it.
     Recording::of(&directory, &backup, &flags.resolve()?.0).finish(Ok((&backup, &manifest.problems)));

@@ -61,7 +61,8 @@ impl Recording<'_> {
 
     /// For a backup that was made earlier.
     pub fn of<'a>(directory: &'a Directory, backup: &Backup, repository: &str) -> Recording<'a> {
-        let (Recording { attempt, .. }, time) = (Recording::begin(directory, &backup.node, repository), time_of(backup));
+        let (Recording { attempt, .. }, time) =
+            (Recording::begin(directory, &backup.node, repository), time_of(backup));
         Recording { directory, attempt: Attempt { started: time, ended: time, ..attempt }, is_running: false }
     }
 
@@ -100,7 +101,8 @@ impl Recording<'_> {
 
 /// Clears the schedule's finding about this repository. That needs a running cluster, which `verify` does not.
 pub fn record_verified(directory: &Directory, repository: &str) {
-    let clear = |record: &mut BackupRecord| drop(record.failed_verify.take_if(|it| it.repository == repository));
+    let clear =
+        |record: &mut BackupRecord| drop(record.failed_verify.take_if(|it| it.repository == repository));
     let _ = update_record(directory, clear);
 }
 

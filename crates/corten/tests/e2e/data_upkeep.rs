@@ -1,5 +1,7 @@
 //! Scheduled backups with their retention and their problems, and the volumes of a node that is removed.
 
+use std::path::PathBuf;
+
 use crate::cluster::{Cluster, CommandOutput, eventually, step};
 
 /// A node that never reports, with a volume as its provisioner would have created it.
@@ -98,8 +100,31 @@ fn backups_run_on_schedule_and_their_problems_show() {
     std::fs::write(&password, "wrong").unwrap();
     shows(&c, "failed", "the password is wrong");
 
-    step("without the schedule nothing is due, and the repository is whole");
+    step("the schedule finds a flipped bit");
+    let entries = |folder: PathBuf| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let packs = entries(c.home.join("backups/data")).flat_map(entries);
+    let pack = packs.max_by_key(|pack| pack.metadata().unwrap().len()).unwrap();
+    let flip = || {
+        let mut content = std::fs::read(&pack).unwrap();
+        content[20] ^= 1;
+        std::fs::write(&pack, content).unwrap();
+    };
+    flip();
+    let record = ["-n", "kube-system", "configmap", "corten-backups"];
+    let a_month_passes = || {
+        let mut status = c.corten(&["status"], &["-o", "json"]).json()["backups"].take();
+        status["verifiedUntil"] = "2020-01-01T00:00:00Z".into();
+        let patch = serde_json::json!({"data": {"record.json": status.to_string()}}).to_string();
+        c.kubectl(&[&["patch"], &record[..], &["-p", &patch]].concat()).ok();
+        status
+    };
+    a_month_passes();
     std::fs::write(&password, "secret").unwrap();
+    eventually("it has", || Some(a_month_passes()).filter(|it| it["failedVerify"].is_object()).ok_or("no"));
+    shows(&c, "verify", "is damaged");
+    flip();
+
+    step("without the schedule nothing is due, and the repository is whole");
     c.corten(&["down"], &[]).ok();
     c.up_with(&["--backup-schedule="]).ok();
     eventually("the record has no schedule", || {

@@ -248,13 +248,28 @@ fn every_acknowledged_write_survives_moves_and_the_loss_of_all_machines() {
     let id = &saved.split_once("saved backup ").unwrap().1[..8];
     std::fs::copy(a.dir.join("admin.conf"), file("old.conf")).unwrap();
     exec(a, "db-0", "touch /data/newer");
+    with_backups(a, "volume move shop/notes --to w --existing").fails().has(&["w has no copy of shop/notes"]);
+    with_backups(a, "volume move shop/notes --to w").ok();
+    exec(a, "notes", "touch /notes/newer");
     destroy(&[a, b, c]);
-    with_backups(a, "backup restore --node-timeout=2m").ok().has(&["maria", "w has survived", "b is lost", "rotate them again"]);
+    let restored = with_backups(a, "backup restore --node-timeout=2m").fails();
+    restored.has(&["corten volume move shop/notes --to w --existing"]).has(&[
+        "maria",
+        "w has survived",
+        "b is lost",
+        "rotate them again",
+    ]);
     a.corten(&["status"], &[]).has(&[id]);
     a.kubectl(&["get", "nodes", "--kubeconfig", &file("old.conf")], "").ok();
     exec(a, "db-0", "test -e /data/newer");
     assert_eq!(exec(a, "notes", "cat /notes/file").trim(), "written");
     assert_eq!(volumes_of(a), 1);
+    exec(a, "notes", "test ! -e /notes/newer");
+    for _ in 0..2 {
+        with_backups(a, "volume move shop/notes --to w --existing").ok().has(&["shop/notes is on w"]);
+    }
+    exec(a, "notes", "test -e /notes/newer");
+    assert_eq!([a, w].map(volumes_of), [1, 3]);
 
     step("the worker is lost too, and its volumes come from the backup");
     destroy(&[w]);

@@ -141,7 +141,9 @@ fn a_user_is_added_and_removed(c: &Cluster) {
     add(&["carol", "--role=viewer"]).fails().has(&["no ClusterRole viewer"]);
     add(&["carol", "--role=view", "-n", "nope"]).fails().has(&["no namespace nope"]);
     let to_full_disk = r#"exec "$0" user add carol --role=view --data-dir "$1" >/dev/full"#;
-    run(Command::new("sh").args(["-c", to_full_disk, CORTEN]).arg(&c.dir), "").fails().has(&["carol was not added"]);
+    run(Command::new("sh").args(["-c", to_full_disk, CORTEN]).arg(&c.dir), "")
+        .fails()
+        .has(&["carol was not added"]);
     let users = c.corten(&["user", "ls"], &["-o", "json"]).ok().json();
     assert_eq!(users.as_array().unwrap().len(), 1);
     assert_eq!(users[0]["bindings"][1]["role"], "edit");

@@ -118,7 +118,7 @@ fn a_cluster_grows_to_three_servers_and_survives_each_ones_failure() {
     c.join(&token).fails().has(&["another machine has used this token"]);
 
     step("a third makes all three voters");
-    c.join(&a.token(&["--control-plane"])).ok();
+    c.join(&b.token(&["--control-plane"])).ok();
     c.until_servers("a:voter b:voter c:voter");
     for server in servers {
         eventually("each server serves the Ingress", || web_page(&server.address));

@@ -71,10 +71,13 @@ pub fn create(
 /// Whether a volume has been replaced by one of the same name, as a move does.
 fn has_moved(before: &Objects, after: &Objects) -> bool {
     let uids = |objects: &Objects| {
-        BTreeMap::from_iter(objects.volumes.iter().map(|it| (it.metadata.name.clone(), it.metadata.uid.clone())))
+        BTreeMap::from_iter(
+            objects.volumes.iter().map(|it| (it.metadata.name.clone(), it.metadata.uid.clone())),
+        )
     };
     let (old, new) = (uids(before), uids(after));
-    let mut bound = before.claims.iter().map(|claim| claim.spec.as_ref().and_then(|it| it.volume_name.clone()));
+    let mut bound =
+        before.claims.iter().map(|claim| claim.spec.as_ref().and_then(|it| it.volume_name.clone()));
     bound.any(|name| new.contains_key(&name) && new.get(&name) != old.get(&name))
 }
 
@@ -122,7 +125,9 @@ mod tests {
         let objects = |volumes: &[(&str, &str)]| Objects {
             claims: from_value(json!([{"spec": {"volumeName": "a"}}, {"spec": {}}])).unwrap(),
             volumes: Vec::from_iter(
-                volumes.iter().map(|(name, uid)| from_value(json!({"metadata": {"name": name, "uid": uid}})).unwrap()),
+                volumes
+                    .iter()
+                    .map(|(name, uid)| from_value(json!({"metadata": {"name": name, "uid": uid}})).unwrap()),
             ),
             ..Objects::default()
         };

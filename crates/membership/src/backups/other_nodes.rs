@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::core::v1::Node;
 use backup::manifest::{Manifest, Volume};
-use backup::{Agent, Host as _, Reader};
+use backup::{Agent, Backup, Host as _, Reader};
 use network::policy::CONTROL_PLANE_LABEL;
 
 use super::cluster::{Cluster, wait_until};
@@ -42,8 +42,7 @@ pub struct OtherNodes<'a> {
     pub cluster: &'a Cluster,
     pub reader: &'a Reader,
     pub manifest: &'a Manifest,
-    /// Its ID.
-    pub backup: &'a str,
+    pub backup: &'a Backup,
     /// The names of the volumes that have been extracted to drafts on this machine.
     pub drafts: &'a BTreeSet<String>,
 }
@@ -54,7 +53,7 @@ impl OtherNodes<'_> {
         let cluster = self.cluster;
         for mut relocation in Relocation::list(cluster)? {
             // Others were under way when the backup was made.
-            if relocation.restore.as_deref() == Some(self.backup) {
+            if relocation.restore.as_ref() == Some(&self.backup.id) {
                 relocation.finish_from_backup(cluster)?;
             }
         }
@@ -91,7 +90,7 @@ impl OtherNodes<'_> {
         let mut problems = Vec::new();
         for (node, volumes) in by_node {
             if alive.contains(&node) {
-                self.keep(&node, volumes)?;
+                problems.extend(self.keep(&node, volumes)?);
             } else if running.contains(&node) {
                 problems.extend(volumes.iter().map(|volume| {
                     format!(
@@ -113,17 +112,20 @@ impl OtherNodes<'_> {
     }
 
     fn relocation(&self, from: &str, to: &str, volumes: Vec<Volume>) -> Relocation {
-        let (from, to, restore) = (from.to_owned(), to.to_owned(), Some(self.backup.to_owned()));
+        let (from, to, restore) = (from.to_owned(), to.to_owned(), Some(self.backup.id.clone()));
         Relocation { from, to, is_from_backup: true, restore, volumes, ..Relocation::default() }
     }
 
-    /// Restores only the volumes that the node no longer has.
-    fn keep(&self, node: &str, mut volumes: Vec<Volume>) -> Result<()> {
+    /// Restores only the volumes that the node no longer has. Returns [`Self::newer_copies`].
+    fn keep(&self, node: &str, mut volumes: Vec<Volume>) -> Result<Vec<String>> {
         println!("{node} has survived");
         // Such as a node of kubeadm, which has no volume stream.
         if volumes.is_empty() {
-            self.cluster.agent(node).iter().for_each(|agent| self.name_other_copies(agent, node));
-            return Ok(());
+            return Ok(self
+                .cluster
+                .agent(node)
+                .map(|agent| self.newer_copies(&agent, node))
+                .unwrap_or_default());
         }
         let mut agent = None;
         wait_until(&format!("{node} can be reached"), STREAM_TIMEOUT, || {
@@ -131,31 +133,38 @@ impl OtherNodes<'_> {
             Ok(true)
         })?;
         let agent = agent.context("there is no connection")?;
-        self.name_other_copies(&agent, node);
+        let newer = self.newer_copies(&agent, node);
         volumes.retain(|volume| {
             agent.open(volume).inspect(|_| println!("{volume} keeps its present data on {node}")).is_err()
         });
         anyhow::ensure!(!agent.is_broken(), "the connection to {node} has closed");
         if volumes.is_empty() {
-            return Ok(());
+            return Ok(newer);
         }
         for volume in &volumes {
             fill_draft(self.cluster, self.reader, &volume.path_in_backup(), volume, node)?;
             println!("restored {volume} on {node}, which no longer had it");
         }
-        self.relocation(node, node, volumes).finish_from_backup(self.cluster)
+        self.relocation(node, node, volumes).finish_from_backup(self.cluster).map(|()| newer)
     }
 
-    /// A volume may have moved to this node after the backup.
-    fn name_other_copies(&self, agent: &Agent, node: &str) {
-        for volume in self.manifest.volumes.iter().filter(|volume| volume.node != node && !volume.is_static) {
-            if let Ok(copy) = agent.open(volume) {
-                println!(
-                    "{node} has a copy of {volume} that may be newer; it stays in {}, unused",
+    /// A problem for each volume that has moved to this node, and was written there, after the backup. Which copy
+    /// counts is the user's choice: the restore may be meant to undo those writes.
+    fn newer_copies(&self, agent: &Agent, node: &str) -> Vec<String> {
+        let others = self.manifest.volumes.iter().filter(|volume| volume.node != node);
+        let describe = |volume: &Volume| {
+            let mut copy = agent.open(&volume.as_moved()).ok()?;
+            let is_older = copy.scan().is_ok() && copy.modified().is_some_and(|time| time < self.backup.time);
+            let claim = volume.claim.as_deref().unwrap_or("CLAIM");
+            (!is_older).then(|| {
+                format!(
+                    "{volume} has the backup's data, and {node} has a newer copy in {}: to use that, run \
+                     corten volume move {claim} --to {node} --existing",
                     copy.path.display()
-                );
-            }
-        }
+                )
+            })
+        };
+        others.filter_map(describe).collect()
     }
 
     fn replace(&self, node: &str, volumes: Vec<Volume>) -> Result<()> {

@@ -136,13 +136,12 @@ pub fn restore(directory: &Directory, reader: &Reader, backup: &Backup, manifest
 pub fn finish_restore(
     cluster: &Cluster,
     reader: &Reader,
-    manifest: &Manifest,
+    (backup, manifest): (&Backup, &Manifest),
     timeout: Duration,
 ) -> Result<Vec<String>> {
     let directory = &cluster.host.directory;
     let _lock = super::lock(directory)?;
-    let RestoreRecord { backup, drafts, .. } =
-        &RestoreRecord::read(directory).context("no restore is under way")?;
+    let RestoreRecord { drafts, .. } = &RestoreRecord::read(directory).context("no restore is under way")?;
     let problems = OtherNodes { cluster, reader, manifest, backup, drafts }.settle(timeout)?;
     fs::remove_file(RestoreRecord::path(directory))?;
     Ok(problems)

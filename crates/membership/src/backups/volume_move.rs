@@ -244,6 +244,20 @@ impl<'a> VolumeMove<'a> {
         }
         relocation.finish_from_backup(cluster)
     }
+
+    /// Ties the volumes to the copies that the other node already has. The source stays as it is.
+    pub fn run_with_existing(mut self) -> Result<()> {
+        let (cluster, relocation) = (self.cluster, &mut self.relocation);
+        if relocation.phase == Phase::Copying {
+            let (to, agent) = (&relocation.to, cluster.agent(&relocation.to)?);
+            for volume in &relocation.volumes {
+                agent.open(&volume.as_moved()).with_context(|| format!("{to} has no copy of {volume}"))?;
+                // A draft would take the copy's place.
+                agent.discard_draft(volume)?;
+            }
+        }
+        relocation.finish_from_backup(cluster)
+    }
 }
 
 impl Relocation {
@@ -255,7 +269,7 @@ impl Relocation {
         self.switch(cluster)?;
         for volume in self.volumes.iter().filter(|_| self.from != self.to) {
             println!(
-                "if {} returns, its own copy of {volume} stays in {}, unused",
+                "any copy of {volume} that {} has stays in {}, unused",
                 self.from,
                 volume.path.display()
             );

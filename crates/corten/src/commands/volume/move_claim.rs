@@ -24,6 +24,9 @@ pub struct Flags {
     /// The backup, as `corten backup ls` shows it [default: the newest that has the volume whole]
     #[arg(long, value_name = "ID", requires = "from_backup")]
     backup: Option<String>,
+    /// Use the copy that the node already has, and keep the present one unused
+    #[arg(long, conflicts_with = "from_backup")]
+    existing: bool,
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
@@ -31,15 +34,19 @@ pub struct Flags {
     repository: RepositoryFlags,
 }
 
-pub fn run(Flags { claim, to, from_backup, backup, yes, mut repository }: Flags) -> Result<()> {
+pub fn run(Flags { claim, to, from_backup, backup, existing, yes, mut repository }: Flags) -> Result<()> {
     ensure!(claim.contains('/'), "give the claim with its namespace, as in default/{claim}");
     require_root("corten volume move")?;
     repository.which = repository.which.or_service()?;
     let cluster = Cluster::connect(&repository.which.directory()?, guard_command)?;
-    let Some(planned) = VolumeMove::prepare(&cluster, &claim, &to, from_backup)? else {
+    let Some(planned) = VolumeMove::prepare(&cluster, &claim, &to, from_backup || existing)? else {
         println!("{claim} is on {to}");
         return Ok(());
     };
+    if existing && planned.source() == to {
+        println!("{claim} is on {to}");
+        return Ok(());
+    }
     let volumes = Vec::from_iter(planned.volumes().iter().map(ToString::to_string)).join(", ");
     println!("moving {volumes} from {} to {to}", planned.source());
     let mut reader = None;
@@ -59,7 +66,11 @@ pub fn run(Flags { claim, to, from_backup, backup, yes, mut repository }: Flags)
         }
         ensure!(yes || !std::io::stdin().is_terminal() || ask("Continue?")?, "nothing was moved");
     }
-    if from_backup { planned.run_from_backup(reader.as_ref()) } else { planned.run() }?;
+    match (from_backup, existing) {
+        (true, _) => planned.run_from_backup(reader.as_ref())?,
+        (_, true) => planned.run_with_existing()?,
+        _ => planned.run()?,
+    }
     println!("{claim} is on {to}");
     Ok(())
 }
