@@ -92,7 +92,7 @@ pub const PACKAGING: &[Package] = &[
     package("binutils", &["readelf"], "finds the glibc version that the program needs"),
 ];
 
-/// The tools need Node 20 or later.
+/// The tools need Node 26 or later.
 pub const NODE: &[Package] =
     &[package("npm", &["node", "npm"], "checks and tests the dashboard's JavaScript")];
 

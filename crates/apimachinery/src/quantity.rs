@@ -268,7 +268,7 @@ impl Quantity {
         let shift = self.scale.abs_diff(scale);
         let value = match self.scale < scale {
             true => pow10(shift).map_or(self.mantissa.signum(), |p| div_up(self.mantissa, p)),
-            false => pow10(shift).map_or(i128::MAX, |p| p).saturating_mul(self.mantissa),
+            false => pow10(shift).unwrap_or(i128::MAX).saturating_mul(self.mantissa),
         };
         value.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64
     }

@@ -346,11 +346,11 @@ async fn the_fetching_of_keys_is_shown() {
     world.advance(5);
     outside.state.lock().unwrap().keys = vec![json!("no key")].into();
     assert_eq!(who(&world, &token).await, None);
-    let issuer = format!("jwt_issuer_hash=sha256:{:x}", Sha256::digest(&outside.url));
+    let issuer = format!("jwt_issuer_hash=sha256:{}", hex::encode(Sha256::digest(&outside.url)));
     for (end, label, expect) in [
         ("timestamp_seconds", "result=success".to_owned(), 1_700_000_000),
         ("timestamp_seconds", "result=failure".to_owned(), 1_700_000_005),
-        ("key_set_info", format!("hash=sha256:{:x}", Sha256::digest(r#"{"keys":[]}"#)), 1),
+        ("key_set_info", format!("hash=sha256:{}", hex::encode(Sha256::digest(r#"{"keys":[]}"#))), 1),
     ] {
         let found = sum(&world, &format!("{FAMILY}_{end}"), &format!("{issuer} {label}")).await;
         assert_eq!(found as u64, expect, "{label}");

@@ -109,7 +109,7 @@ impl Recorder {
         let name = about.name.clone().unwrap_or_default();
         let nanoseconds = i64::try_from(now.as_nanosecond()).unwrap_or(i64::MAX);
         let unique = |last: i64| nanoseconds.max(last.saturating_add(1));
-        let before = self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(unique(last)));
+        let before = self.last.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(unique(last)));
         let stamp = unique(before.unwrap_or_default());
         let event = v1::Event {
             metadata: ObjectMeta {

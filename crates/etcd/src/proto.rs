@@ -11,9 +11,33 @@ macro_rules! package {
     };
 }
 
-package!(/** Users, roles and permissions. */ authpb, "authpb");
-package!(/** The services of etcd and their messages. */ etcdserverpb, "etcdserverpb");
-package!(/** gRPC's own question whether a server serves. */ health, "grpc.health.v1");
-package!(/** Keys with their values, and events. */ mvccpb, "mvccpb");
-package!(/** Elections that the server waits for. */ v3electionpb, "v3electionpb");
-package!(/** Locks that the server waits for. */ v3lockpb, "v3lockpb");
+package!(
+    /** Users, roles and permissions. */
+    authpb,
+    "authpb"
+);
+package!(
+    /** The services of etcd and their messages. */
+    etcdserverpb,
+    "etcdserverpb"
+);
+package!(
+    /** gRPC's own question whether a server serves. */
+    health,
+    "grpc.health.v1"
+);
+package!(
+    /** Keys with their values, and events. */
+    mvccpb,
+    "mvccpb"
+);
+package!(
+    /** Elections that the server waits for. */
+    v3electionpb,
+    "v3electionpb"
+);
+package!(
+    /** Locks that the server waits for. */
+    v3lockpb,
+    "v3lockpb"
+);

@@ -269,7 +269,7 @@ fn any_certificate() -> Arc<rustls::ClientConfig> {
                 Arc::new(InsecureServerVerifier { algorithms: provider.signature_verification_algorithms });
             let config = rustls::ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()
-                .unwrap_or_else(|_| rustls::ClientConfig::builder())
+                .expect("the provider has cipher suites for TLS 1.2 and 1.3")
                 .dangerous()
                 .with_custom_certificate_verifier(verifier)
                 .with_no_client_auth();

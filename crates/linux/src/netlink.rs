@@ -18,15 +18,15 @@ pub use watch::RouteWatch;
 
 use crate::netns::Namespace;
 use crate::{Error, Result};
-use futures::TryStreamExt;
+use futures::{Stream, TryStreamExt};
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
+use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo};
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteScope, RouteType,
 };
-use rtnetlink::{Handle, LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
+use rtnetlink::{AddressMessageBuilder, Handle, LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
@@ -91,12 +91,7 @@ impl Netlink {
 
     /// All interfaces, by index.
     pub async fn links(&self) -> Result<Vec<Link>> {
-        let messages: Vec<_> = self
-            .handle
-            .link()
-            .get()
-            .execute()
-            .try_collect()
+        let messages = dump(|| self.handle.link().dump().execute())
             .await
             .map_err(|e| explain("listing network interfaces", e))?;
         let mut links: Vec<Link> = messages.iter().map(link_of).collect();
@@ -105,7 +100,7 @@ impl Netlink {
     }
 
     pub async fn link(&self, name: &str) -> Result<Option<Link>> {
-        match self.handle.link().get().match_name(name).execute().try_next().await {
+        match self.handle.link().dump().match_name(name).execute().try_next().await {
             Ok(message) => Ok(message.as_ref().map(link_of)),
             Err(e) if errno(&e) == Some(nix::libc::ENODEV) => Ok(None),
             Err(e) => Err(explain(format!("looking for the interface {name}"), e)),
@@ -156,18 +151,18 @@ impl Netlink {
     }
 
     pub async fn set_up(&self, index: u32) -> Result<()> {
-        let message = LinkUnspec::new_with_index(index).up().build();
+        let message = LinkUnspec::new_with_ifindex(index).up().build();
         self.change_link(message, || format!("bringing up interface {index}")).await
     }
 
     /// Makes the interface a port of the bridge with index `master`.
     pub async fn set_master(&self, index: u32, master: u32) -> Result<()> {
-        let message = LinkUnspec::new_with_index(index).controller(master).build();
+        let message = LinkUnspec::new_with_ifindex(index).controller(master).build();
         self.change_link(message, || format!("attaching interface {index} to bridge {master}")).await
     }
 
     pub async fn move_to(&self, index: u32, namespace: &Namespace) -> Result<()> {
-        let message = LinkUnspec::new_with_index(index).setns_by_fd(namespace.as_raw_fd()).build();
+        let message = LinkUnspec::new_with_ifindex(index).setns_by_fd(namespace.as_raw_fd()).build();
         self.change_link(message, || format!("moving interface {index} to another network namespace")).await
     }
 
@@ -176,7 +171,7 @@ impl Netlink {
         if self.links().await?.iter().any(|l| l.index == index && l.mac == mac) {
             return Ok(());
         }
-        let message = LinkUnspec::new_with_index(index).address(mac.to_vec()).build();
+        let message = LinkUnspec::new_with_ifindex(index).address(mac.to_vec()).build();
         self.change_link(message, || format!("setting the hardware address of interface {index}")).await
     }
 
@@ -191,7 +186,7 @@ impl Netlink {
     /// Removes an interface (a veth with its peer). Succeeds if it does not exist.
     pub async fn delete_link(&self, name: &str) -> Result<()> {
         let Some(link) = self.link(name).await? else { return Ok(()) };
-        match self.handle.link().del(link.index).execute().await {
+        match self.handle.link().del_ifindex(link.index).execute().await {
             Err(e) if errno(&e) == Some(nix::libc::ENODEV) => Ok(()),
             other => other.map_err(|e| explain(format!("removing the interface {name}"), e)),
         }
@@ -199,12 +194,7 @@ impl Netlink {
 
     /// All addresses of all interfaces, sorted.
     pub async fn addresses(&self) -> Result<Vec<Address>> {
-        let messages: Vec<_> = self
-            .handle
-            .address()
-            .get()
-            .execute()
-            .try_collect()
+        let messages = dump(|| self.handle.address().dump().execute())
             .await
             .map_err(|e| explain("listing addresses", e))?;
         let mut found: Vec<Address> = messages
@@ -233,7 +223,7 @@ impl Netlink {
 
     /// Adds an address to the interface if it is missing, and returns whether it was added.
     pub async fn ensure_address(&self, index: u32, prefix: IpNet) -> Result<bool> {
-        match self.handle.address().add(index, prefix.addr(), prefix.prefix_len()).execute().await {
+        match self.handle.address().add_ip(index, prefix.addr(), prefix.prefix_len()).execute().await {
             Ok(()) => Ok(true),
             Err(e) if errno(&e) == Some(nix::libc::EEXIST) => Ok(false),
             Err(e) => Err(explain(format!("adding {prefix} to interface {index}"), e)),
@@ -242,18 +232,17 @@ impl Netlink {
 
     /// Adds an address or renews it. The kernel removes it after `seconds`, also if this process is gone by then.
     pub async fn lease_address(&self, index: u32, prefix: IpNet, seconds: u32) -> Result<()> {
-        let mut lifetime = CacheInfo::default();
-        (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, seconds);
-        let mut request = self.handle.address().add(index, prefix.addr(), prefix.prefix_len()).replace();
-        request.message_mut().attributes.push(AddressAttribute::CacheInfo(lifetime));
+        let address = AddressMessageBuilder::<IpAddr>::new().address(prefix.addr(), prefix.prefix_len());
+        let request =
+            self.handle.address().replace(address.ifindex(index).lifetimes(seconds, seconds).build());
         request.execute().await.map_err(|e| explain(format!("adding {prefix} to interface {index}"), e))
     }
 
     /// Removes an address. Succeeds if it does not exist.
     pub async fn delete_address(&self, index: u32, prefix: IpNet) -> Result<()> {
-        let mut all = self.handle.address().get().set_link_index_filter(index).execute();
+        let all = dump(|| self.handle.address().dump().match_ifindex(index).execute()).await;
         let doing = || format!("removing {prefix} from interface {index}");
-        while let Some(m) = all.try_next().await.map_err(|e| explain(doing(), e))? {
+        for m in all.map_err(|e| explain(doing(), e))? {
             let matches = m.header.prefix_len == prefix.prefix_len()
                 && m.attributes
                     .iter()
@@ -271,17 +260,8 @@ impl Netlink {
     /// The unicast routes of the main table, both families, sorted.
     pub async fn routes(&self) -> Result<Vec<Route>> {
         let mut routes = Vec::new();
-        let queries = [
-            RouteMessageBuilder::<std::net::Ipv4Addr>::new().build(),
-            RouteMessageBuilder::<std::net::Ipv6Addr>::new().build(),
-        ];
-        for query in queries {
-            let messages: Vec<_> = self
-                .handle
-                .route()
-                .get(query)
-                .execute()
-                .try_collect()
+        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+            let messages = dump(|| self.handle.route().dump().match_family(family).execute())
                 .await
                 .map_err(|e| explain("listing routes", e))?;
             routes.extend(messages.iter().filter_map(route_of));
@@ -293,18 +273,20 @@ impl Netlink {
     /// Adds or replaces the route to `route.destination` with the same metric.
     pub async fn ensure_route(&self, route: Route) -> Result<()> {
         let doing = || format!("setting the route to {}", route.destination);
-        let mixed = || Error::new(doing(), io::Error::other("an IPv4 and an IPv6 address in one route"));
+        let mut addresses = route.gateway.iter().chain(&route.source);
+        if addresses.any(|address| address.is_ipv4() != route.destination.is_ipv4()) {
+            return Err(Error::new(doing(), io::Error::other("an IPv4 and an IPv6 address in one route")));
+        }
         let target = route.destination.trunc();
-        let mut builder = RouteMessageBuilder::<IpAddr>::new()
-            .destination_prefix(target.addr(), target.prefix_len())
-            .map_err(|_| mixed())?;
+        let mut builder = RouteMessageBuilder::<IpAddr>::new_static()
+            .destination_prefix(target.addr(), target.prefix_len());
         if let Some(gateway) = route.gateway {
-            builder = builder.gateway(gateway).map_err(|_| mixed())?;
+            builder = builder.gateway(gateway);
         } else {
             builder = builder.scope(RouteScope::Link);
         }
         if let Some(source) = route.source {
-            builder = builder.pref_source(source).map_err(|_| mixed())?;
+            builder = builder.pref_source(source);
         }
         if let Some(index) = route.index {
             builder = builder.output_interface(index);
@@ -312,19 +294,16 @@ impl Netlink {
         if route.metric != 0 {
             builder = builder.priority(route.metric);
         }
-        self.handle.route().add(builder.build()).replace().execute().await.map_err(|e| explain(doing(), e))
+        self.handle.route().replace(builder.build()).execute().await.map_err(|e| explain(doing(), e))
     }
 
     /// Removes the routes to exactly `destination` through interface `index`. Succeeds if there are none.
     pub async fn delete_route(&self, destination: IpNet, index: u32) -> Result<()> {
         let doing = || format!("removing the route to {destination}");
-        let query = if destination.is_ipv4() {
-            RouteMessageBuilder::<std::net::Ipv4Addr>::new().build()
-        } else {
-            RouteMessageBuilder::<std::net::Ipv6Addr>::new().build()
-        };
-        let messages: Vec<_> =
-            self.handle.route().get(query).execute().try_collect().await.map_err(|e| explain(doing(), e))?;
+        let family = if destination.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        let messages = dump(|| self.handle.route().dump().match_family(family).execute())
+            .await
+            .map_err(|e| explain(doing(), e))?;
         for message in messages {
             let found = route_of(&message);
             if found.is_some_and(|r| r.destination == destination.trunc() && r.index == Some(index)) {
@@ -339,12 +318,7 @@ impl Netlink {
 
     /// Known neighbours with their hardware addresses.
     pub async fn neighbours(&self) -> Result<Vec<Neighbour>> {
-        let messages: Vec<_> = self
-            .handle
-            .neighbours()
-            .get()
-            .execute()
-            .try_collect()
+        let messages = dump(|| self.handle.neighbour().dump().execute())
             .await
             .map_err(|e| explain("listing neighbours", e))?;
         let mut found: Vec<Neighbour> = messages
@@ -395,9 +369,25 @@ impl Netlink {
     }
 }
 
+/// Collects a listing, and repeats it while the table changes underneath, as it does when pods come and go.
+pub async fn dump<T, S>(request: impl Fn() -> S) -> Result<Vec<T>, rtnetlink::Error>
+where
+    S: Stream<Item = Result<T, rtnetlink::Error>>,
+{
+    const RETRIES: u64 = 30;
+    for attempt in 0..RETRIES {
+        match request().try_collect().await {
+            Err(rtnetlink::Error::IncompleteDump) => {}
+            listing => return listing,
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(attempt * 5)).await;
+    }
+    request().try_collect().await
+}
+
 fn errno(error: &rtnetlink::Error) -> Option<i32> {
     match error {
-        rtnetlink::Error::NetlinkError(message) => message.code.map(|c| c.get().abs()),
+        rtnetlink::Error::NetlinkError(message) => Some(message.code.abs()),
         _ => None,
     }
 }

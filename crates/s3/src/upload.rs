@@ -109,7 +109,7 @@ impl S3Client {
         }
         let tags: Vec<&str> = tags.iter().map(String::as_str).collect();
         let complete = bucket.complete_multipart_upload(credentials, &key, id, tags.iter().copied());
-        let body = complete.clone().body().into();
+        let body = complete.clone().body()?.into();
         let is_gone = |response: &ErrorResponse| response.code.as_deref() == Some("NoSuchUpload");
         let response = match self.fetch(complete, body, MAX_XML_BYTES).await {
             // An attempt whose response was lost may have completed it.

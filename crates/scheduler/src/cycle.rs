@@ -91,7 +91,7 @@ impl Decider {
         profile: &Profile,
         tie: u64,
     ) -> Result<Decision, Failure> {
-        match self.find(pod, cluster, profile, Some(tie).filter(|_| !logs_scores()))? {
+        match self.find(pod, cluster, profile, (!logs_scores()).then_some(tie))? {
             FilterOutcome::Best(decision) => Ok(decision),
             FilterOutcome::Feasible(feasible) => Ok(feasible.choose(&[], pod, cluster, profile, tie)),
         }

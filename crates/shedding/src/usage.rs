@@ -69,7 +69,7 @@ impl Usage {
     /// Whether it is busy. If so, the table is told when that ends. The caller has locked the table.
     pub(crate) fn watch_if_busy(&self) -> bool {
         let mark = |count: usize| (count & !LISTED_AS_BUSY > 0).then_some(count | LISTED_AS_BUSY);
-        self.is_tunnel.load(Relaxed) || self.requests.fetch_update(Relaxed, Relaxed, mark).is_ok()
+        self.is_tunnel.load(Relaxed) || self.requests.try_update(Relaxed, Relaxed, mark).is_ok()
     }
 }
 

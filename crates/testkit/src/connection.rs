@@ -41,7 +41,7 @@ impl Target {
         let key_path = pki.join("admin.key");
         let key = PrivateKeyDer::from_pem_file(&key_path)
             .with_context(|| format!("reading {}", key_path.display()))?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls::provider());
         let mut tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)

@@ -6,7 +6,6 @@ use std::sync::{Arc, LazyLock};
 use p521::ecdsa::signature::Signer as _;
 use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
 use ring::digest::{self, SHA256, SHA384, SHA512};
-use rustls::crypto::ring::default_provider;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{
     AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm,
@@ -16,6 +15,14 @@ use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
+
+#[expect(
+    deprecated,
+    reason = "it lacks only post-quantum key exchange; aws-lc would be a second, large C library"
+)]
+fn default_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 /// The crypto provider for every handshake: `ring`, plus this module's algorithms.
 pub fn provider() -> CryptoProvider {

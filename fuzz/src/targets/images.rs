@@ -41,7 +41,7 @@ pub fn archive(bytes: &[u8]) {
 /// Repairs the checksums of tar headers, at which nearly every mutation would fail.
 fn with_checksums(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    for header in bytes.chunks_exact_mut(512).filter(|block| &block[257..262] == b"ustar") {
+    for header in bytes.as_chunks_mut::<512>().0.iter_mut().filter(|block| &block[257..262] == b"ustar") {
         header[148..156].fill(b' ');
         let sum: u32 = header.iter().copied().map(u32::from).sum();
         header[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());

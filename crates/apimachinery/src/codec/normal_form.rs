@@ -318,7 +318,8 @@ fn base64_text(text: &str) -> Result<String, ScalarError> {
     };
     let bytes = STANDARD.decode(&*clean).map_err(|error| {
         let at = match error {
-            base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => at,
+            base64::DecodeError::InvalidByte(at, _)
+            | base64::DecodeError::InvalidLastSymbol { offset: at, .. } => at,
             base64::DecodeError::InvalidLength(_) | base64::DecodeError::InvalidPadding => clean.len(),
         };
         ScalarError::Text(format!("illegal base64 data at input byte {at}"))

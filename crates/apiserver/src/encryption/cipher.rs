@@ -8,7 +8,10 @@
 
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::consts::U12;
-use aes::cipher::{BlockCipher, BlockDecryptMut, BlockEncryptMut, KeyInit, KeyIvInit as _};
+use aes::cipher::{
+    BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt as _, BlockModeEncrypt as _, KeyInit,
+    KeyIvInit as _,
+};
 use aes::{Aes128, Aes192, Aes256};
 use aes_gcm::AesGcm;
 use aes_gcm::aead::{Aead, Nonce, Payload};
@@ -74,7 +77,7 @@ impl Cipher {
             (Self::AesCbc, 16) => chained::<Aes128>(way, key, nonce, data.msg),
             (Self::AesCbc, 24) => chained::<Aes192>(way, key, nonce, data.msg),
             (Self::AesCbc, _) => chained::<Aes256>(way, key, nonce, data.msg),
-            (Self::Secretbox, _) => aead::<XSalsa20Poly1305>(way, key, nonce, data.msg.into()),
+            (Self::Secretbox, _) => secretbox(way, key, nonce, data.msg),
         }
     }
 }
@@ -85,7 +88,18 @@ fn aead<A: Aead + KeyInit>(
     nonce: &[u8],
     data: Payload<'_, '_>,
 ) -> Option<Vec<u8>> {
-    let (cipher, nonce) = (A::new_from_slice(key).ok()?, Nonce::<A>::from_exact_iter(nonce.iter().copied())?);
+    let (cipher, nonce) = (A::new_from_slice(key).ok()?, Nonce::<A>::try_from(nonce).ok()?);
+    match way {
+        Direction::Encrypt => cipher.encrypt(&nonce, data).ok(),
+        Direction::Decrypt => cipher.decrypt(&nonce, data).ok(),
+    }
+}
+
+/// Its crate implements an earlier version of the traits than the AES crates do.
+fn secretbox(way: Direction, key: &[u8], nonce: &[u8], data: &[u8]) -> Option<Vec<u8>> {
+    use crypto_secretbox::aead::{Aead as _, KeyInit as _};
+    let cipher = XSalsa20Poly1305::new_from_slice(key).ok()?;
+    let nonce = crypto_secretbox::Nonce::from_exact_iter(nonce.iter().copied())?;
     match way {
         Direction::Encrypt => cipher.encrypt(&nonce, data).ok(),
         Direction::Decrypt => cipher.decrypt(&nonce, data).ok(),
@@ -94,14 +108,14 @@ fn aead<A: Aead + KeyInit>(
 
 fn chained<C>(way: Direction, key: &[u8], vector: &[u8], data: &[u8]) -> Option<Vec<u8>>
 where
-    C: BlockCipher + BlockEncryptMut + BlockDecryptMut + KeyInit,
+    C: BlockCipherEncrypt + BlockCipherDecrypt + KeyInit,
 {
     match way {
-        Direction::Encrypt => Some(
-            cbc::Encryptor::<C>::new_from_slices(key, vector).ok()?.encrypt_padded_vec_mut::<Pkcs7>(data),
-        ),
+        Direction::Encrypt => {
+            Some(cbc::Encryptor::<C>::new_from_slices(key, vector).ok()?.encrypt_padded_vec::<Pkcs7>(data))
+        }
         Direction::Decrypt => {
-            cbc::Decryptor::<C>::new_from_slices(key, vector).ok()?.decrypt_padded_vec_mut::<Pkcs7>(data).ok()
+            cbc::Decryptor::<C>::new_from_slices(key, vector).ok()?.decrypt_padded_vec::<Pkcs7>(data).ok()
         }
     }
 }

@@ -121,7 +121,10 @@ impl Change {
         if before.is_empty() && after.is_empty() {
             return;
         }
-        let prefix = shared(before.chunks_exact(BLOCK), after.chunks_exact(BLOCK));
+        fn blocks(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+            bytes.as_chunks::<BLOCK>().0.iter().map(|block| block.as_slice())
+        }
+        let prefix = shared(blocks(before), blocks(after));
         let suffix = shared(before[prefix..].rchunks_exact(BLOCK), after.rchunks_exact(BLOCK));
         out.extend_from_slice(after);
         out.extend_from_slice(&before[prefix..before.len() - suffix]);

@@ -20,7 +20,7 @@ struct State {
 }
 
 pub(super) fn hash(text: impl AsRef<[u8]>) -> String {
-    format!("sha256:{:x}", Sha256::digest(text))
+    format!("sha256:{}", hex::encode(Sha256::digest(text)))
 }
 
 impl Reloads {

@@ -95,7 +95,7 @@ pub async fn serve(tls: Option<Arc<rustls::ServerConfig>>) -> SocketAddr {
 }
 
 pub fn server_config(authority: &Authority, alpn: &[&str]) -> Arc<rustls::ServerConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls::provider());
     let (certificate, key) = authority.issue("localhost");
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem.as_bytes()).unwrap()).unwrap();

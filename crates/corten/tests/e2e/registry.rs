@@ -59,7 +59,7 @@ impl Registry {
         }
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca.der().clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls::provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().unwrap();
         let config = rustls::ServerConfig::builder_with_provider(provider)

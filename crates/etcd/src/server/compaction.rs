@@ -46,7 +46,7 @@ impl Compaction {
             (mode, _) => return Err(RetentionError::Mode(mode.into())),
         };
         let none = matches!(compaction, Compaction::Periodic(Duration::ZERO) | Compaction::Revisions(0));
-        Ok(Some(compaction).filter(|_| !none))
+        Ok((!none).then_some(compaction))
     }
 }
 

@@ -68,7 +68,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
 /// The version of the kustomize on `PATH`, which `-k` runs.
 fn kustomize_version() -> Option<String> {
     let result = std::process::Command::new("kustomize").arg("version").output().ok()?;
-    Some(String::from_utf8_lossy(&result.stdout).trim().to_owned()).filter(|_| result.status.success())
+    result.status.success().then(|| String::from_utf8_lossy(&result.stdout).trim().to_owned())
 }
 
 fn skew_warning(server: &Value) -> Option<String> {

@@ -219,7 +219,7 @@ impl Api {
             loop {
                 match watch.next_event(deadline) {
                     Ok(Received::Event { kind, object }) => {
-                        if let Some(result) = check(Some(&object).filter(|_| kind != "DELETED"))? {
+                        if let Some(result) = check((kind != "DELETED").then_some(&object))? {
                             return Ok(Some(result));
                         }
                     }

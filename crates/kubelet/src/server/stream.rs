@@ -193,6 +193,7 @@ async fn command(
 }
 
 /// A SPDY connection to the runtime.
+#[expect(clippy::result_large_err, reason = "the error is the HTTP response")]
 async fn dial_spdy(address: &str) -> Result<SpdyConnection<TokioIo<hyper::upgrade::Upgraded>>, Status> {
     let mut headers = HeaderMap::new();
     spdy_headers(&mut headers, remote_command::PROTOCOLS);

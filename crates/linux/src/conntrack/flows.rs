@@ -3,17 +3,15 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Status, Tuple,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
-use rtnetlink::packet_core::{
-    DefaultNla, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
-};
+use nix::libc::NETLINK_NETFILTER;
 use rtnetlink::sys::Socket;
-use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
 use crate::{Error, Result};
 
@@ -88,14 +86,13 @@ fn ask(
     let mut request = NetlinkMessage::from(question);
     request.header.flags = NLM_F_REQUEST | flags;
     request.finalize();
-    let mut bytes = Vec::with_capacity(MAX_DATAGRAM);
-    bytes.resize(request.buffer_len(), 0);
+    let mut bytes = vec![0; request.buffer_len()];
     request.serialize(&mut bytes);
     socket.send(&bytes, 0)?;
+    bytes.resize(MAX_DATAGRAM, 0);
     loop {
-        bytes.clear();
-        socket.recv(&mut bytes, 0)?;
-        let mut rest = bytes.as_slice();
+        let length = socket.recv(&mut bytes, 0)?;
+        let mut rest = &bytes[..length];
         while !rest.is_empty() {
             let message = NetlinkMessage::deserialize(rest).map_err(io::Error::other)?;
             rest = rest.get((message.header.length as usize).next_multiple_of(4)..).unwrap_or_default();

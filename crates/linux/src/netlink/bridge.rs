@@ -2,16 +2,12 @@
 
 use futures::TryStreamExt as _;
 use rtnetlink::LinkBridge;
-use rtnetlink::packet_core::DefaultNla;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoBridge, InfoData, LinkAttribute, LinkInfo, LinkMessage};
-use rtnetlink::sys::AsyncSocket as _;
 
-use super::{Netlink, Sources, explain, link_of};
+use super::{Netlink, Sources, dump, explain, link_of};
 use crate::{Error, Result};
-
-const IFA_TARGET_NETNSID: u16 = 10;
 
 /// A bridge port whose peer is in another network namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,23 +43,23 @@ impl VethPort {
     /// The addresses that the peer has now. Must be called within a tokio runtime.
     pub async fn peer_addresses(&self) -> Result<Sources> {
         let doing = || format!("reading the addresses of the peer of {}", self.name);
-        let (mut connection, handle, _) = rtnetlink::new_connection().map_err(|e| Error::new(doing(), e))?;
         // Otherwise the kernel ignores the namespace of a dump.
-        let socket = connection.socket_mut().socket_mut();
-        socket.set_netlink_get_strict_chk(true).map_err(|e| Error::new(doing(), e))?;
+        let (connection, handle, _) =
+            rtnetlink::new_connection_with_strict_check().map_err(|e| Error::new(doing(), e))?;
         tokio::spawn(connection);
 
-        let mut request = handle.link().get().match_index(self.peer_index);
-        request.message_mut().attributes.push(LinkAttribute::IfNetnsId(self.peer_namespace));
+        let mut request = handle.link().dump().match_ifindex(self.peer_index);
+        request.message_mut().attributes.push(LinkAttribute::IfNetNsId(self.peer_namespace));
         let peer = request.execute().try_next().await.map_err(|e| explain(doing(), e))?;
         let mac = peer.and_then(|peer| link_of(&peer).mac.try_into().ok()).unwrap_or_default();
         let mut addresses = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut request = handle.address().get().set_link_index_filter(self.peer_index);
-            let namespace = DefaultNla::new(IFA_TARGET_NETNSID, self.peer_namespace.to_ne_bytes().into());
-            request.message_mut().header.family = family;
-            request.message_mut().attributes.push(AddressAttribute::Other(namespace));
-            let messages: Vec<_> = request.execute().try_collect().await.map_err(|e| explain(doing(), e))?;
+            let request = || {
+                let mut request = handle.address().dump().match_family(family).match_ifindex(self.peer_index);
+                request.message_mut().attributes.push(AddressAttribute::TargetNetNsId(self.peer_namespace));
+                request.execute()
+            };
+            let messages = dump(request).await.map_err(|e| explain(doing(), e))?;
             for attribute in messages.iter().flat_map(|message| &message.attributes) {
                 if let AddressAttribute::Address(address) = attribute {
                     addresses.push(*address);
@@ -78,7 +74,7 @@ impl Netlink {
     /// The ports of a bridge that lead into other namespaces; none if there is no such bridge.
     pub async fn veth_ports(&self, bridge: &str) -> Result<Vec<VethPort>> {
         let Some(index) = self.link(bridge).await?.map(|link| link.index) else { return Ok(Vec::new()) };
-        let all = self.handle.link().get().execute().try_collect::<Vec<_>>().await;
+        let all = dump(|| self.handle.link().dump().execute()).await;
         let all = all.map_err(|e| explain(format!("listing the ports of {bridge}"), e))?;
         Ok(all.iter().filter_map(|message| VethPort::of(message, index)).collect())
     }
@@ -86,7 +82,8 @@ impl Netlink {
     /// Passes the bridge's IP packets to netfilter, whatever the sysctls `bridge-nf-call-*` say.
     pub async fn ensure_bridge_netfilter(&self, bridge: &str) -> Result<()> {
         let failed = |e| explain(format!("enabling netfilter on the bridge {bridge}"), e);
-        let found = self.handle.link().get().match_name(bridge).execute().try_next().await.map_err(failed)?;
+        let found =
+            self.handle.link().dump().match_name(bridge).execute().try_next().await.map_err(failed)?;
         let desired = [InfoBridge::NfCallIpTables(true), InfoBridge::NfCallIp6Tables(true)];
         let is_enabled = |info: &LinkInfo| matches!(info, LinkInfo::Data(InfoData::Bridge(all)) if desired.iter().all(|it| all.contains(it)));
         let mut attributes = found.iter().flat_map(|message| &message.attributes);

@@ -2,14 +2,12 @@
 
 use std::io;
 
-use futures::StreamExt as _;
+use futures::TryStreamExt as _;
 use nix::libc;
 use rtnetlink::packet_core::{
     DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
 };
-use rtnetlink::packet_route::RouteNetlinkMessage::{
-    self, DelQueueDiscipline, DelTrafficFilter, NewQueueDiscipline, NewTrafficFilter,
-};
+use rtnetlink::packet_route::RouteNetlinkMessage::{self, DelFilter, DelQdisc, NewFilter, NewQdisc};
 use rtnetlink::packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
 
 use super::Netlink;
@@ -51,7 +49,7 @@ impl Netlink {
     pub(super) async fn replace_qdisc(&self, index: u32) -> io::Result<()> {
         match self.ensure_qdisc(index).await {
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-                self.request(DelQueueDiscipline(qdisc(index, "ingress")), 0).await?;
+                self.request(DelQdisc(qdisc(index, "ingress")), 0).await?;
                 self.ensure_qdisc(index).await
             }
             result => result,
@@ -61,7 +59,7 @@ impl Netlink {
     /// Adds the filter that comes first on ingress, unless the interface has it.
     pub(super) async fn ensure_first_filter(&self, index: u32, program: &[Instruction]) -> io::Result<()> {
         let message = with_program(filter(index, Hook::Ingress, FIRST), program);
-        ignore(self.request(NewTrafficFilter(message), NLM_F_CREATE | NLM_F_EXCL).await, &[libc::EEXIST])
+        ignore(self.request(NewFilter(message), NLM_F_CREATE | NLM_F_EXCL).await, &[libc::EEXIST])
     }
 
     /// Adds a filter behind the source filter, or replaces it atomically. An interface that was deleted needs none.
@@ -70,7 +68,7 @@ impl Netlink {
         let added = async {
             // Fails on the qdisc `ingress`, which would take a filter for egress and run it on ingress.
             self.ensure_qdisc(index).await?;
-            self.request(NewTrafficFilter(message), NLM_F_CREATE).await
+            self.request(NewFilter(message), NLM_F_CREATE).await
         };
         ignore(added.await, &[libc::ENODEV])
             .map_err(|error| Error::new(format!("adding a tc filter to interface {index}"), error))
@@ -78,22 +76,22 @@ impl Netlink {
 
     /// Deletes the filter of [`Netlink::set_filter`], if there is one.
     pub async fn delete_filter(&self, index: u32, hook: Hook) -> Result<()> {
-        let deleted = self.request(DelTrafficFilter(filter(index, hook, SECOND)), 0).await;
+        let deleted = self.request(DelFilter(filter(index, hook, SECOND)), 0).await;
         // There is no such filter, no qdisc, no interface, or no traffic control in the kernel.
         ignore(deleted, &[libc::ENOENT, libc::EINVAL, libc::ENODEV, libc::EOPNOTSUPP])
             .map_err(|error| Error::new(format!("deleting a tc filter of interface {index}"), error))
     }
 
     async fn ensure_qdisc(&self, index: u32) -> io::Result<()> {
-        self.request(NewQueueDiscipline(qdisc(index, "clsact")), NLM_F_CREATE).await
+        self.request(NewQdisc(qdisc(index, "clsact")), NLM_F_CREATE).await
     }
 
     async fn request(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<()> {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
-        let mut replies = self.handle.clone().request(request).map_err(io::Error::other)?;
-        match replies.next().await.map(|reply| reply.payload) {
-            Some(NetlinkPayload::Error(error)) if error.code.is_some() => Err(error.to_io()),
+        let mut replies = self.handle.request(request).map_err(io::Error::other)?;
+        match replies.try_next().await.map_err(io::Error::other)?.map(|reply| reply.payload) {
+            Some(NetlinkPayload::Error(error)) if error.code != 0 => Err(error.to_io()),
             _ => Ok(()),
         }
     }
@@ -102,7 +100,7 @@ impl Netlink {
 fn qdisc(index: u32, kind: &str) -> TcMessage {
     let mut message = TcMessage::with_index(index as i32);
     message.header.parent = TcHandle::INGRESS;
-    message.header.handle = TcHandle { major: u16::MAX, minor: 0 };
+    message.header.handle = TcHandle::new(u16::MAX, 0);
     message.attributes.push(TcAttribute::Kind(kind.into()));
     message
 }
@@ -113,8 +111,8 @@ fn filter(index: u32, hook: Hook, priority: u32) -> TcMessage {
         Hook::Egress => TcHandle::MIN_EGRESS,
     };
     let mut message = TcMessage::with_index(index as i32);
-    message.header.parent = TcHandle { major: u16::MAX, minor };
-    message.header.handle = TcHandle { major: 0, minor: 1 };
+    message.header.parent = TcHandle::new(u16::MAX, minor);
+    message.header.handle = TcHandle::new(0, 1);
     message.header.info = (priority << 16) | u32::from((libc::ETH_P_ALL as u16).to_be());
     message.attributes.push(TcAttribute::Kind("bpf".into()));
     message

@@ -1,8 +1,8 @@
 //! Subscribes to the kernel's route change notifications.
 
 use crate::{Error, Result};
-use rtnetlink::constants::{RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_ROUTE};
-use rtnetlink::sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
+use nix::libc::{RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_ROUTE};
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
 /// Reports the first change of any route since the watch was opened.
@@ -18,8 +18,8 @@ impl RouteWatch {
     pub fn open(ipv6: bool) -> Result<Self> {
         let failed = |e: std::io::Error| Error::new("watching for route changes", e);
         let groups = if ipv6 { RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE } else { RTMGRP_IPV4_ROUTE };
-        let mut socket = TokioSocket::new(NETLINK_ROUTE).map_err(failed)?;
-        socket.socket_mut().bind(&SocketAddr::new(0, groups)).map_err(failed)?;
+        let socket = TokioSocket::new(NETLINK_ROUTE).map_err(failed)?;
+        socket.socket_ref().bind(&SocketAddr::new(0, groups.cast_unsigned())).map_err(failed)?;
         Ok(RouteWatch(socket))
     }
 

@@ -3,8 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+use nix::libc::NETLINK_NETFILTER;
 use nix::sys::socket::{setsockopt, sockopt};
-use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 use tokio::time::{Instant, sleep_until};
 
@@ -74,12 +74,12 @@ impl Watch {
     /// Waits until there has been a relevant change since the last return. Cancel safe.
     pub async fn changed(&mut self) {
         let Some(socket) = &self.socket else { return std::future::pending().await };
-        let mut datagram = Vec::with_capacity(MAX_DATAGRAM);
+        let mut datagram = vec![0; MAX_DATAGRAM];
         while !self.has_changed {
-            datagram.clear();
             // An error means that the queue has overflowed, so any change may have been lost.
-            let has_overflowed = socket.recv(&mut datagram).await.is_err();
-            self.has_changed = has_overflowed || changes(&datagram).any(&self.is_relevant);
+            let length = socket.recv(&mut datagram).await.ok();
+            self.has_changed =
+                length.is_none_or(|length| changes(&datagram[..length]).any(&self.is_relevant));
         }
         sleep_until(self.not_before).await;
         self.skip_queued();
@@ -90,7 +90,7 @@ impl Watch {
     pub fn skip_queued(&mut self) {
         self.has_changed = false;
         let Some(socket) = &self.socket else { return };
-        let is_queued = || match socket.socket_ref().recv(&mut &mut [0u8; 1][..], 0) {
+        let is_queued = || match socket.socket_ref().recv(&mut [0], 0) {
             Ok(_) => true,
             Err(error) => error.raw_os_error() == Some(nix::libc::ENOBUFS),
         };
@@ -99,8 +99,8 @@ impl Watch {
 }
 
 fn subscribe() -> io::Result<TokioSocket> {
-    let mut socket = TokioSocket::new(NETLINK_NETFILTER)?;
-    socket.socket_mut().bind_auto()?;
+    let socket = TokioSocket::new(NETLINK_NETFILTER)?;
+    socket.socket_ref().bind_auto()?;
     socket.socket_ref().add_membership(NFNLGRP_NFTABLES)?;
     // In a user namespace this is refused, and large transactions only cause more comparisons.
     let _ = setsockopt(socket.socket_ref(), sockopt::RcvBufForce, &QUEUE_BYTES);

@@ -162,7 +162,8 @@ pub fn resolve(zone: &Zone, question: &Question) -> Resolution {
         return match rest.as_slice() {
             [] => apex(zone, question),
             ["dns-version"] => {
-                let text = (question.kind == RecordType::TXT).then(|| TXT::new(vec!["1.1.0".to_owned()]));
+                let text =
+                    TXT::try_new([*b"1.1.0"].into_iter()).ok().filter(|_| question.kind == RecordType::TXT);
                 zone.records(text.map(|t| zone.record(&question.name, RData::TXT(t))).into_iter().collect())
             }
             ["svc"] | ["pod"] | ["dns"] => zone.no_data(),

@@ -49,7 +49,7 @@ impl Kernel {
     /// has no pod CIDRs.
     pub async fn configure(&self, link: &Link, mtu: u32, pod_cidrs: &[IpNet]) -> linux::Result<()> {
         if !link.up || link.mtu != mtu {
-            let message = LinkUnspec::new_with_index(link.index).mtu(mtu).up().build();
+            let message = LinkUnspec::new_with_ifindex(link.index).mtu(mtu).up().build();
             let changed = self.handle.link().set(message).execute().await;
             changed.map_err(|error| explain(format!("bringing up {}", link.name), error))?;
         }
@@ -71,22 +71,15 @@ impl Kernel {
 
     pub async fn set_route(&self, PodRoute { destination, gateway, tunnel }: PodRoute) -> linux::Result<()> {
         let doing = || format!("setting the route to {destination}");
-        let builder = RouteMessageBuilder::<IpAddr>::new()
+        let builder = RouteMessageBuilder::<IpAddr>::new_static()
             .destination_prefix(destination.addr(), destination.prefix_len())
-            .and_then(|builder| builder.gateway(gateway))
-            .map_err(|error| linux::Error::new(doing(), io::Error::other(error)))?;
+            .gateway(gateway);
         let builder = match tunnel {
             Some(index) if gateway.is_ipv4() => builder.output_interface(index).onlink(),
             Some(index) => builder.output_interface(index),
             None => builder,
         };
-        self.handle
-            .route()
-            .add(builder.build())
-            .replace()
-            .execute()
-            .await
-            .map_err(|error| explain(doing(), error))
+        self.handle.route().replace(builder.build()).execute().await.map_err(|error| explain(doing(), error))
     }
 }
 

@@ -5,14 +5,14 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv6Addr};
 
 use futures::TryStreamExt as _;
-use linux::netlink::Link;
+use linux::netlink::{Link, dump};
 use linux::nftables::{self, Family};
-use rtnetlink::LinkVxlan;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo};
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
+use rtnetlink::{LinkVxlan, NeighbourMessageBuilder};
 use sha2::{Digest, Sha256};
 
 use super::Config;
@@ -86,7 +86,7 @@ impl Vxlan {
             _ => None,
         };
         if let Some(link) = kernel.netlink.link(name).await? {
-            let message = kernel.handle.link().get().match_name(name.clone()).execute().try_next().await;
+            let message = kernel.handle.link().dump().match_name(name.clone()).execute().try_next().await;
             let attributes = message.map_err(|error| explain(doing(), error))?.map(|it| it.attributes);
             let settings = vxlan_settings(attributes.unwrap_or_default());
             let found = settings.iter().find(|it| matches!(it, InfoVxlan::Local(_) | InfoVxlan::Local6(_)));
@@ -223,29 +223,28 @@ impl Entry {
         })
     }
 
-    fn request(&self, kernel: &Kernel, index: u32) -> rtnetlink::NeighbourAddRequest {
-        let neighbours = kernel.handle.neighbours();
-        match self.is_forwarding {
-            true => {
-                neighbours.add_bridge(index, &self.mac).destination(self.address).flags(NeighbourFlags::Own)
-            }
-            false => neighbours.add(index, self.address).link_layer_address(&self.mac),
-        }
+    fn message(&self, index: u32) -> NeighbourMessage {
+        let entry = NeighbourMessageBuilder::new().ifindex(index).link_layer_address(&self.mac);
+        let entry = match self.is_forwarding {
+            true => entry.family(AddressFamily::Bridge).flags(NeighbourFlags::Own),
+            false => entry,
+        };
+        entry.destination(self.address).build()
     }
 }
 
 async fn sync_entries(kernel: &Kernel, index: u32, desired: &BTreeSet<Entry>) -> linux::Result<()> {
     let mut present = BTreeSet::new();
     for family in [AddressFamily::Unspec, AddressFamily::Bridge] {
-        let dump = kernel.handle.neighbours().get().set_address_family(family).execute().try_collect().await;
-        let all: Vec<NeighbourMessage> = dump.map_err(|error| explain("listing neighbours", error))?;
+        let all = dump(|| kernel.handle.neighbour().dump().match_family(family).execute()).await;
+        let all = all.map_err(|error| explain("listing neighbours", error))?;
         let own = all
             .iter()
             .filter(|it| it.header.ifindex == index && it.header.state == NeighbourState::Permanent);
         present.extend(own.filter_map(Entry::read));
     }
     for entry in present.difference(desired) {
-        let deleted = kernel.handle.neighbours().del(entry.request(kernel, index).message_mut().clone());
+        let deleted = kernel.handle.neighbour().del(entry.message(index));
         deleted
             .execute()
             .await
@@ -254,7 +253,7 @@ async fn sync_entries(kernel: &Kernel, index: u32, desired: &BTreeSet<Entry>) ->
     // One peer with an unusable address must not block the others.
     let mut outcome = Ok(());
     for entry in desired.difference(&present) {
-        let added = entry.request(kernel, index).replace().execute().await;
+        let added = kernel.handle.neighbour().replace(entry.message(index)).execute().await;
         outcome = outcome
             .and(added.map_err(|error| explain(format!("adding the VXLAN peer {}", entry.address), error)));
     }

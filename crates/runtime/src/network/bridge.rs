@@ -57,7 +57,8 @@ pub async fn connect(
     let mac = addresses.iter().min().copied().map(mac_address).unwrap_or_default();
     let peer =
         LinkUnspec::new_with_name(INTERFACE).setns_by_fd(namespace.as_raw_fd()).mtu(mtu).address(mac.into());
-    let pair = LinkVeth::new(&name, INTERFACE).set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())));
+    let pair =
+        LinkVeth::new(&name, INTERFACE).set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer.build())]));
     let (connection, handle, _) = rtnetlink::new_connection().map_err(failed)?;
     tokio::spawn(connection);
     let created = handle.link().add(pair.mtu(mtu).controller(bridge).up().build()).execute().await;

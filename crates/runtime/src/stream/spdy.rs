@@ -109,7 +109,7 @@ impl Reader {
         let _ = frames.send(Frame::SynReply { stream, fin: false, headers: Vec::new() }).await;
         let reset = self.closed.child_token();
         let (channel, input) = Channel::new(stream, frames, reset.clone());
-        self.streams.insert(stream, Stream { input: Some(input).filter(|_| !fin), reset });
+        self.streams.insert(stream, Stream { input: (!fin).then_some(input), reset });
         let _ = self.opened.send((headers, channel)).await;
     }
 }

@@ -15,6 +15,7 @@ pub fn make(name: &str) -> Result<(ServerConfig, String)> {
     params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     let certificate = params.signed_by(&key, &authority)?;
     let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?;
+    #[expect(deprecated, reason = "it lacks only post-quantum key exchange")]
     let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

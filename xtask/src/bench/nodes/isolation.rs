@@ -116,7 +116,7 @@ pub fn processes() -> Result<Vec<(String, f64)>> {
     let process = |entry: std::fs::DirEntry| {
         let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
         let name = std::fs::read_to_string(entry.path().join("comm")).ok()?.trim().to_owned();
-        Some((name, pss_mib(&entry.path())?)).filter(|_| pid != 1 && pid != std::process::id())
+        (pid != 1 && pid != std::process::id()).then_some((name, pss_mib(&entry.path())?))
     };
     Ok(std::fs::read_dir("/proc").context("listing /proc")?.flatten().filter_map(process).collect())
 }

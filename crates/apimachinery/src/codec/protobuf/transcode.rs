@@ -252,8 +252,8 @@ impl<'s, 'a> Writer<'s, '_, 'a> {
 
     fn unsorted_map(&mut self, shape: &'s Shape, from: usize, to: usize) -> Result<(), Error> {
         let mut entries = std::collections::BTreeMap::new();
-        for at in from..to {
-            let (key, value) = read::entry(self.stack[at].datum.bytes()?)?;
+        for item in &self.stack[from..to] {
+            let (key, value) = read::entry(item.datum.bytes()?)?;
             entries.insert(key, value);
         }
         self.out.push(b'{');

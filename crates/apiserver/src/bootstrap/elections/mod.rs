@@ -63,7 +63,7 @@ async fn namespaces(server: &Arc<ApiServer>) {
     // Dropping the set aborts the tasks.
     let mut tasks = JoinSet::new();
     let mut running: BTreeMap<String, AbortHandle> = BTreeMap::new();
-    for round in 0_u64.. {
+    for round in 0..u64::MAX {
         while tasks.try_join_next().is_some() {}
         running.retain(|_, task| !task.is_finished());
         for candidate in server.storage.cached_all(candidates, "") {

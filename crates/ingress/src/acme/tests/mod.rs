@@ -320,7 +320,7 @@ async fn start_slow_proxy(server: Arc<Routing>, own: Arc<Routing>) -> std::net::
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
-        for count in 1.. {
+        for count in 1..u32::MAX {
             let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
             while stream.read_line(&mut head).await.unwrap() > 2 {}
             let token = head.split([' ', '/']).nth(4).unwrap();

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use linux::netlink::IpNet;
 use linux::netlink::attribute;
-use rtnetlink::sys::protocols::NETLINK_GENERIC;
+use nix::libc::NETLINK_GENERIC;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
 
 use super::plan::{Change, KernelPeer, Key};
