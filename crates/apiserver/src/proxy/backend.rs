@@ -12,7 +12,8 @@ use streaming::{SpdyConnection, splice, websocket};
 
 use super::node_tunnel::{PING_TIMEOUT, Tunnel};
 use crate::body::Body;
-use crate::connection::{self, Address, EgressRoute, trust::Trust, wire::Stream};
+use crate::connection::wire::{self, Stream};
+use crate::connection::{self, Address, EgressRoute, trust::Trust};
 use crate::response;
 use crate::upgrade::Upgrade;
 
@@ -40,6 +41,8 @@ pub struct Backend {
     checked: Vec<IpAddr>,
     /// Preferred to dialing.
     tunnel: Option<Tunnel>,
+    /// If set, a kubelet with the certificate of another node is refused.
+    node: Option<String>,
 }
 
 impl Backend {
@@ -49,12 +52,12 @@ impl Backend {
         let mut tls = Arc::unwrap_or_clone(tls);
         // A resumed session keeps its original certificates, which may have been rotated or never verified.
         tls.resumption = rustls::client::Resumption::disabled();
-        Self { way, tls: Some(Arc::new(tls)), kubelet: true, checked: Vec::new(), tunnel: None }
+        Self { way, tls: Some(Arc::new(tls)), kubelet: true, checked: Vec::new(), tunnel: None, node: None }
     }
 
-    /// A copy for one node, with its tunnel if it has one.
-    pub(crate) fn with_tunnel(&self, tunnel: Option<Tunnel>) -> Self {
-        Self { tunnel, ..self.clone() }
+    /// A copy for one node, with its tunnel if it has one. Without `node`, only the address is verified.
+    pub(crate) fn for_node(&self, node: Option<&str>, tunnel: Option<Tunnel>) -> Self {
+        Self { tunnel, node: node.map(str::to_owned), ..self.clone() }
     }
 
     /// A copy that skips certificate verification, so that logs can be read from a node whose certificate has
@@ -64,7 +67,7 @@ impl Backend {
             tls.dangerous().set_certificate_verifier(crate::connection::trust::insecure_verifier());
             Arc::new(tls)
         });
-        Self { tls, ..self.clone() }
+        Self { tls, node: None, ..self.clone() }
     }
 
     /// A transport for pods and other proxy targets, whose certificates are not verified.
@@ -74,7 +77,7 @@ impl Backend {
     pub fn proxy(way: EgressRoute, tls: bool) -> Result<Self, Status> {
         let config = || Trust { skip_verification: true, ..Trust::default() }.config(&[]).map(Arc::new);
         let tls = tls.then(config).transpose().map_err(Status::internal)?;
-        Ok(Self { way, tls, kubelet: false, checked: Vec::new(), tunnel: None })
+        Ok(Self { way, tls, kubelet: false, checked: Vec::new(), tunnel: None, node: None })
     }
 
     /// Pins the addresses that were checked, since a second lookup may return others (CVE-2020-8562).
@@ -188,8 +191,17 @@ impl Backend {
 
     /// Sends one request on a dedicated connection.
     async fn send(&self, route: &Route, request: Request<Body>) -> Result<Response<Incoming>, String> {
-        let tls = self.tls.clone().map(|tls| (tls, route.to.host.as_str()));
-        connection::send_once_on(self.connect(&route.to).await?, tls, request).await
+        let mut stream = self.connect(&route.to).await?;
+        if let Some(tls) = &self.tls {
+            let secured = wire::secure(stream, tls.clone(), &route.to.host).await?;
+            if let Some(node) = &self.node
+                && let Some([certificate, ..]) = secured.get_ref().1.peer_certificates()
+            {
+                check_node_name(certificate, node)?;
+            }
+            stream = Box::new(secured);
+        }
+        connection::send_once_on(stream, None, request).await
     }
 
     async fn connect(&self, to: &Address) -> Result<Stream, String> {
@@ -225,6 +237,17 @@ impl Backend {
         }
         self.way.connect(&at(last)).await
     }
+}
+
+/// An address passes from node to node, while the certificates for it stay valid (KEP-4872). A certificate that names
+/// no node is not from the kubelets' signer.
+fn check_node_name(certificate: &[u8], node: &str) -> Result<(), String> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|error| error.to_string())?;
+    let names = parsed.subject().iter_common_name().filter_map(|name| name.as_str().ok());
+    let other = names.filter_map(|name| name.strip_prefix("system:node:")).find(|name| *name != node);
+    other.map_or(Ok(()), |other| {
+        Err(format!("the kubelet at this address is that of node {other}, not {node}"))
+    })
 }
 
 /// Whether a response has switched to SPDY.
@@ -321,6 +344,8 @@ fn hop_by_hop(headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
 
     #[tokio::test]
@@ -331,6 +356,43 @@ mod tests {
         let checked = vec!["::1".parse().unwrap(), "127.0.0.1".parse().unwrap()];
         let backend = Backend::proxy(EgressRoute::Direct, false).unwrap().pinned_to(checked);
         assert_eq!(backend.connect(&to).await.err(), None);
+    }
+
+    #[tokio::test]
+    async fn a_node_that_has_the_address_of_another_does_not_get_its_requests() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "system:node:a");
+        let certificate = params.self_signed(&key).unwrap();
+        let server = rustls::ServerConfig::builder_with_provider(connection::trust::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate.der().clone()], key.serialize_der().try_into().unwrap());
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server.unwrap()));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let to = Address { host: "127.0.0.1".into(), port: listener.local_addr().unwrap().port() };
+        let (route, ca) = (Route { to, path_and_query: "/pods".into() }, certificate.pem());
+        let trust = Trust { authorities: ca.as_bytes(), ..Trust::default() };
+        let kubelets = Backend::new(EgressRoute::Direct, Arc::new(trust.config(&[]).unwrap()));
+        for (backend, is_served) in [
+            (kubelets.for_node(Some("a"), None), true),
+            (kubelets.for_node(Some("b"), None), false),
+            (kubelets.for_node(Some("b"), None).unverified(), true),
+            (kubelets.for_node(None, None), true),
+        ] {
+            let kubelet = async {
+                let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.ok()?;
+                stream.read_u8().await.ok()?;
+                stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+                stream.flush().await.unwrap();
+                Some(stream)
+            };
+            let request = Request::new(crate::body::body(Bytes::new()));
+            let (received, sent) = tokio::join!(kubelet, backend.send(&route, request));
+            let refusal = (!is_served).then_some("the kubelet at this address is that of node a, not b");
+            assert_eq!((received.is_some(), sent.err().as_deref()), (is_served, refusal));
+        }
     }
 
     #[test]

@@ -116,7 +116,9 @@ impl ApiServer {
     /// The transport to the kubelet of this Node.
     pub(crate) fn kubelet_of(&self, node: &tree::Value) -> Backend {
         let name = node["metadata"]["name"].as_str().unwrap_or_default();
-        self.kubelets.with_tunnel(self.tunnels.as_ref().and_then(|tunnels| tunnels.of(name)))
+        let tunnel = self.tunnels.as_ref().and_then(|tunnels| tunnels.of(name));
+        // On its own, the API server verifies only the address, as upstream.
+        self.kubelets.for_node(self.settings.whole.then_some(name), tunnel)
     }
 }
 
