@@ -22,20 +22,24 @@ pub fn render(cluster: &str, server: &str, authority: &str, user: &str, pair: &C
 }
 
 /// The same with a token. The entries' names have the cluster's, so that the file can be merged with others.
+/// The server is verified by `server_name`, since a node can get a certificate for an address that a server has left.
 pub fn with_token(
     cluster: &str,
     server: &str,
+    server_name: &str,
     authority: &str,
     user: &str,
     token: &str,
     namespace: Option<&str>,
 ) -> anyhow::Result<String> {
     let (name, authority) = (format!("{user}@{cluster}"), STANDARD.encode(authority));
+    let entry =
+        json!({"server": server, "tls-server-name": server_name, "certificate-authority-data": authority});
     let context = json!({"cluster": cluster, "user": name, "namespace": namespace.unwrap_or("default")});
     crate::yaml::to_string(&json!({
         "apiVersion": "v1",
         "kind": "Config",
-        "clusters": [{"name": cluster, "cluster": {"server": server, "certificate-authority-data": authority}}],
+        "clusters": [{"name": cluster, "cluster": entry}],
         "users": [{"name": name, "user": {"token": token}}],
         "contexts": [{"name": name, "context": context}],
         "current-context": name,
@@ -73,6 +77,13 @@ pub(crate) fn sec1(key: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_is_sent_only_to_a_server_with_the_name() {
+        let text = with_token("c", "https://192.0.2.1:6443", "api", "ca", "alice", "t", None).unwrap();
+        let access = client::Access::from_kubeconfig_text(&text, "".as_ref(), None).unwrap();
+        assert_eq!((&*access.server, &*access.tls_server_name), ("https://192.0.2.1:6443", "api"));
+    }
 
     #[test]
     fn the_key_is_the_same_in_the_form_of_sec1() {

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use components::world::World;
 use machine::admin_kubeconfig;
+use machine::certificates::API_SERVER_NAME;
 use machine::resolve::data_dir_flag::DataDirFlag;
 use membership::users::{self, Binding};
 
@@ -74,7 +75,8 @@ async fn add(flags: &AddFlags) -> Result<()> {
     let token = users::add(&client, &*World::real().entropy, name, &flags.role, namespace).await?;
     let cluster = admin_kubeconfig::name(&directory, &settings);
     let server = format!("https://{}", settings.public_endpoint());
-    let kubeconfig = kubeadm::kubeconfig::with_token(&cluster, &server, &ca, name, &token, namespace)?;
+    let kubeconfig =
+        kubeadm::kubeconfig::with_token(&cluster, &server, API_SERVER_NAME, &ca, name, &token, namespace)?;
     let mut output = std::io::stdout();
     if let Err(error) = output.write_all(kubeconfig.as_bytes()).and_then(|()| output.flush()) {
         // That was the only copy of the token, and the user's name would be taken.
