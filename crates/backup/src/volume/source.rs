@@ -78,17 +78,48 @@ impl Spool {
 
     /// Returns whether any of the files has changed after `frozen_at`.
     pub fn fill(&mut self, root: &File, files: &[&Entry], frozen_at: Timestamp) -> io::Result<bool> {
-        let disk = rustix::fs::fstatvfs(&self.file)?;
+        let free_bytes = |file: &File| {
+            let disk = rustix::fs::fstatvfs(file)?;
+            Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+        };
+        self.fill_within(free_bytes, root, files, frozen_at)
+    }
+
+    /// A file system with reflinks may copy the data all the same, as Btrfs does for a file with `chattr +C`. So no
+    /// more is passed to it at once than would fit.
+    fn fill_within(
+        &mut self,
+        free_bytes: impl Fn(&File) -> io::Result<u64>,
+        root: &File,
+        files: &[&Entry],
+        frozen_at: Timestamp,
+    ) -> io::Result<bool> {
+        let free = free_bytes(&self.file)?;
+        let mut allowance = free / FREE_SPACE_DIVISOR;
+        let reserve = free - allowance;
         let bytes = files.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.size));
-        if !self.has_reflinks && bytes > disk.f_bavail.saturating_mul(disk.f_frsize) / FREE_SPACE_DIVISOR {
+        if !self.has_reflinks && bytes > allowance {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let (mut cursor, mut has_changed) = (Cursor::new(root), false);
         for entry in files {
             let source = SourceFile::open(&mut cursor, entry)?;
             self.file.seek(SeekFrom::Start(self.end))?;
-            // This is `copy_file_range`, which makes a reflink where it can.
-            io::copy(&mut (&source.0).take(entry.size), &mut self.file)?;
+            let mut left = entry.size;
+            while left > 0 {
+                if allowance < left.min(REFLINK_ALIGNMENT) {
+                    // Copies may count only once they are written.
+                    self.file.sync_data()?;
+                    allowance = free_bytes(&self.file)?.saturating_sub(reserve);
+                }
+                let step = if left <= allowance { left } else { allowance - allowance % REFLINK_ALIGNMENT };
+                if step == 0 {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                // This is `copy_file_range`, which makes a reflink where it can.
+                io::copy(&mut (&source.0).take(step), &mut self.file)?;
+                (left, allowance) = (left - step, allowance - step);
+            }
             has_changed |= source.has_changed_since(frozen_at)?;
             self.offsets.insert(entry.path.clone(), self.end);
             self.end += entry.size.next_multiple_of(if self.has_reflinks { REFLINK_ALIGNMENT } else { 1 });
@@ -100,5 +131,39 @@ impl Spool {
     pub fn reader(&self, path: &[u8]) -> Option<impl Fn(&mut [u8], u64) -> io::Result<()>> {
         let start = *self.offsets.get(path)?;
         Some(move |buffer: &mut [u8], offset: u64| read_padded(&self.file, buffer, start + offset))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::scan::Scanner;
+    use super::*;
+
+    #[test]
+    fn files_that_are_copied_in_place_of_cloned_do_not_fill_the_disk() {
+        const FREE: u64 = 1_000_000;
+        let temporary = tempfile::tempdir().unwrap();
+        let (volume, content) =
+            (temporary.path().join("v"), Vec::from_iter((0..FREE).map(|at| (at % 251) as u8)));
+        std::fs::create_dir(&volume).unwrap();
+        std::fs::write(volume.join("file"), &content).unwrap();
+        let mut scanner = Scanner::open(&volume).unwrap();
+        let changes = scanner.scan(Timestamp::MAX).unwrap().changes;
+        scanner.accept(changes).unwrap();
+        let files = Vec::from_iter(scanner.list.iter().filter(|entry| entry.is_file()));
+        let fill = |is_cloned: bool| {
+            let mut spool = Spool { has_reflinks: true, ..Spool::beside(&scanner.root).unwrap() };
+            let free = |file: &File| Ok(if is_cloned { FREE } else { FREE - file.metadata()?.len() });
+            let result = spool.fill_within(free, &scanner.root, &files, Timestamp::MAX);
+            (spool, result.map_err(|error| error.kind()))
+        };
+
+        let (spool, result) = fill(false);
+        assert_eq!(result, Err(io::ErrorKind::StorageFull));
+        assert!(spool.file.metadata().unwrap().len() <= FREE / FREE_SPACE_DIVISOR);
+
+        let ((spool, result), mut copy) = (fill(true), vec![0; content.len()]);
+        spool.reader(&files[0].path).unwrap()(&mut copy, 0).unwrap();
+        assert!(result == Ok(false) && copy == content);
     }
 }
