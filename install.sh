@@ -79,7 +79,8 @@ install_deb() {
     set -- install --yes --reinstall --no-remove --no-install-recommends "$work/$file"
     # A new machine has no package lists.
     apt-get --simulate "$@" >/dev/null 2>&1 || apt-get update
-    DEBIAN_FRONTEND=noninteractive apt-get "$@"
+    # On Ubuntu, needrestart would restart the service, also while that runs this script.
+    DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get "$@"
 }
 
 install_rpm() {

@@ -70,6 +70,17 @@ impl Release {
     }
 }
 
+/// Runs `install.sh` as root would, with these scripts in place of the package managers.
+fn install_with(release: &Release, format: &str, managers: &[(&str, &str)]) -> String {
+    let top = release.temporary.path();
+    for (name, text) in managers.iter().chain(&[("id", "echo 0")]) {
+        write_script(&top.join(name), &format!("#!/bin/sh\n{text}"));
+    }
+    let mut sh = Command::new("sh");
+    sh.arg(release.packages.join("install.sh")).args(["--format", format]).arg(&release.packages);
+    output(sh.env("PATH", path_without_kubectl(top))).unwrap()
+}
+
 /// A `PATH` with the programs that the scripts use, and those in `top`.
 fn path_without_kubectl(top: &Path) -> String {
     let tools = top.join("tools");
@@ -203,6 +214,12 @@ fn the_installer_refuses_bad_input_and_installs_nothing() {
         std::fs::write(&path, text).unwrap();
         refuses(&[directory], message);
     }
+}
+
+#[test]
+fn needrestart_does_not_restart_the_service_that_installs() {
+    let apt = [("apt-get", r#"echo "$1, suspended: $NEEDRESTART_SUSPEND""#)];
+    assert_eq!(install_with(&Release::new(), "deb", &apt), "install, suspended: 1\n");
 }
 
 #[test]
