@@ -84,14 +84,19 @@ install_deb() {
 }
 
 install_rpm() {
-    if has dnf; then
+    set -- --upgrade --replacepkgs "$work/$file"
+    # An upgrade that lacks no dependency needs only rpm. The others fail while a repository is out of reach, and skip
+    # another build of the installed version.
+    if rpm --query --quiet corten 2>/dev/null && rpm --test "$@" >/dev/null 2>&1; then
+        rpm "$@"
+    elif has dnf; then
         dnf install --assumeyes "$work/$file"
     elif has yum; then
         yum install --assumeyes "$work/$file"
     elif has zypper; then
         zypper --non-interactive install --no-force-resolution --allow-unsigned-rpm "$work/$file"
     else
-        rpm --upgrade --replacepkgs "$work/$file"
+        rpm "$@"
     fi
 }
 

@@ -223,6 +223,21 @@ fn needrestart_does_not_restart_the_service_that_installs() {
 }
 
 #[test]
+fn an_rpm_is_upgraded_without_repositories_unless_it_lacks_a_dependency() {
+    let release = Release::new();
+    for (is_installed, lacks_nothing, expected) in [
+        (true, true, "rpm --upgrade --replacepkgs\n"),
+        (true, false, "dnf install\n"),
+        (false, true, "dnf install\n"),
+    ] {
+        let rpm = format!(
+            "case $1 in --query) {is_installed} ;; --test) {lacks_nothing} ;; *) echo rpm $1 $2 ;; esac"
+        );
+        assert_eq!(install_with(&release, "rpm", &[("rpm", &rpm), ("dnf", "echo dnf $1")]), expected);
+    }
+}
+
+#[test]
 fn a_program_that_does_not_run_here_replaces_nothing() {
     let release = Release::new();
     write_script(&release.program.path, &PROGRAM.replace("*) printf", "*) exit 1; printf"));
