@@ -123,7 +123,9 @@ impl std::fmt::Display for ErrorResponse {
         let advice = match code.as_str() {
             "InvalidAccessKeyId" => "; check --etcd-s3-access-key",
             "SignatureDoesNotMatch" => "; check --etcd-s3-secret-key",
-            "ExpiredToken" | "InvalidToken" => "; check --etcd-s3-session-token",
+            // Google says so of a signature that is too old.
+            "ExpiredToken" => "; check this machine's clock, and --etcd-s3-session-token",
+            "InvalidToken" => "; check --etcd-s3-session-token",
             "NoSuchBucket" => "; create it, or check --etcd-s3-bucket",
             "NoSuchKey" => "; corten snapshot ls lists the snapshots",
             // A redirect is not followed: the signature covers the host and the region.

@@ -124,7 +124,10 @@ async fn only_errors_that_may_pass_are_retried() {
         assert_eq!(client.get("a", None).await.unwrap().unwrap(), "whole", "{first}");
     }
     for (first, expected) in [
-        (error(400, "ExpiredToken"), "ExpiredToken: No; check --etcd-s3-session-token"),
+        (
+            error(400, "ExpiredToken"),
+            "ExpiredToken: No; check this machine's clock, and --etcd-s3-session-token",
+        ),
         (error(404, "NoSuchBucket"), "NoSuchBucket: No; create it, or check --etcd-s3-bucket"),
         (error(501, "NotImplemented"), "NotImplemented: No"),
         (error(507, "XMinioStorageFull"), "XMinioStorageFull: No"),
