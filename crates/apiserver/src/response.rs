@@ -241,7 +241,7 @@ pub fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
         text.push_str("299 - \"");
         escape(warning, &mut text);
         text.push('"');
-        if let Ok(value) = HeaderValue::try_from(text) {
+        if let Ok(value) = HeaderValue::try_from(text.into_bytes()) {
             headers.append(header::WARNING, value);
         }
     }

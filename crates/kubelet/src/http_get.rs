@@ -235,7 +235,7 @@ async fn send(target: &Target, io: impl AsyncRead + AsyncWrite) -> Result<HttpRe
         let own_host = target.headers.iter().find(|(n, _)| n.eq_ignore_ascii_case("host"));
         builder = builder.header("Host", own_host.map_or_else(|| target.authority(), |(_, v)| v.clone()));
         for (name, value) in target.headers.iter().filter(|(n, _)| !n.eq_ignore_ascii_case("host")) {
-            builder = builder.header(name, value);
+            builder = builder.header(name, value.as_bytes());
         }
         let request =
             builder.header("Connection", "close").body(Empty::<Bytes>::new()).map_err(|e| e.to_string())?;

@@ -174,7 +174,7 @@ pub(super) async fn passed_on(
     let host = HeaderValue::try_from(address.authority()).map_err(|e| (500, e.to_string()))?;
     headers.insert("x-forwarded-host", host.clone());
     headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
-    if let Ok(uri) = HeaderValue::try_from(parts.uri.path()) {
+    if let Ok(uri) = HeaderValue::from_bytes(parts.uri.path().as_bytes()) {
         headers.insert("x-forwarded-uri", uri);
     }
     headers.insert(header::HOST, host);

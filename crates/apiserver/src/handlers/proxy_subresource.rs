@@ -50,7 +50,7 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
     let path = if rest.is_empty() { "/" } else { rest };
     let to = connection::Address { host: address.host, port: address.port };
     let route = Route { to, path_and_query: format!("{path}{query}") };
-    if let Ok(uri) = HeaderValue::try_from(format!("{prefix}{path}")) {
+    if let Ok(uri) = HeaderValue::try_from(format!("{prefix}{path}").into_bytes()) {
         request.headers_mut().insert("x-forwarded-uri", uri);
     }
     let host = call.headers.get(header::HOST).and_then(|host| host.to_str().ok());
@@ -66,7 +66,8 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
 
 fn redirect(location: &str) -> Result<Response<Body>, Status> {
     let mut response = response::empty(301);
-    let location = HeaderValue::try_from(location).map_err(|e| Status::bad_request(e.to_string()))?;
+    let location =
+        HeaderValue::from_bytes(location.as_bytes()).map_err(|e| Status::bad_request(e.to_string()))?;
     response.headers_mut().insert(header::LOCATION, location);
     Ok(response)
 }
@@ -84,7 +85,7 @@ async fn rewrite_response(
     };
     let location = text(&response, header::LOCATION);
     if !location.is_empty() {
-        if let Ok(location) = HeaderValue::try_from(&*page.link(&location)) {
+        if let Ok(location) = HeaderValue::from_bytes(page.link(&location).as_bytes()) {
             response.headers_mut().insert(header::LOCATION, location);
         }
         return Ok(response);

@@ -69,8 +69,8 @@ pub fn manifest_url(text: &str) -> Result<Option<ManifestUrl>> {
 pub fn headers<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<HeaderMap> {
     let header = |(name, value): (&str, &str)| {
         let name: HeaderName = name.trim().parse().map_err(|_| anyhow!("a header has an invalid name"))?;
-        let mut value: HeaderValue =
-            value.trim().parse().map_err(|_| anyhow!("{name} has an invalid value"))?;
+        let mut value = HeaderValue::from_bytes(value.trim().as_bytes())
+            .map_err(|_| anyhow!("{name} has an invalid value"))?;
         value.set_sensitive(true);
         Ok((name, value))
     };

@@ -200,7 +200,7 @@ fn headers(table: &Value) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, values) in table.as_table()? {
         for value in strings(values)? {
-            let mut value = HeaderValue::from_str(value).ok()?;
+            let mut value = HeaderValue::from_bytes(value.as_bytes()).ok()?;
             value.set_sensitive(true);
             headers.append(HeaderName::try_from(name).ok()?, value);
         }

@@ -161,7 +161,7 @@ impl Repository {
             if blob.media_type.is_empty() { "*/*".into() } else { format!("{}, */*", blob.media_type) };
         let range = (offset > 0).then(|| (header::RANGE, format!("bytes={offset}-")));
         for (name, value) in range.into_iter().chain([(header::ACCEPT, accept)]) {
-            headers.extend(HeaderValue::from_str(&value).ok().map(|value| (name, value)));
+            headers.extend(HeaderValue::from_bytes(value.as_bytes()).ok().map(|value| (name, value)));
         }
         session.request(Method::GET, &self.url(session, "blobs", &blob.digest), headers).await
     }

@@ -174,7 +174,9 @@ pub fn check(
     }
     effects.hidden_headers.extend([VERIFY, SUBJECT, ISSUER, CERTIFICATE]);
     let mut add = |name, text: &str| {
-        effects.added_headers.extend(HeaderValue::from_str(text).ok().map(|value| (name, value)));
+        effects
+            .added_headers
+            .extend(HeaderValue::from_bytes(text.as_bytes()).ok().map(|value| (name, value)));
     };
     let Some(identity) = identity else {
         add(VERIFY, "NONE");

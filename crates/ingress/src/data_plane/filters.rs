@@ -272,7 +272,8 @@ fn redirect(to: &Redirect, origin: &Origin, target: &Target, uri: &Uri) -> Respo
     let port = port.filter(|port| *port != default_port).map(|port| format!(":{port}")).unwrap_or_default();
     let host = to.host.as_deref().or(target.authority.as_ref().map(Authority::host));
     let path = change_path(to.path.as_ref(), target, uri);
-    let location = host.and_then(|host| HeaderValue::try_from(format!("{scheme}://{host}{port}{path}")).ok());
+    let location = host
+        .and_then(|host| HeaderValue::try_from(format!("{scheme}://{host}{port}{path}").into_bytes()).ok());
     location.map_or_else(|| respond(StatusCode::BAD_REQUEST), |it| redirect_to(to.status, it))
 }
 

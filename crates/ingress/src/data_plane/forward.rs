@@ -306,7 +306,9 @@ fn set_affinity_cookie(
 ) {
     let CookieAffinity { name, attributes } = affinity;
     let secure = if is_tls && !attributes.ends_with("; Secure") { "; Secure" } else { "" };
-    if let Ok(cookie) = HeaderValue::try_from(format!("{name}={}{attributes}{secure}", endpoint.id)) {
+    if let Ok(cookie) =
+        HeaderValue::try_from(format!("{name}={}{attributes}{secure}", endpoint.id).into_bytes())
+    {
         headers.append(header::SET_COOKIE, cookie);
     }
 }

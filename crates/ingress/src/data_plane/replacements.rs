@@ -27,7 +27,7 @@ fn change(headers: &mut HeaderMap, name: HeaderName, replace: impl Fn(&str) -> O
     let header::Entry::Occupied(mut values) = headers.entry(name) else { return };
     for value in values.iter_mut() {
         if let Some(new) =
-            value.to_str().ok().and_then(&replace).and_then(|it| HeaderValue::try_from(it).ok())
+            value.to_str().ok().and_then(&replace).and_then(|it| HeaderValue::from_bytes(it.as_bytes()).ok())
         {
             *value = new;
         }

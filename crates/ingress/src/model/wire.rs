@@ -132,7 +132,7 @@ as_text! {
     Authority: ToString::to_string, |text| text.parse().ok();
     HeaderName: ToString::to_string, |text| text.parse().ok();
     // Each comes from a string of the API.
-    HeaderValue: |it| String::from_utf8_lossy(it.as_bytes()).into(), |text| text.parse().ok();
+    HeaderValue: |it| String::from_utf8_lossy(it.as_bytes()).into(), |text| HeaderValue::from_bytes(text.as_bytes()).ok();
     IpNet: ToString::to_string, |text| text.parse().ok();
     Method: ToString::to_string, |text| text.parse().ok();
     StatusCode: |it| it.as_str().into(), |text| text.parse().ok();

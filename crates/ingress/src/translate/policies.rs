@@ -74,7 +74,7 @@ impl Translator<'_> {
 
     fn read_custom_headers(&mut self) -> Option<Filter> {
         let name = self.options.custom_headers.take()?;
-        let all = self.headers(&name, |value| HeaderValue::from_str(value).ok())?;
+        let all = self.headers(&name, |value| HeaderValue::from_bytes(value.as_bytes()).ok())?;
         let (empty, set): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, value)| value.is_empty());
         let remove = empty.into_iter().map(|(name, _)| name).collect();
         Some(Filter::ResponseHeaders(Arc::new(HeaderChanges { set, add: Vec::new(), remove })))

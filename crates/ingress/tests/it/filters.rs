@@ -198,18 +198,18 @@ async fn a_cookie_keeps_a_client_with_its_endpoint_while_that_exists() {
 async fn gateway_filters() {
     let (backend, proxy) = (Backend::start().await, Proxy::start(LIMITS));
     proxy.set_endpoints("web", &[backend.address]);
-    let changes = "{set: [{name: X-Forwarded-Proto, value: https}], add: [{name: b, value: '2'}], remove: [c, X-Backend]}";
+    let changes = "{set: [{name: X-Forwarded-Proto, value: https}], add: [{name: b, value: '2ö'}], remove: [c, X-Backend]}";
     let prefix = |new: &str| format!("path: {{type: ReplacePrefixMatch, replacePrefixMatch: '{new}'}}");
     let table: [(String, &str, &[&str]); 8] = [
         (
             format!("RequestHeaderModifier, requestHeaderModifier: {changes}"),
             "/a",
-            &["proto: https", "> b: 1", "> b: 2", "!> c:"],
+            &["proto: https", "> b: 1", "> b: 2ö", "!> c:"],
         ),
         (
             format!("ResponseHeaderModifier, responseHeaderModifier: {changes}"),
             "/a",
-            &["\nb: 2", "!x-backend"],
+            &["\nb: 2ö", "!x-backend"],
         ),
         (
             "RequestRedirect, requestRedirect: {hostname: y.test}".into(),

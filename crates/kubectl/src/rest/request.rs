@@ -138,8 +138,10 @@ impl Request {
             .query("timeout", timeout.map(go_compat::format_std_duration).unwrap_or_default())
             .uri();
         let builder = http::Request::builder().method(&self.method).uri(&uri);
-        let builder =
-            self.headers.iter().fold(builder, |builder, (name, value)| builder.header(*name, value));
+        let builder = self
+            .headers
+            .iter()
+            .fold(builder, |builder, (name, value)| builder.header(*name, value.as_bytes()));
         builder
             .body(self.body.clone())
             .map_err(|error| error!("invalid request {}: {error}", go_compat::quote(&uri)))

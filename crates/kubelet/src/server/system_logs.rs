@@ -43,7 +43,9 @@ fn serve(root: &Path, path: &str) -> io::Result<Response<Body>> {
     // The links in a listing are relative, so the path needs a trailing slash.
     let to = format!("./{}/", path.rsplit('/').next().unwrap_or_default());
     let mut response = text(StatusCode::MOVED_PERMANENTLY, "");
-    response.headers_mut().insert(header::LOCATION, HeaderValue::from_str(&to).map_err(io::Error::other)?);
+    response
+        .headers_mut()
+        .insert(header::LOCATION, HeaderValue::from_bytes(to.as_bytes()).map_err(io::Error::other)?);
     Ok(response)
 }
 

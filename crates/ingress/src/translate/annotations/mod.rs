@@ -295,7 +295,7 @@ impl<'a> Reader<'a> {
         self.unread.entry("auth-realm").or_insert("");
         let challenge = self.read("auth-realm", "one line of text", |realm| {
             let realm = realm.replace('\\', "\\\\").replace('"', "\\\"");
-            HeaderValue::try_from(format!("Basic realm=\"{realm}\"")).ok()
+            HeaderValue::try_from(format!("Basic realm=\"{realm}\"").into_bytes()).ok()
         });
         Some(BasicAuth { secret: secret?, is_map: is_map.unwrap_or(false), challenge: challenge? })
     }
@@ -313,7 +313,8 @@ impl<'a> Reader<'a> {
             ("cors-max-age", header::ACCESS_CONTROL_MAX_AGE, "1728000"),
         ];
         for (name, header, default) in lists {
-            let value = self.read(name, "one line of text", |value| HeaderValue::from_str(value).ok());
+            let value =
+                self.read(name, "one line of text", |value| HeaderValue::from_bytes(value.as_bytes()).ok());
             let value = value.unwrap_or(HeaderValue::from_static(default));
             if !value.is_empty() {
                 headers.insert(header, value);

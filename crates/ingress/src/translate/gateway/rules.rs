@@ -257,7 +257,7 @@ fn header_changes(modifier: &Value) -> Result<Arc<HeaderChanges>, String> {
     let pairs = |field: &str| {
         let pair = |entry: &Value| {
             let name = name(text(entry, "name"))?;
-            let value = HeaderValue::try_from(text(entry, "value"));
+            let value = HeaderValue::from_bytes(text(entry, "value").as_bytes());
             value
                 .map(|value| (name.clone(), value))
                 .map_err(|_| format!("the value of {name} is not one line"))

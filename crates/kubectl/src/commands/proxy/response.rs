@@ -6,8 +6,9 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 pub fn respond(code: StatusCode, headers: &[(HeaderName, &str)], body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = code;
-    let valid =
-        headers.iter().filter_map(|(name, value)| Some((name.clone(), HeaderValue::from_str(value).ok()?)));
+    let valid = headers
+        .iter()
+        .filter_map(|(name, value)| Some((name.clone(), HeaderValue::from_bytes(value.as_bytes()).ok()?)));
     response.headers_mut().extend(valid);
     response
 }
