@@ -352,7 +352,11 @@ impl Drop for Backend {
 async fn echo(request: Request<Incoming>, port: u16) -> hyper::Result<Response<BoxBody<Bytes, Infallible>>> {
     let (head, body) = request.into_parts();
     let mut text = format!("backend {port}: {} {} {:?}\n", head.method, head.uri, head.version);
-    text.extend(head.headers.iter().map(|(name, value)| format!("> {name}: {}\n", value.to_str().unwrap())));
+    text.extend(
+        head.headers
+            .iter()
+            .map(|(name, value)| format!("> {name}: {}\n", String::from_utf8_lossy(value.as_bytes()))),
+    );
     let body = body.collect().await?;
     let trailers = body.trailers().cloned();
     text += &String::from_utf8_lossy(&body.to_bytes());
