@@ -18,6 +18,11 @@ pub mod translate;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// Not the library's default, P-384: handshakes with that are slower, and the ACME client signs only with this.
+fn new_key() -> Result<rcgen::KeyPair, rcgen::Error> {
+    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// Our user agent, and so our name among an object's field managers.
 const AGENT: &str = "corten-ingress";
 

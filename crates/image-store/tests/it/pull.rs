@@ -20,7 +20,9 @@ pub fn password(password: &str) -> Option<AuthConfig> {
 
 /// Writes `NAME.pem` and `NAME.key`, for 127.0.0.1.
 fn self_signed(node: &Node, name: &str) -> rcgen::CertifiedKey<rcgen::KeyPair> {
-    let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let signing_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let pair = rcgen::CertifiedKey { cert: params.self_signed(&signing_key).unwrap(), signing_key };
     fs::write(node.path(&format!("{name}.pem")), pair.cert.pem()).unwrap();
     fs::write(node.path(&format!("{name}.key")), pair.signing_key.serialize_pem()).unwrap();
     pair

@@ -51,7 +51,7 @@ impl Attempt<'_> {
         let account = account(self.config, self.client, self.transport).await?;
         let (mut order, key) = match self.stored.record.order.clone() {
             Some(pending) => (self.resume(&account, pending.url).await?, pending.key),
-            None => (self.place(&account).await?, rcgen::KeyPair::generate()?.serialize_pem()),
+            None => (self.place(&account).await?, crate::new_key()?.serialize_pem()),
         };
         self.stored.record.begin(PendingOrder {
             secret: self.secret.to_owned(),
@@ -166,7 +166,7 @@ async fn account(config: &Config, client: &Client, transport: &Transport) -> Res
     let (namespace, name) = (NAMESPACE, ACCOUNT);
     let secret = match client.get::<Secret>(namespace, name).await {
         Err(error) if error.is_not_found() => {
-            let key = ByteString(rcgen::KeyPair::generate()?.serialize_pem().into_bytes());
+            let key = ByteString(crate::new_key()?.serialize_pem().into_bytes());
             let mut secret =
                 Secret { data: Some(BTreeMap::from([("tls.key".into(), key)])), ..Secret::default() };
             (secret.metadata.namespace, secret.metadata.name) = (Some(namespace.into()), Some(name.into()));

@@ -45,9 +45,10 @@ fn server_name(hello: &ClientHello<'_>) -> String {
 }
 
 pub fn default_certificate() -> Result<Arc<CertifiedKey>, String> {
-    let own = rcgen::generate_simple_self_signed(["ingress.local".to_owned()]).map_err(|e| e.to_string())?;
-    let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
-    tls::pair(vec![own.cert.der().clone()], &key).map(Arc::new)
+    let key = crate::new_key().map_err(|e| e.to_string())?;
+    let own = rcgen::CertificateParams::new(["ingress.local".to_owned()]).and_then(|it| it.self_signed(&key));
+    let chain = vec![own.map_err(|e| e.to_string())?.der().clone()];
+    tls::pair(chain, &PrivateKeyDer::Pkcs8(key.serialize_der().into())).map(Arc::new)
 }
 
 pub fn server_config(

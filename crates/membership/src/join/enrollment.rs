@@ -88,7 +88,7 @@ pub async fn certificates(
     let client = connect(server, Access { client_certificate, client_key, ..Access::default() })?;
     address_conflicts::check_join(&client, node).await?;
     let purpose = Purpose::Serving(node.name.clone(), node.address.iter().collect());
-    let serving = request(purpose, client, KeyPair::generate()?).await?;
+    let serving = request(purpose, client, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?).await?;
     Ok([own, serving])
 }
 
@@ -101,7 +101,7 @@ fn node_key(directory: &Directory) -> Result<KeyPair> {
             format!("{} is damaged: remove it, and delete this node's Node if it has one", file.display())
         });
     }
-    let key = KeyPair::generate().context("generating a key")?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generating a key")?;
     directory.create()?;
     write_file(&file, key.serialize_pem().as_bytes(), 0o600)?;
     Ok(key)
