@@ -166,10 +166,8 @@ pub fn corten() -> Result<PathBuf> {
         Some(path) => PathBuf::from(path),
         None => {
             let test = std::env::current_exe()?;
-            test.parent()
-                .and_then(Path::parent)
-                .context("a test outside of a target directory")?
-                .join("corten")
+            // Cargo puts it into `PROFILE/build/PACKAGE/HASH/out`.
+            test.ancestors().nth(5).context("a test outside of a target directory")?.join("corten")
         }
     };
     ensure!(path.is_file(), "{} does not exist: run cargo build -p corten", path.display());
