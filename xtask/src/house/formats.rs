@@ -9,8 +9,9 @@ use crate::run::root;
 
 /// The constants that are past 1, with their values. Raise one only together with code that writes the earlier format
 /// while `Trial::holds_formats`.
-const LATER_VERSIONS: [(&str, u64); 6] = [
+const LATER_VERSIONS: [(&str, u64); 7] = [
     ("crates/addons/src/manifests/record.rs", 2),
+    ("crates/etcd/tests/it/golden_files.rs", 2),
     ("crates/machine/src/settings/stored.rs", 3),
     ("crates/runtime/src/monitor/protocol.rs", 2),
     // These are other projects' numbers.
