@@ -44,6 +44,13 @@ pub async fn publish(admin: &Client, service: &Service, slice: &EndpointSlice) -
     write_slice.await.context("writing the EndpointSlice of kube-system/kube-dns")
 }
 
+/// For a server that serves no DNS itself. Another server's endpoint stays.
+pub async fn publish_service(admin: &Client, address: IpAddr) -> Result<()> {
+    let (service, slice) = dns::service_objects(address, SocketAddr::new(address, 53));
+    let empty = EndpointSlice { endpoints: Some(Vec::new()), ..slice };
+    publish(admin, &service, &find(admin, &empty).await?.unwrap_or(empty)).await
+}
+
 /// Deletes what [`publish`] has created, so that another DNS can take the address. A Service that has been
 /// given a selector belongs to that DNS already.
 pub async fn withdraw(admin: &Client, address: IpAddr) -> Result<()> {

@@ -12,7 +12,7 @@ use apiserver::authentication::signer::Signer;
 use apiserver::authentication::{self, jwt, request_header, service_account, token_file, x509};
 use apiserver::connection::trust;
 use apiserver::encryption::{self, Encryption};
-use apiserver::server::{ApiServer, Config, serve, tls};
+use apiserver::server::{ApiServer, Config, serve_all, tls};
 use etcd::Store;
 use pki::identity::CaBundle;
 use rustls::client::ResolvesClientCert;
@@ -205,20 +205,23 @@ pub struct ServerHandle {
 /// Binds the port, starts serving, and creates the bootstrap objects.
 pub async fn start(
     server: Arc<ApiServer>,
-    address: SocketAddr,
+    addresses: &[SocketAddr],
     identity: Arc<dyn ResolvesServerCert>,
     agreement: &tls::HandshakeOptions,
     auditor: Option<Arc<Auditor>>,
     tasks: &Tasks,
 ) -> Result<ServerHandle> {
-    let listener = linux::tcp::bind(address).await.with_context(|| {
-        format!("binding the API server to {address}; --secure-port chooses another port")
-    })?;
-    let address = listener.local_addr()?;
+    let mut listeners = Vec::new();
+    for address in addresses {
+        listeners.push(linux::tcp::bind(*address).await.with_context(|| {
+            format!("binding the API server to {address}; --secure-port chooses another port")
+        })?);
+    }
+    let address = listeners.first().context("the API server has no address")?.local_addr()?;
     let tls = tls::Acceptor::new(identity, agreement).context("preparing TLS")?;
     let tasks = tasks.independent().graceful();
     let shutdown = tasks.shutdown().clone();
-    let listening = tasks.vital("apiserver/listener", serve(server.clone(), listener, tls, shutdown.clone()));
+    let listening = tasks.vital("apiserver/listener", serve_all(server.clone(), listeners, tls, shutdown.clone()));
     apiserver::bootstrap::run(&server)
         .await
         .map_err(anyhow::Error::new)

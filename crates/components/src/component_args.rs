@@ -9,7 +9,7 @@
 use std::any::TypeId;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Arg, Args, Command, FromArgMatches as _};
 
 use crate::flags::go_compat::{with_go_booleans, without_empty_flags};
@@ -94,7 +94,7 @@ impl Component {
     pub fn parse<F: Args>(&self, presets: &[Preset], arguments: &[String]) -> Result<WithParsedFlags<F>> {
         let command = self.command::<F>();
         let mut given: Vec<(&str, &str)> = Vec::new();
-        for argument in arguments.iter().filter(|argument| !argument.trim().is_empty()) {
+        let add = |argument| {
             let (name, value) = split(argument);
             let flag = self.find(&command, &name)?;
             let long = flag.get_long().unwrap_or_default();
@@ -108,7 +108,11 @@ impl Component {
                 warn(format!("--{long} overrides {setting}, which has no effect on {}", self.name));
             }
             given.push((long, checked_value(flag, value)?));
-        }
+            Ok(())
+        };
+        let added = arguments.iter().map(String::as_str).filter(|argument| !argument.trim().is_empty()).map(add);
+        let errors = Vec::from_iter(added.filter_map(|result| Some(format!("{:#}", result.err()?))));
+        ensure!(errors.is_empty(), "{}", errors.join("\n"));
         let kept = presets.iter().filter(|preset| given.iter().all(|(flag, _)| *flag != preset.flag));
         let all = kept.map(|preset| (preset.flag, preset.value.as_str())).chain(given.iter().copied());
         let words = without_empty_flags(&command, all.map(|(flag, value)| format!("--{flag}={value}")));

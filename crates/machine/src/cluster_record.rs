@@ -2,6 +2,8 @@
 //! Servers write that under a key of its own, which is never encrypted. For a store of an earlier release or of
 //! upstream, it is read from API objects.
 
+use std::net::IpAddr;
+
 use anyhow::{Context, Result, bail};
 use api::core::v1::{ConfigMap, Node};
 use apiserver::authentication::records::USER;
@@ -31,6 +33,9 @@ pub struct ClusterRecord {
     pub node_name: Option<String>,
     /// The CA certificates, in PEM.
     pub ca: Option<String>,
+    /// The cluster IP of the Service `kube-dns`.
+    #[serde(skip)]
+    pub dns: Option<IpAddr>,
     /// Whether Secrets are encrypted at rest.
     #[serde(skip)]
     pub is_encrypted: bool,
@@ -54,7 +59,9 @@ impl ClusterRecord {
         // By their keys, since the objects may be encrypted.
         let prefix = format!("/registry/clusterroles/{}", USER.prefix);
         let users = store.range(&etcd::Range::prefix(prefix.clone()))?.kvs;
+        let dns = store.get(b"/registry/services/specs/kube-system/kube-dns");
         Ok(ClusterRecord {
+            dns: dns.and_then(|stored| decode_object(&stored.value)?["spec"]["clusterIP"].as_str()?.parse().ok()),
             users: users
                 .iter()
                 .map(|kv| String::from_utf8_lossy(&kv.key[prefix.len()..]).into_owned())

@@ -5,7 +5,7 @@ use api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ip::ranges::Ranges;
-use crate::settings::options::PodNetworkMode;
+use crate::settings::options::{Feature, PodNetworkMode};
 
 /// The ConfigMap with the [`NodeSettings`].
 pub const NODE_SETTINGS: &str = "corten-node-settings";
@@ -21,6 +21,9 @@ pub struct NodeSettings {
     pub cluster_domain: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_network: Option<PodNetworkMode>,
+    /// The features that are off on every node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disabled: Vec<Feature>,
 }
 
 impl NodeSettings {

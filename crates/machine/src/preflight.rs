@@ -166,6 +166,9 @@ fn complaint(
 
 /// Fails if this machine lacks a prerequisite of these settings.
 pub fn check_machine(settings: &Settings) -> Result<()> {
+    if settings.is_agentless() {
+        return require_root("corten up");
+    }
     check(nix::unistd::geteuid().is_root(), settings.own_runtime())?;
     settings.container_runtime_endpoint.as_deref().map_or(Ok(()), check_runtime_endpoint)
 }

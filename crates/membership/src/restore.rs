@@ -9,7 +9,7 @@ use clap::Args;
 use components::world::World;
 use components::{datastore, text};
 use etcd::bbolt::{Checksum, Contents, Restore, checksum};
-use etcd::disk::{Disk as _, RealDisk, read_only};
+use etcd::disk::{Disk as _, RealDisk};
 use kubeadm::token;
 use linux::file::rename_durably;
 use machine::certificates::succession::retired_cas;
@@ -56,7 +56,7 @@ impl KeyFlags {
 
 pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<()> {
     check_target(directory)?;
-    let snapshot = read_only(file).with_context(|| format!("opening {}", file.display()))?;
+    let snapshot = snapshots::compression::open(file).with_context(|| format!("opening {}", file.display()))?;
     if let Checksum::Wrong { .. } =
         checksum(&*snapshot).with_context(|| format!("reading {}", file.display()))?
     {
@@ -257,6 +257,8 @@ fn settings_for(
 ) -> Result<Settings> {
     let (pods, services) = (record.pod_cidrs, record.service_cidrs);
     let ranges = ranges::plan(pods.or(Some(kept.ranges.pods)), services.or(Some(kept.ranges.services)), &[])?;
+    let dns = record.dns.or(kept.ranges.dns);
+    let ranges = dns.and_then(|address| ranges.with_dns(address).ok()).unwrap_or(ranges);
     let cluster_domain = record.domain.clone().unwrap_or_else(|| kept.cluster_domain.clone());
     // The snapshot's local volumes are tied to its node's name. One of several servers is known by its own.
     let node_name = record.node_name.clone().filter(|_| !kept.is_replicated());

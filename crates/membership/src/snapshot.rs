@@ -21,6 +21,7 @@ pub fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
         bail!("this machine is a node of the cluster at {server}, which holds the state");
     }
     let world = World::real();
+    let compresses = file.is_none() && settings.control_plane.k3s.snapshot_compress == Some(true);
     let file = file.unwrap_or_else(|| {
         let name = snapshots::plan::name(world.clock.now(), &snapshots::mark(&settings));
         directory.snapshots(Some(&settings)).join(name)
@@ -46,7 +47,7 @@ pub fn save(directory: &Directory, file: Option<PathBuf>) -> Result<PathBuf> {
         }
         _ => ask(directory, &settings, &file)?,
     }
-    Ok(file)
+    Ok(if compresses { snapshots::compression::compress_or_keep(file) } else { file })
 }
 
 /// The snapshot is renamed into place, which would replace any other file, and a link or a device such as

@@ -65,7 +65,7 @@ pub async fn start<'a>(
     progress: &'a Progress,
     tasks: &'a Tasks,
 ) -> Result<Cluster<'a>> {
-    if settings.role().runs_pods() {
+    if settings.runs_pods() {
         machine::cgroups::prepare(settings)?;
     }
     let startup = Startup {
@@ -102,7 +102,7 @@ type Opening<'a> = LocalBoxFuture<'a, Result<Datastore>>;
 
 impl<'a> Startup<'a> {
     async fn run(mut self) -> Result<LocalBoxFuture<'a, Result<Parts>>> {
-        for part in roles::parts(self.settings.role()) {
+        for part in roles::parts(self.settings) {
             // Before the parts are dropped: a task that ends with them would hide this error.
             if let Some(opening) = self.start(part).await.inspect_err(|_| self.tasks.shutdown().cancel())? {
                 return Box::pin(self.start_node_first(opening)).await;
@@ -172,7 +172,7 @@ impl<'a> Startup<'a> {
             }
             opening = self.open_store();
         });
-        let rest = roles::parts(self.settings.role()).skip_while(|part| *part != Part::Store).skip(1);
+        let rest = roles::parts(self.settings).skip_while(|part| *part != Part::Store).skip(1);
         for part in rest.filter(|part| *part != Part::Node) {
             self.start(part).await?;
         }
@@ -237,12 +237,17 @@ impl<'a> Startup<'a> {
                 let (server, link) = self.server.as_ref().zip(self.link.as_ref()).with_context(too_early)?;
                 server::start_controllers(directory, settings, server, link, world, tasks).await?;
                 self.clients = Some(link.clients(settings, server.snapshots.clone()));
-                self.node_client = Some(server.admin.clone());
+                self.node_client = settings.runs_pods().then(|| server.admin.clone());
             }
             Part::ServerConnection => {
                 let clients = node::Clients::invited(directory, settings, world, tasks)?;
                 self.node_client = Some(clients.kubelet.clone());
                 self.clients = Some(clients);
+            }
+            Part::ClusterNetwork => {
+                let clients = self.clients.take().with_context(too_early)?;
+                crate::agentless::start(directory, settings, clients, edge?, world, tasks)?;
+                progress.report("control plane; with --disable-agent, this machine is no node");
             }
             Part::Node => {
                 let (clients, runtime) =

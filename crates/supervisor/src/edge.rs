@@ -111,7 +111,7 @@ impl Edge {
         let config =
             ingress_config(directory, settings, &self.traffic, node_addresses, leads.clone(), world)?;
         let (admin, informers, entropy) = (admin.clone(), node.informers.clone(), world.entropy.clone());
-        let has_vip = settings.control_plane.vip.is_some();
+        let has_vip = settings.control_plane.vip.is_some() && settings.runs_pods();
         tasks.restarting("ingress", move |tasks| {
             let (has_nodes, sender, mut listed) = (has_nodes(), sender.clone(), listed.clone());
             let own = config.addresses.clone();
@@ -184,11 +184,13 @@ fn start_load_balancer(
         (node.admin.map_or(node.informers.client(), |admin| &admin.node_client), status(directory));
     let (informers, client, entropy) = (node.informers.clone(), client.clone(), world.entropy.clone());
     let shutdown = tasks.shutdown().clone();
-    // It replies until the process exits, however long the rest takes to stop.
-    tasks.independent().restarting("address-announcer", move |tasks| {
-        let node = (name.clone(), address);
-        load_balancer::speak(node, &informers, &client, status.clone(), &entropy, shutdown.clone(), tasks)
-    });
+    if settings.runs_pods() {
+        // It replies until the process exits, however long the rest takes to stop.
+        tasks.independent().restarting("address-announcer", move |tasks| {
+            let node = (name.clone(), address);
+            load_balancer::speak(node, &informers, &client, status.clone(), &entropy, shutdown.clone(), tasks)
+        });
+    }
     let Some(Admin { client: admin, leads, .. }) = node.admin else { return Ok(()) };
 
     let mode = match settings.is_enabled(Feature::LoadBalancer) {
@@ -249,13 +251,18 @@ fn ingress_config(
     };
     let (of_routes, of_ports, bind_address) =
         (traffic.clone(), traffic.clone(), settings.ranges.wildcard_address());
-    let problems = Problems::of(directory);
+    // Without a node, a server reaches no pod. It only passes the routes on to the workers.
+    let (problems, serves) = (Problems::of(directory), settings.runs_pods());
     Ok(controller::Config {
         mode: match settings.is_enabled(Feature::Ingress) {
             true => controller::Mode::Enabled,
             false => controller::Mode::Disabled,
         },
-        addresses: options.vip.map_or_else(|| settings.node_ips().iter().collect(), |vip| vec![vip.into()]),
+        addresses: match options.vip {
+            _ if !serves => Vec::new(),
+            Some(vip) => vec![vip.into()],
+            None => settings.node_ips().iter().collect(),
+        },
         node_addresses,
         node_name: settings.node_name.clone(),
         leads,
@@ -277,7 +284,10 @@ fn ingress_config(
                 }
                 None => problems.clear(ingress_ports::SUBJECT),
             }),
-            open_ports: Arc::new(move |ports| of_ports.set_ingress_ports(bind_address, ports)),
+            open_ports: Arc::new(move |ports| match serves {
+                true => of_ports.set_ingress_ports(bind_address, ports),
+                false => Vec::new(),
+            }),
         },
         clock: world.clock.clone(),
     })

@@ -6,6 +6,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod add_ons;
+mod agentless;
 mod backups;
 pub mod cluster;
 mod control_plane;

@@ -10,7 +10,7 @@ use machine::data_dir::learned::Learned;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings};
 use machine::problems::{Problem, Problems};
 use machine::resolve::network_mode::replaces_plugin;
-use machine::settings::options::PodNetworkMode;
+use machine::settings::options::{Feature, PodNetworkMode};
 use machine::{Directory, Role, Settings};
 use membership::replication::Restart;
 use tasks::Tasks;
@@ -28,16 +28,19 @@ pub fn follow(directory: &Directory, settings: &Settings, client: Client, world:
     let (sender, mut published) = watch::channel(None);
     informer.add_handler(move |event| {
         if let Ok(shared) = NodeSettings::read(event.object()) {
-            sender.send_replace(shared.pod_network);
+            sender.send_replace(shared.pod_network.map(|mode| (mode, shared.disabled)));
         }
     });
     informer.start(tasks);
     let (directory, own) = (directory.clone(), tasks.clone());
     let (role, in_use) = (settings.role(), settings.pod_network());
+    let disabled_now = settings.control_plane.k3s.disabled_features();
     tasks.vital("pod-network-mode", async move {
         while published.changed().await.is_ok() {
-            let Some(mode) = *published.borrow_and_update() else { continue };
-            match adopt(&directory, role, in_use, mode).map_err(anyhow::Error::downcast::<Restart>) {
+            let Some((mode, disabled)) = published.borrow_and_update().clone() else { continue };
+            let adopted = adopt(&directory, role, in_use, mode)
+                .and_then(|()| adopt_disabled(&directory, role, &disabled_now, disabled));
+            match adopted.map_err(anyhow::Error::downcast::<Restart>) {
                 Ok(()) => {}
                 Err(Ok(restart)) => own.fail("pod-network-mode", restart),
                 Err(Err(error)) => return Err(error),
@@ -64,6 +67,15 @@ fn adopt(directory: &Directory, role: Role, own: PodNetworkMode, published: PodN
     let message = format!("the cluster has changed to {published}, and this node still uses {own}");
     problems.report(&Problem::error(SUBJECT, message, remedy));
     Ok(())
+}
+
+/// As in k3s, the servers' `--disable-kube-proxy` and `--disable-network-policy` hold on the workers too.
+fn adopt_disabled(directory: &Directory, role: Role, own: &[Feature], published: Vec<Feature>) -> Result<()> {
+    if role != Role::Worker || published == own {
+        return Ok(());
+    }
+    directory.remember(Learned::DisabledOnAllNodes(published))?;
+    Err(Restart("with the features that the servers have turned on or off").into())
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ pub struct NodeLink {
 impl NodeLink {
     pub fn new(directory: &Directory, settings: &Settings) -> Result<NodeLink> {
         let server = watch::Sender::new(None);
-        let saved_state = if settings.is_replicated() || settings.etcd.is_some() {
+        let saved_state = if settings.runs_pods() && (settings.is_replicated() || settings.etcd.is_some()) {
             let servers = Arc::new(Deferred::new(server.subscribe(), ADMIN, &ADMIN_GROUPS));
             Some(SavedState::new(servers, directory, &settings.node_name))
         } else {

@@ -19,6 +19,8 @@ use traffic::{SOURCE_ADDRESSES, Section, Traffic, entry};
 const PRIVATE_NETWORKS: [&str; 5] =
     ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
 const ADDRESS_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+pub const DNS_OBJECTS_REMEDY: &str = "Corten keeps trying; remove what blocks it, such as a webhook or another Service \
+    with its cluster IP. To run a DNS of your own, start with --disable dns";
 
 pub struct PodNetwork {
     pub config: PodNetworkConfig,
@@ -228,9 +230,7 @@ impl PodNetwork {
     async fn retry<F: Future<Output = Result<()>>>(&self, write: impl Fn() -> F) {
         let mut backoff = Backoff::reflector();
         while let Err(error) = write().await {
-            let remedy = "Corten keeps trying; remove what blocks it, such as a webhook or another Service with \
-             its cluster IP. To run a DNS of your own, start with --disable dns";
-            self.status.report(Part::Dns, Some(Failure::error(format!("{error:#}"), remedy)));
+            self.status.report(Part::Dns, Some(Failure::error(format!("{error:#}"), DNS_OBJECTS_REMEDY)));
             tokio::time::sleep(backoff.next(&*self.world.entropy)).await;
         }
     }

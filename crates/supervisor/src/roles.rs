@@ -1,6 +1,7 @@
 //! What each role runs.
 
 use machine::Role::{self, Server, Witness, Worker};
+use machine::Settings;
 
 /// The parts in start order, with the roles that run them. `--disable` turns off features within a part.
 #[rustfmt::skip]
@@ -45,9 +46,16 @@ pub enum Part {
     /// The kubelet, local volumes, the pod network, NetworkPolicy, the proxy and the DNS. On a server also the load
     /// balancer and the Ingress; on a worker also its tunnels.
     Node,
+    /// Under `--disable-agent`, in place of the node: what a server's node does for the whole cluster.
+    ClusterNetwork,
 }
 
-/// The parts of a role, in start order.
-pub fn parts(role: Role) -> impl Iterator<Item = Part> {
-    PARTS.into_iter().filter(move |(_, roles)| roles.contains(&role)).map(|(part, _)| part)
+/// The parts of a machine, in start order.
+pub fn parts(settings: &Settings) -> impl Iterator<Item = Part> + use<> {
+    let (role, is_agentless) = (settings.role(), settings.is_agentless());
+    PARTS.into_iter().filter(move |(_, roles)| roles.contains(&role)).filter_map(move |(part, _)| match part {
+        Part::ContainerRuntime if is_agentless => None,
+        Part::Node if is_agentless => Some(Part::ClusterNetwork),
+        _ => Some(part),
+    })
 }

@@ -1,6 +1,5 @@
 //! Starts the parts that only a server has: its certificates, its API server, its snapshots and its controllers.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -29,7 +28,7 @@ use membership::key_rotation::coordinator::Coordinator;
 use membership::key_rotation::ledger::Ledger;
 use membership::key_rotation::{self, server::ServerKeys};
 use membership::replication::admission::Admission;
-use membership::replication::encryption_config::SharedConfig;
+use membership::replication::encryption_config::{self, SharedConfig};
 use membership::replication::stand_in;
 use membership::rollout::{self, records::Records};
 use tasks::{Finished, Tasks};
@@ -92,6 +91,7 @@ pub async fn start_api_server(
     let signing = signing_ca(&pki);
     cluster_record::refuse_empty_etcd(directory, settings, &opened.store)?;
     let is_new_cluster = !opened.store.has_prefix(b"/registry/namespaces/");
+    encryption_config::create_key(directory, settings, &opened.store).await?;
     if settings.is_replicated() {
         let own_file = settings.encryption_provider_config.clone();
         let shared = SharedConfig::start(directory, own_file, &opened.store).await?;
@@ -161,8 +161,8 @@ pub async fn start_api_server(
         "certificates",
         rotate::rotate(renewer.clone(), world.clock.clone(), tasks.shutdown().clone()),
     );
-    let address = SocketAddr::new(settings.ranges.wildcard_address(), settings.secure_port);
-    let serving = api_server::start(server.clone(), address, certificates, &agreement, auditor, tasks);
+    let addresses = settings.listen_addresses();
+    let serving = api_server::start(server.clone(), &addresses, certificates, &agreement, auditor, tasks);
     let handle = opened.during(serving).await?;
     crate::history::start(directory, &server, tasks)?;
     if settings.is_replicated() {
@@ -232,7 +232,9 @@ pub async fn start_controllers(
     let ledger = server.ledger.clone();
     let (admin, store, server) = (&server.admin, &server.store, &server.handle.server);
     control_plane::start_controllers(directory, settings, server, authority, world, tasks)?;
-    control_plane::start_scheduler(directory, settings, server, link.scheduler.clone(), world, tasks)?;
+    if settings.control_plane.k3s.disable_scheduler != Some(true) {
+        control_plane::start_scheduler(directory, settings, server, link.scheduler.clone(), world, tasks)?;
+    }
     let elector = transport::client(server, ADMIN, &ADMIN_GROUPS, "corten");
     leases::leadership(directory, settings, &elector, link.leads.clone(), world, tasks);
     storage_class::prepare(directory, settings.is_enabled(Feature::LocalStorage), admin).await?;

@@ -5,7 +5,7 @@
 
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::{StreamExt as _, future::BoxFuture, stream};
 use http_plumbing::server::{CoalescingStream, ConnectionTask, Head, ReadAhead, StreamExecutor};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -65,19 +65,29 @@ const FINAL_DRAIN: Duration = Duration::from_secs(2);
 
 /// Serves connections and runs the background tasks until `shutdown`. Then it drains requests and watches
 /// (`ending`), and returns.
-#[inline(never)]
 pub fn serve(
     server: Arc<ApiServer>,
     listener: TcpListener,
     tls: Acceptor,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(accept(server, listener, tls, shutdown))
+    serve_all(server, vec![listener], tls, shutdown)
+}
+
+/// As [`serve`], on one or more listeners, which share the limit of connections.
+#[inline(never)]
+pub fn serve_all(
+    server: Arc<ApiServer>,
+    listeners: Vec<TcpListener>,
+    tls: Acceptor,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(accept(server, listeners, tls, shutdown))
 }
 
 async fn accept(
     server: Arc<ApiServer>,
-    listener: TcpListener,
+    listeners: Vec<TcpListener>,
     mut tls: Acceptor,
     shutdown: CancellationToken,
 ) {
@@ -94,17 +104,21 @@ async fn accept(
             tokio::join!(server.ending.wait_for_watches(), at_rest(&server, server.settings.request_timeout));
         }
     });
+    let mut incoming = stream::select_all(listeners.iter().map(|listener| {
+        Box::pin(stream::unfold(&pool, move |pool| async move { Some((pool.accept(listener).await, pool)) }))
+    }));
     loop {
         let stream = tokio::select! {
             biased;
             () = &mut has_listened_enough => break,
-            stream = pool.accept(&listener) => stream,
+            Some(stream) = incoming.next() => stream,
         };
         let (usage, tls) = (stream.usage(), tls.naming(server.authenticator.authorities()));
         // A token of its own, since all that wait on one token share its lock.
         connections.spawn(usage.until_shed(connection(server.clone(), tls, stream, closing.child_token())));
     }
-    drop(listener);
+    drop(incoming);
+    drop(listeners);
     closing.cancel();
     connections.close();
     server.ending.wait_for_watches().await;

@@ -42,7 +42,7 @@ use crate::state::Settings;
 use crate::storage::Storage;
 use crate::{admission, audit, authentication, authorization};
 
-pub use self::listener::serve;
+pub use self::listener::{serve, serve_all};
 pub use crate::state::{ApiServer, JoinHandler, RolloutHandler};
 
 /// The server's configuration. [`Config::new`] has upstream's defaults.

@@ -28,11 +28,8 @@ pub const COMPONENT: Component = Component {
     name: "kube-apiserver",
     managed: &[
         (&["secure-port"], "use --secure-port"),
-        (&["advertise-address"], "use --node-ip"),
-        (
-            &["bind-address"],
-            "it listens on all addresses, since kubectl uses 127.0.0.1 and pods use the node IP",
-        ),
+        (&["advertise-address"], "use --advertise-address"),
+        (&["bind-address"], "use --bind-address"),
         (&["service-cluster-ip-range"], "use --service-cluster-ip-range"),
         (&["data-dir"], "use --data-dir"),
         (

@@ -357,7 +357,7 @@ async fn serve(
     let (certificates, agreement) = (flags.tls.certificates(identity.clone())?, flags.tls.agreement()?);
     follow(watched(flags, &server, &identity, &shown, &certificates), tasks);
     follow_authentication(flags, initial, &server, tasks);
-    let serving = api_server::start(server, address, certificates, &agreement, auditor, tasks).await?;
+    let serving = api_server::start(server, &[address], certificates, &agreement, auditor, tasks).await?;
     tracing::info!(address = %serving.address, "serving");
     tasks.shutdown().cancelled().await;
     serving.stop_after(flags.load.shutdown_delay_duration).await;

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use clap::ValueEnum;
 use kubelet::Config;
 use kubelet::config::ImageGc;
@@ -66,6 +66,13 @@ pub struct Options {
     pub allowed_unsafe_sysctls: Vec<String>,
     pub eviction: EvictionFlags,
     pub cgroup_driver: Option<CgroupDriver>,
+    pub protect_kernel_defaults: Option<bool>,
+}
+
+/// The check of `--protect-kernel-defaults`.
+pub fn check_kernel() -> Result<()> {
+    super::kernel::check(|name| Ok(linux::sysctl::read(name)?))
+        .context("--protect-kernel-defaults: set these in /etc/sysctl.d, and run `sysctl --system`")
 }
 
 /// Applies the settings and arguments to the `config` that `up` would use without them.
@@ -118,6 +125,11 @@ fn presets(options: &Options) -> Vec<Preset> {
             "--image-credential-provider-bin-dir",
             "image-credential-provider-bin-dir",
             path(&options.image_credential_provider_bin_dir),
+        ),
+        (
+            "--protect-kernel-defaults",
+            "protect-kernel-defaults",
+            options.protect_kernel_defaults.map(|is_on| is_on.to_string()),
         ),
         ("--system-reserved", "system-reserved", list(&options.system_reserved)),
         ("--allowed-unsafe-sysctls", "allowed-unsafe-sysctls", list(&options.allowed_unsafe_sysctls)),

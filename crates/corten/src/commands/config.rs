@@ -10,7 +10,7 @@ use machine::resolve::arguments::{self, NOT_KEYS, Source, Sources};
 use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::resolve::{self, cluster_settings, up_flags};
 use machine::service::Service;
-use machine::settings::{ClusterSettings, s3_secrets, saved_settings};
+use machine::settings::{ClusterSettings, K3sKey, k3s_value, s3_secrets, saved_settings};
 use membership::rollout::model::{Change, Phase};
 use membership::rollout::preview::Preview;
 use serde::Serialize;
@@ -172,6 +172,12 @@ fn rows(sources: &Sources, exists: bool, requested: &Settings, flag: &str) -> Ve
         Some(Row { key: key.to_owned(), values, source: source.to_owned() })
     };
     let mut rows: Vec<Row> = command.get_arguments().filter_map(row).collect();
+    rows.extend(sources.without_effect.iter().filter_map(|(key, setting)| {
+        let K3sKey::AlwaysSo(reason) = k3s_value(key, setting.values.last()?) else { return None };
+        let place = if let Source::File(place) = &setting.source { place } else { flag };
+        let source = format!("{place}; no effect: {reason}");
+        Some(Row { key: key.clone(), values: setting.values.clone(), source })
+    }));
     rows.sort_by(|a, b| a.key.cmp(&b.key));
     rows
 }

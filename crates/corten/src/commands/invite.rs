@@ -61,7 +61,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         pod_network: settings.pod_network(),
     };
     directory.invite(&node)?;
-    let address = settings.node.node_external_ip.unwrap_or(settings.advertise_address);
+    let address = settings.api_server_address();
     let server = format!("https://{}", SocketAddr::new(address, settings.secure_port));
     print!("{}", invitation::render(&server, &node, &authority.pair.certificate, &kubelet));
     Ok(ExitCode::SUCCESS)

@@ -174,7 +174,10 @@ fn observe(directory: &Directory) -> Result<Status> {
         result.with_context(|| format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))?
     });
     match outcome {
-        Ok(()) => status.ready = !status.nodes.is_empty() && status.nodes.iter().all(|node| node.ready),
+        Ok(()) => {
+            let has_own_node = !status.nodes.is_empty() || settings.is_agentless();
+            status.ready = has_own_node && status.nodes.iter().all(|node| node.ready);
+        }
         // The process has reported why.
         Err(_) if status.problems.iter().any(|problem| problem.subject == saved_state::SUBJECT) => {}
         Err(error) => {

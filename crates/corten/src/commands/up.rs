@@ -39,9 +39,13 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let endpoint = flags.runtime.container_runtime_endpoint.as_ref();
     let runtime =
         container_runtime::expected(&directory, kept.as_ref(), &flags.node, endpoint.map(String::as_str));
-    preflight::check(nix::unistd::geteuid().is_root(), runtime)?;
-    cgroups::check_new_node(&directory)?;
-    endpoint.map_or(Ok(()), |endpoint| preflight::check_runtime_endpoint(endpoint))?;
+    if flags.is_agentless(kept.as_ref()) {
+        preflight::require_root("corten up")?;
+    } else {
+        preflight::check(nix::unistd::geteuid().is_root(), runtime)?;
+        cgroups::check_new_node(&directory)?;
+        endpoint.map_or(Ok(()), |endpoint| preflight::check_runtime_endpoint(endpoint))?;
+    }
     if let Some(pid) = pid_file::running(&directory.pid_file())? {
         bail!(
             "the cluster in {} is already running, as process {pid}; corten restart{} restarts it",
@@ -72,9 +76,9 @@ fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
         Some(unit) => Log::Journal(unit),
         None => Log::StandardError,
     };
-    let quiet = flags.start.v == 0 && log == Log::StandardError;
+    let quiet = flags.start.verbosity() == 0 && log == Log::StandardError;
     let file = (log == Log::File).then(|| directory.log_file());
-    logging::start(if quiet { "warn" } else { logging::level(flags.start.v) }, file.as_deref())?;
+    logging::start(if quiet { "warn" } else { logging::level(flags.start.verbosity()) }, file.as_deref())?;
     Problems::reset(directory);
     membership::backups::thaw_abandoned(directory);
     let progress = Progress::new(directory, log, is_detached().then_some(detach::READY_TIMEOUT));

@@ -29,6 +29,7 @@ mod ipv6;
 mod isolated_machine;
 mod join_token;
 mod joined_node;
+mod k3s_keys;
 mod key_rotation;
 mod kubeadm;
 mod kubectl;

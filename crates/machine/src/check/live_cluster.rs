@@ -65,16 +65,17 @@ async fn api(directory: &Directory, settings: &Settings) -> Vec<Finding> {
     match nodes.await {
         Ok(nodes) => {
             let ready = Finding::ok(API_SERVER, format!("ready on port {}", settings.secure_port));
-            [vec![ready], node_findings(&settings.node_name, &nodes)].concat()
+            let own = Some(settings.node_name.as_str()).filter(|_| settings.runs_pods());
+            [vec![ready], node_findings(own, &nodes)].concat()
         }
         Err(error) => vec![Finding::error(API_SERVER, format!("{error:#}"), RESTART)],
     }
 }
 
 /// A problem is an error only on this machine's node.
-fn node_findings(own: &str, nodes: &[Node]) -> Vec<Finding> {
+fn node_findings(own: Option<&str>, nodes: &[Node]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if !nodes.iter().any(|node| node.metadata.name.as_deref() == Some(own)) {
+    if let Some(own) = own.filter(|own| !nodes.iter().any(|node| node.metadata.name.as_deref() == Some(own))) {
         findings.push(Finding::error(&format!("node {own}"), "it is not registered", RESTART));
     }
     for node in nodes {
@@ -86,7 +87,7 @@ fn node_findings(own: &str, nodes: &[Node]) -> Vec<Finding> {
             None => "not Ready: its kubelet has not reported yet".to_owned(),
         };
         let (subject, describe) = (format!("node {name}"), format!("see `kubectl describe node {name}`"));
-        findings.push(match (wrong.is_empty(), name == own) {
+        findings.push(match (wrong.is_empty(), Some(name) == own) {
             (true, _) => Finding::ok(&subject, "Ready"),
             (false, true) => Finding::error(
                 &subject,
@@ -102,6 +103,9 @@ fn node_findings(own: &str, nodes: &[Node]) -> Vec<Finding> {
 }
 
 async fn services(directory: &Directory, settings: &Settings) -> Vec<Finding> {
+    if settings.is_agentless() {
+        return vec![Finding::skipped("Services", "with --disable-agent, try them from a worker")];
+    }
     if !settings.has_own_pod_network() {
         return vec![Finding::skipped("Services", "with --pod-network none, try them from a pod")];
     }
@@ -142,7 +146,7 @@ async fn dns(settings: &Settings) -> Finding {
 }
 
 async fn kubernetes_service(settings: &Settings) -> Finding {
-    let is_behind_nat = settings.node.node_external_ip.is_some_and(linux::tcp::is_foreign);
+    let is_behind_nat = linux::tcp::is_foreign(settings.api_server_address());
     if settings.role() == Role::Worker || node_address::is_missing(settings) || is_behind_nat {
         return Finding::skipped(KUBERNETES, "it points to an address that this machine does not have");
     }
@@ -185,7 +189,7 @@ mod tests {
             ),
         ];
         for (node, expect) in table {
-            assert_findings(&node_findings("a", &[node]), expect);
+            assert_findings(&node_findings(Some("a"), &[node]), expect);
         }
     }
 }

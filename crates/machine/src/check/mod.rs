@@ -177,7 +177,7 @@ fn disk_of_node(target: Target<'_>) -> Vec<Finding> {
 async fn examine_host(target: Target<'_>) -> Vec<Finding> {
     let lost_ip = target.settings.and_then(|settings| crate::node_address::loss(target.directory, settings));
     let lost_ip = Vec::from_iter(lost_ip.map(Finding::Problem));
-    if target.settings.is_some_and(|settings| !settings.role().runs_pods()) {
+    if target.settings.is_some_and(|settings| !settings.runs_pods()) {
         return [lost_ip, disk::examine(target.directory), vec![clock::examine(target).await]].concat();
     }
     let files = async {

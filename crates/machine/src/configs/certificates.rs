@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 use apimachinery::names;
 
 use crate::certificates::rotate::CertificateSpec;
+use crate::ip::dual_stack::NodeIps;
 use crate::settings::Settings;
 
 pub fn spec(settings: &Settings) -> Result<CertificateSpec> {
@@ -17,7 +18,8 @@ pub fn spec(settings: &Settings) -> Result<CertificateSpec> {
     ];
     addresses.extend(settings.node_ips().iter());
     addresses.extend(more_addresses);
-    addresses.extend(settings.node.node_external_ip);
+    addresses.extend(settings.node.node_external_ip.into_iter().flat_map(NodeIps::iter));
+    addresses.extend(settings.own_server.api_server_address);
     addresses.extend(settings.control_plane.vip.map(IpAddr::V4));
     addresses.sort();
     addresses.dedup();

@@ -9,7 +9,7 @@ use crate::settings::options::Feature;
 pub fn api_server(settings: &Settings) -> apiserver::in_process::Options {
     apiserver::in_process::Options {
         arguments: settings.control_plane.kube_apiserver_arg.clone(),
-        advertise_address: settings.node.node_external_ip.unwrap_or(settings.advertise_address),
+        advertise_address: settings.api_server_address(),
         secure_port: settings.secure_port,
         cluster_domain: settings.cluster_domain.clone(),
         service_cidrs: settings.ranges.services.to_string(),
@@ -47,6 +47,7 @@ pub fn kubelet(settings: &Settings) -> kubelet::in_process::Options {
         allowed_unsafe_sysctls: settings.allowed_unsafe_sysctls.clone(),
         eviction: settings.eviction.clone(),
         cgroup_driver: node.cgroup_driver,
+        protect_kernel_defaults: node.k3s.protect_kernel_defaults,
     }
 }
 

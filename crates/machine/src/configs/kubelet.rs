@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use api::core::v1::Taint;
 use apimachinery::names;
 use apimachinery::quantity::Quantity;
@@ -11,9 +11,11 @@ use kubelet::config::{Signal, Threshold};
 
 use super::component_options;
 use crate::data_dir::Directory;
+use crate::ip::dual_stack::NodeIps;
 use crate::pod_logs;
 use crate::problems::{Problem, Problems};
 use crate::settings::Settings;
+use crate::settings::error_list::ErrorList;
 use crate::settings::options::CgroupDriver;
 
 /// Pods cannot reach the stub resolver of systemd-resolved. As with kubeadm, they get its upstream servers.
@@ -26,7 +28,7 @@ pub fn config(directory: &Directory, settings: &Settings, endpoint: &str) -> Res
     let mut config = requested(directory, settings, &mut warnings)?;
     warnings.iter().for_each(|warning| Problems::of(directory).report(warning));
     config.container_runtime_endpoint = endpoint.to_owned();
-    config.external_ips = settings.node.node_external_ip.into_iter().collect();
+    config.external_ips = settings.node.node_external_ip.into_iter().flat_map(NodeIps::iter).collect();
     // With any other label the Node could not register; `node_metadata` sets those.
     config.node_labels.retain(|label, _| is_allowed_for_kubelet(label));
     Ok(config)
@@ -39,31 +41,42 @@ pub fn requested(
     warnings: &mut Vec<Problem>,
 ) -> Result<kubelet::Config> {
     let node = &settings.node;
+    let (mut errors, mut options) = (ErrorList::default(), component_options::kubelet(settings));
     // Validated before they become kubelet flags, so that an error names the flag that the user set.
-    if node.max_pods == Some(0) {
-        bail!("--max-pods must be at least 1; --node-taint keeps pods off a node");
+    if options.max_pods.take_if(|pods| *pods == 0).is_some() {
+        errors.push(anyhow!("--max-pods must be at least 1; --node-taint keeps pods off a node"));
     }
-    reservations(&node.system_reserved).context("--system-reserved")?;
-    node.resolv_conf.as_deref().map(check_resolv_conf).transpose().context("--resolv-conf")?;
-    let mut config = in_process::COMPONENT.configure(warnings, || {
+    if errors.keep(reservations(&node.system_reserved).context("--system-reserved")).is_none() {
+        options.system_reserved.clear();
+    }
+    options.resolv_conf.take_if(|file| errors.keep(check_resolv_conf(file).context("--resolv-conf")).is_none());
+    let mut labels = Vec::new();
+    for text in node.node_label.iter().filter(|text| !text.is_empty()) {
+        let (key, value) = text.split_once('=').unwrap_or((text, ""));
+        errors.keep(check_label("--node-label", key, value));
+        labels.push((key.to_owned(), value.to_owned()));
+    }
+    let taints = node.node_taint.iter().filter(|text| !text.is_empty());
+    let taints = Vec::from_iter(taints.filter_map(|text| errors.keep(taint("--node-taint", text))));
+    if options.protect_kernel_defaults == Some(true) {
+        options.protect_kernel_defaults = errors.keep(in_process::check_kernel()).map(|()| true);
+    }
+    let config = in_process::COMPONENT.configure(warnings, || {
         let defaults = defaults(directory, settings);
         let resolv_conf = defaults.resolver_config.clone();
-        let config = in_process::config(&component_options::kubelet(settings), defaults)?;
+        let config = in_process::config(&options, defaults)?;
         if config.resolver_config != resolv_conf && !config.resolver_config.is_empty() {
             check_resolv_conf(Path::new(&config.resolver_config)).context("resolv-conf")?;
         }
         config.node_labels.iter().try_for_each(|(key, value)| check_label("label", key, value))?;
         Ok(config)
-    })?;
-    check_reserved(&config)?;
-    for text in node.node_label.iter().filter(|text| !text.is_empty()) {
-        let (key, value) = text.split_once('=').unwrap_or((text, ""));
-        check_label("--node-label", key, value)?;
-        config.node_labels.insert(key.to_owned(), value.to_owned());
-    }
-    let own = node.node_taint.iter().filter(|text| !text.is_empty()).map(|text| taint("--node-taint", text));
-    for new in std::mem::take(&mut config.register_with_taints).into_iter().map(Ok).chain(own) {
-        let new = new?;
+    });
+    let mut config = match config.and_then(|config| check_reserved(&config).map(|()| config)) {
+        Ok(config) => errors.finish().map(|()| config)?,
+        Err(error) => return Err(errors.ending_with(error)),
+    };
+    config.node_labels.extend(labels);
+    for new in std::mem::take(&mut config.register_with_taints).into_iter().chain(taints) {
         config.register_with_taints.retain(|old| !is_same_slot(old, &new));
         config.register_with_taints.push(new);
     }
@@ -120,6 +133,9 @@ fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
     config.container_runtime_endpoint = directory.runtime_endpoint(settings);
     config.cluster_dns = vec![settings.ranges.dns_address()];
     config.cluster_domain = settings.cluster_domain.clone();
+    if settings.node.k3s.single_bind_address().is_some() {
+        config.address = settings.advertise_address;
+    }
     config.port = settings.kubelet_port;
     config.healthz = None;
     config.tls_cert_file = directory.pki().join("kubelet.crt");

@@ -77,6 +77,7 @@ pub struct JoinedNodesConfig {
     pub cluster_domain: String,
     pub pod_network: PodNetworkMode,
     pub has_kube_proxy: bool,
+    pub disabled_on_all_nodes: Vec<Feature>,
 }
 
 impl JoinedNodesConfig {
@@ -88,6 +89,7 @@ impl JoinedNodesConfig {
             cluster_domain: settings.cluster_domain.clone(),
             pod_network: settings.pod_network(),
             has_kube_proxy: settings.is_enabled(Feature::KubeProxy),
+            disabled_on_all_nodes: settings.control_plane.k3s.disabled_features(),
         }
     }
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use super::Directory;
 use crate::settings::ClusterSettings;
-use crate::settings::options::PodNetworkMode;
+use crate::settings::options::{Feature, PodNetworkMode};
 
 pub enum Learned {
     /// The cluster's identity, once its store exists.
@@ -16,6 +16,8 @@ pub enum Learned {
     Peers(Vec<String>),
     /// The mode that the servers publish, if this worker still uses another.
     NextPodNetwork(Option<PodNetworkMode>),
+    /// The features that the servers have turned off on all nodes.
+    DisabledOnAllNodes(Vec<Feature>),
     /// No worker looks for this server at its former address.
     WorkersHaveFollowed,
     /// The cluster's settings. A key that they no longer have returns to its default.
@@ -34,6 +36,7 @@ impl Directory {
             Learned::ClusterId(id) => next.cluster_id = Some(id),
             Learned::Peers(peers) => next.replication.get_or_insert_default().peers = peers,
             Learned::NextPodNetwork(mode) => next.next_pod_network = mode,
+            Learned::DisabledOnAllNodes(all) => next.control_plane.k3s.set_disabled_features(&all),
             Learned::WorkersHaveFollowed => next.former_address = None,
             Learned::ClusterSettings(values) => {
                 next.cluster_settings.values_mut().for_each(Vec::clear);

@@ -95,6 +95,9 @@ impl Cidrs {
 pub struct Ranges {
     pub pods: Cidrs,
     pub services: Cidrs,
+    /// The cluster IP of the Service `kube-dns`, if it is not the usual one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns: Option<IpAddr>,
 }
 
 impl Ranges {
@@ -105,7 +108,20 @@ impl Ranges {
 
     /// The cluster IP of the Service `kube-dns`.
     pub fn dns_address(self) -> IpAddr {
-        self.services.primary.nth(DNS)
+        self.dns.unwrap_or(self.services.primary.nth(DNS))
+    }
+
+    /// With this address for the Service `kube-dns`.
+    pub fn with_dns(self, address: IpAddr) -> Result<Ranges> {
+        let services = self.services.primary;
+        let reserved = [services.nth(0), self.api_server_address(), services.network().broadcast()];
+        ensure!(
+            services.contains(address) && !reserved.contains(&address),
+            "--cluster-dns {address}: give a free address of the Service CIDR {services}, such as {}; for a name \
+             server outside it, use --kubelet-arg cluster-dns={address}",
+            services.nth(DNS)
+        );
+        Ok(Ranges { dns: Some(address).filter(|address| *address != services.nth(DNS)), ..self })
     }
 
     pub fn is_primarily_ipv4(self) -> bool {
@@ -151,6 +167,7 @@ pub fn plan(pods: Option<Cidrs>, services: Option<Cidrs>, taken: &[Range]) -> Re
     Ok(Ranges {
         pods: Cidrs { primary: first.0, secondary: second.map(|(pods, _)| pods) },
         services: Cidrs { primary: first.1, secondary: second.map(|(_, services)| services) },
+        dns: None,
     })
 }
 

@@ -12,9 +12,11 @@ use anyhow::{Result, bail};
 use linux::netlink::RouteWatch;
 
 use crate::data_dir::Directory;
+use crate::ip::dual_stack::NodeIps;
 use crate::ip::ranges::Ranges;
 use crate::ip::routing;
 use crate::problems::Problem;
+use crate::settings::k3s_options::K3sNodeOptions;
 use crate::settings::{Role, Settings};
 use interfaces::LocalAddress;
 use plan::AddressState;
@@ -46,6 +48,24 @@ pub fn detect(is_ipv4: bool, kept: Option<IpAddr>, sibling: Option<IpAddr>) -> O
 pub(crate) fn interface_of(address: IpAddr) -> Option<String> {
     let own = interfaces::list(address.is_ipv4())?.into_iter().find(|own| own.address() == address);
     own.map(|own| own.interface)
+}
+
+/// The usable addresses of an interface. A virtual IP comes after the interface's own.
+pub(crate) fn of_interface(name: &str) -> Vec<IpAddr> {
+    let all = [true, false].into_iter().filter_map(interfaces::list).flatten();
+    let mut own = Vec::from_iter(all.filter(|own| own.interface == name && own.is_usable()));
+    own.sort_by_key(LocalAddress::is_single);
+    own.iter().map(LocalAddress::address).collect()
+}
+
+/// The node IP that `--bind-address` or `--flannel-iface` chooses. `present` stays while that interface has it.
+pub fn implied(options: &K3sNodeOptions, is_ipv4: bool, present: Option<IpAddr>) -> Option<NodeIps> {
+    let on_interface = || {
+        let all = of_interface(options.interface()?);
+        let first = all.iter().copied().find(|address| address.is_ipv4() == is_ipv4);
+        present.filter(|present| all.contains(present)).or(first)
+    };
+    options.single_bind_address().or_else(on_interface).map(Into::into)
 }
 
 /// The addresses that this machine has on networks of other machines.

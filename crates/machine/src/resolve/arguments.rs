@@ -11,9 +11,10 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches as _};
 
 use super::data_dir_flag::DataDirFlag;
-use super::up_flags;
-use crate::settings::config_file::{self, Entry, Value};
-use crate::settings::s3_secrets;
+use super::{k3s_flags, up_flags};
+use crate::settings::config_file::{self, Contents, Entry, Value};
+use crate::settings::error_list::ErrorList;
+use crate::settings::{K3sKey, k3s_key, s3_secrets};
 
 /// Flags that cannot be keys of the configuration file.
 pub const NOT_KEYS: [&str; 3] = ["config", "reset", "help"];
@@ -44,9 +45,15 @@ pub struct Sources {
     pub settings: BTreeMap<String, Setting>,
     /// The configuration file, if it is not the default one.
     pub config: Option<PathBuf>,
+    /// The keys of k3s that were given, and that are accepted without effect.
+    pub without_effect: BTreeMap<String, Setting>,
 }
 
 impl Sources {
+    pub(super) fn value_without_effect(&self, key: &str) -> Option<&str> {
+        self.without_effect.get(key)?.values.last().map(String::as_str)
+    }
+
     pub fn is_from_file(&self, key: &str) -> bool {
         self.settings.get(key).is_some_and(|setting| matches!(setting.source, Source::File(_)))
     }
@@ -71,15 +78,21 @@ impl Sources {
 
 /// The flags of `F` as a command of this name.
 pub fn command<F: Args>(name: &'static str) -> Command {
-    F::augment_args(Command::new(name).max_term_width(100))
+    k3s_flags::with_aliases(F::augment_args(Command::new(name).max_term_width(100)))
 }
 
 /// Parses the arguments after the command's name, on top of the configuration file that applies to them.
 ///
 /// # Errors
-/// A [`clap::Error`] for the command line and for `--help`; other errors for the file.
+/// A [`clap::Error`] for the command line and for `--help`; else all errors of the file and its drop-ins.
 pub fn parse(command: Command, words: &[OsString]) -> Result<(ArgMatches, Sources)> {
-    let command = command.no_binary_name(true);
+    let (matches, sources, errors) = parse_partly(command, words)?;
+    errors.finish().map(|()| (matches, sources))
+}
+
+/// Leaves out the entries that have an error, and returns those errors too.
+pub(super) fn parse_partly(command: Command, words: &[OsString]) -> Result<(ArgMatches, Sources, ErrorList)> {
+    let command = k3s_flags::with_hidden_flags(command).no_binary_name(true);
     let typed = without_requirements(&command).try_get_matches_from(words)?;
     let mut settings = typed_settings(&command, &typed)?;
     let which = DataDirFlag::from_arg_matches(&typed)?;
@@ -89,24 +102,42 @@ pub fn parse(command: Command, words: &[OsString]) -> Result<(ArgMatches, Source
         None if reset => None,
         None => which.directory()?.settings()?.and_then(|kept| kept.config),
     };
-    let entries = match &config {
+    let Contents { entries, mut errors } = match &config {
         Some(file) if !file.exists() && !settings.contains_key("config") => bail!(
             "the cluster's configuration file {} is missing: restore it, or give --reset config",
             file.display()
         ),
-        Some(file) => config_file::load(file)?,
-        None if which.directory()?.is_default() => config_file::load_default()?,
-        None => Vec::new(),
+        Some(file) => Contents::of(file),
+        None if which.directory()?.is_default() => Contents::of_default_file(),
+        None => Contents::default(),
     };
+    for (key, setting) in &settings {
+        errors.keep(k3s_flags::check(key, &setting.values).map_err(|error| anyhow!("--{error}")));
+    }
     let mut all: Vec<OsString> = Vec::new();
-    for (key, setting) in file_settings(&command, &entries)? {
+    for (key, setting) in file_settings(&command, &entries, &mut errors) {
         settings.entry(key).or_insert_with_key(|key| {
-            all.extend(as_words(&command, key, &setting.values).into_iter().map(OsString::from));
+            if !k3s_flags::is_hidden_flag(key) {
+                all.extend(as_words(&command, key, &setting.values).into_iter().map(OsString::from));
+            }
             setting
         });
     }
     all.extend_from_slice(words);
-    Ok((command.try_get_matches_from(all)?, Sources { settings, config }))
+    let (without_effect, settings) = settings.into_iter().partition(|(key, _)| k3s_flags::is_hidden_flag(key));
+    // A key that another one requires may have been left out.
+    let command = if errors.is_empty() { command } else { without_requirements(&command) };
+    match command.try_get_matches_from(all) {
+        Ok(matches) => Ok((matches, Sources { settings, config, without_effect }, errors)),
+        Err(error) => errors.finish().and(Err(error.into())),
+    }
+}
+
+/// Finds the errors of the default file's entries.
+pub(super) fn check_default_file() -> Result<()> {
+    let Contents { entries, mut errors } = Contents::of_default_file();
+    file_settings(&k3s_flags::with_hidden_flags(command::<up_flags::Flags>("up")), &entries, &mut errors);
+    errors.finish()
 }
 
 /// A flag that another one requires may be in the file.
@@ -151,10 +182,29 @@ fn typed_settings(command: &Command, typed: &ArgMatches) -> Result<BTreeMap<Stri
 }
 
 /// The settings from the entries. A later entry replaces an earlier one, or appends to it.
-fn file_settings(command: &Command, entries: &[Entry]) -> Result<BTreeMap<String, Setting>> {
+fn file_settings(command: &Command, entries: &[Entry], errors: &mut ErrorList) -> BTreeMap<String, Setting> {
     let mut settings: BTreeMap<String, Setting> = BTreeMap::new();
+    let mut last_entries: BTreeMap<&str, &Entry> = BTreeMap::new();
     for entry in entries {
-        let (key, mut values) = read_entry(command, entry).with_context(|| entry.place())?;
+        let is_empty = entry.value == Value::One(String::new());
+        let read = match (read_entry(command, entry), find(command, &entry.key).and_then(Arg::get_long)) {
+            // As in k3s, whose users' templates write `node-ip: ""` for the default.
+            (read, Some(key)) if is_empty && (read.is_err() || k3s_flags::is_unset_when_empty(&entry.key)) => {
+                if !entry.append {
+                    settings.remove(key);
+                }
+                continue;
+            }
+            (read, _) => read.with_context(|| entry.place()),
+        };
+        let Some((key, mut values)) = errors.keep(read) else { continue };
+        if let Some(other) = last_entries.insert(key, entry)
+            && (other.file == entry.file && !entry.append)
+            && settings.get(key).is_some_and(|setting| setting.values != values)
+        {
+            let (place, written) = (entry.place(), &entry.key);
+            errors.push(anyhow!("{place}: {written} is already set in line {}, as {}", other.line, other.key));
+        }
         let mut place = entry.place();
         if let Some(Setting { values: earlier, source: Source::File(at) }) = settings.remove(key)
             && entry.append
@@ -164,7 +214,7 @@ fn file_settings(command: &Command, entries: &[Entry]) -> Result<BTreeMap<String
         }
         settings.insert(key.to_owned(), Setting { values, source: Source::File(place) });
     }
-    Ok(settings)
+    settings
 }
 
 /// Returns the flag's canonical name and the entry's values, validated by the flag's parser.
@@ -175,12 +225,13 @@ pub(super) fn read_entry<'a>(command: &'a Command, entry: &Entry) -> Result<(&'a
     }
     let flag = find(command, written).ok_or_else(|| unknown_key(command, written))?;
     let key = flag.get_long().unwrap_or_default();
-    let is_list = matches!(flag.get_action(), ArgAction::Append);
+    let is_list = matches!(flag.get_action(), ArgAction::Append) || k3s_flags::takes_one_for_each_family(key);
     let mut values = match &entry.value {
         Value::One(value) if is_list || !entry.append => vec![value.clone()],
         Value::List(values) if is_list => values.clone(),
         _ => bail!("{written} takes one value, not a list"),
     };
+    k3s_flags::check(written, &values)?;
     let is_switch = matches!(flag.get_action(), ArgAction::SetTrue);
     for value in &mut values {
         if is_switch || flag.get_value_names().is_some_and(|names| names.iter().any(|name| name == "BOOL")) {
@@ -202,6 +253,7 @@ fn as_words(command: &Command, key: &str, values: &[String]) -> Vec<String> {
     let is_switch = find(command, key).is_some_and(|flag| matches!(flag.get_action(), ArgAction::SetTrue));
     match values {
         [] => vec![format!("--reset={key}")],
+        _ if k3s_flags::takes_one_for_each_family(key) => vec![format!("--{key}={}", values.join(","))],
         [value] if is_switch => (value == "true").then(|| format!("--{key}")).into_iter().collect(),
         _ => values.iter().map(|value| format!("--{key}={value}")).collect(),
     }
@@ -211,7 +263,13 @@ pub(super) fn unknown_key(own: &Command, key: &str) -> anyhow::Error {
     if find(&command::<up_flags::Flags>("up"), key).is_some() {
         return anyhow!("{key} is a setting of servers, and corten join takes it only with --control-plane");
     }
-    anyhow!("unknown key {key:?}; the nearest known key is {}", nearest(own, key))
+    match k3s_key(key) {
+        K3sKey::AlwaysSo(reason) => anyhow!("{key} has no effect: {reason}"),
+        K3sKey::Refused(advice) => anyhow!("{key} is not supported: {advice}"),
+        K3sKey::Works | K3sKey::Unknown => {
+            anyhow!("unknown key {key:?}; the nearest known key is {}", nearest(own, key))
+        }
+    }
 }
 
 /// The key that is most similar to `word`.

@@ -49,7 +49,10 @@ fn refusal(key: &str, is_taken_by_workers: bool) -> Option<&'static str> {
         _ if key.starts_with("etcd-") && !key.starts_with("etcd-s3") => {
             "a server needs it to find the store; put it into each server's configuration file"
         }
-        _ if is_taken_by_workers || key.starts_with("write-kubeconfig") => {
+        _ if is_taken_by_workers
+            || key.starts_with("write-kubeconfig")
+            || ["advertise-address", "disable-agent"].contains(&key) =>
+        {
             "it belongs to one machine; put it into that machine's configuration file"
         }
         _ => return None,

@@ -21,7 +21,12 @@ pub struct DataDirFlag {
 impl DataDirFlag {
     /// The path as it was given, which may be a link.
     pub fn path(&self) -> Result<PathBuf> {
-        self.data_dir.clone().map_or_else(config_file::default_data_dir, Ok)
+        let Some(given) = &self.data_dir else {
+            // With the errors of the file's other keys.
+            return config_file::default_data_dir()
+                .map_err(|error| super::arguments::check_default_file().err().unwrap_or(error));
+        };
+        Ok(given.clone())
     }
 
     pub fn directory(&self) -> Result<Directory> {

@@ -102,6 +102,7 @@ impl Flags {
             joined_ip: Some(node.address),
             cluster_cidr: Some(node.ranges.pods),
             service_cluster_ip_range: Some(node.ranges.services),
+            cluster_dns: node.ranges.dns.map(Into::into),
             cluster_domain: Some(node.cluster_domain.clone()),
             // Nothing listens there: the API server is elsewhere.
             secure_port: Some(0),

@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 
 use super::arguments::Source;
 use super::up_flags::Flags;
+use crate::ip::ranges::Ranges;
 use crate::settings::options::{ControlPlaneOptions, NodeOptions, PodNetworkMode};
 use crate::settings::{Replication, Settings};
 
@@ -53,6 +54,8 @@ pub fn check_store(flags: &Flags) -> Result<()> {
 pub fn check_agreement(flags: &Flags, cluster: &Settings) -> Result<()> {
     check_key(flags, "cluster-cidr", flags.cluster_cidr, cluster.ranges.pods)?;
     check_key(flags, "service-cluster-ip-range", flags.service_cluster_ip_range, cluster.ranges.services)?;
+    let dns = super::k3s_rules::requested_dns(flags, cluster.ranges);
+    check_key(flags, "cluster-dns", dns, cluster.ranges.dns_address())?;
     check_key(flags, "cluster-domain", flags.cluster_domain.as_ref(), &cluster.cluster_domain)?;
     check_key(flags, "secure-port", flags.secure_port, cluster.secure_port)?;
     check_key(flags, "pod-network", flags.control_plane.pod_network, cluster.pod_network())
@@ -96,6 +99,7 @@ fn adopt(own: Settings, cluster: &Settings, replication: &Replication) -> Settin
     };
     Settings {
         cluster_id: cluster.cluster_id.clone(),
+        ranges: Ranges { dns: cluster.ranges.dns, ..own.ranges },
         secure_port: cluster.secure_port,
         anonymous_auth: cluster.anonymous_auth,
         certificate_validity: cluster.certificate_validity,

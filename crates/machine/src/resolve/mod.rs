@@ -6,6 +6,10 @@ pub mod cluster_settings;
 pub mod data_dir_flag;
 pub mod join_flags;
 pub mod joining;
+mod k3s_flags;
+mod k3s_rules;
+#[cfg(test)]
+mod k3s_tests;
 #[cfg(test)]
 mod migration_tests;
 pub mod network_mode;
@@ -23,6 +27,7 @@ use components::flags::eviction::EvictionFlags;
 use crate::cluster_record::ClusterRecord;
 use crate::data_dir::{Directory, missing_data};
 use crate::ip::{node_ips, ranges, routing};
+use crate::settings::error_list::ErrorList;
 use crate::settings::options::{ControlPlaneOptions, Feature};
 use crate::settings::{Role, Settings, default_domain, peers, saved_settings};
 use crate::{encryption_file, node_address};
@@ -42,7 +47,7 @@ pub fn resolve_and_save(directory: &Directory, flags: &Flags) -> Result<Settings
         try_writing(file).with_context(|| format!("--write-kubeconfig {}", file.display()))?;
     }
     if settings.role() != Role::Witness {
-        check_api_port(settings.secure_port)?;
+        check_api_port(&settings)?;
     }
     save_if_changed(directory, kept.as_ref(), &settings)?;
     // After the save: its remedy is a restore, which must see that `--etcd-servers` was reset.
@@ -94,7 +99,7 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) ->
     }
     // The present port may be held by the running cluster, which a restart is about to stop.
     if settings.role() == Role::Server && kept.is_some_and(|kept| kept.secure_port != settings.secure_port) {
-        check_api_port(settings.secure_port)?;
+        check_api_port(&settings)?;
     }
     let own_url = peers::peer_url(&settings);
     if let Some(replication) = settings.replication.as_mut().filter(|_| flags.joining.is_some()) {
@@ -105,10 +110,13 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) ->
     let id = if crate::cgroups::has_cgroups(&settings) { settings.id.clone() } else { directory.id() };
     let settings = Settings { id, data_dir: directory.root.to_str().map(str::to_owned), ..settings };
     // Validated here, so that a setting that cannot work is never saved.
-    validation::validate(directory, &settings)?;
-    crate::cgroups::validate(&settings)?;
-    crate::container_runtime::validate(directory, &settings)?;
-    Ok(settings)
+    let mut errors = ErrorList::default();
+    errors.keep(k3s_rules::validate(directory, kept, &settings, flags));
+    errors.keep(settings.s3.validate());
+    errors.keep(validation::validate(directory, &settings));
+    errors.keep(crate::cgroups::validate(&settings));
+    errors.keep(crate::container_runtime::validate(directory, &settings));
+    errors.finish().map(|()| settings)
 }
 
 /// Chooses the runtime of a node that has none. The choice is saved, since another one would restart the pods.
@@ -135,6 +143,8 @@ fn remembered(kept: &Settings, flags: &Flags) -> Result<Settings> {
     let settings = forgotten.try_fold(kept.clone(), |kept, key| saved_settings::forget(kept, key))?;
     unchanged("--cluster-cidr", flags.cluster_cidr, Some(kept.ranges.pods))?;
     unchanged("--service-cluster-ip-range", flags.service_cluster_ip_range, Some(kept.ranges.services))?;
+    let dns = k3s_rules::requested_dns(flags, kept.ranges);
+    unchanged("--cluster-dns", dns, Some(kept.ranges.dns_address()))?;
     unchanged("--node-name", flags.node_name.as_ref(), Some(&kept.node_name))?;
     unchanged("--cluster-domain", flags.cluster_domain.as_ref(), Some(&kept.cluster_domain))?;
     Ok(settings)
@@ -204,6 +214,7 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
             .extend(earlier.into_iter().filter(|feature| !flags.node.disable.contains(feature)));
     }
     settings.control_plane = saved_settings::overlay(&settings.control_plane, &flags.control_plane)?;
+    settings.own_server = saved_settings::overlay(&settings.own_server, &flags.own_server)?;
     let (node, acme_ca) = (&mut settings.node, &mut settings.control_plane.acme_ca_file);
     for path in [
         &mut node.resolv_conf,
@@ -229,10 +240,9 @@ fn with_options(mut settings: Settings, flags: &Flags) -> Result<Settings> {
     if settings.role() == Role::Worker {
         refuse_server_settings(&settings, flags)?;
     }
-    settings.s3.validate()?;
     settings.config.clone_from(&flags.sources.config);
     let keys = flags.sources.settings.keys().filter(|key| flags.sources.is_from_file(key));
-    let is_stored = |key: &&String| !["data-dir", "detach", "v"].contains(&key.as_str());
+    let is_stored = |key: &&String| !["data-dir", "debug", "detach", "v"].contains(&key.as_str());
     settings.keys_from_file =
         keys.filter(is_stored).filter(|key| saved_settings::follows_the_file(key)).cloned().collect();
     Ok(settings)
@@ -263,7 +273,10 @@ fn defaults(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let services =
         unchanged("--service-cluster-ip-range", flags.service_cluster_ip_range, stored.service_cidrs)?;
     let domain = unchanged("--cluster-domain", flags.cluster_domain.clone(), stored.domain)?;
-    let ranges = ranges::plan(pods, services, &taken)?;
+    let ranges = ranges::plan(pods, services.or_else(|| k3s_rules::implied_service_cidr(flags, pods)), &taken)?;
+    let stored_dns = stored.dns.filter(|address| ranges.with_dns(*address).is_ok());
+    let dns = unchanged("--cluster-dns", k3s_rules::requested_dns(flags, ranges), stored_dns)?;
+    let ranges = dns.map_or(Ok(ranges), |address| ranges.with_dns(address))?;
     let node_name = node_name(flags.node_name.as_deref().or(stored.node_name.as_deref()))?;
     let advertise_address =
         flags.joined_ip.or(flags.node_ip).map_or_else(|| node_address::first(ranges), |ips| ips.primary);
@@ -377,11 +390,16 @@ fn mirrors(flags: &Flags) -> Result<Option<Vec<String>>> {
     Ok(given)
 }
 
-fn check_api_port(port: u16) -> Result<()> {
-    if let Err(error) = TcpListener::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))) {
-        bail!(
-            "port {port} for the API server cannot be used ({error}); choose another one with --secure-port"
-        );
+fn check_api_port(settings: &Settings) -> Result<()> {
+    for address in settings.listen_addresses() {
+        match TcpListener::bind(address) {
+            // A `--bind-address` that has yet to come up. The start reports that.
+            Err(error) if error.kind() != std::io::ErrorKind::AddrNotAvailable => bail!(
+                "port {} for the API server cannot be used ({error}); choose another one with --secure-port",
+                address.port()
+            ),
+            _ => {}
+        }
     }
     Ok(())
 }
@@ -455,10 +473,16 @@ mod tests {
     #[test]
     fn every_flag_is_found_again_by_its_key_and_can_be_forgotten() {
         let flags = arguments::command::<Flags>("up");
-        let settings: Settings =
-            crate::settings::stored::parse(include_bytes!("../../tests/golden/cluster-all.json")).unwrap();
+        let mut all = serde_json::Map::new();
+        for sample in [
+            &include_bytes!("../../tests/golden/cluster-all.json")[..],
+            include_bytes!("../../tests/golden/cluster-k3s.json"),
+        ] {
+            all.extend(serde_json::from_slice::<serde_json::Map<_, _>>(sample).unwrap());
+        }
+        let settings = crate::settings::stored::decode(&all.into()).unwrap();
         for key in flags.get_arguments().filter_map(|flag| flag.get_long()) {
-            if ["detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key) {
+            if ["debug", "detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key) {
                 continue;
             }
             assert!(saved_settings::values(&settings, key).is_some(), "{key} is not in the golden sample");

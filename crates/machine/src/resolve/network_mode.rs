@@ -6,6 +6,7 @@ use anyhow::{Result, bail, ensure};
 
 use crate::cgroups::has_cgroups;
 use crate::data_dir::Directory;
+use crate::ip::dual_stack::NodeIps;
 use crate::settings::Settings;
 use crate::settings::options::PodNetworkMode;
 
@@ -31,15 +32,20 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, mut settings: Set
             );
         }
     }
-    if let Some(address) = settings.node.node_external_ip {
-        let is_link_local = match address {
-            IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
-            IpAddr::V6(address) => address.is_unicast_link_local(),
-        };
+    for address in settings.node.node_external_ip.into_iter().flat_map(NodeIps::iter) {
         ensure!(
-            !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || is_link_local),
+            is_reachable(address),
             "--node-external-ip {address}: give the address at which other networks reach this machine"
         );
     }
     Ok(settings)
+}
+
+/// Whether other machines could reach this one at such an address.
+pub(super) fn is_reachable(address: IpAddr) -> bool {
+    let is_link_local = match address {
+        IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || is_link_local)
 }

@@ -10,8 +10,11 @@ use crate::node_address;
 use crate::settings::{Role, Settings};
 
 /// `settings` have the node IPs of the last start, unless this `is_first`.
-pub fn resolve(directory: &Directory, settings: Settings, flags: &Flags, is_first: bool) -> Result<Settings> {
-    let (before, named) = (settings.node_ips(), flags.joined_ip.or(flags.node_ip));
+pub fn resolve(directory: &Directory, mut settings: Settings, flags: &Flags, is_first: bool) -> Result<Settings> {
+    let (before, is_ipv4) = (settings.node_ips(), settings.ranges.is_primarily_ipv4());
+    let implied = node_address::implied(&settings.node.k3s, is_ipv4, Some(before.primary));
+    settings.address_given |= implied.is_some();
+    let named = flags.joined_ip.or(flags.node_ip).or(implied);
     let requested = settings.replaced_address.unwrap_or(before.primary);
     // A service repeats its `--node-ip`, also after the machine has lost that address.
     let is_same_request = !is_first && named.is_none_or(|ips| ips.iter().any(|ip| ip == requested));

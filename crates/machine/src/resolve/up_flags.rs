@@ -14,7 +14,9 @@ use super::data_dir_flag::DataDirFlag;
 use super::joining::Joining;
 use crate::ip::dual_stack::NodeIps;
 use crate::ip::ranges::Cidrs;
-use crate::settings::ClusterSettings;
+use crate::settings::{ClusterSettings, Settings};
+use crate::settings::config_file::boolean;
+use crate::settings::k3s_options::K3sServerOptions;
 use crate::settings::options::{ControlPlaneOptions, NodeOptions};
 use crate::settings::s3_options::S3Options;
 
@@ -40,6 +42,15 @@ pub struct StartFlags {
     /// Log verbosity, from 0 to 10
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub v: u8,
+    /// Log as with -v 2
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = boolean)]
+    pub debug: Option<bool>,
+}
+
+impl StartFlags {
+    pub fn verbosity(&self) -> u8 {
+        if self.debug == Some(true) { self.v.max(2) } else { self.v }
+    }
 }
 
 /// The container runtime's and the kubelet's flags that `up` and `join` share beside [`NodeOptions`].
@@ -77,6 +88,8 @@ pub struct Flags {
     pub runtime: RuntimeFlags,
     #[command(flatten, next_help_heading = "Control plane")]
     pub control_plane: ControlPlaneOptions,
+    #[command(flatten)]
+    pub own_server: K3sServerOptions,
     /// The API server's port [default: 6443]
     #[arg(long, value_name = "P", alias = "https-listen-port", value_parser = clap::value_parser!(u16).range(1..))]
     pub secure_port: Option<u16>,
@@ -89,6 +102,9 @@ pub struct Flags {
     /// The Service CIDR, or one for each IP family of the pods [default: a free one, 10.96.0.0/16 first]
     #[arg(long, value_name = "CIDR", alias = "service-cidr")]
     pub service_cluster_ip_range: Option<Cidrs>,
+    /// The cluster IP of the Service kube-dns [default: the tenth of the Service CIDR]
+    #[arg(long, value_name = "ADDRESS")]
+    pub cluster_dns: Option<NodeIps>,
     /// The cluster's DNS domain [default: cluster.local]
     #[arg(long, value_name = "DOMAIN")]
     pub cluster_domain: Option<String>,
@@ -138,8 +154,21 @@ impl Flags {
     /// Parses the arguments after `up`, and the configuration file.
     pub fn parse(words: &[OsString]) -> Result<Flags> {
         let command = arguments::command::<Flags>("corten up").about(ABOUT).after_help(SETTINGS_HELP);
-        let (matches, sources) = arguments::parse(command, words)?;
-        Ok(Flags { sources, ..Flags::from_arg_matches(&matches)? })
+        let (matches, sources, mut errors) = arguments::parse_partly(command, words)?;
+        let flags = Flags { sources, ..Flags::from_arg_matches(&matches)? };
+        // So that the other keys' errors do not wait for the next round.
+        if !errors.is_empty()
+            && let Ok(directory) = flags.which.directory()
+            && let Ok(kept) = directory.settings()
+        {
+            errors.keep(super::resolve(&directory, kept.as_ref(), &flags));
+        }
+        errors.finish().map(|()| flags)
+    }
+
+    /// Whether this start has `--disable-agent`, before its settings are resolved.
+    pub fn is_agentless(&self, kept: Option<&Settings>) -> bool {
+        self.own_server.disable_agent.unwrap_or(kept.is_some_and(Settings::is_agentless))
     }
 }
 

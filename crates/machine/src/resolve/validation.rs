@@ -20,13 +20,33 @@ use crate::data_dir::Directory;
 use crate::kubeconfigs;
 use crate::problems::Problem;
 use crate::settings::Settings;
+use crate::settings::error_list::ErrorList;
 use crate::settings::options::Feature;
 
 /// Finds the errors that a start would hit, so that an invalid setting is never saved. Reads the files that
 /// the settings name, and changes nothing. Warnings are left to the start.
 pub(crate) fn validate(directory: &Directory, settings: &Settings) -> Result<()> {
-    let warnings = &mut Vec::new();
-    crate::configs::kubelet::requested(directory, settings, warnings)?;
+    let (warnings, mut errors) = (&mut Vec::new(), ErrorList::default());
+    errors.keep(crate::configs::kubelet::requested(directory, settings, warnings));
+    errors.keep(check_proxy(settings, warnings));
+    let options = &settings.control_plane;
+    for name in options.tls_san.chunks(1) {
+        errors.keep(subject_alternative_names(name));
+    }
+    errors.keep(options.service_node_port_range.as_deref().map_or(Ok(()), apiserver_args::check_node_ports));
+    errors.keep(kubeconfigs::Permissions::of(options));
+    errors.keep(crate::configs::traffic::validate(settings));
+    errors.keep(crate::configs::backups::BackupSchedule::of(settings));
+    let arguments =
+        [&options.kube_apiserver_arg, &options.kube_controller_manager_arg, &options.kube_scheduler_arg];
+    if arguments.iter().any(|arguments| !arguments.is_empty()) {
+        // Some checks are made only when a component is built. Building starts nothing.
+        build_control_plane(settings, warnings, &mut errors);
+    }
+    errors.finish()
+}
+
+fn check_proxy(settings: &Settings, warnings: &mut Vec<Problem>) -> Result<()> {
     let default = proxy::Config::new(&settings.node_name);
     let mode = proxy_args::COMPONENT
         .configure(warnings, || proxy_args::setup(&component_options::proxy(settings), default))?
@@ -43,41 +63,23 @@ pub(crate) fn validate(directory: &Directory, settings: &Settings) -> Result<()>
             mode.name()
         );
     }
-    let options = &settings.control_plane;
-    subject_alternative_names(&options.tls_san)?;
-    options.service_node_port_range.as_deref().map_or(Ok(()), apiserver_args::check_node_ports)?;
-    kubeconfigs::Permissions::of(options)?;
-    crate::configs::traffic::validate(settings)?;
-    crate::configs::backups::BackupSchedule::of(settings)?;
-    let arguments =
-        [&options.kube_apiserver_arg, &options.kube_controller_manager_arg, &options.kube_scheduler_arg];
-    if arguments.iter().all(|arguments| arguments.is_empty()) {
-        return Ok(());
-    }
-    // Some checks are made only when a component is built. Building starts nothing.
-    build_control_plane(settings, warnings)
+    Ok(())
 }
 
-fn build_control_plane(settings: &Settings, warnings: &mut Vec<Problem>) -> Result<()> {
+fn build_control_plane(settings: &Settings, warnings: &mut Vec<Problem>, errors: &mut ErrorList) {
     let (World { clock, entropy }, client) = (World::real(), Client::new(Arc::new(NoServer), "corten"));
-    apiserver_args::COMPONENT.configure(warnings, || {
+    errors.keep(apiserver_args::COMPONENT.configure(warnings, || {
         apiserver_args::Arguments::parse(&component_options::api_server(settings))?.check()
-    })?;
-    controller_args::COMPONENT.configure(warnings, || {
+    }));
+    errors.keep(controller_args::COMPONENT.configure(warnings, || {
         let config = controller_args::config(&component_options::controllers(settings))?;
         Ok(Controllers::build(config, client.clone(), clock.clone(), entropy.clone()).map(drop)?)
-    })?;
-    scheduler_args::COMPONENT.configure(warnings, || {
+    }));
+    errors.keep(scheduler_args::COMPONENT.configure(warnings, || {
         let informers = SharedInformers::new(client.clone(), entropy.clone());
-        Ok(Scheduler::build(
-            scheduler_args::config(&component_options::scheduler(settings))?,
-            client,
-            clock,
-            entropy,
-            informers,
-        )
-        .map(drop)?)
-    })
+        let config = scheduler_args::config(&component_options::scheduler(settings))?;
+        Ok(Scheduler::build(config, client, clock, entropy, informers).map(drop)?)
+    }));
 }
 
 /// The transport of components that are built but never run.

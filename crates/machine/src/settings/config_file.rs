@@ -3,11 +3,14 @@
 //! Values stay as they were typed, so that `0644` is not read as a number. The flag of the same name parses
 //! them.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use apimachinery::codec::yaml::{self, Scalars};
+
+use super::error_list::ErrorList;
 
 /// Read for the default data directory.
 const DEFAULT_FILE: &str = "/etc/corten/config.yaml";
@@ -41,11 +44,99 @@ impl Entry {
     }
 }
 
-/// Reads YAML's words for true and false, in any case.
+/// The entries that can be read, and the errors of the rest.
+#[derive(Default)]
+pub struct Contents {
+    pub entries: Vec<Entry>,
+    pub errors: ErrorList,
+}
+
+impl Contents {
+    /// Those of `file`, then those of its drop-ins.
+    pub fn of(file: &Path) -> Contents {
+        let mut all = Contents::default();
+        all.add_file(file);
+        all.add_drop_ins(file);
+        all
+    }
+
+    /// Those of `/etc/corten/config.yaml` or `config.yml`, if there is one, then those of their drop-ins.
+    pub fn of_default_file() -> Contents {
+        Contents::of_optional(Path::new(DEFAULT_FILE))
+    }
+
+    fn of_optional(file: &Path) -> Contents {
+        let mut all = Contents::default();
+        if let Some(found) = all.errors.keep(with_either_extension(file)).flatten() {
+            all.add_file(&found);
+        }
+        for extension in ["yaml", "yml"] {
+            all.add_drop_ins(&file.with_extension(extension));
+        }
+        all
+    }
+
+    fn into_entries(self) -> Result<Vec<Entry>> {
+        self.errors.finish().map(|()| self.entries)
+    }
+
+    fn add_drop_ins(&mut self, file: &Path) {
+        for drop_in in self.errors.keep(drop_ins(file)).into_iter().flatten() {
+            self.add_file(&drop_in);
+        }
+    }
+
+    fn add_file(&mut self, file: &Path) {
+        if let Some(text) = self.errors.keep(components::text::read(file)) {
+            self.add_text(file, &text);
+        }
+    }
+
+    /// A key without a value is not set, as in a template.
+    fn add_text(&mut self, file: &Path, text: &str) {
+        let (name, mut first_lines) = (file.display(), HashMap::new());
+        let documents = yaml::documents(text, Scalars::AsTyped).with_context(|| name.to_string());
+        for document in self.errors.keep(documents).into_iter().flatten() {
+            if !document.value.is_object() {
+                let line = document.line;
+                self.errors
+                    .push(anyhow!("{name}:{line}: expected `key: value`, with a flag of corten up as the key"));
+                continue;
+            }
+            for (key, line, value) in document.entries.iter().filter(|(_, _, value)| !value.is_null()) {
+                let value = read_value(value).with_context(|| format!("{name}:{line}: {key}"));
+                let Some(value) = self.errors.keep(value) else { continue };
+                let (key, append) = key.strip_suffix('+').map_or((key.as_str(), false), |key| (key, true));
+                if let Some(first) = first_lines.get(key).filter(|_| !append) {
+                    self.errors.push(anyhow!("{name}:{line}: {key} is already set in line {first}"));
+                    continue;
+                }
+                first_lines.entry(key.to_owned()).or_insert(*line);
+                let (key, file) = (key.to_owned(), file.to_owned());
+                self.entries.push(Entry { key, append, value, file, line: *line });
+            }
+        }
+    }
+}
+
+fn read_value(value: &tree::Value) -> Result<Value> {
+    let text = |value: &tree::Value| {
+        let text = value.as_str().map(|text| text.trim().to_owned());
+        text.context("expected a value or a list of values; write pairs as `- name=value`")
+    };
+    match value.as_array() {
+        Some(items) => {
+            items.iter().filter(|item| !item.is_null()).map(text).collect::<Result<_>>().map(Value::List)
+        }
+        None => text(value).map(Value::One),
+    }
+}
+
+/// Reads YAML's and Go's words for true and false, in any case.
 pub fn boolean(value: &str) -> Result<bool> {
     match value.to_lowercase().as_str() {
-        "true" | "yes" | "y" | "on" => Ok(true),
-        "false" | "no" | "n" | "off" => Ok(false),
+        "true" | "yes" | "y" | "on" | "t" | "1" => Ok(true),
+        "false" | "no" | "n" | "off" | "f" | "0" => Ok(false),
         _ => bail!("expected true or false, not {value:?}"),
     }
 }
@@ -75,22 +166,9 @@ pub fn with_either_extension(file: &Path) -> Result<Option<PathBuf>> {
     }
 }
 
-/// The entries of `/etc/corten/config.yaml` or `config.yml`, if there is one, then those of their drop-ins.
-pub fn load_default() -> Result<Vec<Entry>> {
-    load_optional(Path::new(DEFAULT_FILE))
-}
-
-fn load_optional(file: &Path) -> Result<Vec<Entry>> {
-    let mut files = Vec::from_iter(with_either_extension(file)?);
-    for extension in ["yaml", "yml"] {
-        files.extend(drop_ins(&file.with_extension(extension))?);
-    }
-    read_all(files)
-}
-
-/// The entries of `file`, then those of its drop-ins.
+/// The entries of `file`, then those of its drop-ins, or all of their errors.
 pub fn load(file: &Path) -> Result<Vec<Entry>> {
-    read_all([vec![file.to_owned()], drop_ins(file)?].concat())
+    Contents::of(file).into_entries()
 }
 
 /// `FILE.d/*.yaml` and `*.yml`, in the order of their names.
@@ -111,14 +189,6 @@ fn drop_ins(file: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn read_all(files: Vec<PathBuf>) -> Result<Vec<Entry>> {
-    let mut entries = Vec::new();
-    for file in files {
-        entries.extend(parse(&file, &components::text::read(&file)?)?);
-    }
-    Ok(entries)
-}
-
 /// The data directory of a command that names none: the configuration file's `data-dir`, else
 /// `/var/lib/corten`.
 pub fn default_data_dir() -> Result<PathBuf> {
@@ -132,10 +202,8 @@ pub fn default_data_dir() -> Result<PathBuf> {
             .downcast_ref::<std::io::Error>()
             .is_some_and(|e| e.kind() == std::io::ErrorKind::PermissionDenied)
     };
-    let entries = match load_default() {
-        Err(error) if denied(&error) => Vec::new(),
-        loaded => loaded?,
-    };
+    let contents = Contents::of_default_file();
+    let entries = if contents.errors.iter().any(denied) { Vec::new() } else { contents.into_entries()? };
     let named = entries.iter().rev().find_map(|entry| match &entry.value {
         Value::One(path) if entry.key == "data-dir" && !path.is_empty() => {
             Some(entry.path(path).with_context(|| entry.place()))
@@ -146,34 +214,11 @@ pub fn default_data_dir() -> Result<PathBuf> {
     Ok(FOUND.get_or_init(|| found).clone())
 }
 
-/// A key without a value is not set, as in a template.
+/// The entries of one file's text, or all of its errors.
 pub fn parse(file: &Path, text: &str) -> Result<Vec<Entry>> {
-    let name = file.display();
-    let mut entries: Vec<Entry> = Vec::new();
-    for document in yaml::documents(text, Scalars::AsTyped).with_context(|| name.to_string())? {
-        if !document.value.is_object() {
-            bail!("{name}:{}: expected `key: value`, with a flag of corten up as the key", document.line);
-        }
-        for (key, line, value) in document.entries.iter().filter(|(_, _, value)| !value.is_null()) {
-            let text = |value: &tree::Value| {
-                value.as_str().map(|text| text.trim().to_owned()).with_context(|| {
-                    format!("{name}:{line}: {key}: expected a value or a list of values; write pairs as `- name=value`")
-                })
-            };
-            let value = match value.as_array() {
-                Some(items) => {
-                    Value::List(items.iter().filter(|item| !item.is_null()).map(text).collect::<Result<_>>()?)
-                }
-                None => Value::One(text(value)?),
-            };
-            let (key, append) = key.strip_suffix('+').map_or((key.as_str(), false), |key| (key, true));
-            if let Some(first) = entries.iter().find(|entry| entry.key == key && !append) {
-                bail!("{name}:{line}: {key} is already set in line {}", first.line);
-            }
-            entries.push(Entry { key: key.to_owned(), append, value, file: file.to_owned(), line: *line });
-        }
-    }
-    Ok(entries)
+    let mut all = Contents::default();
+    all.add_text(file, text);
+    all.into_entries()
 }
 
 #[cfg(test)]
@@ -227,7 +272,7 @@ mod tests {
     fn the_default_file_has_either_extension_but_not_both() {
         let temporary = tempfile::tempdir().unwrap();
         let write = |name: &str| std::fs::write(temporary.path().join(name), format!("'{name}': x")).unwrap();
-        let load = || load_optional(&temporary.path().join("c.yaml"));
+        let load = || Contents::of_optional(&temporary.path().join("c.yaml")).into_entries();
         assert_eq!(load().unwrap(), []);
         std::fs::create_dir(temporary.path().join("c.yml.d")).unwrap();
         ["c.yml", "c.yml.d/a.yml"].into_iter().for_each(write);

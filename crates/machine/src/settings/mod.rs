@@ -1,8 +1,11 @@
 //! The settings of a machine, and the options of which they consist.
 
 pub mod backup_retention;
-pub(crate) mod config_file;
+pub mod config_file;
+pub mod error_list;
 pub mod history_options;
+pub(crate) mod k3s_keys;
+pub mod k3s_options;
 pub(crate) mod migration;
 pub mod options;
 pub mod peers;
@@ -13,7 +16,7 @@ pub mod saved_settings;
 pub mod stored;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use components::flags::etcd::EtcdFlags;
@@ -22,9 +25,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::ip::dual_stack::NodeIps;
 use crate::ip::ranges::Ranges;
+use k3s_options::K3sServerOptions;
 use options::{ContainerRuntime, ControlPlaneOptions, Feature, NodeOptions, PodNetworkMode};
 use s3_options::S3Options;
 
+pub use k3s_keys::{K3sKey, k3s_key, k3s_value};
 pub use role::Role;
 
 /// The default port of the API server.
@@ -115,6 +120,8 @@ pub struct Settings {
     pub node: NodeOptions,
     #[serde(flatten)]
     pub control_plane: ControlPlaneOptions,
+    #[serde(flatten)]
+    pub own_server: K3sServerOptions,
     /// Features that stay in `disable` unless `enable` names them. A new value of `disable` replaces the rest.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disabled_until_enabled: Vec<Feature>,
@@ -177,6 +184,7 @@ impl Settings {
             replication: None,
             node: NodeOptions::default(),
             control_plane: ControlPlaneOptions::default(),
+            own_server: K3sServerOptions::default(),
             disabled_until_enabled: Vec::new(),
             next_pod_network: None,
             config: None,
@@ -193,6 +201,16 @@ impl Settings {
         }
     }
 
+    /// Whether this is a server without a node of its own.
+    pub fn is_agentless(&self) -> bool {
+        self.role() == Role::Server && self.own_server.disable_agent == Some(true)
+    }
+
+    /// Whether the machine has a kubelet, a container runtime and a pod network.
+    pub fn runs_pods(&self) -> bool {
+        self.role().runs_pods() && !self.is_agentless()
+    }
+
     /// Whether the built-in store is a member of several.
     pub fn is_replicated(&self) -> bool {
         self.replication.is_some()
@@ -203,9 +221,28 @@ impl Settings {
         self.server.clone().unwrap_or_else(|| format!("https://127.0.0.1:{}", self.secure_port))
     }
 
+    /// The address of this server in the Service `kubernetes`.
+    pub fn api_server_address(&self) -> IpAddr {
+        let is_ipv4 = self.advertise_address.is_ipv4();
+        let external = self.node.node_external_ip.map(|ips| ips.of_family(is_ipv4).unwrap_or(ips.primary));
+        self.own_server.api_server_address.or(external).unwrap_or(self.advertise_address)
+    }
+
+    /// Where the API server listens. A `--bind-address` is the node IP, and follows it to a new address.
+    pub fn listen_addresses(&self) -> Vec<SocketAddr> {
+        let addresses = match self.node.k3s.bind_address {
+            Some(address) if !address.is_unspecified() => {
+                vec![self.advertise_address, Ipv4Addr::LOCALHOST.into()]
+            }
+            Some(any @ IpAddr::V6(_)) => vec![any],
+            _ => vec![self.ranges.wildcard_address()],
+        };
+        addresses.into_iter().map(|address| SocketAddr::new(address, self.secure_port)).collect()
+    }
+
     /// Where other machines reach the API, also after this server has failed if there is a virtual IP.
     pub fn public_endpoint(&self) -> SocketAddr {
-        let own = self.node.node_external_ip.unwrap_or(self.advertise_address);
+        let own = self.api_server_address();
         SocketAddr::new(self.control_plane.vip.map_or(own, IpAddr::V4), self.secure_port)
     }
 
@@ -225,7 +262,7 @@ impl Settings {
     }
 
     pub(crate) fn needs_own_runtime(&self) -> bool {
-        self.container_runtime_endpoint.is_none() && self.role().runs_pods()
+        self.container_runtime_endpoint.is_none() && self.runs_pods()
     }
 
     pub fn node_ips(&self) -> NodeIps {
@@ -238,7 +275,7 @@ impl Settings {
         if feature == Feature::NetworkPolicy && !self.has_own_pod_network() {
             return false;
         }
-        !self.node.disable.contains(&feature)
+        !self.node.disable.contains(&feature) && !self.control_plane.k3s.disabled_features().contains(&feature)
     }
 
     /// Adds to `disable` what only `--enable` turns on.

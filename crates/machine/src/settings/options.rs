@@ -2,12 +2,15 @@
 //! configuration file and a key of `D/cluster.json`.
 
 use std::cmp::Ordering;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
+
+use super::k3s_options::{K3sClusterOptions, K3sNodeOptions};
+use crate::ip::dual_stack::NodeIps;
 
 pub use components::kubelet::in_process::CgroupDriver;
 
@@ -27,6 +30,18 @@ pub enum Feature {
     #[value(alias = "servicelb")]
     LoadBalancer,
     NetworkPolicy,
+    Runtimes,
+    // Parts of k3s that Corten never installs.
+    #[value(hide = true)]
+    GatewayApiCrd,
+    #[value(hide = true)]
+    Ccm,
+}
+
+impl std::fmt::Display for Feature {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.to_possible_value().map_or(Ok(()), |value| f.write_str(value.get_name()))
+    }
 }
 
 /// A container runtime that Corten runs itself.
@@ -69,10 +84,13 @@ pub enum ProxyMode {
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct NodeOptions {
-    /// The address at which other networks reach this machine, if it is behind NAT
+    /// The address at which other networks reach this machine, if it is behind NAT; or one of each IP family
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub node_external_ip: Option<IpAddr>,
+    pub node_external_ip: Option<NodeIps>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub k3s: K3sNodeOptions,
     /// Add a label to the node
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -171,13 +189,12 @@ fn minisign_key(text: &str) -> Result<String, &'static str> {
 impl NodeOptions {
     /// Removes a feature that is in both lists from the list whose source has lower precedence.
     pub(crate) fn resolve_switches(&mut self, enable_over_disable: Ordering) -> Result<()> {
-        let name = |feature: &Feature| feature.to_possible_value().map(|value| value.get_name().to_owned());
         match enable_over_disable {
             Ordering::Greater => self.disable.retain(|feature| !self.enable.contains(feature)),
             Ordering::Less => self.enable.retain(|feature| !self.disable.contains(feature)),
             Ordering::Equal => {}
         }
-        if let Some(both) = self.enable.iter().find(|feature| self.disable.contains(feature)).and_then(name) {
+        if let Some(both) = self.enable.iter().find(|feature| self.disable.contains(feature)) {
             bail!("--enable and --disable both name {both}");
         }
         Ok(())
@@ -202,9 +219,12 @@ pub struct ControlPlaneOptions {
     pub peer_port: Option<u16>,
     /// How pods reach those of other nodes. auto uses direct routes on the same link and VXLAN beyond it; none
     /// leaves it to a CNI plugin that you install [default: auto]
-    #[arg(long, value_name = "MODE")]
+    #[arg(long, value_name = "MODE", alias = "flannel-backend")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_network: Option<PodNetworkMode>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub k3s: K3sClusterOptions,
     /// The port range of NodePort Services [default: 30000-32767]
     #[arg(long, value_name = "FROM-TO")]
     #[serde(skip_serializing_if = "Option::is_none")]

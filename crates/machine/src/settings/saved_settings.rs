@@ -8,8 +8,8 @@ use serde_json::Value;
 use super::{Role, SECURE_PORT, Settings, s3_secrets};
 
 /// Chosen at the first start, and fixed for the life of the cluster.
-pub(crate) const FIXED: [&str; 4] =
-    ["cluster-cidr", "service-cluster-ip-range", "node-name", "cluster-domain"];
+pub(crate) const FIXED: [&str; 5] =
+    ["cluster-cidr", "service-cluster-ip-range", "cluster-dns", "node-name", "cluster-domain"];
 
 /// These locate the cluster's data and pods, so they stay set when removed from the configuration file.
 const STICKY: [&str; 3] = ["etcd-", "encryption-provider-config", "container-runtime-endpoint"];
@@ -37,6 +37,7 @@ fn pointer(key: &str) -> String {
     match key {
         "cluster-cidr" => "/ranges/pods".to_owned(),
         "service-cluster-ip-range" => "/ranges/services".to_owned(),
+        "advertise-address" => "/apiServerAddress".to_owned(),
         "write-kubeconfig" => "/kubeconfig".to_owned(),
         "registry-mirror" => "/registryMirrors".to_owned(),
         "certificate-validity-period" => "/certificateValidity".to_owned(),
@@ -54,6 +55,9 @@ pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
     }
     if key == "node-ip" {
         return Some(vec![settings.node_ips().to_string()]);
+    }
+    if key == "cluster-dns" {
+        return Some(vec![settings.ranges.dns_address().to_string()]);
     }
     if key == "pod-network" {
         return Some(vec![settings.pod_network().to_string()]);
@@ -77,6 +81,8 @@ pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
         *secret = None;
         return Ok(settings);
     }
+    // These two have chosen the node IP.
+    settings.address_given &= !["bind-address", "flannel-iface"].contains(&key);
     match key {
         _ if FIXED.contains(&key) => bail!("--reset {key}: it cannot change in an existing cluster"),
         "data-dir" => {}

@@ -2,6 +2,7 @@
 //! to take and delete them, and [`Snapshots::run`] does so while the cluster runs, in the loop of [`schedule`]. [`upload`] copies them to
 //! S3.
 
+pub mod compression;
 pub mod plan;
 pub mod schedule;
 pub mod upload;
@@ -62,6 +63,7 @@ pub struct Snapshots {
     pub directory: PathBuf,
     pub mark: String,
     uploader: Option<Uploader>,
+    compresses: bool,
 }
 
 impl Snapshots {
@@ -69,13 +71,15 @@ impl Snapshots {
     pub fn new(directory: &Directory, settings: &Settings) -> Result<Option<Snapshots>> {
         let schedule = settings.snapshot_schedule.as_deref().unwrap_or(SCHEDULE);
         let retention = retention(settings, None);
-        if schedule.is_empty() {
+        let options = &settings.control_plane.k3s;
+        if schedule.is_empty() || options.disable_snapshots == Some(true) {
             return Ok(None);
         }
         let schedule = kinds::cron::parse(schedule).context("parsing the snapshot schedule")?;
         let uploader = Uploader::new(directory, settings)?;
         let directory = directory.snapshots(Some(settings));
-        Ok(Some(Snapshots { schedule, retention, directory, mark: mark(settings), uploader }))
+        let compresses = options.snapshot_compress == Some(true);
+        Ok(Some(Snapshots { schedule, retention, directory, mark: mark(settings), uploader, compresses }))
     }
 
     /// Takes snapshots on schedule until `shutdown`. A failure is logged and retried.
@@ -107,10 +111,13 @@ impl schedule::Job for SnapshotJob {
     }
 
     async fn run(&mut self, now: Timestamp) -> Result<()> {
-        let (Snapshots { directory, mark, retention, .. }, state) =
+        let (Snapshots { directory, mark, retention, compresses, .. }, state) =
             (self.snapshots.clone(), self.state.clone());
-        let path =
-            tokio::task::spawn_blocking(move || take(&state, &directory, &mark, now, retention)).await??;
+        let work = move || {
+            let plain = take(&state, &directory, &mark, now, retention)?;
+            anyhow::Ok(if compresses { compression::compress_or_keep(plain) } else { plain })
+        };
+        let path = tokio::task::spawn_blocking(work).await??;
         tracing::info!(path = %path.display(), "snapshot taken");
         self.begin = now;
         Ok(())

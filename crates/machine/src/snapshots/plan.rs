@@ -6,6 +6,7 @@ use kinds::cron::Schedule;
 
 const BEFORE: &str = "snapshot-";
 const AFTER: &str = ".db";
+const AFTER_COMPRESSED: &str = ".db.gz";
 const TIME: &str = "%Y-%m-%dT%H%M%SZ";
 
 /// In seconds: longer than any snapshot takes to write.
@@ -24,12 +25,18 @@ pub fn name(at: Timestamp, mark: &str) -> String {
 
 /// When the named snapshot was taken; `None` if it is not one of this cluster's.
 pub fn taken(name: &str, mark: &str) -> Option<Timestamp> {
-    parse_time(name.strip_prefix(BEFORE)?.strip_suffix(AFTER)?.strip_suffix(mark)?)
+    parse_time(middle(name)?.strip_suffix(mark)?)
+}
+
+/// The time and the mark.
+fn middle(name: &str) -> Option<&str> {
+    let rest = name.strip_prefix(BEFORE)?;
+    rest.strip_suffix(AFTER).or_else(|| rest.strip_suffix(AFTER_COMPRESSED))
 }
 
 /// The same for a snapshot of any cluster.
 fn taken_by_any(name: &str) -> Option<Timestamp> {
-    parse_time(name.strip_prefix(BEFORE)?.strip_suffix(AFTER)?.split('.').next()?)
+    parse_time(middle(name)?.split('.').next()?)
 }
 
 fn parse_time(time: &str) -> Option<Timestamp> {
@@ -60,7 +67,7 @@ pub fn newest(names: &[String], mark: &str, now: Timestamp) -> Option<Timestamp>
 
 /// Whether this is the name of a snapshot of any cluster.
 pub fn is_snapshot(name: &str) -> bool {
-    name.starts_with(BEFORE) && name.ends_with(AFTER)
+    middle(name).is_some()
 }
 
 /// The names to delete so that the newest `retention` snapshots stay. Other files stay too. So do snapshots

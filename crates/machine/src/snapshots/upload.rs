@@ -6,6 +6,7 @@ use anyhow::Result;
 use jiff::Timestamp;
 use s3::{S3Client, S3Target};
 
+use super::compression::EXTENSION;
 use super::plan;
 use crate::data_dir::Directory;
 use crate::problems::{Problem, Problems};
@@ -45,7 +46,7 @@ impl Uploader {
     /// Uploads a snapshot that was taken at this time, and returns its URL.
     pub async fn upload(&self, path: &Path, taken: Timestamp, now: Timestamp) -> Result<String> {
         let upload = async {
-            let (client, name) = (S3Client::new(self.target.clone())?, plan::name(taken, &self.mark));
+            let (client, name) = (S3Client::new(self.target.clone())?, self.name(path, taken));
             client.upload(path, &name).await?;
             self.prune(&client, now).await?;
             Ok(client.url(&name))
@@ -56,17 +57,20 @@ impl Uploader {
     /// Uploads the newest snapshot in `directory`, unless S3 has it. Sends no request if nothing has changed
     /// since the last success. The first call thus tests the settings, even if there is no snapshot.
     pub(crate) async fn catch_up(&mut self, directory: &Path, local_mark: &str, now: Timestamp) {
-        let newest = plan::newest(&super::list(directory).unwrap_or_default(), local_mark, now);
+        let local = super::list(directory).unwrap_or_default();
+        let newest = plan::newest(&local, local_mark, now);
         if self.synced == Some(newest) {
             return;
         }
         let sync = async {
             let client = S3Client::new(self.target.clone())?;
             let objects = client.list().await?;
-            let Some(taken) = newest else { return Ok(()) };
-            let name = plan::name(taken, &self.mark);
-            if !objects.iter().any(|object| object.name == name) {
-                client.upload(&directory.join(plan::name(taken, local_mark)), &name).await?;
+            let file = local.iter().find(|name| plan::taken(name, local_mark) == newest);
+            let Some((taken, file)) = newest.zip(file) else { return Ok(()) };
+            if !objects.iter().any(|object| plan::taken(&object.name, &self.mark) == newest) {
+                let file = directory.join(file);
+                let name = self.name(&file, taken);
+                client.upload(&file, &name).await?;
                 tracing::info!(url = client.url(&name), "snapshot uploaded");
             }
             self.prune(&client, now).await
@@ -74,6 +78,12 @@ impl Uploader {
         if self.report(sync.await).is_ok() {
             self.synced = Some(newest);
         }
+    }
+
+    /// The name in S3.
+    fn name(&self, file: &Path, taken: Timestamp) -> String {
+        let name = plan::name(taken, &self.mark);
+        if file.extension().is_some_and(|own| own == EXTENSION) { format!("{name}.{EXTENSION}") } else { name }
     }
 
     async fn prune(&self, client: &S3Client, now: Timestamp) -> Result<()> {

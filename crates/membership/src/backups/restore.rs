@@ -249,6 +249,9 @@ fn settings_here(directory: &Directory, saved: Settings, is_in_place: bool) -> S
             "the node IP changes from {old} to {new}: workers follow, but kubeconfigs with {old} need the new one"
         );
         (settings.advertise_address, settings.secondary_address, settings.address_given) = (new, None, false);
+        // They name the old machine's addresses.
+        (settings.node.k3s.bind_address, settings.node.k3s.flannel_iface) = (None, None);
+        settings.own_server.api_server_address.take_if(|address| *address == old);
         // The server then calls the workers that have survived.
         (settings.former_address, settings.address_interface, settings.replaced_address) =
             (Some(old), None, None);

@@ -192,7 +192,8 @@ fn with_token(
         !shared.ranges.has_ipv6() || shared.ranges.pods.of_family(address.is_ipv4()).is_some()
     });
     let detected = || local_address.unwrap_or_else(|| node_address::first(shared.ranges)).into();
-    let given = flags.node_ip.or(kept_address).unwrap_or_else(detected);
+    let implied = node_address::implied(&flags.node.k3s, shared.ranges.is_primarily_ipv4(), None);
+    let given = flags.node_ip.or(implied).or(kept_address).unwrap_or_else(detected);
     let detect = |is_ipv4| node_address::detect(is_ipv4, None, Some(given.primary));
     let node = InvitedNode {
         name: resolve::node_name(name)?,

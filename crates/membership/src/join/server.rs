@@ -66,14 +66,16 @@ pub fn prepare(
             "a witness runs no pods, so it takes none of a node's settings except --node-name, --node-ip and --upgrade-key"
         );
     }
-    if !witness {
+    if !witness && !flags.is_agentless(kept.as_ref()) {
         let endpoint = runtime.container_runtime_endpoint.as_deref();
         let own = machine::container_runtime::expected(directory, kept.as_ref(), &flags.node, endpoint);
         machine::preflight::check(true, own)?;
     }
     let name =
         resolve::node_name(flags.node_name.as_deref().or(kept.as_ref().map(|kept| kept.node_name.as_str())))?;
-    let given_address = flags.node_ip.or(kept.as_ref().map(Settings::node_ips));
+    let is_ipv4 = flags.cluster_cidr.is_none_or(|cidrs| cidrs.primary.address.is_ipv4());
+    let implied = node_address::implied(&flags.node.k3s, is_ipv4, None);
+    let given_address = flags.node_ip.or(implied).or(kept.as_ref().map(Settings::node_ips));
     let result = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let server = discovery::verify_server(&discovery::server_url(url)?, &token.ca_hash).await?;
         let other = || node_address::detect(true, None, None).filter(|_| is_nat_guest(server.local_address));

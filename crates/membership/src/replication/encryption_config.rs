@@ -1,18 +1,19 @@
 //! Shares the EncryptionConfiguration among the servers.
 //!
 //! A server with `--encryption-provider-config` publishes that file in the store, and the others keep a copy in
-//! `D/pki`. The published file is encrypted with a key that is derived from the CA's, so neither a snapshot nor a
+//! `D/pki`. The key of `--secrets-encryption` is such a copy from the start.
+//! The published file is encrypted with a key that is derived from the CA's, so neither a snapshot nor a
 //! witness reveals it. It is never deleted: a server that has lost its flag must not take the keys from the others.
 //! After the CA has been replaced, any server with the file encrypts it again.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use components::world::World;
-use etcd::{Put, Store};
-use machine::Directory;
-use machine::encryption_file::copy_path;
+use etcd::{Compare, Op, Put, Store, Txn};
+use machine::encryption_file::{self, copy_path};
+use machine::{Directory, Settings};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::{Digest as _, Sha256};
 
@@ -22,6 +23,30 @@ use crate::rotation_record::{Phase, Rotation};
 /// Its value is a nonce, and the file's text under AES-256-GCM.
 const KEY: &str = "/corten/v1/encryption-config";
 const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Creates the key of `--secrets-encryption`, unless the cluster has one. Call it before [`SharedConfig::start`].
+pub async fn create_key(directory: &Directory, settings: &Settings, store: &Store) -> Result<()> {
+    let is_published = settings.is_replicated() && store.get(KEY.as_bytes()).is_some();
+    if is_published || !encryption_file::needs_key(directory, settings) {
+        return Ok(());
+    }
+    let copy = copy_path(directory);
+    ensure!(
+        !apiserver::encryption::is_used(store),
+        "--secrets-encryption: the store has encrypted objects, and their key is missing: put the cluster's {} back, \
+         or give its --encryption-provider-config",
+        copy.display()
+    );
+    let text = encryption_file::generate(&*World::real().entropy);
+    if !settings.is_replicated() {
+        return pki::file::write_file(&copy, text.as_bytes(), 0o600);
+    }
+    // Servers may start at the same time. Each then copies the key of the one that was first.
+    let cipher = cipher(&components::text::read(&directory.pki().join("ca.key"))?)?;
+    let put = Op::put(KEY, seal(&cipher, new_nonce(), &text)?);
+    store.txn(Txn { compare: vec![Compare::absent(KEY)], success: vec![put], failure: Vec::new() }).await?;
+    Ok(())
+}
 
 pub struct SharedConfig {
     store: Store,
@@ -68,7 +93,7 @@ impl SharedConfig {
 
     async fn synchronize(&mut self) -> Result<()> {
         let stored = self.store.get(KEY.as_bytes());
-        if stored.is_none() && self.own.is_none() {
+        if stored.is_none() && self.own.is_none() && !self.copy.exists() {
             return Ok(());
         }
         // Only then do the servers have different keys.
@@ -85,9 +110,7 @@ impl SharedConfig {
         let text = components::text::read(path)?;
         if is_outdated || (self.own.is_some() && self.published.as_ref() != Some(&text)) {
             apiserver::encryption::configuration::read(&text).map_err(anyhow::Error::msg)?;
-            let mut nonce = [0; NONCE_LEN];
-            World::real().entropy.fill(&mut nonce);
-            self.store.put(Put::new(KEY, seal(&cipher, nonce, &text)?)).await?;
+            self.store.put(Put::new(KEY, seal(&cipher, new_nonce(), &text)?)).await?;
             self.published = Some(text);
         }
         Ok(())
@@ -106,6 +129,12 @@ fn cipher(ca_key: &str) -> Result<LessSafeKey> {
     let encoded: String = ca_key.split_whitespace().collect();
     let key = Sha256::digest(format!("{KEY}\n{encoded}"));
     UnboundKey::new(&AES_256_GCM, &key).map(LessSafeKey::new).map_err(|_| anyhow!("deriving a key"))
+}
+
+fn new_nonce() -> [u8; NONCE_LEN] {
+    let mut nonce = [0; NONCE_LEN];
+    World::real().entropy.fill(&mut nonce);
+    nonce
 }
 
 fn seal(cipher: &LessSafeKey, nonce: [u8; NONCE_LEN], text: &str) -> Result<Vec<u8>> {
@@ -133,6 +162,37 @@ fn unseal(cipher: &LessSafeKey, stored: &[u8]) -> Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn all_servers_get_one_key_and_a_lost_one_is_not_replaced() {
+        let temporary = tempfile::tempdir().unwrap();
+        let opened = components::datastore::open(&temporary.path().join("store"), &World::real()).unwrap();
+        let mut lone = machine::settings::example();
+        lone.control_plane.k3s.secrets_encryption = Some(true);
+        let member = Settings { replication: Some(Default::default()), ..lone.clone() };
+        let start = async |name: &str, settings: &Settings| {
+            let directory = Directory::new(&temporary.path().join(name))?;
+            std::fs::create_dir_all(directory.pki())?;
+            std::fs::write(directory.pki().join("ca.key"), "key")?;
+            create_key(&directory, settings, &opened.store).await?;
+            if settings.is_replicated() {
+                SharedConfig::start(&directory, None, &opened.store).await?;
+            }
+            anyhow::Ok(std::fs::read_to_string(copy_path(&directory))?)
+        };
+        let first = start("a", &lone).await.unwrap();
+        for (name, settings) in [("a", &lone), ("a", &member), ("b", &member)] {
+            assert_eq!(start(name, settings).await.unwrap(), first, "{name}");
+        }
+
+        opened.store.txn(Txn { success: vec![Op::delete(KEY)], ..Txn::default() }).await.unwrap();
+        let (c, d) = tokio::join!(start("c", &member), start("d", &member));
+        assert_eq!(c.unwrap(), d.unwrap());
+
+        opened.store.put(Put::new("/registry/secrets/a/b", "k8s:enc:secretbox:v1:k:x")).await.unwrap();
+        assert!(start("e", &lone).await.unwrap_err().to_string().contains("their key is missing"));
+        opened.close();
+    }
 
     #[test]
     fn only_the_cas_key_opens_the_stored_file() {

@@ -20,7 +20,7 @@ use cri::containerd::{Containerd, Images};
 use machine::configs::network::cni_config;
 use machine::container_runtime::{PAUSE, config, external, handlers, registries};
 use machine::problems::Problems;
-use machine::settings::options::ContainerRuntime;
+use machine::settings::options::{ContainerRuntime, Feature};
 use machine::{Directory, Settings, preflight};
 use network::cni;
 use tasks::Tasks;
@@ -115,6 +115,9 @@ pub(crate) fn create_classes(
     admin: client::Client,
     tasks: &Tasks,
 ) {
+    if !settings.is_enabled(Feature::Runtimes) {
+        return;
+    }
     // containerd 1 does not report its handlers.
     let own = handlers::find(&settings.node)
         .ok()
