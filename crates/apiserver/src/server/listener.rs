@@ -5,7 +5,7 @@
 
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
-use futures::{StreamExt as _, future::BoxFuture, stream};
+use futures::future::{BoxFuture, select_all};
 use http_plumbing::server::{CoalescingStream, ConnectionTask, Head, ReadAhead, StreamExecutor};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -104,20 +104,17 @@ async fn accept(
             tokio::join!(server.ending.wait_for_watches(), at_rest(&server, server.settings.request_timeout));
         }
     });
-    let mut incoming = stream::select_all(listeners.iter().map(|listener| {
-        Box::pin(stream::unfold(&pool, move |pool| async move { Some((pool.accept(listener).await, pool)) }))
-    }));
     loop {
+        let incoming = select_all(listeners.iter().map(|listener| Box::pin(pool.accept(listener))));
         let stream = tokio::select! {
             biased;
             () = &mut has_listened_enough => break,
-            Some(stream) = incoming.next() => stream,
+            (stream, ..) = incoming => stream,
         };
         let (usage, tls) = (stream.usage(), tls.naming(server.authenticator.authorities()));
         // A token of its own, since all that wait on one token share its lock.
         connections.spawn(usage.until_shed(connection(server.clone(), tls, stream, closing.child_token())));
     }
-    drop(incoming);
     drop(listeners);
     closing.cancel();
     connections.close();

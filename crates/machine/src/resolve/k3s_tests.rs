@@ -282,6 +282,9 @@ fn all_errors_of_a_file_and_its_drop_ins_come_together() {
         assert!(error.contains(expected), "{expected} is not in {error}");
     }
     assert!(!error.contains("hunter2"), "{error}");
+
+    let error = Machine::new().error("cluster-dns: 192.0.2.1\nnode-external-ip: 127.0.0.1\ntls-san: a/b", &[]);
+    assert!(error.starts_with("the configuration has 3 errors:"), "{error}");
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod k3s_tests;
 mod migration_tests;
 pub mod network_mode;
 mod node_ip;
+mod other_errors;
 pub mod up_flags;
 mod validation;
 
@@ -72,6 +73,19 @@ pub fn save_if_changed(directory: &Directory, kept: Option<&Settings>, settings:
 
 /// Applies the flags to the saved settings, and validates the result. Saves nothing.
 pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
+    let settings =
+        combine(directory, kept, flags).map_err(|error| other_errors::with(error, directory, kept, flags))?;
+    // Validated here, so that a setting that cannot work is never saved.
+    let mut errors = ErrorList::default();
+    errors.keep(k3s_rules::validate(directory, kept, &settings, flags));
+    errors.keep(settings.s3.validate());
+    errors.keep(validation::validate(directory, &settings));
+    errors.keep(crate::cgroups::validate(&settings));
+    errors.keep(crate::container_runtime::validate(directory, &settings));
+    errors.finish().map(|()| settings)
+}
+
+fn combine(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Result<Settings> {
     let mut of_cluster = match (&flags.cluster_settings, &flags.joining) {
         (Some(given), _) => given.clone(),
         (None, Some(Joining::Member { cluster, replication })) if !replication.witness => {
@@ -108,15 +122,7 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, flags: &Flags) ->
     // A moved cluster takes a new ID, and leaves the old one to the next cluster at its old path, but not
     // while pods may run under it.
     let id = if crate::cgroups::has_cgroups(&settings) { settings.id.clone() } else { directory.id() };
-    let settings = Settings { id, data_dir: directory.root.to_str().map(str::to_owned), ..settings };
-    // Validated here, so that a setting that cannot work is never saved.
-    let mut errors = ErrorList::default();
-    errors.keep(k3s_rules::validate(directory, kept, &settings, flags));
-    errors.keep(settings.s3.validate());
-    errors.keep(validation::validate(directory, &settings));
-    errors.keep(crate::cgroups::validate(&settings));
-    errors.keep(crate::container_runtime::validate(directory, &settings));
-    errors.finish().map(|()| settings)
+    Ok(Settings { id, data_dir: directory.root.to_str().map(str::to_owned), ..settings })
 }
 
 /// Chooses the runtime of a node that has none. The choice is saved, since another one would restart the pods.
@@ -185,10 +191,12 @@ fn refuse_server_settings(worker: &Settings, flags: &Flags) -> Result<()> {
     let is_for_servers = |key: &&String| !join.get_arguments().any(|flag| flag.get_long() == Some(key));
     // AWS's variables may be meant for another program.
     let given = flags.sources.settings.iter().filter(|(_, setting)| setting.source != Source::Environment);
-    if let Some(key) = given.map(|(key, _)| key).find(is_for_servers) {
+    let keys = Vec::from_iter(given.map(|(key, _)| key).filter(is_for_servers).map(|key| format!("--{key}")));
+    if !keys.is_empty() {
         bail!(
-            "this machine is a node of {}: give --{key} and the other control plane settings there",
-            worker.api_server_url()
+            "this machine is a node of {}: give {} and the other control plane settings there",
+            worker.api_server_url(),
+            keys.join(", ")
         );
     }
     Ok(())

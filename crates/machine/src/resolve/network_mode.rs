@@ -8,7 +8,7 @@ use crate::cgroups::has_cgroups;
 use crate::data_dir::Directory;
 use crate::ip::dual_stack::NodeIps;
 use crate::settings::Settings;
-use crate::settings::options::PodNetworkMode;
+use crate::settings::options::{NodeOptions, PodNetworkMode};
 
 /// Whether the change replaces the CNI plugin. Only the plugin that has connected a pod can disconnect it.
 pub fn replaces_plugin(from: PodNetworkMode, to: PodNetworkMode) -> bool {
@@ -32,13 +32,17 @@ pub fn resolve(directory: &Directory, kept: Option<&Settings>, mut settings: Set
             );
         }
     }
-    for address in settings.node.node_external_ip.into_iter().flat_map(NodeIps::iter) {
+    check_external_ips(&settings.node).map(|()| settings)
+}
+
+pub(super) fn check_external_ips(node: &NodeOptions) -> Result<()> {
+    for address in node.node_external_ip.into_iter().flat_map(NodeIps::iter) {
         ensure!(
             is_reachable(address),
             "--node-external-ip {address}: give the address at which other networks reach this machine"
         );
     }
-    Ok(settings)
+    Ok(())
 }
 
 /// Whether other machines could reach this one at such an address.

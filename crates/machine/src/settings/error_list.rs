@@ -1,5 +1,6 @@
 //! Collects the errors of a configuration, so that the user can correct all of them in one round.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use anyhow::{Error, Result};
@@ -8,16 +9,19 @@ use anyhow::{Error, Result};
 const MAX_SHOWN: usize = 100;
 
 #[derive(Debug, Default)]
-pub struct ErrorList(Vec<Error>);
+pub struct ErrorList {
+    errors: Vec<Error>,
+    texts: HashSet<String>,
+}
 
 impl ErrorList {
-    /// A list adds each of its errors.
+    /// A list adds each of its errors. One that is listed already is left out.
     pub fn push(&mut self, error: Error) {
         // `downcast` alone would also match below a context, and drop that.
         if error.chain().next().is_some_and(|outermost| outermost.is::<ErrorList>()) {
-            self.0.extend(error.downcast::<ErrorList>().into_iter().flat_map(|list| list.0));
-        } else {
-            self.0.push(error);
+            error.downcast::<ErrorList>().into_iter().flat_map(|list| list.errors).for_each(|it| self.push(it));
+        } else if self.texts.insert(format!("{error:#}")) {
+            self.errors.push(error);
         }
     }
 
@@ -27,39 +31,36 @@ impl ErrorList {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.errors.is_empty()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Error> {
-        self.0.iter()
+        self.errors.iter()
     }
 
     /// For an error after which nothing else can be checked.
     pub fn ending_with(mut self, last: Error) -> Error {
-        if self.is_empty() {
-            return last;
-        }
         self.push(last);
-        self.into()
+        self.into_error()
+    }
+
+    pub fn finish(self) -> Result<()> {
+        if self.is_empty() { Ok(()) } else { Err(self.into_error()) }
     }
 
     /// A single error stays as it is.
-    pub fn finish(mut self) -> Result<()> {
-        match self.0.len() {
-            0 => Ok(()),
-            1 => Err(self.0.remove(0)),
-            _ => Err(self.into()),
-        }
+    fn into_error(mut self) -> Error {
+        if self.errors.len() == 1 { self.errors.remove(0) } else { self.into() }
     }
 }
 
 impl fmt::Display for ErrorList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the configuration has {} errors:", self.0.len())?;
-        for error in self.0.iter().take(MAX_SHOWN) {
+        write!(f, "the configuration has {} errors:", self.errors.len())?;
+        for error in self.errors.iter().take(MAX_SHOWN) {
             write!(f, "\n- {}", format!("{error:#}").replace('\n', "\n  "))?;
         }
-        match self.0.len().saturating_sub(MAX_SHOWN) {
+        match self.errors.len().saturating_sub(MAX_SHOWN) {
             0 => Ok(()),
             rest => write!(f, "\n- and {rest} more"),
         }
@@ -75,7 +76,9 @@ mod tests {
     use super::*;
 
     fn list(count: usize) -> Result<()> {
-        ErrorList((0..count).map(|number| anyhow!("e{number}")).collect()).finish()
+        let mut all = ErrorList::default();
+        (0..count).for_each(|number| all.push(anyhow!("e{number}")));
+        all.finish()
     }
 
     #[test]
@@ -84,7 +87,7 @@ mod tests {
         for count in [0, 1, 2] {
             assert_eq!(all.keep(list(count)).is_some(), count == 0);
         }
-        assert_eq!(all.to_string(), "the configuration has 3 errors:\n- e0\n- e0\n- e1");
+        assert_eq!(all.to_string(), "the configuration has 2 errors:\n- e0\n- e1");
         assert_eq!(list(1).unwrap_err().to_string(), "e0");
         assert!(list(103).unwrap_err().to_string().ends_with("- e99\n- and 3 more"));
     }

@@ -1,0 +1,46 @@
+//! Finds the further errors of a start whose settings could not even be put together.
+
+use super::up_flags::Flags;
+use super::{encryption, eviction, k3s_rules, mirrors, network_mode, node_name, validation};
+use crate::data_dir::Directory;
+use crate::ip::ranges;
+use crate::settings::error_list::ErrorList;
+use crate::settings::{Settings, saved_settings};
+
+/// Checks each flag that does not depend on the rest. `first` is the error that has ended the resolution.
+pub(super) fn with(
+    first: anyhow::Error,
+    directory: &Directory,
+    kept: Option<&Settings>,
+    flags: &Flags,
+) -> anyhow::Error {
+    let mut errors = ErrorList::default();
+    if flags.node_name.is_some() {
+        errors.keep(node_name(flags.node_name.as_deref()));
+    }
+    errors.keep(mirrors(flags));
+    errors.keep(eviction(flags, kept.map(|kept| kept.eviction.clone()).unwrap_or_default()));
+    errors.keep(encryption(flags, None));
+    errors.keep(network_mode::check_external_ips(&flags.node));
+    let stand_in = errors.keep(stand_in(kept, flags));
+    errors.keep(stand_in.map_or(Ok(()), |settings| validation::validate(directory, &settings)));
+    errors.ending_with(first)
+}
+
+/// Settings with the options of `flags`, and a valid name and address whatever those are.
+fn stand_in(kept: Option<&Settings>, flags: &Flags) -> anyhow::Result<Settings> {
+    let below = match kept {
+        Some(kept) => kept.clone(),
+        None => {
+            let (pods, services) = (flags.cluster_cidr, flags.service_cluster_ip_range);
+            let services = services.or_else(|| k3s_rules::implied_service_cidr(flags, pods));
+            let ranges = ranges::plan(pods, services, &[])?;
+            Settings::new("node".to_owned(), crate::node_address::first(ranges), ranges)
+        }
+    };
+    Ok(Settings {
+        node: saved_settings::overlay(&below.node, &flags.node)?,
+        control_plane: saved_settings::overlay(&below.control_plane, &flags.control_plane)?,
+        ..below
+    })
+}
