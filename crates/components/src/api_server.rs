@@ -221,7 +221,8 @@ pub async fn start(
     let tls = tls::Acceptor::new(identity, agreement).context("preparing TLS")?;
     let tasks = tasks.independent().graceful();
     let shutdown = tasks.shutdown().clone();
-    let listening = tasks.vital("apiserver/listener", serve_all(server.clone(), listeners, tls, shutdown.clone()));
+    let listening =
+        tasks.vital("apiserver/listener", serve_all(server.clone(), listeners, tls, shutdown.clone()));
     apiserver::bootstrap::run(&server)
         .await
         .map_err(anyhow::Error::new)

@@ -110,7 +110,8 @@ impl Component {
             given.push((long, checked_value(flag, value)?));
             Ok(())
         };
-        let added = arguments.iter().map(String::as_str).filter(|argument| !argument.trim().is_empty()).map(add);
+        let added =
+            arguments.iter().map(String::as_str).filter(|argument| !argument.trim().is_empty()).map(add);
         let errors = Vec::from_iter(added.filter_map(|result| Some(format!("{:#}", result.err()?))));
         ensure!(errors.is_empty(), "{}", errors.join("\n"));
         let kept = presets.iter().filter(|preset| given.iter().all(|(flag, _)| *flag != preset.flag));

@@ -61,7 +61,8 @@ impl ClusterRecord {
         let users = store.range(&etcd::Range::prefix(prefix.clone()))?.kvs;
         let dns = store.get(b"/registry/services/specs/kube-system/kube-dns");
         Ok(ClusterRecord {
-            dns: dns.and_then(|stored| decode_object(&stored.value)?["spec"]["clusterIP"].as_str()?.parse().ok()),
+            dns: dns
+                .and_then(|stored| decode_object(&stored.value)?["spec"]["clusterIP"].as_str()?.parse().ok()),
             users: users
                 .iter()
                 .map(|kv| String::from_utf8_lossy(&kv.key[prefix.len()..]).into_owned())

@@ -63,7 +63,12 @@ fn config_maps(
 ) -> Result<[(&'static str, &'static str, &'static str, String); 4]> {
     let (ranges, domain) = (config.ranges, &config.cluster_domain);
     let (pod_network, disabled) = (Some(config.pod_network), config.disabled_on_all_nodes.clone());
-    let own = serde_json::to_string(&NodeSettings { ranges, cluster_domain: domain.clone(), pod_network, disabled })?;
+    let own = serde_json::to_string(&NodeSettings {
+        ranges,
+        cluster_domain: domain.clone(),
+        pod_network,
+        disabled,
+    })?;
     let server = config.public_endpoint;
     let kubeconfig = kubeadm::kubeconfig::cluster_info(&format!("https://{server}"), ca);
     let cluster = format!(

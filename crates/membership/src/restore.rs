@@ -56,7 +56,8 @@ impl KeyFlags {
 
 pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<()> {
     check_target(directory)?;
-    let snapshot = snapshots::compression::open(file).with_context(|| format!("opening {}", file.display()))?;
+    let snapshot =
+        snapshots::compression::open(file).with_context(|| format!("opening {}", file.display()))?;
     if let Checksum::Wrong { .. } =
         checksum(&*snapshot).with_context(|| format!("reading {}", file.display()))?
     {

@@ -53,9 +53,11 @@ pub enum Part {
 /// The parts of a machine, in start order.
 pub fn parts(settings: &Settings) -> impl Iterator<Item = Part> + use<> {
     let (role, is_agentless) = (settings.role(), settings.is_agentless());
-    PARTS.into_iter().filter(move |(_, roles)| roles.contains(&role)).filter_map(move |(part, _)| match part {
-        Part::ContainerRuntime if is_agentless => None,
-        Part::Node if is_agentless => Some(Part::ClusterNetwork),
-        _ => Some(part),
-    })
+    PARTS.into_iter().filter(move |(_, roles)| roles.contains(&role)).filter_map(
+        move |(part, _)| match part {
+            Part::ContainerRuntime if is_agentless => None,
+            Part::Node if is_agentless => Some(Part::ClusterNetwork),
+            _ => Some(part),
+        },
+    )
 }

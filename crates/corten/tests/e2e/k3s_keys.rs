@@ -25,7 +25,8 @@ fn a_server_without_an_agent_runs_from_a_file_of_k3s() {
     let file = lan.directory.path().join("config.yaml");
     std::fs::write(&file, SERVER).unwrap();
     server.corten(&["up"], &["--detach", "--node-name=s", "--config", file.to_str().unwrap()]).ok();
-    let kubectl = |args: &[&str]| server.kubectl(&[&["--server=https://10.203.60.111:6443"], args].concat(), "");
+    let kubectl =
+        |args: &[&str]| server.kubectl(&[&["--server=https://10.203.60.111:6443"], args].concat(), "");
 
     step("the server is no node, and listens only where it is told to");
     assert_eq!(kubectl(&["get", "nodes", "-o=name"]).ok().out, "");
@@ -38,7 +39,8 @@ fn a_server_without_an_agent_runs_from_a_file_of_k3s() {
     worker.join(&join).ok();
     let address = "-o=jsonpath={.items[*].status.addresses[?(@.type=='InternalIP')].address}";
     assert_eq!(kubectl(&["get", "nodes", address]).ok().out, "10.203.60.112");
-    let script = "cat /etc/resolv.conf; until nslookup kubernetes.default.svc.cluster.local; do sleep 1; done";
+    let script =
+        "cat /etc/resolv.conf; until nslookup kubernetes.default.svc.cluster.local; do sleep 1; done";
     kubectl(&["run", "p", "--image", IMAGE, "--restart=Never", "--", "sh", "-c", script]).ok();
     eventually("the pod has resolved a name", || {
         let log = kubectl(&["logs", "p"]).out;
@@ -53,7 +55,9 @@ fn a_server_without_an_agent_runs_from_a_file_of_k3s() {
     let snapshots = server.dir.join("snapshots");
     let snapshot = std::fs::read_dir(snapshots).unwrap().next().unwrap().unwrap().path();
     let snapshot = snapshot.to_str().unwrap();
-    server.sh(&format!("zcat {snapshot} | grep -ac k8s:enc:secretbox; ! zcat {snapshot} | grep -a plain-text")).ok();
+    server
+        .sh(&format!("zcat {snapshot} | grep -ac k8s:enc:secretbox; ! zcat {snapshot} | grep -a plain-text"))
+        .ok();
     kubectl(&["delete", "secret", "s"]).ok();
     server.corten(&["down"], &[]).ok();
     server.corten(&["snapshot", "restore"], &[snapshot]).ok();

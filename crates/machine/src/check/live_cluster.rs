@@ -65,7 +65,7 @@ async fn api(directory: &Directory, settings: &Settings) -> Vec<Finding> {
     match nodes.await {
         Ok(nodes) => {
             let ready = Finding::ok(API_SERVER, format!("ready on port {}", settings.secure_port));
-            let own = Some(settings.node_name.as_str()).filter(|_| settings.runs_pods());
+            let own = settings.runs_pods().then_some(settings.node_name.as_str());
             [vec![ready], node_findings(own, &nodes)].concat()
         }
         Err(error) => vec![Finding::error(API_SERVER, format!("{error:#}"), RESTART)],
@@ -75,7 +75,8 @@ async fn api(directory: &Directory, settings: &Settings) -> Vec<Finding> {
 /// A problem is an error only on this machine's node.
 fn node_findings(own: Option<&str>, nodes: &[Node]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if let Some(own) = own.filter(|own| !nodes.iter().any(|node| node.metadata.name.as_deref() == Some(own))) {
+    if let Some(own) = own.filter(|own| !nodes.iter().any(|node| node.metadata.name.as_deref() == Some(own)))
+    {
         findings.push(Finding::error(&format!("node {own}"), "it is not registered", RESTART));
     }
     for node in nodes {

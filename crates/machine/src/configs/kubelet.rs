@@ -49,7 +49,9 @@ pub fn requested(
     if errors.keep(reservations(&node.system_reserved).context("--system-reserved")).is_none() {
         options.system_reserved.clear();
     }
-    options.resolv_conf.take_if(|file| errors.keep(check_resolv_conf(file).context("--resolv-conf")).is_none());
+    options
+        .resolv_conf
+        .take_if(|file| errors.keep(check_resolv_conf(file).context("--resolv-conf")).is_none());
     let mut labels = Vec::new();
     for text in node.node_label.iter().filter(|text| !text.is_empty()) {
         let (key, value) = text.split_once('=').unwrap_or((text, ""));

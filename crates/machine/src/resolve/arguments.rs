@@ -124,7 +124,8 @@ pub(super) fn parse_partly(command: Command, words: &[OsString]) -> Result<(ArgM
         });
     }
     all.extend_from_slice(words);
-    let (without_effect, settings) = settings.into_iter().partition(|(key, _)| k3s_flags::is_hidden_flag(key));
+    let (without_effect, settings) =
+        settings.into_iter().partition(|(key, _)| k3s_flags::is_hidden_flag(key));
     // A key that another one requires may have been left out.
     let command = if errors.is_empty() { command } else { without_requirements(&command) };
     match command.try_get_matches_from(all) {
@@ -189,7 +190,9 @@ fn file_settings(command: &Command, entries: &[Entry], errors: &mut ErrorList) -
         let is_empty = entry.value == Value::One(String::new());
         let read = match (read_entry(command, entry), find(command, &entry.key).and_then(Arg::get_long)) {
             // As in k3s, whose users' templates write `node-ip: ""` for the default.
-            (read, Some(key)) if is_empty && (read.is_err() || k3s_flags::is_unset_when_empty(&entry.key)) => {
+            (read, Some(key))
+                if is_empty && (read.is_err() || k3s_flags::is_unset_when_empty(&entry.key)) =>
+            {
                 if !entry.append {
                     settings.remove(key);
                 }
@@ -203,7 +206,11 @@ fn file_settings(command: &Command, entries: &[Entry], errors: &mut ErrorList) -
             && settings.get(key).is_some_and(|setting| setting.values != values)
         {
             let (place, written) = (entry.place(), &entry.key);
-            errors.push(anyhow!("{place}: {written} is already set in line {}, as {}", other.line, other.key));
+            errors.push(anyhow!(
+                "{place}: {written} is already set in line {}, as {}",
+                other.line,
+                other.key
+            ));
         }
         let mut place = entry.place();
         if let Some(Setting { values: earlier, source: Source::File(at) }) = settings.remove(key)

@@ -129,7 +129,10 @@ fn check_agent(
 fn check_store(directory: &Directory, settings: &Settings) -> Result<()> {
     let Some(etcd) = settings.etcd.as_ref().and_then(EtcdFlags::mirror) else { return Ok(()) };
     // Not quoted: such a URL has a password.
-    ensure!(!etcd.client.endpoints.iter().any(|url| is_other_database(url)), "--datastore-endpoint: {ONLY_ETCD}");
+    ensure!(
+        !etcd.client.endpoints.iter().any(|url| is_other_database(url)),
+        "--datastore-endpoint: {ONLY_ETCD}"
+    );
     ensure!(
         !encryption_file::needs_key(directory, settings),
         "--secrets-encryption: servers with an external etcd cannot share a new key; give each of them the same \

@@ -168,7 +168,9 @@ impl Machine {
         self.write("c.yaml", file);
         let root = self.0.path().display();
         let own = [format!("--data-dir={root}"), format!("--config={root}/c.yaml")];
-        Flags::parse(&Vec::from_iter(own.iter().map(String::as_str).chain(flags.iter().copied()).map(OsString::from)))
+        Flags::parse(&Vec::from_iter(
+            own.iter().map(String::as_str).chain(flags.iter().copied()).map(OsString::from),
+        ))
     }
 
     /// Resolves and saves the settings.
@@ -228,7 +230,9 @@ fn the_manual_has_the_table_of_the_code() {
     let (mut accepted, mut refused) = (String::new(), String::new());
     for (name, rule) in RULES {
         match rule {
-            Rule::Always(reason) | Rule::AlwaysSwitch(reason) => accepted += &format!("| `{name}` | {reason} |\n"),
+            Rule::Always(reason) | Rule::AlwaysSwitch(reason) => {
+                accepted += &format!("| `{name}` | {reason} |\n")
+            }
             Rule::AlwaysOn { reason, advice } => {
                 accepted += &format!("| `{name}: true` | {reason} |\n");
                 refused += &format!("| `{name}: false` | {advice} |\n");
@@ -283,7 +287,8 @@ fn all_errors_of_a_file_and_its_drop_ins_come_together() {
     }
     assert!(!error.contains("hunter2"), "{error}");
 
-    let error = Machine::new().error("cluster-dns: 192.0.2.1\nnode-external-ip: 127.0.0.1\ntls-san: a/b", &[]);
+    let error =
+        Machine::new().error("cluster-dns: 192.0.2.1\nnode-external-ip: 127.0.0.1\ntls-san: a/b", &[]);
     assert!(error.starts_with("the configuration has 3 errors:"), "{error}");
 }
 
@@ -294,7 +299,10 @@ fn a_template_may_write_the_default_of_every_key() {
                 bind-address: ''\nflannel-iface: ''\ncluster-domain: ''\ndatastore-endpoint: ''\n\
                 container-runtime-endpoint: ''\ntls-san-security: true\nsecrets-encryption: 0";
     let settings = machine.start(file, &["--with-node-id=false", "--disable-cloud-controller"]).unwrap();
-    assert_eq!((settings.cluster_domain.as_str(), &settings.container_runtime_endpoint), ("cluster.local", &None));
+    assert_eq!(
+        (settings.cluster_domain.as_str(), &settings.container_runtime_endpoint),
+        ("cluster.local", &None)
+    );
     assert!(!settings.address_given && settings.etcd.is_none());
     assert!(matches!(k3s_value("tls-san-security", "false"), K3sKey::Refused(_)));
     let flags = machine.parse("", &["--disable-cloud-controller", "--debug"]).unwrap();
@@ -305,7 +313,8 @@ fn a_template_may_write_the_default_of_every_key() {
 fn a_list_may_have_an_item_for_each_ip_family() {
     let machine = Machine::new();
     machine.write("c.yaml.d/1.yaml", "node-ip+: 2001:db8::1");
-    let flags = machine.parse("node-ip: 192.0.2.1\nservice-cidr: [10.43.0.0/16, 'fd00:43::/112']", &[]).unwrap();
+    let flags =
+        machine.parse("node-ip: 192.0.2.1\nservice-cidr: [10.43.0.0/16, 'fd00:43::/112']", &[]).unwrap();
     assert_eq!(flags.node_ip.unwrap().to_string(), "192.0.2.1,2001:db8::1");
     assert_eq!(flags.service_cluster_ip_range.unwrap().to_string(), "10.43.0.0/16,fd00:43::/112");
 }
@@ -317,14 +326,18 @@ fn switches_add_to_the_list_of_disabled_features_and_follow_their_file() {
         let settings = machine.start(file, flags).unwrap();
         let directory = crate::Directory::new(machine.0.path()).unwrap();
         let has_snapshots = crate::snapshots::Snapshots::new(&directory, &settings).unwrap().is_some();
-        ([Feature::Ingress, Feature::KubeProxy, Feature::NetworkPolicy].map(|it| settings.is_enabled(it)), has_snapshots)
+        (
+            [Feature::Ingress, Feature::KubeProxy, Feature::NetworkPolicy].map(|it| settings.is_enabled(it)),
+            has_snapshots,
+        )
     };
     let file = "disable: traefik\ndisable-network-policy: true\netcd-disable-snapshots: true";
     assert_eq!(on(file, &["--disable-kube-proxy"]), ([false; 3], false));
     assert_eq!(on("", &[]), ([true, false, true], true));
     assert!(machine.error("", &["--enable=kube-proxy"]).contains("--disable-kube-proxy=false"));
     assert_eq!(on("", &["--disable-kube-proxy=false"]), ([true; 3], true));
-    let settings = machine.start("flannel-backend: wireguard-native\nflannel-external-ip: true", &[]).unwrap();
+    let settings =
+        machine.start("flannel-backend: wireguard-native\nflannel-external-ip: true", &[]).unwrap();
     assert_eq!(settings.pod_network(), PodNetworkMode::Wireguard);
 }
 
@@ -332,7 +345,11 @@ fn switches_add_to_the_list_of_disabled_features_and_follow_their_file() {
 fn the_address_of_the_dns_is_chosen_once() {
     let machine = Machine::new();
     assert!(machine.error("cluster-dns: 10.43.0.1", &[]).contains("give a free address of the Service CIDR"));
-    assert!(machine.error("cluster-dns: 10.43.0.10\nservice-cidr: 10.9.0.0/16", &[]).contains("such as 10.9.0.10"));
+    assert!(
+        machine
+            .error("cluster-dns: 10.43.0.10\nservice-cidr: 10.9.0.0/16", &[])
+            .contains("such as 10.9.0.10")
+    );
     let ranges = machine.start("cluster-dns: 10.43.0.53", &[]).unwrap().ranges;
     assert_eq!(format!("{} {}", ranges.services, ranges.dns_address()), "10.43.0.0/16 10.43.0.53");
     assert_eq!(machine.start("", &[]).unwrap().ranges, ranges);

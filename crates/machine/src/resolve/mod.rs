@@ -281,7 +281,8 @@ fn defaults(directory: &Directory, flags: &Flags) -> Result<Settings> {
     let services =
         unchanged("--service-cluster-ip-range", flags.service_cluster_ip_range, stored.service_cidrs)?;
     let domain = unchanged("--cluster-domain", flags.cluster_domain.clone(), stored.domain)?;
-    let ranges = ranges::plan(pods, services.or_else(|| k3s_rules::implied_service_cidr(flags, pods)), &taken)?;
+    let ranges =
+        ranges::plan(pods, services.or_else(|| k3s_rules::implied_service_cidr(flags, pods)), &taken)?;
     let stored_dns = stored.dns.filter(|address| ranges.with_dns(*address).is_ok());
     let dns = unchanged("--cluster-dns", k3s_rules::requested_dns(flags, ranges), stored_dns)?;
     let ranges = dns.map_or(Ok(ranges), |address| ranges.with_dns(address))?;
@@ -490,7 +491,8 @@ mod tests {
         }
         let settings = crate::settings::stored::decode(&all.into()).unwrap();
         for key in flags.get_arguments().filter_map(|flag| flag.get_long()) {
-            if ["debug", "detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key) {
+            if ["debug", "detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key)
+            {
                 continue;
             }
             assert!(saved_settings::values(&settings, key).is_some(), "{key} is not in the golden sample");

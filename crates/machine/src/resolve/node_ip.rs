@@ -10,7 +10,12 @@ use crate::node_address;
 use crate::settings::{Role, Settings};
 
 /// `settings` have the node IPs of the last start, unless this `is_first`.
-pub fn resolve(directory: &Directory, mut settings: Settings, flags: &Flags, is_first: bool) -> Result<Settings> {
+pub fn resolve(
+    directory: &Directory,
+    mut settings: Settings,
+    flags: &Flags,
+    is_first: bool,
+) -> Result<Settings> {
     let (before, is_ipv4) = (settings.node_ips(), settings.ranges.is_primarily_ipv4());
     let implied = node_address::implied(&settings.node.k3s, is_ipv4, Some(before.primary));
     settings.address_given |= implied.is_some();

@@ -14,11 +14,11 @@ use super::data_dir_flag::DataDirFlag;
 use super::joining::Joining;
 use crate::ip::dual_stack::NodeIps;
 use crate::ip::ranges::Cidrs;
-use crate::settings::{ClusterSettings, Settings};
 use crate::settings::config_file::boolean;
 use crate::settings::k3s_options::K3sServerOptions;
 use crate::settings::options::{ControlPlaneOptions, NodeOptions};
 use crate::settings::s3_options::S3Options;
+use crate::settings::{ClusterSettings, Settings};
 
 /// Set in the environment when the process re-executes itself for a new node IP.
 pub const MOVED: &str = "CORTEN_MOVED";

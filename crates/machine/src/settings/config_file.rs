@@ -99,8 +99,9 @@ impl Contents {
         for document in self.errors.keep(documents).into_iter().flatten() {
             if !document.value.is_object() {
                 let line = document.line;
-                self.errors
-                    .push(anyhow!("{name}:{line}: expected `key: value`, with a flag of corten up as the key"));
+                self.errors.push(anyhow!(
+                    "{name}:{line}: expected `key: value`, with a flag of corten up as the key"
+                ));
                 continue;
             }
             for (key, line, value) in document.entries.iter().filter(|(_, _, value)| !value.is_null()) {
@@ -169,6 +170,11 @@ pub fn with_either_extension(file: &Path) -> Result<Option<PathBuf>> {
 /// The entries of `file`, then those of its drop-ins, or all of their errors.
 pub fn load(file: &Path) -> Result<Vec<Entry>> {
     Contents::of(file).into_entries()
+}
+
+/// The same for a file that may be absent, or have the other extension.
+pub fn load_if_present(file: &Path) -> Result<Vec<Entry>> {
+    Contents::of_optional(file).into_entries()
 }
 
 /// `FILE.d/*.yaml` and `*.yml`, in the order of their names.
@@ -272,7 +278,7 @@ mod tests {
     fn the_default_file_has_either_extension_but_not_both() {
         let temporary = tempfile::tempdir().unwrap();
         let write = |name: &str| std::fs::write(temporary.path().join(name), format!("'{name}': x")).unwrap();
-        let load = || Contents::of_optional(&temporary.path().join("c.yaml")).into_entries();
+        let load = || load_if_present(&temporary.path().join("c.yaml"));
         assert_eq!(load().unwrap(), []);
         std::fs::create_dir(temporary.path().join("c.yml.d")).unwrap();
         ["c.yml", "c.yml.d/a.yml"].into_iter().for_each(write);

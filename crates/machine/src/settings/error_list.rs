@@ -19,7 +19,11 @@ impl ErrorList {
     pub fn push(&mut self, error: Error) {
         // `downcast` alone would also match below a context, and drop that.
         if error.chain().next().is_some_and(|outermost| outermost.is::<ErrorList>()) {
-            error.downcast::<ErrorList>().into_iter().flat_map(|list| list.errors).for_each(|it| self.push(it));
+            error
+                .downcast::<ErrorList>()
+                .into_iter()
+                .flat_map(|list| list.errors)
+                .for_each(|it| self.push(it));
         } else if self.texts.insert(format!("{error:#}")) {
             self.errors.push(error);
         }

@@ -58,7 +58,10 @@ pub(crate) enum Rule {
     Always(&'static str),
     AlwaysSwitch(&'static str),
     /// A switch that cannot be turned off.
-    AlwaysOn { reason: &'static str, advice: &'static str },
+    AlwaysOn {
+        reason: &'static str,
+        advice: &'static str,
+    },
     Refused(&'static str),
     RefusedSwitch(&'static str),
     /// With k3s's default, which is accepted.
@@ -159,7 +162,8 @@ const NO_FLANNEL: &str = "the pod network is not Flannel. Choose its mode with `
 const NODE_NAMES: &str = "a Node has only its name and its IPs as addresses. Use `node-name`, `node-ip` and \
     `node-external-ip`";
 const VPN: &str = "start Tailscale yourself, and set `flannel-iface: tailscale0`";
-const FAILOVER: &str = "a worker uses one server at a time, and switches when that one is not ready. Remove the key";
+const FAILOVER: &str =
+    "a worker uses one server at a time, and switches when that one is not ready. Remove the key";
 
 #[rustfmt::skip]
 pub(crate) const RULES: &[(&str, Rule)] = &[

@@ -275,7 +275,8 @@ impl Settings {
         if feature == Feature::NetworkPolicy && !self.has_own_pod_network() {
             return false;
         }
-        !self.node.disable.contains(&feature) && !self.control_plane.k3s.disabled_features().contains(&feature)
+        !self.node.disable.contains(&feature)
+            && !self.control_plane.k3s.disabled_features().contains(&feature)
     }
 
     /// Adds to `disable` what only `--enable` turns on.

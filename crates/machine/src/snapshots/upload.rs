@@ -83,7 +83,11 @@ impl Uploader {
     /// The name in S3.
     fn name(&self, file: &Path, taken: Timestamp) -> String {
         let name = plan::name(taken, &self.mark);
-        if file.extension().is_some_and(|own| own == EXTENSION) { format!("{name}.{EXTENSION}") } else { name }
+        if file.extension().is_some_and(|own| own == EXTENSION) {
+            format!("{name}.{EXTENSION}")
+        } else {
+            name
+        }
     }
 
     async fn prune(&self, client: &S3Client, now: Timestamp) -> Result<()> {

@@ -90,7 +90,9 @@ fn scope(flags: &Flags, server: &Server) -> Result<Scope> {
     let has_key = file.map(|file| encryption_keys::can_rotate(&text::read(&file)?)).transpose()?;
     match has_key {
         None if flags.encryption_key => {
-            bail!("this cluster encrypts nothing at rest: set secrets-encryption or encryption-provider-config first")
+            bail!(
+                "this cluster encrypts nothing at rest: set secrets-encryption or encryption-provider-config first"
+            )
         }
         Some(false) if flags.encryption_key => {
             bail!(
