@@ -58,7 +58,7 @@ impl StoreFailure {
         match self {
             StoreFailure::Store(etcd::Error::Removed) => anyhow!(
                 "this server has been removed from the cluster: corten uninstall --purge stops its pods and \
-                 deletes its store, and corten join --control-plane with a new token adds it again"
+                 deletes its store, and corten join --control-plane with a valid token adds it again"
             ),
             StoreFailure::Store(error) => error.into(),
             StoreFailure::Other(message) => anyhow!(message),

@@ -69,8 +69,6 @@ enum Command {
     /// Create, list and delete the tokens with which other machines join
     #[command(subcommand)]
     Token(commands::token::Command),
-    /// Print an invitation file, with which another machine joins the cluster
-    Invite(commands::invite::Flags),
     #[command(about = join_flags::ABOUT, after_help = resolve::up_flags::SETTINGS_HELP)]
     Join(Box<join_flags::Flags>),
     /// Remove machines from the cluster
@@ -179,6 +177,10 @@ fn run_and_report() -> ExitCode {
 }
 
 fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
+    // Before the flags are parsed, which may read a token from a pipe.
+    if words.get(1).is_some_and(|name| ["up", "join", "install"].iter().any(|own| name == own)) {
+        commands::secret_flags::move_to_environment()?;
+    }
     // These two merge their flags with the configuration file.
     let command = match words.get(1).and_then(|name| name.to_str()) {
         Some("up") => Command::Up(Box::new(up_flags::Flags::parse(&words[2..])?)),
@@ -203,7 +205,6 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Install(flags) => commands::install::install(flags),
         Command::Uninstall(flags) => commands::install::uninstall(flags),
         Command::Token(command) => commands::token::run(command),
-        Command::Invite(flags) => commands::invite::run(flags),
         Command::Join(flags) => commands::join::run(*flags),
         Command::Node(command) => commands::node::run(command),
         Command::User(command) => commands::user::run(command),

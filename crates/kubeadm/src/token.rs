@@ -19,6 +19,8 @@ pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 pub const NODE_GROUP: &str = "system:bootstrappers:corten:nodes";
 /// The group of tokens from `kubeadm token create`.
 pub const KUBEADM_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
+/// The group of tokens from `k3s token create`, which an imported cluster has.
+pub const K3S_GROUP: &str = "system:bootstrappers:k3s:default-node-token";
 
 const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 const ID_LENGTH: usize = 6;

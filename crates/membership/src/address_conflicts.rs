@@ -8,7 +8,7 @@ use api::core::v1::Node;
 use client::{Client, ListParams};
 use components::world::World;
 use machine::certificates::worker::own_certificates;
-use machine::data_dir::invitation::InvitedNode;
+use machine::data_dir::node_conf::JoinedNode;
 use machine::problems::Problem;
 use machine::{Directory, Role, Settings, node_address};
 
@@ -55,7 +55,7 @@ pub(crate) fn refusal(node: &str, address: IpAddr) -> String {
 }
 
 /// The client is the joining node's. The approver decides on the addresses that it has chosen.
-pub(crate) async fn check_join(client: &Client, own: &InvitedNode) -> Result<()> {
+pub(crate) async fn check_join(client: &Client, own: &JoinedNode) -> Result<()> {
     let all = conflicts(client, &own.name).await?;
     match all.iter().find(|conflict| !own.address.iter().any(|ip| ip == conflict.address)) {
         Some(conflict) => bail!("{}", refusal(&conflict.node, conflict.address)),

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use api::core::v1::ConfigMap;
 use apimachinery::version::GIT_VERSION;
 use client::{Client, Patch};
-use kubeadm::token::{KUBEADM_GROUP, NAMESPACE, NODE_GROUP};
+use kubeadm::token::{K3S_GROUP, KUBEADM_GROUP, NAMESPACE, NODE_GROUP};
 use machine::Directory;
 use machine::configs::membership::JoinedNodesConfig;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings, SETTINGS_KEY};
@@ -43,7 +43,7 @@ pub async fn publish(directory: &Directory, config: &JoinedNodesConfig, client: 
         client,
         NAMESPACE,
         "corten:node-settings-reader",
-        &[NODE_GROUP, KUBEADM_GROUP, "system:nodes"],
+        &[NODE_GROUP, KUBEADM_GROUP, K3S_GROUP, "system:nodes"],
         rules,
     )
     .await?;
@@ -53,7 +53,7 @@ pub async fn publish(directory: &Directory, config: &JoinedNodesConfig, client: 
         // kubeadm looks whether its name is taken.
         {"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]},
     ]);
-    grant(client, "", "corten:node-bootstrapper", &[NODE_GROUP, KUBEADM_GROUP], rules).await
+    grant(client, "", "corten:node-bootstrapper", &[NODE_GROUP, KUBEADM_GROUP, K3S_GROUP], rules).await
 }
 
 /// Each as namespace, name, key and value.

@@ -7,17 +7,30 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use go_compat::pem;
-use kubeadm::token::ca_hash;
 use machine::certificates::API_SERVER_NAME;
 use machine::settings::SECURE_PORT;
+use machine::settings::tokens::names_ca;
 use pki::store::signed_by;
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Marks a failure to join that may pass without any change on this machine, as when the server is not up yet.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Unavailable(pub String);
+
+pub struct Connection {
+    pub stream: TlsStream<TcpStream>,
+    /// The server's certificates.
+    pub chain: Vec<CertificateDer<'static>>,
+    pub local_address: IpAddr,
+}
 
 /// An API server that has proved that it belongs to the cluster.
 pub struct VerifiedServer {
@@ -53,55 +66,52 @@ fn host_and_port(text: &str) -> Result<(String, u16)> {
 /// Fetches the CA with this hash (`sha256:HEX`) from the server, and verifies the server with it. Sends
 /// nothing but TLS handshakes.
 pub async fn verify_server(url: &str, hash: &str) -> Result<VerifiedServer> {
-    let ((host, port), url) = (host_and_port(url)?, server_url(url)?);
-    let connect = async || {
-        let stream = linux::tcp::connect(host.trim_matches(['[', ']']), port).await;
-        stream.with_context(|| format!("connecting to {url}; is the cluster running, and its port open?"))
+    let url = server_url(url)?;
+    let Connection { chain, local_address, .. } = connect_unverified(&url).await?;
+    let Some(ca) = pinned(&chain, hash) else {
+        bail!(
+            "{url} does not have the CA that the token names: the token is another cluster's or older \
+             than its CA, or a proxy on the way terminates TLS; the token was not sent"
+        );
     };
-    let verify = async {
-        let stream = connect().await?;
-        let local_address = stream.local_addr()?.ip().to_canonical();
-        let anyone = Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() });
-        let chain = handshake(stream, anyone).await.with_context(|| format!("starting TLS with {url}"))?;
-        let Some(ca) = pinned(&chain, hash) else {
-            bail!(
-                "{url} does not have the CA that the token names: the token is another cluster's or older \
-                 than its CA, or a proxy on the way terminates TLS; the token was not sent"
-            );
-        };
-        let verifier = tls::server_verifier(pki::identity::authorities(&ca)?);
-        handshake(connect().await?, verifier).await.with_context(|| {
-            format!("{url} has no valid API server certificate; check the URL and this machine's clock")
-        })?;
-        Ok((ca, local_address))
-    };
-    let verified = tokio::time::timeout(TIMEOUT, verify).await.ok();
-    let (ca, local_address) = verified.with_context(|| {
-        format!("{url} did not respond within {} s; is its port open?", TIMEOUT.as_secs())
-    })??;
+    let failure = "has no valid API server certificate; check the URL and this machine's clock";
+    connect(&url, tls::server_verifier(pki::identity::authorities(&ca)?), failure).await?;
     Ok(VerifiedServer { url, ca, local_address })
 }
 
-/// Returns the server's certificate chain.
-async fn handshake(
-    stream: TcpStream,
-    verifier: Arc<dyn ServerCertVerifier>,
-) -> Result<Vec<CertificateDer<'static>>> {
+/// The server has the key of its certificate, but that may be anyone's.
+pub async fn connect_unverified(url: &str) -> Result<Connection> {
+    connect(url, Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() }), "does not start TLS").await
+}
+
+/// `failure` follows the URL in the error of the handshake.
+async fn connect(url: &str, verifier: Arc<dyn ServerCertVerifier>, failure: &str) -> Result<Connection> {
+    let ((host, port), name) = (host_and_port(url)?, ServerName::try_from(API_SERVER_NAME)?);
     let config = ClientConfig::builder_with_provider(Arc::new(tls::provider()))
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
-    let name = ServerName::try_from(API_SERVER_NAME)?;
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
-    Ok(stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec())
+    let connect = async {
+        let stream = linux::tcp::connect(host.trim_matches(['[', ']']), port).await.with_context(|| {
+            Unavailable(format!("connecting to {url}; is the cluster running, and its port open?"))
+        })?;
+        let local_address = stream.local_addr()?.ip().to_canonical();
+        let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
+        let stream = stream.with_context(|| Unavailable(format!("{url} {failure}")))?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        Ok(Connection { stream, chain, local_address })
+    };
+    tokio::time::timeout(TIMEOUT, connect).await.ok().with_context(|| {
+        Unavailable(format!("{url} did not respond within {} s; is its port open?", TIMEOUT.as_secs()))
+    })?
 }
 
 /// The certificate of the chain that has this hash, in PEM. The hash covers only the key, which is all that the
 /// second handshake needs. A self-signed certificate wins, since its other fields are authentic too; a CA that
 /// the user has supplied may be an intermediate one.
 fn pinned(chain: &[CertificateDer<'_>], hash: &str) -> Option<String> {
-    let matching = chain.iter().filter(|der| ca_hash(der).as_deref() == Some(hash));
+    let matching = chain.iter().filter(|der| names_ca(hash, der));
     matching.map(|der| pem::encode("CERTIFICATE", der)).max_by_key(|ca| signed_by(ca, ca))
 }
 

@@ -10,6 +10,7 @@ pub mod backup_record;
 pub mod backup_schedule;
 pub mod backups;
 pub mod ca_refresh;
+pub mod chosen_token;
 pub mod cluster_info;
 mod discovery;
 pub mod failover;

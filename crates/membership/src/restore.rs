@@ -141,7 +141,7 @@ pub fn restore(directory: &Directory, file: &Path, flags: &KeyFlags) -> Result<(
     if is_member {
         println!(
             "this is now the only server. Stop the others, or they go on as a second cluster. Then join them again with \
-             new control-plane tokens, or remove them with corten node remove"
+             corten join --control-plane, or remove them with corten node remove"
         );
     }
     Ok(())

@@ -9,7 +9,7 @@ use kubeadm::token::JoinToken;
 use machine::cluster_store::{call_error, local_client};
 use machine::{Directory, Settings};
 
-use crate::replication::token::{DEFAULT_TTL, MAX_TTL, PREFIX, TokenRecord, hash};
+use crate::replication::token::{DEFAULT_TTL, MAX_TTL, PREFIX, TokenRecord};
 
 /// Stores the token, which the store deletes when it expires.
 pub async fn create(
@@ -29,12 +29,7 @@ pub async fn create(
         bail!("--ttl: a control-plane token yields the CA's key, so it is valid for 1s to 24h");
     }
     let expires = World::real().clock.now().checked_add(ttl)?;
-    let record = TokenRecord {
-        secret_hash: hash(&token.secret),
-        expires,
-        description: description.to_owned(),
-        claim_hash: None,
-    };
+    let record = TokenRecord::new(token, expires, description);
     let store = local_client(directory)?;
     let grant = LeaseGrantRequest { ttl: ttl.as_secs().try_into()?, id: 0 };
     let lease = store

@@ -240,7 +240,7 @@ impl<'a> Startup<'a> {
                 self.node_client = settings.runs_pods().then(|| server.admin.clone());
             }
             Part::ServerConnection => {
-                let clients = node::Clients::invited(directory, settings, world, tasks)?;
+                let clients = node::Clients::of_worker(directory, settings, world, tasks)?;
                 self.node_client = Some(clients.kubelet.clone());
                 self.clients = Some(clients);
             }

@@ -8,7 +8,7 @@ use components::certificates::metrics::RenewalMetrics;
 use components::kubelet::metrics::build_kubelet;
 use components::world::World;
 use machine::certificates::worker::{access_as_joined, own_certificates};
-use machine::data_dir::{invitation, reserve};
+use machine::data_dir::{node_conf, reserve};
 use machine::{Directory, Role, Settings};
 use membership::ca_refresh;
 use membership::key_rotation::node::NodeKeys;
@@ -38,7 +38,7 @@ pub struct Clients {
 impl Clients {
     /// The clients of a joined node, which all authenticate as the kubelet. Also starts renewing its
     /// certificates.
-    pub fn invited(
+    pub fn of_worker(
         directory: &Directory,
         settings: &Settings,
         world: &World,
@@ -47,8 +47,8 @@ impl Clients {
         let [own, serving] = own_certificates(directory, settings, world);
         let text = std::fs::read_to_string(directory.node_conf())
             .with_context(|| format!("reading {}", directory.node_conf().display()))?;
-        let invited = invitation::read(&text)?;
-        serving.offer(Some(&invited.kubelet))?;
+        let saved = node_conf::read(&text)?;
+        serving.offer(Some(&saved.kubelet))?;
         let access = access_as_joined(directory, settings, world)?;
         let (sender, listed) = tokio::sync::watch::channel(Vec::new());
         let way = membership::failover::start(directory, settings, access.clone(), sender, world, tasks)?;

@@ -13,6 +13,8 @@ use machine::service::notify;
 /// The prefixes of a start's last line, without and with errors.
 const READY: &str = "ready after";
 const WITH_ERRORS: &str = "running after";
+/// That of the last line for the command, if the machine has yet to join.
+const NOT_JOINED: &str = "not joined after";
 /// Follows the time in the last line, if a problem blocks all pods.
 const NO_PODS: &str = ", but no pod can start on this node";
 
@@ -24,7 +26,7 @@ const NOTICE_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_RECORDED_LINES: usize = 200;
 
 pub fn is_last_line(line: &str) -> bool {
-    line.starts_with(READY) || line.starts_with(WITH_ERRORS)
+    [READY, WITH_ERRORS, NOT_JOINED].iter().any(|start| line.starts_with(start))
 }
 
 /// The result of the command that has waited for a start with this last line.
@@ -102,6 +104,16 @@ impl Progress {
         notify::status(&last);
         self.list(problems);
         self.print(&[last], Outcome::Started);
+        notify::ready();
+    }
+
+    /// Lets the command and the boot that wait for this start go on, while it keeps waiting for a server.
+    pub fn go_on_in_background(&self) {
+        let (seconds, which) = (self.begin.elapsed().as_secs(), self.directory.as_flag());
+        let line = format!(
+            "{NOT_JOINED} {seconds} s; this machine keeps trying in the background, and corten status{which} shows how it goes"
+        );
+        self.print(&[line], Outcome::Started);
         notify::ready();
     }
 

@@ -23,7 +23,7 @@ use machine::kubeconfigs::Kubeconfigs;
 use machine::settings::options::Feature;
 use machine::snapshots::{self, Snapshots, State};
 use machine::{Directory, Settings, cluster_record, encryption_file, encryption_keys};
-use membership::joined_nodes;
+use membership::{chosen_token, joined_nodes};
 use membership::key_rotation::coordinator::Coordinator;
 use membership::key_rotation::ledger::Ledger;
 use membership::key_rotation::{self, server::ServerKeys};
@@ -70,6 +70,12 @@ pub fn prepare_certificates(
         pki = pki.with_validity(seconds);
     }
     let spec = configs::certificates::spec(settings)?;
+    // Neither keeps a cluster from starting, as on a full disk.
+    let checked = chosen_token::keep_named_cas(directory, &settings.tokens)
+        .and_then(|()| chosen_token::report_problems(directory, &settings.tokens));
+    if let Err(error) = checked {
+        tracing::warn!("checking the tokens: {error:#}");
+    }
     let bundle = rotate::ensure(&pki, &spec, world.clock.now())?;
     expiry::report(directory, &bundle.authority.certificate, world.clock.now());
     let kubeconfigs = Kubeconfigs::start(directory, settings, &bundle)?;
@@ -128,7 +134,8 @@ pub async fn start_api_server(
             config.history = history;
             config.whole = true;
             config.authentication.has_records = true;
-            config.join_handler = Some(admission.handler());
+            let (tokens, nodes) = (&settings.tokens, JoinedNodesConfig::of(settings));
+            config.join_handler = Some(chosen_token::gate::handler(directory, tokens, nodes, admission.clone()));
             let records = Records::new(&opened.store, settings);
             config.rollout_handler =
                 Some(rollout::endpoint::handler(directory, records, tasks.shutdown().clone()));

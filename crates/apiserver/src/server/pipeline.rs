@@ -66,7 +66,8 @@ impl ApiServer {
             && request.method() == http::Method::POST
             && request.uri().path() == JoinHandler::PATH
         {
-            return limit_unauthenticated(boxed_future(|| join(handler, request.into_body())).await);
+            let client = if let Peer::Tls { address, .. } = &peer { Some(address.ip()) } else { None };
+            return limit_unauthenticated(boxed_future(|| join(handler, client, request.into_body())).await);
         }
         let audit_id = self.audit_ids.of(request.headers());
         let origin = self.settings.headers.origin(request.headers());
@@ -546,11 +547,11 @@ pub(super) fn limit_unauthenticated(mut response: Response<Body>) -> Response<Bo
     response
 }
 
-async fn join(handler: &JoinHandler, body: Body) -> Response<Body> {
+async fn join(handler: &JoinHandler, client: Option<std::net::IpAddr>, body: Body) -> Response<Body> {
     const MAX_BYTES: usize = 4 << 10;
     const READ_TIMEOUT: Duration = Duration::from_secs(10);
     let (code, text) = match timeout(READ_TIMEOUT, response::read(body, MAX_BYTES)).await {
-        Ok(Ok(body)) => handler.0(body).await,
+        Ok(Ok(body)) => handler.0(client, body).await,
         Ok(Err(status)) => (status.code, status.message),
         Err(_) => (408, "the request's body did not arrive".to_owned()),
     };

@@ -154,12 +154,14 @@ pub struct Settings {
     pub flags: BTreeMap<String, String>,
 }
 
-/// Turns the body of a `POST` to [`JoinHandler::PATH`] into a status code and a text. The request is neither
-/// authenticated nor authorized: the handler checks a token of its own.
+type HandleJoin = dyn Fn(Option<std::net::IpAddr>, bytes::Bytes) -> futures::future::BoxFuture<'static, (u16, String)>
+    + Send
+    + Sync;
+
+/// Turns the client's address and the body of a `POST` to [`JoinHandler::PATH`] into a status code and a text. The
+/// request is neither authenticated nor authorized: the handler checks a token of its own.
 #[derive(Clone)]
-pub struct JoinHandler(
-    pub Arc<dyn Fn(bytes::Bytes) -> futures::future::BoxFuture<'static, (u16, String)> + Send + Sync>,
-);
+pub struct JoinHandler(pub Arc<HandleJoin>);
 
 impl JoinHandler {
     pub const PATH: &str = "/corten/v1/join";

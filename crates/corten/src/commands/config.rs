@@ -163,8 +163,12 @@ fn rows(sources: &Sources, exists: bool, requested: &Settings, flag: &str) -> Ve
                 };
                 // `--enable` can take an item out of the file's `disable`, and the other way round.
                 let is_switch = ["enable", "disable"].contains(&key);
-                let is_effective = is_switch || s3_secrets::is_secret(key);
-                (if is_effective { effective.unwrap_or_default() } else { setting.values.clone() }, source)
+                let values = match effective {
+                    _ if s3_secrets::is_secret(key) => vec![s3_secrets::HIDDEN.to_owned()],
+                    effective if is_switch => effective.unwrap_or_default(),
+                    _ => setting.values.clone(),
+                };
+                (values, source)
             }
             (None, Some(values)) if exists && values != default => (values, "data directory"),
             (None, effective) => (effective.unwrap_or(default), "default"),

@@ -12,6 +12,7 @@ use machine::data_dir::restart_notice::RestartNotice;
 use machine::data_dir::run_record::{Outcome, RunRecord};
 use machine::preflight::{self, require_root};
 use machine::resolve::data_dir_flag::DataDirFlag;
+use machine::resolve::up_flags;
 use machine::service::{Service, units};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -40,7 +41,7 @@ pub struct RestartFlags {
 pub fn stop(flags: Flags) -> Result<ExitCode> {
     require_root("corten stop")?;
     let directory = flags.which.or_service()?.directory()?;
-    if !directory.settings_path().exists() && Service::of(&directory).is_none() {
+    if !directory.settings_path().exists() && !directory.is_joining() && Service::of(&directory).is_none() {
         println!("no cluster in {}", directory.root.display());
         return Ok(ExitCode::SUCCESS);
     }
@@ -66,12 +67,19 @@ pub fn restart(flags: RestartFlags) -> Result<ExitCode> {
         check_start(&directory)?;
         return Ok(ExitCode::SUCCESS);
     }
+    if service.is_none() && directory.is_joining() {
+        bail!("this machine has not joined its cluster yet: run corten stop, and then the command that started it");
+    }
     if service.is_none() && !directory.settings_path().exists() {
         bail!("no cluster in {}: corten up creates one", directory.root.display());
     }
     machine::service::refuse_missing_disk(&directory)?;
     // A mistake in the configuration must not take a running cluster down.
     let check = || {
+        if let Some(service) = service.as_ref().filter(|_| directory.is_joining()) {
+            let flags = up_flags::Flags::parse(&Vec::from_iter(service.arguments.iter().map(Into::into)))?;
+            return super::first_join::check(&directory, &flags).map(|_| Default::default());
+        }
         let settings = NextStart::of(&which, Vec::new())?.settings;
         machine::data_dir::missing_data::check(&directory, &settings)?;
         preflight::check_machine(&settings)?;

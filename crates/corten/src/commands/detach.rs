@@ -28,7 +28,7 @@ pub fn run(directory: &Directory, words: impl Iterator<Item = OsString>) -> Resu
         .with_context(|| format!("opening {}", directory.log_file().display()))?;
     let before = errors.metadata().map_or(0, |log| log.len());
     let mut child = std::process::Command::new(program)
-        .args(for_background(words))
+        .args(words.filter(|word| word != "--detach"))
         .env(DETACHED, "1")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -54,19 +54,6 @@ pub fn run(directory: &Directory, words: impl Iterator<Item = OsString>) -> Resu
         Some(why) => bail!("{why}\n(the cluster did not start; its log is {})", log.display()),
         None => bail!("the cluster did not start ({status}); see {}", log.display()),
     }
-}
-
-/// Drops `--detach`, and the token of `join`: it has been used, and every user can read a command line.
-fn for_background(mut words: impl Iterator<Item = OsString>) -> Vec<OsString> {
-    let mut kept = Vec::new();
-    while let Some(word) = words.next() {
-        if word == "--token" {
-            words.next();
-        } else if word != "--detach" && !word.as_encoded_bytes().starts_with(b"--token=") {
-            kept.push(word);
-        }
-    }
-    kept
 }
 
 /// Forwards Ctrl-C to the background process while it is starting.
@@ -96,12 +83,6 @@ fn reason(log: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_background_process_gets_no_token() {
-        let words = "join --token a URL --detach --token=b -v 1".split(' ').map(OsString::from);
-        assert_eq!(for_background(words), ["join", "URL", "-v", "1"]);
-    }
 
     #[test]
     fn the_last_words_of_a_process() {

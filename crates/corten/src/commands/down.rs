@@ -48,7 +48,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
 pub fn take_down(which: &DataDirFlag, purge: &PurgeFlags, max_grace: Option<Duration>) -> Result<()> {
     let directory = which.directory()?;
     let (settings, service) = (directory.settings()?, Service::of(&directory));
-    let is_present = settings.is_some() || service.is_some();
+    let is_present = settings.is_some() || service.is_some() || directory.is_joining();
     if is_present {
         require_root("stopping containers")?;
     }

@@ -12,7 +12,7 @@ use machine::resolve::{self, join_flags, up_flags};
 use machine::service::{Manager, Service, files};
 use membership::join;
 
-use super::control;
+use super::{control, first_join};
 use super::down::{self, GracePeriod};
 use super::purge::PurgeFlags;
 
@@ -35,11 +35,9 @@ pub struct UninstallFlags {
 
 /// Everything is checked before anything is written or stopped.
 pub fn install(own: Flags) -> Result<ExitCode> {
-    let (flags, invitation) = match own.words.split_first() {
-        Some((first, rest)) if first == "join" => {
-            let (flags, invitation) = join::prepare(join_flags::Flags::parse(rest)?)?;
-            (flags, Some(invitation))
-        }
+    let is_join = own.words.first().is_some_and(|first| first == "join");
+    let (flags, membership) = match own.words.split_first() {
+        Some((_, rest)) if is_join => join::prepare(join_flags::Flags::parse(rest)?)?,
         Some((first, rest)) if first == "up" => (up_flags::Flags::parse(rest)?, None),
         _ => (up_flags::Flags::parse(&own.words)?, None),
     };
@@ -47,15 +45,20 @@ pub fn install(own: Flags) -> Result<ExitCode> {
         "this machine runs neither systemd nor OpenRC, so no service can be installed; use corten up --detach",
     )?;
     let directory = flags.which.directory()?;
-    if invitation.is_none() {
+    if !is_join {
         machine::service::refuse_missing_disk(&directory)?;
     }
-    let kept = directory.settings()?;
-    let requested = resolve::resolve(&directory, kept.as_ref(), &flags)?;
-    preflight::check_machine(invitation.as_ref().and_then(join::Membership::settings).unwrap_or(&requested))?;
-    if invitation.is_none() {
-        machine::cgroups::check_new_node(&directory)?;
-        machine::data_dir::missing_data::check(&directory, &requested)?;
+    let must_join = membership.is_none() && first_join::check(&directory, &flags)?;
+    match &membership {
+        Some(membership) => preflight::check_machine(membership.settings())?,
+        // The settings depend on the cluster. The service reports what is wrong with them.
+        None if must_join => super::up::check_requirements(&directory, &flags)?,
+        None => {
+            let requested = resolve::resolve(&directory, directory.settings()?.as_ref(), &flags)?;
+            preflight::check_machine(&requested)?;
+            machine::cgroups::check_new_node(&directory)?;
+            machine::data_dir::missing_data::check(&directory, &requested)?;
+        }
     }
     refuse_another_service(manager, &directory)?;
 
@@ -72,8 +75,10 @@ pub fn install(own: Flags) -> Result<ExitCode> {
     directory.create()?;
 
     control::stop_process(&directory)?;
-    match invitation {
-        Some(invitation) => invitation.save(&directory)?,
+    match membership {
+        Some(membership) => membership.save(&directory)?,
+        // The service that was stopped just now may have joined meanwhile.
+        None if must_join && directory.is_new() => flags.join.save_pending(&directory)?,
         // The service's own command line has no `--reset`.
         None => drop(resolve::resolve_and_save(&directory, &flags)?),
     }

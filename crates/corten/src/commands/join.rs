@@ -15,6 +15,6 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     if let Some(pid) = pid_file::running(&directory.pid_file())? {
         bail!("the node in {} is already running, as process {pid}", directory.root.display());
     }
-    membership.save(&directory)?;
+    membership.map_or(Ok(()), |membership| membership.save(&directory))?;
     up::run(flags)
 }

@@ -93,6 +93,9 @@ async fn remove(directory: &Directory, settings: &Settings, name: &str, yes: boo
     let when =
         if has_volumes { "once you no longer need its volumes" } else { "if the machine still exists" };
     println!("removed {name}; {when}, run corten uninstall --purge there");
+    if directory.tokens().exists() {
+        println!("if it knows token or agent-token, it can join again until you change that on each server");
+    }
     if server.is_some() {
         println!(
             "that keeps its snapshots and retained volumes, and a server's keys; --purge-all deletes them too"

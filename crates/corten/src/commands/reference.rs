@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Understand", &["dashboard", "why", "history", "undo"]),
     ("Service", &["install", "uninstall"]),
     ("Trust", &["user", "certificate"]),
-    ("Machines", &["token", "join", "invite", "node", "upgrade", "rollout", "recover"]),
+    ("Machines", &["token", "join", "node", "upgrade", "rollout", "recover"]),
     ("Data", &["backup", "volume", "snapshot", "image"]),
     ("Tools", &["kubectl", "kubeadm", "etcdctl", "etcdutl"]),
     (

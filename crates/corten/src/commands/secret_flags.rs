@@ -1,4 +1,4 @@
-//! Keeps the secret flags of `corten up` from other users of the machine.
+//! Keeps the secret flags of `up`, `join` and `install` from other users of the machine.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;

@@ -43,6 +43,8 @@ pub struct Flags {
 enum State {
     #[default]
     Absent,
+    /// It waits for a server to admit it.
+    Joining,
     Stopped,
     Running,
 }
@@ -123,9 +125,21 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     Ok(if status.ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+fn last_exit(directory: &Directory) -> Vec<Problem> {
+    let remedy = format!("see corten logs{}", directory.as_flag());
+    let error = RunRecord::read(directory).and_then(|record| record.error);
+    Vec::from_iter(error.map(|error| Problem::error("last exit", error, remedy)))
+}
+
 fn observe(directory: &Directory) -> Result<Status> {
     let service = Service::of(directory).map(|service| service.manager.file().to_owned());
     let mut status = Status { data_dir: directory.root.clone(), service, ..Status::default() };
+    if directory.is_joining() {
+        require_root("corten status")?;
+        status.pid = pid_file::running(&directory.pid_file())?;
+        status.state = if status.pid.is_some() { State::Joining } else { State::Stopped };
+        status.problems = if status.pid.is_some() { Problems::of(directory).list() } else { last_exit(directory) };
+    }
     let Some(settings) = directory.settings()? else { return Ok(status) };
     require_root("corten status")?;
     status.last_snapshot = last_snapshot(directory, &settings);
@@ -133,9 +147,7 @@ fn observe(directory: &Directory) -> Result<Status> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let Some(pid) = status.pid else {
         status.traffic = Some(runtime.block_on(supervisor::served_traffic(directory)));
-        let remedy = format!("see corten logs{}", directory.as_flag());
-        let error = RunRecord::read(directory).and_then(|record| record.error);
-        status.problems.extend(error.map(|error| Problem::error("last exit", error, remedy)));
+        status.problems = last_exit(directory);
         return Ok(Status { state: State::Stopped, ..status });
     };
     status.state = State::Running;
@@ -267,6 +279,7 @@ fn print(status: &Status, directory: &Directory) {
     let which = directory.as_flag();
     match status.state {
         State::Absent => println!("no cluster in {} (corten up creates one)", directory.root.display()),
+        State::Joining => println!("waiting to join a cluster"),
         State::Stopped if status.service.is_some() => {
             println!("stopped; corten restart starts the service, and corten logs shows its log");
         }

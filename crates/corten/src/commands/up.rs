@@ -22,7 +22,7 @@ use membership::replication::Restart;
 use supervisor::progress::Progress;
 use tokio_util::sync::CancellationToken;
 
-use super::{detach, trial};
+use super::{detach, first_join, trial};
 
 /// The longest that a cluster which cannot become Ready delays the start of others.
 const START_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,20 +32,10 @@ const START_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
-    super::secret_flags::move_to_environment()?;
     let directory = flags.which.directory()?;
     machine::service::refuse_missing_disk(&directory)?;
-    let kept = directory.settings().ok().flatten();
-    let endpoint = flags.runtime.container_runtime_endpoint.as_ref();
-    let runtime =
-        container_runtime::expected(&directory, kept.as_ref(), &flags.node, endpoint.map(String::as_str));
-    if flags.is_agentless(kept.as_ref()) {
-        preflight::require_root("corten up")?;
-    } else {
-        preflight::check(nix::unistd::geteuid().is_root(), runtime)?;
-        cgroups::check_new_node(&directory)?;
-        endpoint.map_or(Ok(()), |endpoint| preflight::check_runtime_endpoint(endpoint))?;
-    }
+    let must_join = first_join::check(&directory, &flags)?;
+    check_requirements(&directory, &flags)?;
     if let Some(pid) = pid_file::running(&directory.pid_file())? {
         bail!(
             "the cluster in {} is already running, as process {pid}; corten restart{} restarts it",
@@ -54,6 +44,9 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         );
     }
     reserve::release_if_disk_is_full(&directory);
+    if must_join {
+        flags.join.save_pending(&directory)?;
+    }
     // `detach` may come from the configuration file, which the background process and the service also read.
     if flags.detach && !is_detached() && Manager::of_this_process().is_none() {
         detach::run(&directory, std::env::args_os().skip(1))?;
@@ -63,6 +56,23 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         return claim_and_serve(&flags, &directory).map(|()| trial::code_after_stop());
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// What the machine must have before its settings are resolved.
+pub(super) fn check_requirements(directory: &Directory, flags: &Flags) -> Result<()> {
+    if directory.is_new() && !flags.join.role().runs_pods() {
+        return preflight::require_root("joining a cluster");
+    }
+    let kept = directory.settings().ok().flatten();
+    if flags.is_agentless(kept.as_ref()) {
+        return preflight::require_root("corten up");
+    }
+    let endpoint = flags.runtime.container_runtime_endpoint.as_ref();
+    let runtime =
+        container_runtime::expected(directory, kept.as_ref(), &flags.node, endpoint.map(String::as_str));
+    preflight::check(nix::unistd::geteuid().is_root(), runtime)?;
+    cgroups::check_new_node(directory)?;
+    endpoint.map_or(Ok(()), |endpoint| preflight::check_runtime_endpoint(endpoint))
 }
 
 fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
@@ -87,6 +97,9 @@ fn claim_and_serve(flags: &Flags, directory: &Directory) -> Result<()> {
 }
 
 fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial::Run<'_>) -> Result<()> {
+    if directory.is_joining() {
+        first_join::run(directory, flags, progress)?;
+    }
     Trial::begin_start(directory)?;
     let turn = pid_file::turn(pid_file::START_LOCK, START_LOCK_TIMEOUT);
     let dropped = directory.settings()?.map(|kept| resolve::dropped_from_file(&kept, flags));
@@ -95,6 +108,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial:
         progress.report(&format!("{key} is no longer in the configuration file, and returns to its default"));
     }
     super::secret_flags::report_readable_files(directory, &flags.sources);
+    first_join::review_settings(directory, &settings, flags, progress);
     check_machine(&settings)?;
     let address = settings.advertise_address;
     if node_address::is_missing(&settings) {

@@ -34,6 +34,8 @@ const CREATED_BY_CLUSTER: &[&str] = &[
     "corten.reserve",
     "corten.runtime",
     "corten.state",
+    "corten.tokens",
+    "corten.tokens.new",
     "dns.json",
     "dns.json.new",
     "etcd.sock",
@@ -52,9 +54,9 @@ const CREATED_BY_CLUSTER: &[&str] = &[
 pub const KEPT: &str = "corten.kept";
 const LOCK: &str = "corten.lock";
 
-/// Names unique to Corten that are created before the pid file: `corten join` writes its key and the settings
+/// Names unique to Corten that are created before the pid file: `corten join` writes its key, its token and the settings
 /// first, and a purge leaves what it has set aside.
-const CREATED_FIRST: [&str; 5] = [KEPT, LOCK, "cluster.json.new", "corten.node-key", "corten.node-key.new"];
+const CREATED_FIRST: [&str; 7] = [KEPT, LOCK, "cluster.json.new", "corten.node-key", "corten.node-key.new", "corten.tokens", "corten.tokens.new"];
 
 /// Exists in a newly created file system.
 const LOST_AND_FOUND: &str = "lost+found";

@@ -1,12 +1,12 @@
 //! The data directory: the paths of everything that a cluster stores, and its saved [`Settings`].
 
 pub(crate) mod contents;
-pub mod invitation;
 pub mod kept;
 pub mod known_servers;
 pub mod learned;
 mod migration;
 pub mod missing_data;
+pub mod node_conf;
 pub mod pid_file;
 pub mod reserve;
 pub mod restart_notice;
@@ -23,8 +23,9 @@ use sha2::{Digest, Sha256};
 use crate::settings::options::ContainerRuntime;
 use crate::settings::s3_secrets::S3Secrets;
 use crate::settings::stored::{self, DecodeError};
+use crate::settings::tokens::Tokens;
 use crate::settings::{Settings, config_file};
-use invitation::InvitedNode;
+use node_conf::JoinedNode;
 
 /// A socket's path must fit into `sockaddr_un`, and containerd derives longer paths from ours.
 const MAX_PATH_LENGTH: usize = 70;
@@ -147,6 +148,7 @@ impl Directory {
             }
         })?;
         settings.s3.secrets = S3Secrets::load(&self.s3_secrets())?;
+        settings.tokens = Tokens::load(&self.tokens())?;
         // This is a copy, or was moved away for a new cluster. With the other cluster's ID it would kill that
         // cluster's pods, and with its identity delete its snapshots.
         let origin = settings.data_dir.as_ref().map(|root| Directory { root: root.into() });
@@ -168,7 +170,18 @@ impl Directory {
             migration::migrate_files(self, format, &earlier)?;
         }
         write_file(&self.settings_path(), &text, 0o644)?;
-        settings.s3.secrets.save(&self.s3_secrets())
+        settings.s3.secrets.save(&self.s3_secrets())?;
+        settings.tokens.save(&self.tokens())
+    }
+
+    /// Whether no cluster has been created, joined or restored here.
+    pub fn is_new(&self) -> bool {
+        !self.settings_path().exists() && !self.has_store()
+    }
+
+    /// Whether this machine has been told to join a cluster, and has not been admitted yet.
+    pub fn is_joining(&self) -> bool {
+        self.is_new() && self.tokens().exists()
     }
 
     /// The format and the text of the saved settings, if no save has migrated them yet.
@@ -177,39 +190,32 @@ impl Directory {
         Some((stored::earlier_format(&serde_json::from_slice(&text).ok()?)?, text))
     }
 
-    /// Records an invitation, so that the node may renew its serving certificate for this name and address.
-    pub fn invite(&self, node: &InvitedNode) -> Result<()> {
-        let directory = self.invited_nodes();
-        std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
-        write_file(&directory.join(&node.name), &serde_json::to_vec_pretty(node)?, 0o644)
-    }
-
-    /// The invitations, each with its time in Unix seconds.
-    pub fn invitations(&self) -> Vec<(InvitedNode, i64)> {
+    /// The nodes that an earlier release has admitted by a file, each with the time in Unix seconds.
+    pub fn invitations(&self) -> Vec<(JoinedNode, i64)> {
         let read = |entry: std::fs::DirEntry| {
             let node = serde_json::from_slice(&std::fs::read(entry.path()).ok()?).ok()?;
             Some((node, entry.metadata().ok()?.mtime()))
         };
-        self.invited_nodes().read_dir().into_iter().flatten().flatten().filter_map(read).collect()
+        self.joined_nodes().read_dir().into_iter().flatten().flatten().filter_map(read).collect()
     }
 
-    /// Keeps the node IP on its network, as an invitation does: a node has joined with a token.
+    /// Keeps the node IP on its network, since a worker has joined.
     pub fn pin_address(&self) -> Result<()> {
-        if self.has_invited() {
+        if self.has_workers() {
             return Ok(());
         }
-        let directory = self.invited_nodes();
+        let directory = self.joined_nodes();
         std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         // No node can have this name.
         write_file(&directory.join("_joined"), b"", 0o644)
     }
 
-    /// Whether any node has been invited, or has joined with a token.
-    pub(crate) fn has_invited(&self) -> bool {
-        self.invited_nodes().read_dir().is_ok_and(|mut all| all.next().is_some())
+    /// Whether any worker has ever joined.
+    pub(crate) fn has_workers(&self) -> bool {
+        self.joined_nodes().read_dir().is_ok_and(|mut all| all.next().is_some())
     }
 
-    fn invited_nodes(&self) -> PathBuf {
+    fn joined_nodes(&self) -> PathBuf {
         self.root.join("nodes")
     }
     pub fn pki(&self) -> PathBuf {
@@ -239,6 +245,10 @@ impl Directory {
     }
     fn s3_secrets(&self) -> PathBuf {
         self.root.join("s3-secrets.json")
+    }
+    /// The file of [`Tokens`].
+    pub fn tokens(&self) -> PathBuf {
+        self.root.join("corten.tokens")
     }
     /// The snapshot directory.
     pub fn snapshots(&self, settings: Option<&Settings>) -> PathBuf {
@@ -326,7 +336,7 @@ impl Directory {
     pub fn node_key(&self) -> PathBuf {
         self.root.join("corten.node-key")
     }
-    /// A joined node's invitation, as `corten invite` or a join with a token wrote it.
+    /// What a worker has got when it joined; see [`node_conf`].
     pub fn node_conf(&self) -> PathBuf {
         self.root.join("node.conf")
     }

@@ -87,7 +87,7 @@ pub fn next(directory: &Directory, kept: &Settings, is_automatic: bool) -> Optio
         is_given: kept.address_given,
         replaced: kept.replaced_address.filter(|_| kept.address_given),
         fallback: fallback(kept.ranges),
-        has_other_machines: kept.role() != Role::Server || kept.is_replicated() || directory.has_invited(),
+        has_other_machines: kept.role() != Role::Server || kept.is_replicated() || directory.has_workers(),
         is_automatic,
     };
     let is_ipv4 = kept.ranges.is_primarily_ipv4();

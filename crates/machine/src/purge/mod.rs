@@ -31,7 +31,7 @@ pub enum Scope {
 /// A restore on a new machine leaves a store and the pid file, but no settings. The next start would run it.
 pub fn has_cluster(directory: &Directory, settings: Option<&Settings>) -> bool {
     let has_store = directory.store().exists() || directory.restored_store().exists();
-    settings.is_some() || (has_store && directory.pid_file().exists())
+    settings.is_some() || directory.is_joining() || (has_store && directory.pid_file().exists())
 }
 
 /// A purge that the user has agreed to.

@@ -19,9 +19,6 @@ use crate::settings::{K3sKey, k3s_key, s3_secrets};
 /// Flags that cannot be keys of the configuration file.
 pub const NOT_KEYS: [&str; 3] = ["config", "reset", "help"];
 
-/// The flags that only `join` has. They are used once: they are no keys, and no service gets them.
-pub(crate) const JOIN_ONLY: [&str; 4] = ["token", "token-file", "control-plane", "witness"];
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     Flag,
@@ -69,7 +66,6 @@ impl Sources {
         let typed = typed.filter(|(key, _)| !["detach", "reset"].contains(&key.as_str()));
         // All users can read a service's arguments. Secrets are saved in the data directory.
         let typed = typed.filter(|(key, _)| !s3_secrets::is_secret(key));
-        let typed = typed.filter(|(key, _)| !JOIN_ONLY.contains(&key.as_str()));
         typed
             .flat_map(|(key, setting)| setting.values.iter().map(move |value| format!("--{key}={value}")))
             .collect()
@@ -164,6 +160,8 @@ fn typed_settings(command: &Command, typed: &ArgMatches) -> Result<BTreeMap<Stri
         let (Some(key), id) = (flag.get_long(), flag.get_id().as_str()) else { continue };
         let source = match typed.value_source(id) {
             Some(ValueSource::CommandLine) => Source::Flag,
+            // A template leaves a variable empty to say nothing.
+            Some(ValueSource::EnvVariable) if typed.get_raw(id).into_iter().flatten().all(|it| it.is_empty()) => continue,
             Some(ValueSource::EnvVariable) => Source::Environment,
             _ => continue,
         };
@@ -227,7 +225,7 @@ fn file_settings(command: &Command, entries: &[Entry], errors: &mut ErrorList) -
 /// Returns the flag's canonical name and the entry's values, validated by the flag's parser.
 pub(super) fn read_entry<'a>(command: &'a Command, entry: &Entry) -> Result<(&'a str, Vec<String>)> {
     let written = entry.key.as_str();
-    if NOT_KEYS.contains(&written) || (JOIN_ONLY.contains(&written) && find(command, written).is_some()) {
+    if NOT_KEYS.contains(&written) {
         bail!("--{written} can only be given on the command line");
     }
     let flag = find(command, written).ok_or_else(|| unknown_key(command, written))?;
@@ -361,7 +359,7 @@ mod tests {
         let up = command::<up_flags::Flags>("up");
         let join = command::<crate::resolve::join_flags::Flags>("join");
         for key in join.get_arguments().filter_map(Arg::get_long) {
-            assert!(find(&up, key).is_some() != JOIN_ONLY.contains(&key), "{key}");
+            assert!(find(&up, key).is_some(), "{key}");
         }
         assert!(unknown_key(&join, "tls-san").to_string().contains("only with --control-plane"));
     }

@@ -127,7 +127,7 @@ pub fn apply(flags: &Flags, layer: &ClusterSettings) -> Result<Flags> {
         anyhow!("the cluster's settings: {}", error.to_string().lines().next().unwrap_or_default())
     })?;
     all.update_from_arg_matches(&matches)?;
-    Ok(Flags { detach: flags.detach, ..all })
+    Ok(Flags { detach: flags.detach, join: flags.join.clone(), ..all })
 }
 
 /// The values that `settings` have for the cluster-wide keys, from whatever source. Defaults are left out.

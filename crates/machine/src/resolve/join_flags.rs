@@ -1,48 +1,36 @@
-//! The flags of `corten join`: the credentials, and those of `up` that concern a node. A server takes all of `up`'s.
+//! The flags of `corten join`: the URL, and those of `up` that concern a node. A server takes all of `up`'s.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::{Args, Command, FromArgMatches as _};
 use components::flags::eviction::EvictionFlags;
-use kubeadm::token::JoinToken;
 
-use super::arguments::{self, JOIN_ONLY, Sources};
+use super::arguments::{self, Setting, Source, Sources};
 use super::data_dir_flag::DataDirFlag;
-use super::joining::Joining;
+use super::join_options::JoinOptions;
 use super::up_flags::{self, RuntimeFlags, SETTINGS_HELP, StartFlags};
-use crate::data_dir::invitation::InvitedNode;
 use crate::ip::dual_stack::NodeIps;
 use crate::settings::Role;
 use crate::settings::options::NodeOptions;
+use crate::settings::tokens::Token;
 
-pub const ABOUT: &str = "Join this machine to a cluster, with a token or an invitation file";
+pub const ABOUT: &str = "Join this machine to a cluster, also again after it was removed";
 
 #[derive(Args, Default)]
 pub struct Flags {
     #[command(flatten)]
     pub which: DataDirFlag,
-    /// The URL of a server, or the invitation file that `corten invite` wrote
-    #[arg(value_name = "URL|FILE")]
-    pub target: PathBuf,
-    /// The token that `corten token create` printed
-    #[arg(long, value_name = "TOKEN")]
-    pub token: Option<String>,
-    /// Read the token from this file, which keeps it out of the process list
-    #[arg(long, value_name = "FILE", conflicts_with = "token")]
-    pub token_file: Option<PathBuf>,
-    /// Join as a server, with a token from `corten token create --control-plane`
-    #[arg(long)]
-    pub control_plane: bool,
-    /// Join as a witness, which stores the data and votes, but runs no API server and no pods
-    #[arg(long)]
-    pub witness: bool,
+    /// The URL of a server [default: the setting `server`]
+    #[arg(value_name = "URL")]
+    pub url: Option<String>,
     /// Return once the node is Ready, and leave it running
     #[arg(long)]
     pub detach: bool,
     #[command(flatten)]
     pub start: StartFlags,
+    #[command(flatten, next_help_heading = "Joining")]
+    pub join: JoinOptions,
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME", help_heading = "Node")]
     pub node_name: Option<String>,
@@ -62,59 +50,49 @@ pub struct Flags {
     pub for_server: Option<Box<up_flags::Flags>>,
 }
 
-/// The arguments of `up`, and those that only `join` has.
+/// The arguments of `up`, and the URL.
 fn server_command(join: &Command) -> Command {
-    let own = join.get_arguments().filter(|flag| flag.get_long().is_none_or(|key| JOIN_ONLY.contains(&key)));
-    let own = own.map(|flag| flag.clone().help_heading(None));
+    let own = join.get_positionals().map(|url| url.clone().help_heading(None));
     arguments::command::<up_flags::Flags>("corten join").args(own)
 }
 
 impl Flags {
     /// Parses the arguments after `join`, and the configuration file.
     pub fn parse(words: &[OsString]) -> Result<Flags> {
-        let has = |flag: &str| words.iter().any(|word| word == flag);
-        let is_server = has("--control-plane") && !has("--witness");
+        let parse = |command: Command, is_server: bool| {
+            let (matches, sources) = arguments::parse(command.about(ABOUT).after_help(SETTINGS_HELP), words)?;
+            let for_server = is_server.then(|| up_flags::Flags::from_arg_matches(&matches)).transpose()?;
+            anyhow::Ok(Flags { sources, for_server: for_server.map(Box::new), ..Flags::from_arg_matches(&matches)? })
+        };
         let join = arguments::command::<Flags>("corten join");
-        let command = if is_server { server_command(&join) } else { join };
-        let (matches, sources) = arguments::parse(command.about(ABOUT).after_help(SETTINGS_HELP), words)?;
-        let for_server = is_server.then(|| up_flags::Flags::from_arg_matches(&matches)).transpose()?;
-        Ok(Flags { sources, for_server: for_server.map(Box::new), ..Flags::from_arg_matches(&matches)? })
+        // The role may be in the file. Without it, the help is a worker's.
+        let is_typed_server = words.iter().any(|word| word == "--control-plane");
+        let mut flags = match parse(server_command(&join), true) {
+            Ok(flags) if flags.join.role() == Role::Server => flags,
+            Err(error) if is_typed_server || !error.is::<clap::Error>() => return Err(error),
+            _ => parse(join, false)?,
+        };
+        flags.join.complete(&mut flags.sources, &flags.which.directory()?)?;
+        Ok(flags)
     }
 
-    /// The token, if one is given. clap does not parse it, since its errors quote the value.
-    pub fn token(&self) -> Result<Option<JoinToken>> {
-        let from_file = self.token_file.as_deref().map(components::text::read).transpose()?;
-        from_file.as_ref().or(self.token.as_ref()).map(|text| text.parse()).transpose()
+    /// Whether this is the command that `corten token create` prints. Its server runs, so a failure is not waited out.
+    pub fn joins_at_once(&self) -> bool {
+        self.url.is_some() && !matches!(self.join.own_token(), Ok(Some(Token::Chosen(_))))
     }
 
-    pub fn role(&self) -> Role {
-        match (self.witness, self.control_plane) {
-            (true, _) => Role::Witness,
-            (false, true) => Role::Server,
-            (false, false) => Role::Worker,
+    /// Those of the flags that `up` has too, with the URL as `--server`.
+    pub fn for_machine(mut self) -> up_flags::Flags {
+        if let Some(url) = self.url.clone() {
+            if !self.joins_at_once() {
+                // For the service, which may have to wait for that server.
+                let setting = Setting { values: vec![url.clone()], source: Source::Flag };
+                self.sources.settings.insert("server".to_owned(), setting);
+            }
+            self.join.server = Some(url);
         }
-    }
-
-    /// The flags that start this node.
-    pub fn for_node(self, server: &str, node: &InvitedNode) -> up_flags::Flags {
-        up_flags::Flags {
-            node_name: Some(node.name.clone()),
-            joined_ip: Some(node.address),
-            cluster_cidr: Some(node.ranges.pods),
-            service_cluster_ip_range: Some(node.ranges.services),
-            cluster_dns: node.ranges.dns.map(Into::into),
-            cluster_domain: Some(node.cluster_domain.clone()),
-            // Nothing listens there: the API server is elsewhere.
-            secure_port: Some(0),
-            joining: Some(Joining::Worker { server: server.to_owned(), pod_network: node.pod_network }),
-            ..self.for_machine()
-        }
-    }
-
-    /// Those of the flags that `up` has too.
-    pub fn for_machine(self) -> up_flags::Flags {
         if let Some(all) = self.for_server {
-            return up_flags::Flags { sources: self.sources, ..*all };
+            return up_flags::Flags { sources: self.sources, join: self.join, ..*all };
         }
         up_flags::Flags {
             node_name: self.node_name,
@@ -122,6 +100,7 @@ impl Flags {
             which: self.which,
             detach: self.detach,
             start: self.start,
+            join: self.join,
             node: self.node,
             runtime: self.runtime,
             eviction: self.eviction,
@@ -134,7 +113,7 @@ impl Flags {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resolve::joining::{check_agreement, check_store};
+    use crate::resolve::joining::{Joining, check_agreement, check_store};
     use crate::settings::{Replication, example};
 
     fn parse(root: &std::path::Path, file: &str, line: &str) -> Result<up_flags::Flags> {
@@ -168,6 +147,14 @@ mod tests {
     }
 
     #[test]
+    fn the_file_can_say_that_a_machine_joins_as_a_server() {
+        let temporary = tempfile::tempdir().unwrap();
+        let flags = parse(temporary.path(), "control-plane: true\ntls-san: api", "").unwrap();
+        assert_eq!((flags.join.role(), flags.control_plane.tls_san), (Role::Server, vec!["api".to_owned()]));
+        assert!(flags.sources.command_line().contains(&"--server=https://a".to_owned()));
+    }
+
+    #[test]
     fn a_server_cannot_differ_in_what_the_cluster_has_fixed() {
         let temporary = tempfile::tempdir().unwrap();
         for (file, line, expect) in [
@@ -181,7 +168,6 @@ mod tests {
             ("secure-port: 7443", "", "secure-port is 6443"),
             ("pod-network: vxlan", "", "pod-network is routes"),
             ("etcd-servers: http://e", "", "c.yaml:1: etcd-servers: a server that joins replicates"),
-            ("token: t", "", "can only be given on the command line"),
         ] {
             let result = parse(temporary.path(), file, &format!("--control-plane {line}"))
                 .and_then(|flags| check_store(&flags).and(check_agreement(&flags, &example())));

@@ -30,7 +30,7 @@ impl Joining {
         match self {
             Joining::Worker { server, pod_network } => {
                 own.server = Some(server.clone());
-                // A worker that has run follows the servers' mode, which may have changed since its invitation.
+                // A worker that has run follows the servers' mode, which may have changed since its join.
                 if is_first_start {
                     own.control_plane.pod_network = Some(*pod_network);
                 }
@@ -78,7 +78,7 @@ fn check_key<T: PartialEq + Display>(
 }
 
 /// The key after its file and line, or the flag.
-fn with_place(flags: &Flags, key: &str) -> String {
+pub(super) fn with_place(flags: &Flags, key: &str) -> String {
     match flags.sources.settings.get(key).map(|setting| &setting.source) {
         Some(Source::File(place)) => format!("{place}: {key}"),
         _ => format!("--{key}"),

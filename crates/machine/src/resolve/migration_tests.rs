@@ -10,7 +10,7 @@ use super::joining::Joining;
 use super::up_flags::Flags;
 use super::{resolve, save_if_changed};
 use crate::data_dir::Directory;
-use crate::data_dir::invitation::InvitedNode;
+use crate::data_dir::node_conf::JoinedNode;
 use crate::settings::options::{ContainerRuntime, Feature, PodNetworkMode};
 use crate::settings::{Replication, Role, Settings, saved_settings, stored};
 
@@ -177,10 +177,10 @@ fn a_worker_keeps_the_mode_of_its_cluster() {
     let error = start(&directory, "--pod-network routes").unwrap_err().to_string();
     assert!(error.contains("control plane settings there"), "{error}");
 
-    // As 0.1.0 writes it into an invitation.
+    // As 0.1.0 writes it into node.conf.
     let invited = r#"{"name": "w", "address": "192.0.2.2", "clusterDomain": "cluster.local",
         "ranges": {"pods": "10.244.0.0/16", "services": "10.96.0.0/16"}}"#;
-    assert_eq!(serde_json::from_str::<InvitedNode>(invited).unwrap().pod_network, PodNetworkMode::Routes);
+    assert_eq!(serde_json::from_str::<JoinedNode>(invited).unwrap().pod_network, PodNetworkMode::Routes);
 }
 
 #[test]

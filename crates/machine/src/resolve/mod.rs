@@ -5,6 +5,7 @@ pub mod arguments;
 pub mod cluster_settings;
 pub mod data_dir_flag;
 pub mod join_flags;
+pub mod join_options;
 pub mod joining;
 mod k3s_flags;
 mod k3s_rules;
@@ -103,6 +104,8 @@ fn combine(directory: &Directory, kept: Option<&Settings>, flags: &Flags) -> Res
         settings = joining.apply(settings, kept.is_none());
     }
     settings.cluster_settings = of_cluster;
+    join_options::check_role(directory, &settings, flags)?;
+    settings.tokens = join_options::tokens(&settings, flags)?;
     let settings = with_options(with_flags(settings, flags)?, flags)?;
     let settings =
         node_ip::resolve(directory, with_runtime(directory, settings, flags), flags, kept.is_none())?;
@@ -491,8 +494,10 @@ mod tests {
         }
         let settings = crate::settings::stored::decode(&all.into()).unwrap();
         for key in flags.get_arguments().filter_map(|flag| flag.get_long()) {
-            if ["debug", "detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key)
-            {
+            if arguments::find(&arguments::command::<join_options::JoinOptions>("join"), key).is_some() {
+                continue;
+            }
+            if ["debug", "detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key) {
                 continue;
             }
             assert!(saved_settings::values(&settings, key).is_some(), "{key} is not in the golden sample");

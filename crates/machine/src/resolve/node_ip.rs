@@ -48,7 +48,7 @@ pub fn resolve(
             "--node-ip {primary}: the other servers must reach this one at one of its own addresses on a network"
         );
     }
-    let has_workers = settings.role() == Role::Server && directory.has_invited();
+    let has_workers = settings.role() == Role::Server && directory.has_workers();
     Ok(Settings {
         advertise_address: primary,
         secondary_address: secondary,

@@ -11,6 +11,7 @@ use components::flags::eviction::EvictionFlags;
 
 use super::arguments::{self, Sources};
 use super::data_dir_flag::DataDirFlag;
+use super::join_options::{JoinOptions, must_join};
 use super::joining::Joining;
 use crate::ip::dual_stack::NodeIps;
 use crate::ip::ranges::Cidrs;
@@ -23,7 +24,7 @@ use crate::settings::{ClusterSettings, Settings};
 /// Set in the environment when the process re-executes itself for a new node IP.
 pub const MOVED: &str = "CORTEN_MOVED";
 
-pub const ABOUT: &str = "Start a cluster on this machine, or restart it with its saved settings";
+pub const ABOUT: &str = "Start a cluster on this machine or join one, or restart it with its saved settings";
 
 /// Shown below the flags of `up` and `join`.
 pub const SETTINGS_HELP: &str = "Settings are saved in the data directory between starts; --reset KEY resets one. Every flag is also \
@@ -76,6 +77,8 @@ pub struct Flags {
     pub detach: bool,
     #[command(flatten)]
     pub start: StartFlags,
+    #[command(flatten, next_help_heading = "Joining")]
+    pub join: JoinOptions,
     /// The node's name [default: the host name]
     #[arg(long, value_name = "NAME", help_heading = "Node")]
     pub node_name: Option<String>,
@@ -155,12 +158,15 @@ impl Flags {
     pub fn parse(words: &[OsString]) -> Result<Flags> {
         let command = arguments::command::<Flags>("corten up").about(ABOUT).after_help(SETTINGS_HELP);
         let (matches, sources, mut errors) = arguments::parse_partly(command, words)?;
-        let flags = Flags { sources, ..Flags::from_arg_matches(&matches)? };
+        let mut flags = Flags { sources, ..Flags::from_arg_matches(&matches)? };
+        let directory = flags.which.directory();
+        errors.keep(directory.and_then(|directory| flags.join.complete(&mut flags.sources, &directory)));
         // So that the other keys' errors do not wait for the next round.
         if !errors.is_empty()
             && let Ok(directory) = flags.which.directory()
             && let Ok(kept) = directory.settings()
         {
+            errors.keep(must_join(&directory, &flags));
             errors.keep(super::resolve(&directory, kept.as_ref(), &flags));
         }
         errors.finish().map(|()| flags)

@@ -147,10 +147,10 @@ impl Service {
 }
 
 /// Refuses a data directory that a service was installed for, and that is empty now. `corten install` saves the
-/// settings before the service first starts, so a service never has to create a cluster.
+/// settings, or the token of a join, before the service first starts, so a service never has to create a cluster.
 pub fn refuse_missing_disk(directory: &Directory) -> Result<()> {
     let is_installed = || Manager::of_this_process().is_some() || Service::of(directory).is_some();
-    if !directory.settings_path().exists() && !directory.has_store() && is_installed() {
+    if directory.is_new() && !directory.is_joining() && is_installed() {
         bail!(
             "the service was installed for a cluster in {}, which is not there: mount its disk, or restore a \
              snapshot. To create a new cluster, run corten uninstall first",

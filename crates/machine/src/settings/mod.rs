@@ -14,6 +14,7 @@ pub mod s3_options;
 pub mod s3_secrets;
 pub mod saved_settings;
 pub mod stored;
+pub mod tokens;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -79,6 +80,9 @@ pub struct Settings {
     /// The URL that a worker has joined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
+    /// With which a server admits other machines. They are saved in a file of their own.
+    #[serde(skip)]
+    pub tokens: tokens::Tokens,
     /// The path of `--write-kubeconfig`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubeconfig: Option<PathBuf>,
@@ -167,6 +171,7 @@ impl Settings {
             cluster_id: None,
             data_dir: None,
             server: None,
+            tokens: tokens::Tokens::default(),
             kubeconfig: None,
             container_runtime_endpoint: None,
             registry_mirrors: Vec::new(),

@@ -20,12 +20,17 @@ pub const FLAGS: [(&str, &str); 2] =
     [("etcd-s3-secret-key", SECRET_KEY_VARIABLE), ("etcd-s3-session-token", SESSION_TOKEN_VARIABLE)];
 
 /// What is printed in place of a secret.
-pub(crate) const HIDDEN: &str = "(hidden)";
+pub const HIDDEN: &str = "(hidden)";
 
 const FORMAT: u32 = 1;
 
 pub fn is_secret(key: &str) -> bool {
-    FLAGS.iter().any(|(flag, _)| *flag == key)
+    variable_of(key).is_some()
+}
+
+/// The environment variable of a secret flag, also of a token's.
+fn variable_of(key: &str) -> Option<&'static str> {
+    FLAGS.iter().chain(&super::tokens::FLAGS).find(|(flag, _)| *flag == key).map(|(_, variable)| *variable)
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -138,10 +143,8 @@ pub fn split_command_line(
         let flag = word.to_str().and_then(|word| word.strip_prefix("--")).unwrap_or_default();
         let (key, value) =
             flag.split_once('=').map_or((flag, None), |(key, value)| (key, Some(value.into())));
-        match FLAGS.iter().find(|(flag, _)| *flag == key) {
-            Some((_, variable)) => {
-                variables.extend(value.or_else(|| words.next()).map(|value| (*variable, value)))
-            }
+        match variable_of(key) {
+            Some(variable) => variables.extend(value.or_else(|| words.next()).map(|value| (variable, value))),
             None => others.push(word),
         }
     }

@@ -14,9 +14,15 @@ pub(crate) const FIXED: [&str; 5] =
 /// These locate the cluster's data and pods, so they stay set when removed from the configuration file.
 const STICKY: [&str; 3] = ["etcd-", "encryption-provider-config", "container-runtime-endpoint"];
 
+/// These decide what a new machine becomes, and nothing later.
+const OF_FIRST_START: [&str; 4] = ["server", "control-plane", "witness", "cluster-init"];
+
 /// Whether a key returns to its default when it is removed from the configuration file. `runtime` does not,
 /// because that would restart the pods.
 pub(crate) fn follows_the_file(key: &str) -> bool {
+    if OF_FIRST_START.contains(&key) {
+        return false;
+    }
     is_s3(key)
         || (key != "runtime" && !FIXED.contains(&key) && !STICKY.iter().any(|start| key.starts_with(start)))
 }
@@ -53,6 +59,9 @@ pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
     if let Some(secret) = settings.s3.secrets.clone().by_key(key) {
         return secret.as_ref().map(|_| vec![s3_secrets::HIDDEN.to_owned()]);
     }
+    if let Some(token) = settings.tokens.clone().by_key(key).filter(|_| s3_secrets::is_secret(key)) {
+        return token.as_ref().map(|_| vec![s3_secrets::HIDDEN.to_owned()]);
+    }
     if key == "node-ip" {
         return Some(vec![settings.node_ips().to_string()]);
     }
@@ -77,7 +86,7 @@ pub fn values(settings: &Settings, key: &str) -> Option<Vec<String>> {
 
 /// The settings with this flag back at its default.
 pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
-    if let Some(secret) = settings.s3.secrets.by_key(key) {
+    if let Some(secret) = settings.s3.secrets.by_key(key).or(settings.tokens.by_key(key)) {
         *secret = None;
         return Ok(settings);
     }
@@ -85,6 +94,7 @@ pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
     settings.address_given &= !["bind-address", "flannel-iface"].contains(&key);
     match key {
         _ if FIXED.contains(&key) => bail!("--reset {key}: it cannot change in an existing cluster"),
+        _ if OF_FIRST_START.contains(&key) => {}
         "data-dir" => {}
         // Its join has decided these.
         "secure-port" | "pod-network" if settings.role() == Role::Worker => {}
@@ -101,9 +111,9 @@ pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
             {
                 fields.remove(name);
             }
-            let secrets = settings.s3.secrets;
+            let secrets = (settings.s3.secrets, settings.tokens);
             settings = serde_json::from_value(json)?;
-            settings.s3.secrets = secrets;
+            (settings.s3.secrets, settings.tokens) = secrets;
         }
     }
     Ok(settings)
@@ -132,6 +142,7 @@ pub(crate) fn restore<'a>(
     }
     let mut restored: Settings = serde_json::from_value(json)?;
     restored.s3.secrets = settings.s3.secrets.clone();
+    restored.tokens = settings.tokens.clone();
     Ok(restored)
 }
 

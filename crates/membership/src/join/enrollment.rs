@@ -11,7 +11,7 @@ use components::world::World;
 use kubeadm::token::{JoinToken, NAMESPACE};
 use machine::Directory;
 use machine::certificates::API_SERVER_NAME;
-use machine::data_dir::invitation::InvitedNode;
+use machine::data_dir::node_conf::JoinedNode;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings};
 use pki::file::write_file;
 use pki::issue::CertKeyPair;
@@ -19,7 +19,7 @@ use rcgen::KeyPair;
 use tokio_util::sync::CancellationToken;
 
 use crate::address_conflicts;
-use crate::discovery::VerifiedServer;
+use crate::discovery::{Unavailable, VerifiedServer};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,11 +29,11 @@ pub fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await.ok() });
     done.with_context(|| {
-        format!(
+        Unavailable(format!(
             "the cluster did not admit this machine within {} s: see kubectl get csr and corten logs on \
              the server, then run this command again",
             TIMEOUT.as_secs()
-        )
+        ))
     })?
 }
 
@@ -75,7 +75,7 @@ pub async fn certificates(
     server: &VerifiedServer,
     token: &JoinToken,
     directory: &Directory,
-    node: &InvitedNode,
+    node: &JoinedNode,
 ) -> Result<[CertKeyPair; 2]> {
     let request = async |purpose, client: Client, key: KeyPair| {
         let certificate = NodeCertificate::new(directory.pki(), &node.name, purpose, World::real());

@@ -12,20 +12,19 @@ use components::world::World;
 use etcd::disk::RealDisk;
 use etcd::raft::Replica;
 use http_body_util::BodyExt as _;
-use kubeadm::token::JoinToken;
 use machine::certificates::API_SERVER_NAME;
 use machine::data_dir::kept::KeptFolder;
 use machine::node_address::{self, is_nat_guest};
-use machine::preflight::require_root;
 use machine::resolve::joining::{self, Joining};
 use machine::resolve::{self, up_flags};
 use machine::settings::options::NodeOptions;
+use machine::settings::tokens::Token;
 use machine::settings::{Replication, stored};
 use machine::{Directory, Role, Settings};
 use pki::file::write_file;
 use tokio::time::Instant;
 
-use crate::discovery::{self, VerifiedServer};
+use crate::discovery::{Unavailable, VerifiedServer};
 use crate::replication::admission::{JoinRequest, JoinResponse, ROTATED_FILES, SHARED_FILES, TRY_AGAIN};
 use crate::replication::token;
 
@@ -46,10 +45,9 @@ pub fn prepare(
     mut flags: up_flags::Flags,
     directory: &Directory,
     kept: Option<Settings>,
-    (url, token): (&str, &JoinToken),
-    role: Role,
-) -> Result<(up_flags::Flags, Option<ServerMembership>)> {
-    require_root("corten join")?;
+    (url, token): (&str, &Token),
+) -> Result<Option<ServerMembership>> {
+    let role = flags.join.role();
     if kept.as_ref().is_some_and(|kept| kept.role() != role) {
         bail!(
             "a server and a witness cannot change roles: remove this machine, purge its data, and join again"
@@ -77,7 +75,8 @@ pub fn prepare(
     let implied = node_address::implied(&flags.node.k3s, is_ipv4, None);
     let given_address = flags.node_ip.or(implied).or(kept.as_ref().map(Settings::node_ips));
     let result = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let server = discovery::verify_server(&discovery::server_url(url)?, &token.ca_hash).await?;
+        let (server, token) = super::verify_server(url, token, role).await?;
+        super::refuse_another_cluster(directory, kept.as_ref(), &token)?;
         let other = || node_address::detect(true, None, None).filter(|_| is_nat_guest(server.local_address));
         let address = given_address.map(|ips| ips.primary).or_else(other).unwrap_or(server.local_address);
         check_address(address)?;
@@ -96,7 +95,7 @@ pub fn prepare(
     let (response, ca, address) = match result {
         Err(error) if kept.is_some() => {
             eprintln!("this machine has joined the cluster before, and starts as it is ({error:#})");
-            return Ok((flags, None));
+            return Ok(None);
         }
         result => result?,
     };
@@ -114,9 +113,7 @@ pub fn prepare(
     flags.joining = Some(Joining::Member { cluster: Box::new(cluster), replication });
     let settings = resolve::resolve(directory, kept.as_ref(), &flags)
         .context("the cluster's settings do not work on this machine")?;
-    // The start that follows finds them saved.
-    (flags.joining, flags.joined_ip) = (None, None);
-    Ok((flags, Some(ServerMembership { ca, response, settings })))
+    Ok(Some(ServerMembership { ca, response, settings }))
 }
 
 fn check_address(address: IpAddr) -> Result<()> {
@@ -170,7 +167,8 @@ async fn ask(server: &VerifiedServer, request: &JoinRequest) -> Result<JoinRespo
             Err(error) => format!("{error:#}"),
         };
         if Instant::now() >= deadline {
-            bail!("{} did not admit this machine within {} s: {reason}", server.url, TIMEOUT.as_secs());
+            let (url, seconds) = (&server.url, TIMEOUT.as_secs());
+            bail!(Unavailable(format!("{url} did not admit this machine within {seconds} s: {reason}")));
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }

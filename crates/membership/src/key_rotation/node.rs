@@ -16,7 +16,7 @@ use kubeadm::token::NAMESPACE;
 use kubelet::TokenRenewal;
 use machine::Directory;
 use machine::certificates::succession;
-use machine::data_dir::invitation;
+use machine::data_dir::node_conf;
 use machine::problems::{Problem, Problems};
 use pki::bundle;
 use pki::issue::CertKeyPair;
@@ -197,14 +197,14 @@ impl NodeKeys {
     /// A start takes the CA from it, and a certificate that lasts longer than the node's.
     fn update_node_conf(&self, client_certificate: &NodeCertificate) -> Result<()> {
         let (file, both) = (self.directory.node_conf(), text::read(&client_certificate.current())?);
-        let saved = invitation::read(&text::read(&file)?)?;
+        let saved = node_conf::read(&text::read(&file)?)?;
         let key = both.rfind("-----BEGIN ").map(|start| both[start..].to_owned());
         let own = CertKeyPair {
             certificate: bundle::split(&both).concat(),
             key: key.context("the node has no key")?,
         };
         let text =
-            invitation::render(&saved.server, &saved.node, &text::read(&self.directory.authority())?, &own);
+            node_conf::render(&saved.server, &saved.node, &text::read(&self.directory.authority())?, &own);
         pki::file::write_file(&file, text.as_bytes(), 0o600)
     }
 }

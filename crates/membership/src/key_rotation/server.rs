@@ -87,6 +87,9 @@ impl KeyUser for Server {
         let ServerKeys { directory, server, renewer, world, .. } = &self.own;
         let install = || keys.install(&directory.pki(), rotation.phase);
         renewer.reload(install, participant::reissues(rotation), world.clock.now())?;
+        if rotation.scope.ca && rotation.phase == Phase::Retire {
+            crate::chosen_token::retire(directory)?;
+        }
         if let Some(verifier) = server.authenticator.service_accounts() {
             match keys.service_account.as_ref().filter(|_| rotation.phase == Phase::Drain) {
                 Some((private, _)) => {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use api::certificates::v1::CertificateSigningRequest;
 use ipnet::IpNet;
 use kinds::certificates::signers::{KUBELET_CLIENT, ParsedCsr, SERVING, rejection_reason};
-use kubeadm::token::{KUBEADM_GROUP, NODE_GROUP, key_hash};
+use kubeadm::token::{K3S_GROUP, KUBEADM_GROUP, NODE_GROUP, key_hash};
 use machine::ip::dual_stack::NodeIps;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,7 @@ const MAX_ADDRESSES: usize = 8;
 #[serde(rename_all = "camelCase")]
 pub enum Origin {
     Server,
+    /// A file of an earlier release.
     Invitation,
     Token,
 }
@@ -128,7 +129,8 @@ impl Request {
             return None;
         }
         let is_in = |group: &str| spec.groups.iter().flatten().any(|own| own == group);
-        let is_join = spec.signer_name == KUBELET_CLIENT && (is_in(NODE_GROUP) || is_in(KUBEADM_GROUP));
+        let is_corten = is_in(NODE_GROUP) || is_in(K3S_GROUP);
+        let is_join = spec.signer_name == KUBELET_CLIENT && (is_corten || is_in(KUBEADM_GROUP));
         let is_serving = spec.signer_name == SERVING && is_in("system:nodes");
         let parsed = (is_join || is_serving).then(|| ParsedCsr::parse(&spec.request.0))?.ok()?;
         if rejection_reason(&spec.signer_name, &parsed, spec.usages.as_deref().unwrap_or_default()).is_some()
@@ -138,7 +140,7 @@ impl Request {
         let node = parsed.common_name().strip_prefix("system:node:")?.to_owned();
         if is_join {
             let key = key_hash(&parsed.public_key);
-            return Some(Request::Join { node, key, is_kubeadm_token: !is_in(NODE_GROUP) });
+            return Some(Request::Join { node, key, is_kubeadm_token: !is_corten });
         }
         let addresses = parsed.addresses.iter().map(|bytes| address(bytes)).collect::<Option<_>>()?;
         (spec.username.as_deref() == Some(parsed.common_name())).then(|| Request::Serving {

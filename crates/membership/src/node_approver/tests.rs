@@ -2,7 +2,7 @@ use std::net::IpAddr;
 
 use api::certificates::v1::CertificateSigningRequest;
 use kinds::certificates::signers::{CLIENT, KUBELET_CLIENT, SERVING};
-use kubeadm::token::{KUBEADM_GROUP, NODE_GROUP};
+use kubeadm::token::{K3S_GROUP, KUBEADM_GROUP, NODE_GROUP};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use tree::json;
 
@@ -190,6 +190,7 @@ fn requests() {
     for ((user, group), signer, text, condition, expect) in [
         (token, KUBELET_CLIENT, &client, None, "is_kubeadm_token: false"),
         ((token.0, KUBEADM_GROUP), KUBELET_CLIENT, &client, None, "is_kubeadm_token: true"),
+        ((token.0, K3S_GROUP), KUBELET_CLIENT, &client, None, "is_kubeadm_token: false"),
         ((token.0, "system:bootstrappers"), KUBELET_CLIENT, &client, None, "None"),
         (token, KUBELET_CLIENT, &pem("system:masters", None), None, "None"),
         (token, KUBELET_CLIENT, &server, None, "None"),

@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use api::core::v1::Node;
-use apiserver::server::JoinHandler;
 use client::Client;
 use components::world::World;
 use etcd::{Put, Store};
+use kubeadm::token::JoinToken;
 use machine::certificates::succession::{CROSS_CERTIFICATES, RETIRED_CAS};
 use machine::configs::membership::AdmissionConfig;
 use machine::data_dir::learned::Learned;
 use machine::settings::stored;
+use machine::settings::tokens::{NAMED_CAS, RETIRED_TOKENS};
 use machine::{Directory, encryption_keys, snapshots};
 use serde::{Deserialize, Serialize};
 use tasks::Tasks;
@@ -35,8 +37,8 @@ pub(crate) const SHARED_FILES: [&str; 8] = [
     "sa.pub",
     "sa.key",
 ];
-/// Those that servers share once keys have been rotated.
-pub(crate) const ROTATED_FILES: [&str; 3] = [CROSS_CERTIFICATES, RETIRED_CAS, encryption_keys::FILE];
+/// Those that servers share once keys have been rotated or renewed.
+pub(crate) const ROTATED_FILES: [&str; 5] = [CROSS_CERTIFICATES, RETIRED_CAS, encryption_keys::FILE, RETIRED_TOKENS, NAMED_CAS];
 /// The response code that asks the client to repeat its request.
 pub(crate) const TRY_AGAIN: u16 = 503;
 
@@ -103,14 +105,24 @@ impl Admission {
         })
     }
 
-    pub fn handler(self: &Arc<Self>) -> JoinHandler {
-        let admission = self.clone();
-        JoinHandler(Arc::new(move |body| {
-            let admission = admission.clone();
-            Box::pin(async move {
-                admission.admit(&body).await.map_or_else(|refusal| refusal, |text| (200, text))
-            })
-        }))
+    /// The response code and text for the body of a [`JoinRequest`].
+    pub(crate) async fn respond(&self, body: &[u8]) -> (u16, String) {
+        self.admit(body).await.map_or_else(|refusal| refusal, |text| (200, text))
+    }
+
+    pub(crate) fn check_store(&self) -> Result<(), Refusal> {
+        if self.config.has_external_etcd {
+            return Err((409, "this cluster uses --etcd-servers; only one with the built-in store can grow".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Makes a control-plane token valid.
+    pub(crate) async fn add_token(&self, new: &JoinToken, ttl: Duration, description: &str) -> Result<()> {
+        let record = TokenRecord::new(new, World::real().clock.now().checked_add(ttl)?, description);
+        let lease = self.store.lease_grant(0, ttl.as_secs().try_into()?).await?.id;
+        self.store.put(Put::new(format!("{}{}", token::PREFIX, new.id), serde_json::to_vec(&record)?).lease(lease)).await?;
+        Ok(())
     }
 
     async fn admit(&self, body: &[u8]) -> Result<String, Refusal> {
@@ -147,11 +159,7 @@ impl Admission {
         if request.settings_format < stored::FORMAT {
             return conflict("this machine's Corten is older than the server's: upgrade it first".to_owned());
         }
-        if self.config.has_external_etcd {
-            return conflict(
-                "this cluster uses --etcd-servers; only one with the built-in store can grow".to_owned(),
-            );
-        }
+        self.check_store()?;
         if let Some(rotation) = Rotation::in_progress(&self.store) {
             let command = rotation.scope.command();
             return conflict(format!(

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kubeadm::token::JoinToken;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -31,6 +32,10 @@ pub fn hash(secret: &str) -> String {
 }
 
 impl TokenRecord {
+    pub fn new(token: &JoinToken, expires: Timestamp, description: &str) -> TokenRecord {
+        TokenRecord { secret_hash: hash(&token.secret), expires, description: description.to_owned(), claim_hash: None }
+    }
+
     /// The record after a use by the machine with this claim, or why that is refused. Comparing hashes tells an
     /// observer of the timing nothing about the secret.
     pub fn redeem(&self, secret: &str, claim: &str, now: Timestamp) -> Result<TokenRecord, TokenError> {

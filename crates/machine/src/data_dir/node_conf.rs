@@ -1,5 +1,5 @@
-//! The invitation file with which another machine joins: a kubeconfig with the node's credentials, and the
-//! cluster's CIDRs in an extension.
+//! `D/node.conf`, which a worker's join writes: a kubeconfig with the node's credentials, and the cluster's CIDRs in
+//! an extension.
 
 use anyhow::{Context, Result};
 use base64::Engine;
@@ -17,10 +17,10 @@ const KUBELET: &str = "kubelet";
 
 const EXTENSION: &str = "corten.dev/node";
 
-/// The node's settings, which the invitation carries in addition to its credentials.
+/// The node's settings, which the file has in addition to its credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct InvitedNode {
+pub struct JoinedNode {
     pub name: String,
     pub address: NodeIps,
     pub ranges: Ranges,
@@ -33,17 +33,16 @@ fn only_mode_of_first_format() -> PodNetworkMode {
     PodNetworkMode::Routes
 }
 
-/// A parsed invitation.
-pub struct Invitation {
+pub struct NodeConf {
     pub server: String,
-    pub node: InvitedNode,
+    pub node: JoinedNode,
     /// The cluster CA and, below, the kubelet's certificate, in PEM.
     pub authority: String,
     pub kubelet: CertKeyPair,
 }
 
 /// Renders the file. `server` is a URL.
-pub fn render(server: &str, node: &InvitedNode, authority: &str, kubelet: &CertKeyPair) -> String {
+pub fn render(server: &str, node: &JoinedNode, authority: &str, kubelet: &CertKeyPair) -> String {
     let (certificate, key) = (STANDARD.encode(&kubelet.certificate), STANDARD.encode(&kubelet.key));
     let config = json!({
         "apiVersion": "v1",
@@ -63,18 +62,18 @@ pub fn render(server: &str, node: &InvitedNode, authority: &str, kubelet: &CertK
 }
 
 /// Reads what [`render`] wrote.
-pub fn read(text: &str) -> Result<Invitation> {
-    let config: Value = serde_json::from_str(text).context("not an invitation from corten invite")?;
+pub fn read(text: &str) -> Result<NodeConf> {
+    let config: Value = serde_json::from_str(text).context("node.conf is damaged")?;
     let cluster = &config["clusters"][0]["cluster"];
-    let node = InvitedNode::deserialize(&cluster["extensions"][0]["extension"])
-        .context("the invitation has no node settings")?;
+    let node = JoinedNode::deserialize(&cluster["extensions"][0]["extension"])
+        .context("node.conf has no node settings")?;
     let pem = |data: &Value| -> Result<String> {
         let bytes = STANDARD.decode(data.as_str().unwrap_or_default()).context("decoding a certificate")?;
         String::from_utf8(bytes).context("decoding a certificate")
     };
     let kubelet = &config["users"][0]["user"];
-    Ok(Invitation {
-        server: cluster["server"].as_str().context("the invitation names no server")?.to_owned(),
+    Ok(NodeConf {
+        server: cluster["server"].as_str().context("node.conf names no server")?.to_owned(),
         node,
         authority: pem(&cluster["certificate-authority-data"])?,
         kubelet: CertKeyPair {
@@ -91,7 +90,7 @@ mod tests {
     #[test]
     fn written_and_read() {
         let ranges = crate::ip::ranges::plan(None, None, &[]).unwrap();
-        let node = InvitedNode {
+        let node = JoinedNode {
             pod_network: PodNetworkMode::None,
             name: "b".into(),
             address: "192.0.2.2".parse().unwrap(),
