@@ -12,6 +12,7 @@ Usage: install.sh [--format deb|rpm|tar] [--prefix DIR] SOURCE [install [ARGUMEN
   install ...     afterwards run `corten install ...`, which starts a cluster as a service
 
 Example: sudo sh install.sh target/packages install --tls-san k8s.example.com
+Worker:  sudo CORTEN_URL=https://SERVER:6443 CORTEN_TOKEN=SECRET sh install.sh target/packages install
 END
 }
 
@@ -119,6 +120,8 @@ install_tar() {
         echo "Corten is installed. To start a cluster as a service: sudo $program install"
     elif [ -n "${CORTEN_NO_RESTART:-}" ]; then
         : # The service itself runs this script, for `corten upgrade`.
+    elif [ "$runs_install" = yes ]; then
+        : # That restarts it, with the new settings.
     elif systemctl is-active --quiet corten 2>/dev/null || rc-service corten status >/dev/null 2>&1; then
         "$program" restart
     fi
@@ -150,6 +153,7 @@ main() {
         shift
     done
     [ -n "$source" ] || fail "give the directory or URL that has the packages (see --help)"
+    if [ $# -eq 0 ]; then runs_install=no; else runs_install=yes; fi
     has sha256sum || fail "verifying the package needs sha256sum"
 
     format=${format:-$(default_format)}

@@ -81,7 +81,12 @@ pub async fn verify_server(url: &str, hash: &str) -> Result<VerifiedServer> {
 
 /// The server has the key of its certificate, but that may be anyone's.
 pub async fn connect_unverified(url: &str) -> Result<Connection> {
-    connect(url, Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() }), "does not start TLS").await
+    connect(
+        url,
+        Arc::new(tls::InsecureServerVerifier { algorithms: tls::algorithms() }),
+        "does not start TLS",
+    )
+    .await
 }
 
 /// `failure` follows the URL in the error of the handshake.

@@ -23,7 +23,6 @@ use machine::kubeconfigs::Kubeconfigs;
 use machine::settings::options::Feature;
 use machine::snapshots::{self, Snapshots, State};
 use machine::{Directory, Settings, cluster_record, encryption_file, encryption_keys};
-use membership::{chosen_token, joined_nodes};
 use membership::key_rotation::coordinator::Coordinator;
 use membership::key_rotation::ledger::Ledger;
 use membership::key_rotation::{self, server::ServerKeys};
@@ -31,6 +30,7 @@ use membership::replication::admission::Admission;
 use membership::replication::encryption_config::{self, SharedConfig};
 use membership::replication::stand_in;
 use membership::rollout::{self, records::Records};
+use membership::{chosen_token, joined_nodes};
 use tasks::{Finished, Tasks};
 
 use crate::node_link::NodeLink;
@@ -135,7 +135,8 @@ pub async fn start_api_server(
             config.whole = true;
             config.authentication.has_records = true;
             let (tokens, nodes) = (&settings.tokens, JoinedNodesConfig::of(settings));
-            config.join_handler = Some(chosen_token::gate::handler(directory, tokens, nodes, admission.clone()));
+            config.join_handler =
+                Some(chosen_token::gate::handler(directory, tokens, nodes, admission.clone()));
             let records = Records::new(&opened.store, settings);
             config.rollout_handler =
                 Some(rollout::endpoint::handler(directory, records, tasks.shutdown().clone()));

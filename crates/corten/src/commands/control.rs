@@ -68,7 +68,9 @@ pub fn restart(flags: RestartFlags) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     if service.is_none() && directory.is_joining() {
-        bail!("this machine has not joined its cluster yet: run corten stop, and then the command that started it");
+        bail!(
+            "this machine has not joined its cluster yet: run corten stop, and then the command that started it"
+        );
     }
     if service.is_none() && !directory.settings_path().exists() {
         bail!("no cluster in {}: corten up creates one", directory.root.display());

@@ -44,7 +44,8 @@ pub fn run(directory: &Directory, flags: &Flags, progress: &Progress) -> Result<
         let reason = format!("{error:#}");
         if !join::is_temporary(&error) {
             if is_service {
-                let remedy = "correct that; the service tries again each minute, or at once with corten restart";
+                let remedy =
+                    "correct that; the service tries again each minute, or at once with corten restart";
                 problems.report(&Problem::error(SUBJECT, reason, remedy));
                 progress.fail(&error);
                 notify::ready();
@@ -84,7 +85,8 @@ pub fn review_settings(directory: &Directory, settings: &Settings, flags: &Flags
     let Some(server) = flags.join.server.as_ref().filter(|_| is_set("server")) else { return };
     let to_move = "to join another cluster, run corten down --purge first";
     match settings.server.as_ref().map(|joined| join::add_server(directory, joined, server)) {
-        Some(Ok(true)) => progress.report(&format!("the setting server has changed, and is one more server to try; {to_move}")),
+        Some(Ok(true)) => progress
+            .report(&format!("the setting server has changed, and is one more server to try; {to_move}")),
         Some(Err(error)) => warn("server", format!("{error:#}"), "correct this setting"),
         None if !settings.is_replicated() => {
             let message = "this machine is the only server of its cluster, and joins no other".to_owned();

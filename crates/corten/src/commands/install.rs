@@ -12,9 +12,9 @@ use machine::resolve::{self, join_flags, up_flags};
 use machine::service::{Manager, Service, files};
 use membership::join;
 
-use super::{control, first_join};
 use super::down::{self, GracePeriod};
 use super::purge::PurgeFlags;
+use super::{control, first_join};
 
 #[derive(Args)]
 pub struct Flags {

@@ -24,11 +24,16 @@ pub fn move_to_environment() -> Result<()> {
     Err(error).context("restarting without the secret on the command line")
 }
 
-/// Reports each configuration file that has a secret and that all users can read.
+/// Reports each configuration file and token file that has a secret and that all users can read.
 pub fn report_readable_files(directory: &Directory, sources: &Sources) {
-    for (key, setting) in sources.settings.iter().filter(|(key, _)| s3_secrets::is_secret(key)) {
-        let Source::File(place) = &setting.source else { continue };
-        let file = place.rsplit_once(':').map_or(place.as_str(), |(file, _line)| file);
+    for (key, setting) in &sources.settings {
+        let (key, file) = match (key.strip_suffix("-file"), &setting.source, &setting.values[..]) {
+            (Some(key), _, [file]) if s3_secrets::is_secret(key) => (key, file.as_str()),
+            (None, Source::File(place), _) if s3_secrets::is_secret(key) => {
+                (key.as_str(), place.rsplit_once(':').map_or(place.as_str(), |(file, _line)| file))
+            }
+            _ => continue,
+        };
         let others_may =
             |path: &Path, bit| path.metadata().is_ok_and(|it| it.permissions().mode() & bit != 0);
         let path = Path::new(file);

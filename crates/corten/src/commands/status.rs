@@ -138,7 +138,8 @@ fn observe(directory: &Directory) -> Result<Status> {
         require_root("corten status")?;
         status.pid = pid_file::running(&directory.pid_file())?;
         status.state = if status.pid.is_some() { State::Joining } else { State::Stopped };
-        status.problems = if status.pid.is_some() { Problems::of(directory).list() } else { last_exit(directory) };
+        status.problems =
+            if status.pid.is_some() { Problems::of(directory).list() } else { last_exit(directory) };
     }
     let Some(settings) = directory.settings()? else { return Ok(status) };
     require_root("corten status")?;

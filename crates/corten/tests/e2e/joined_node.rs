@@ -101,9 +101,10 @@ impl Machine {
     pub fn join(&self, c: &Cluster) {
         std::fs::create_dir_all(self.dir.join("images")).unwrap();
         busybox_archive(IMAGE, &self.dir.join("images/busybox.tar"));
-        let file = c.home.join("node.conf");
-        std::fs::write(&file, c.corten(&["invite"], &["second", &self.address]).ok().out).unwrap();
-        self.corten("join", &["--detach", path(&file)]).has(&["node second is Ready"]);
+        let line = c.corten(&["token", "create"], &[]).ok().out;
+        let own = ["--detach", "--node-name", "second", "--node-ip", &self.address];
+        self.corten("join", &Vec::from_iter(line.split_whitespace().skip(2).chain(own)))
+            .has(&["node second is Ready"]);
     }
 }
 
@@ -122,7 +123,7 @@ fn another_machine_joins() {
     step("two machines");
     let machine = Machine::new(c.home.join("n"), 77);
     c.up().ok();
-    step("invited and joined");
+    step("the second joins");
     machine.join(&c);
     machine.corten("status", &[]).has(&["second: Ready"]);
     c.corten(&["status"], &[]).ok().has(&["first: Ready", "second: Ready"]);
@@ -271,8 +272,4 @@ fn ending_in(days: i64, key: &str) -> String {
     let now = time::OffsetDateTime::from_unix_timestamp(SystemClock.now().as_second()).unwrap();
     params.not_after = now + time::Duration::days(days);
     params.self_signed(&rcgen::KeyPair::from_pem(key).unwrap()).unwrap().pem()
-}
-
-fn path(path: &Path) -> &str {
-    path.to_str().unwrap()
 }

@@ -75,7 +75,11 @@ fn every_key_is_replaced_while_no_request_fails() {
     };
     let read = |host: &Host, name: &str| std::fs::read_to_string(host.dir.join(name)).unwrap();
     step("two servers, a witness, and a worker whose pods use the API");
-    a.found(&["--encryption-provider-config", &save("encryption.yaml", ENCRYPTION)]);
+    a.found(&[
+        "--encryption-provider-config",
+        &save("encryption.yaml", ENCRYPTION),
+        "--token=chosen-in-advance",
+    ]);
     b.join(&a.token(&["--control-plane"])).ok();
     witness.join(&a.token(&["--witness"])).ok();
     b.until_servers("a:voter b:voter x:voter");
@@ -122,7 +126,9 @@ fn every_key_is_replaced_while_no_request_fails() {
         "replaced the CAs",
         "default/legacy",
         "join tokens are deleted",
+        "admit no machine until you set new ones",
     ]);
+    a.corten(&["status"], &[]).has(&["token: it admits no machine"]);
 
     step("no request has failed, and the old keys are worth nothing");
     let so_far = until_successes(a, "steady", 0);

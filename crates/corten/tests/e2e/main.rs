@@ -27,6 +27,7 @@ mod images;
 mod ingress;
 mod ipv6;
 mod isolated_machine;
+mod join_files;
 mod join_token;
 mod joined_node;
 mod k3s_keys;

@@ -199,6 +199,27 @@ fn a_service_is_installed_configured_restarted_and_removed() {
 }
 
 #[test]
+fn a_service_is_installed_before_its_server_is_up() {
+    // It mostly waits for `install` to return.
+    if !prerequisites::is_full_run() {
+        return;
+    }
+    let Some(c) = Cluster::prepare(&[]).filter(|_| prerequisites::has_builtin_store()) else { return };
+    let machine = Machine::new(c.home.clone());
+    let install = format!("CORTEN_URL=https://127.0.0.1:7443 CORTEN_TOKEN=hunter2 {CORTEN} install");
+    for _ in 0..2 {
+        machine.run("env", &install).ok().has(&["waiting for the server", "keeps trying in the background"]);
+    }
+    let unit = fs::read_to_string(machine.path(UNIT)).unwrap();
+    assert!(unit.contains("--server=https://127.0.0.1:7443") && !unit.contains("hunter2"), "{unit}");
+    // Without the variables, as at a boot.
+    machine.corten("restart").ok().has(&["waiting for the server"]);
+    assert_eq!(machine.corten("status -o json").fails().json()["state"], "joining");
+    machine.corten("uninstall --purge").ok();
+    assert!(!machine.path("/var/lib/corten").exists());
+}
+
+#[test]
 fn version_completions_and_man_pages() {
     let corten = |args: &[&str]| run(Command::new(CORTEN).args(args), "").ok();
     corten(&["version"]).has(&[env!("CARGO_PKG_VERSION"), "Kubernetes v1.36."]);

@@ -56,7 +56,15 @@ const LOCK: &str = "corten.lock";
 
 /// Names unique to Corten that are created before the pid file: `corten join` writes its key, its token and the settings
 /// first, and a purge leaves what it has set aside.
-const CREATED_FIRST: [&str; 7] = [KEPT, LOCK, "cluster.json.new", "corten.node-key", "corten.node-key.new", "corten.tokens", "corten.tokens.new"];
+const CREATED_FIRST: [&str; 7] = [
+    KEPT,
+    LOCK,
+    "cluster.json.new",
+    "corten.node-key",
+    "corten.node-key.new",
+    "corten.tokens",
+    "corten.tokens.new",
+];
 
 /// Exists in a newly created file system.
 const LOST_AND_FOUND: &str = "lost+found";

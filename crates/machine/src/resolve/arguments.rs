@@ -161,7 +161,11 @@ fn typed_settings(command: &Command, typed: &ArgMatches) -> Result<BTreeMap<Stri
         let source = match typed.value_source(id) {
             Some(ValueSource::CommandLine) => Source::Flag,
             // A template leaves a variable empty to say nothing.
-            Some(ValueSource::EnvVariable) if typed.get_raw(id).into_iter().flatten().all(|it| it.is_empty()) => continue,
+            Some(ValueSource::EnvVariable)
+                if typed.get_raw(id).into_iter().flatten().all(|it| it.is_empty()) =>
+            {
+                continue;
+            }
             Some(ValueSource::EnvVariable) => Source::Environment,
             _ => continue,
         };

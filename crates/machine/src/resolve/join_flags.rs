@@ -62,7 +62,11 @@ impl Flags {
         let parse = |command: Command, is_server: bool| {
             let (matches, sources) = arguments::parse(command.about(ABOUT).after_help(SETTINGS_HELP), words)?;
             let for_server = is_server.then(|| up_flags::Flags::from_arg_matches(&matches)).transpose()?;
-            anyhow::Ok(Flags { sources, for_server: for_server.map(Box::new), ..Flags::from_arg_matches(&matches)? })
+            anyhow::Ok(Flags {
+                sources,
+                for_server: for_server.map(Box::new),
+                ..Flags::from_arg_matches(&matches)?
+            })
         };
         let join = arguments::command::<Flags>("corten join");
         // The role may be in the file. Without it, the help is a worker's.

@@ -1,7 +1,7 @@
 //! The settings that say which cluster a machine joins and as what, and with which tokens a server admits others.
 
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
@@ -69,15 +69,25 @@ impl JoinOptions {
     /// file may be a pipe.
     pub(super) fn complete(&mut self, sources: &mut Sources, directory: &Directory) -> Result<()> {
         self.server.take_if(|server| server.is_empty());
-        let pending = if directory.is_joining() { Tokens::load(&directory.tokens())? } else { Tokens::default() };
+        let pending =
+            if directory.is_joining() { Tokens::load(&directory.tokens())? } else { Tokens::default() };
         for (key, file_key, token, file, pending) in [
             ("token", "token-file", &mut self.token, &self.token_file, pending.token),
-            ("agent-token", "agent-token-file", &mut self.agent_token, &self.agent_token_file, pending.agent_token),
+            (
+                "agent-token",
+                "agent-token-file",
+                &mut self.agent_token,
+                &self.agent_token_file,
+                pending.agent_token,
+            ),
         ] {
             // From the same place, the file wins, as in k3s.
-            let is_overridden = token.is_some() && !sources.is_from_file(key) && sources.is_from_file(file_key);
+            let is_overridden =
+                token.is_some() && !sources.is_from_file(key) && sources.is_from_file(file_key);
             let is_overriding = sources.is_from_file(key) && !sources.is_from_file(file_key);
-            if let Some(file) = file.as_deref().filter(|file| !file.is_empty() && !is_overridden).map(Path::new) {
+            if let Some(file) =
+                file.as_deref().filter(|file| !file.is_empty() && !is_overridden).map(Path::new)
+            {
                 let is_stream = file.starts_with("/dev") && !file.starts_with("/dev/shm")
                     || file.starts_with("/proc")
                     || (file.exists() && !file.is_file() && !file.is_dir());
@@ -221,7 +231,10 @@ pub(super) fn tokens(settings: &Settings, flags: &Flags) -> Result<Tokens> {
             // It has served this machine's own join.
             Some(Token::Generated(_)) if key == "token" => {}
             Some(Token::Generated(_)) => {
-                bail!("{}: choose a secret; a token of corten token create needs no setting", with_place(flags, key))
+                bail!(
+                    "{}: choose a secret; a token of corten token create needs no setting",
+                    with_place(flags, key)
+                )
             }
         }
     }
@@ -298,10 +311,14 @@ mod tests {
         let line = "--token hunter2 --agent-token=hunter2 --server https://a --control-plane";
         let (flags, settings) = (machine.flags("", line), machine.start("", line).unwrap());
         let service = flags.sources.command_line().join(" ");
-        assert!(service.contains("--control-plane=true") && service.contains("--server=https://a"), "{service}");
+        assert!(
+            service.contains("--control-plane=true") && service.contains("--server=https://a"),
+            "{service}"
+        );
         assert_eq!(saved_settings::values(&settings, "token").unwrap(), ["(hidden)"]);
         let refusal = cluster_settings::parse_assignments(&["token=hunter2".to_owned()]).unwrap_err();
-        let (stored, shared) = (serde_json::to_string(&stored::encode(&settings)), cluster_settings::effective(&settings));
+        let (stored, shared) =
+            (serde_json::to_string(&stored::encode(&settings)), cluster_settings::effective(&settings));
         let all = format!("{service} {stored:?} {shared:?} {settings:?} {:?} {refusal:#}", flags.join);
         assert!(all.contains("it is a secret") && !all.contains("hunter2"), "{all}");
     }
@@ -312,7 +329,10 @@ mod tests {
         let utf16: Vec<u8> = "\u{feff}wörd\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in ["wörd".as_bytes(), "wörd \n\n".as_bytes(), "\u{feff}wörd\r\n".as_bytes(), &utf16] {
             std::fs::write(machine.0.path().join("t"), bytes).unwrap();
-            assert_eq!(Machine::new().passwords("", &format!("--token-file {}/t", machine.0.path().display())), "token=wörd");
+            assert_eq!(
+                Machine::new().passwords("", &format!("--token-file {}/t", machine.0.path().display())),
+                "token=wörd"
+            );
         }
     }
 
@@ -329,7 +349,10 @@ mod tests {
             ("server: a\ntoken-file: gone", "c.yaml:2: token-file: reading "),
             ("token-file: /dev/null", "it is empty"),
             ("server: a\ntoken: t\ncluster-init: true", "c.yaml:3: cluster-init creates a cluster"),
-            ("server: a\ntoken: t\ntls-san: b\nvip: 192.0.2.1", "c.yaml:4: vip: remove that, or add control-plane"),
+            (
+                "server: a\ntoken: t\ntls-san: b\nvip: 192.0.2.1",
+                "c.yaml:4: vip: remove that, or add control-plane",
+            ),
             ("witness: true\ntoken: t", "need the URL of a server"),
             (&generated, "need the URL of a server"),
         ] {

@@ -20,7 +20,8 @@ use super::s3_secrets::Secret;
 pub(crate) const TOKEN_VARIABLE: &str = "CORTEN_TOKEN";
 pub(crate) const AGENT_TOKEN_VARIABLE: &str = "CORTEN_AGENT_TOKEN";
 /// Each secret flag with its environment variable.
-pub(crate) const FLAGS: [(&str, &str); 2] = [("token", TOKEN_VARIABLE), ("agent-token", AGENT_TOKEN_VARIABLE)];
+pub(crate) const FLAGS: [(&str, &str); 2] =
+    [("token", TOKEN_VARIABLE), ("agent-token", AGENT_TOKEN_VARIABLE)];
 
 /// In `D/pki`: the hashes of the chosen tokens that were in use when the CA was replaced, as JSON. Its
 /// extension keeps every copy of it private.
@@ -56,8 +57,13 @@ impl Token {
         ensure!(!text.is_empty() && !text.contains(char::is_control), "a token is one line of text");
         let chosen =
             |password: &str, ca_hash| Token::Chosen(ChosenToken { password: password.to_owned(), ca_hash });
-        let Some((hash, credentials)) = text.strip_prefix("K10").and_then(|rest| rest.split_once("::")) else {
-            return if text.contains("@sha256") { text.parse().map(Token::Generated) } else { Ok(chosen(text, None)) };
+        let Some((hash, credentials)) = text.strip_prefix("K10").and_then(|rest| rest.split_once("::"))
+        else {
+            return if text.contains("@sha256") {
+                text.parse().map(Token::Generated)
+            } else {
+                Ok(chosen(text, None))
+            };
         };
         const FORM: &str = "a token that begins with K10 must have k3s's form K10HASH::USER:PASSWORD";
         let is_hash = hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -216,7 +222,10 @@ mod tests {
             (" my word: é@x\r\n".to_owned(), "chosen my word: é@x None".to_owned()),
             ("K10-is-my-word".into(), "chosen K10-is-my-word None".into()),
             ("K10:::word".into(), "chosen word None".into()),
-            (format!("K10{}::server:a::b", hash.to_uppercase()), format!("chosen a::b Some(\"sha256:{hash}\")")),
+            (
+                format!("K10{}::server:a::b", hash.to_uppercase()),
+                format!("chosen a::b Some(\"sha256:{hash}\")"),
+            ),
             (format!("K10{hash}::{bearer}"), generated.clone()),
             (format!("{bearer}@sha256:{hash}"), generated),
         ] {

@@ -45,19 +45,28 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    async fn run(mut self, token: &ChosenToken, chain: &[CertificateDer<'_>], as_server: bool) -> Result<(String, JoinToken)> {
+    async fn run(
+        mut self,
+        token: &ChosenToken,
+        chain: &[CertificateDer<'_>],
+        as_server: bool,
+    ) -> Result<(String, JoinToken)> {
         let url = self.url;
         let (attempt, message) = Attempt::begin(&token.password, &*World::real().entropy);
         // Nothing that an unverified server says is shown.
         let challenge: Challenge = match self.send(&Request::Begin { message }).await? {
-            (200, body) => serde_json::from_slice(&body).map_err(|_| anyhow!("{url} is no server of Corten"))?,
+            (200, body) => {
+                serde_json::from_slice(&body).map_err(|_| anyhow!("{url} is no server of Corten"))?
+            }
             (NO_TOKEN, _) => bail!(
                 "{url} has no token setting: set the same token there and run corten restart, or use the command \
                  that corten token create prints"
             ),
             (TOO_MANY, _) => bail!(Unavailable(format!("{url} has been sent too many wrong tokens"))),
             (code @ 500.., _) => bail!(Unavailable(format!("{url} responds with {code}"))),
-            (code, _) => bail!("{url} responds with {code}: it is no server of Corten, or must be upgraded first"),
+            (code, _) => {
+                bail!("{url} responds with {code}: it is no server of Corten, or must be upgraded first")
+            }
         };
         let proof = attempt.prove(&challenge).with_context(|| {
             format!("{url} does not know this token: compare it with token and agent-token there; the token was not sent")
@@ -85,8 +94,10 @@ impl Session<'_> {
     /// The handshake has shown that the server has the key of the chain's first certificate.
     fn verify(&self, chain: &[CertificateDer<'_>], ca: &str, intermediates: &str) -> Result<()> {
         let (leaf, sent) = chain.split_first().context("the server has no certificate")?;
-        let intermediates = [sent.to_vec(), pki::identity::certificates(intermediates).unwrap_or_default()].concat();
-        let (verifier, name) = (tls::server_verifier(pki::identity::authorities(ca)?), ServerName::try_from(API_SERVER_NAME)?);
+        let intermediates =
+            [sent.to_vec(), pki::identity::certificates(intermediates).unwrap_or_default()].concat();
+        let (verifier, name) =
+            (tls::server_verifier(pki::identity::authorities(ca)?), ServerName::try_from(API_SERVER_NAME)?);
         let verified = verifier.verify_server_cert(leaf, &intermediates, &name, &[], UnixTime::now());
         // A new machine may not have set its clock yet.
         verified.map(drop).with_context(|| {
@@ -105,7 +116,8 @@ impl Session<'_> {
         let exchange = async {
             self.sender.ready().await?;
             let (head, body) = self.sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(anyhow::Error::from_boxed)?;
+            let body =
+                Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(anyhow::Error::from_boxed)?;
             anyhow::Ok((head.status.as_u16(), body.to_bytes()))
         };
         exchange.await.with_context(|| Unavailable(format!("sending a request to {}", self.url)))

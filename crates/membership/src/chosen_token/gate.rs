@@ -89,12 +89,17 @@ impl Gate {
             return Err((TOO_MANY, "too many wrong tokens".to_owned()));
         }
         let read = |name: &str| {
-            read_or_empty(&self.directory.pki().join(name)).map_err(|_| (TRY_AGAIN, "reading the CA".to_owned()))
+            read_or_empty(&self.directory.pki().join(name))
+                .map_err(|_| (TRY_AGAIN, "reading the CA".to_owned()))
         };
-        let mut challenge = Challenge { ca: read("ca.crt")?, named_cas: read(NAMED_CAS)?, offers: Vec::new() };
+        let mut challenge =
+            Challenge { ca: read("ca.crt")?, named_cas: read(NAMED_CAS)?, offers: Vec::new() };
         let entropy = World::real().entropy;
-        let proofs: Result<Vec<String>> =
-            self.tokens.iter().map(|(_, token)| challenge.offer(&token.password, message, &*entropy)).collect();
+        let proofs: Result<Vec<String>> = self
+            .tokens
+            .iter()
+            .map(|(_, token)| challenge.offer(&token.password, message, &*entropy))
+            .collect();
         let proofs = proofs.map_err(|error| (400, error.to_string()))?;
         let mut state = lock();
         state.pending.retain(|_, pending| pending.until > now);
@@ -155,8 +160,14 @@ impl Issuer {
 }
 
 /// Serves the exchange, and passes all other requests on to `admission`.
-pub fn handler(directory: &Directory, tokens: &Tokens, config: JoinedNodesConfig, admission: Arc<Admission>) -> JoinHandler {
-    let parts = Arc::new((Gate::new(directory, tokens), Issuer { directory: directory.clone(), config, admission }));
+pub fn handler(
+    directory: &Directory,
+    tokens: &Tokens,
+    config: JoinedNodesConfig,
+    admission: Arc<Admission>,
+) -> JoinHandler {
+    let parts =
+        Arc::new((Gate::new(directory, tokens), Issuer { directory: directory.clone(), config, admission }));
     JoinHandler(Arc::new(move |client, body| {
         let parts = parts.clone();
         Box::pin(async move {

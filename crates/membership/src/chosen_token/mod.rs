@@ -14,10 +14,10 @@ mod guess_limit;
 mod tests;
 
 use anyhow::Result;
+use machine::Directory;
 use machine::certificates::succession::read_or_empty;
 use machine::problems::{Problem, Problems};
 use machine::settings::tokens::{NAMED_CAS, Tokens, names_ca};
-use machine::Directory;
 use pki::bundle;
 
 /// Below this, the limit on guesses does not protect a token that is made of words.
@@ -39,7 +39,9 @@ pub fn keep_named_cas(directory: &Directory, tokens: &Tokens) -> Result<()> {
 
 /// The certificate of a bundle that has this hash.
 fn named(all: &str, hash: &str) -> Option<String> {
-    let is_named = |ca: &String| pki::identity::certificates(ca).is_ok_and(|all| all.iter().any(|der| names_ca(hash, der)));
+    let is_named = |ca: &String| {
+        pki::identity::certificates(ca).is_ok_and(|all| all.iter().any(|der| names_ca(hash, der)))
+    };
     bundle::split(all).into_iter().find(is_named)
 }
 

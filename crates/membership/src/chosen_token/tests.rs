@@ -42,7 +42,13 @@ impl Server {
         let secret = |text: &str| (!text.is_empty()).then(|| text.to_owned().into());
         let tokens = Tokens { token: secret(token), agent_token: secret(agent_token) };
         tokens.save(&directory.tokens()).unwrap();
-        Server { gate: Gate::new(&directory, &tokens), directory, ca, received: Mutex::default(), _temporary: temporary }
+        Server {
+            gate: Gate::new(&directory, &tokens),
+            directory,
+            ca,
+            received: Mutex::default(),
+            _temporary: temporary,
+        }
     }
 
     async fn join(&self, token: &str, as_server: bool) -> String {
@@ -50,11 +56,19 @@ impl Server {
     }
 
     /// The outcome of a join through a listener that has a certificate for `name` from `signer`.
-    async fn join_with_certificate(&self, signer: &CertificateAuthority, name: &str, token: &str, as_server: bool) -> String {
+    async fn join_with_certificate(
+        &self,
+        signer: &CertificateAuthority,
+        name: &str,
+        token: &str,
+        as_server: bool,
+    ) -> String {
         let World { clock, entropy } = World::real();
         let leaf = signer.sign(&Subject::server(name, vec![name.to_owned()], vec![]), clock.now()).unwrap();
         let config = tls::HandshakeOptions::default().server().unwrap().with_no_client_auth();
-        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.with_cert_resolver(Identity::new(&leaf).unwrap())));
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(
+            config.with_cert_resolver(Identity::new(&leaf).unwrap()),
+        ));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let generated = JoinToken::generate(&self.ca.pair.certificate, &*entropy).unwrap();
@@ -63,17 +77,24 @@ impl Server {
             self.received.lock().unwrap().push(String::from_utf8_lossy(&body).into_owned());
             let issue = |_| std::future::ready(Ok(generated.clone()));
             let (code, text) = self.gate.respond(None, serde_json::from_slice(&body).unwrap(), issue).await;
-            Ok::<_, Infallible>(http::Response::builder().status(code).body(Full::<Bytes>::from(text)).unwrap())
+            Ok::<_, Infallible>(
+                http::Response::builder().status(code).body(Full::<Bytes>::from(text)).unwrap(),
+            )
         };
         let serve = async {
             let stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
             let service = hyper::service::service_fn(&respond);
-            let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+            let _ = hyper::server::conn::http1::Builder::new()
+                .serve_connection(TokioIo::new(stream), service)
+                .await;
         };
         let token = Token::parse(token).unwrap().chosen().unwrap();
         match tokio::join!(redeem(&url, &token, as_server), serve).0 {
             Ok((server, token)) => {
-                assert!(token == generated && server.ca == components::text::read(&self.directory.authority()).unwrap());
+                assert!(
+                    token == generated
+                        && server.ca == components::text::read(&self.directory.authority()).unwrap()
+                );
                 "admitted".to_owned()
             }
             Err(error) if error.is::<Unavailable>() => format!("waits: {error:#}"),
@@ -101,7 +122,8 @@ async fn the_agent_token_admits_only_workers_and_no_token_is_sent() {
         assert!(!received.concat().contains(&secret));
     }
     // A proof works once.
-    let again = server.gate.respond(None, serde_json::from_str(&received[1]).unwrap(), async |_| unreachable!());
+    let again =
+        server.gate.respond(None, serde_json::from_str(&received[1]).unwrap(), async |_| unreachable!());
     assert_eq!(again.await.0, 503);
 
     has(&Server::new("", "hunter2").join("hunter2", true).await, "fails", "admits only workers");
@@ -179,7 +201,8 @@ async fn a_new_ca_ends_the_tokens_until_they_are_changed() {
     super::retire(&server.directory).unwrap();
     let problems = machine::problems::Problems::of(&server.directory).list();
     assert_eq!(problems.iter().filter(|it| it.message.contains("admits no machine")).count(), 2);
-    let changed = Tokens { token: Some("hunter3".to_owned().into()), agent_token: Some("hunter2".to_owned().into()) };
+    let changed =
+        Tokens { token: Some("hunter3".to_owned().into()), agent_token: Some("hunter2".to_owned().into()) };
     has(&server.join("hunter1", true).await, "fails", "before the cluster's CA was replaced");
     server.gate = Gate::new(&server.directory, &changed);
     assert_eq!(server.join("hunter3", true).await, "admitted");

@@ -79,7 +79,9 @@ pub fn attempt(flags: &Flags) -> Result<Option<Membership>> {
     }
     let Some(token) = flags.join.own_token()? else {
         match (&kept, flags.join.unread_files.first()) {
-            (Some(_), _) => eprintln!("no token is given; this machine has joined a cluster before, and starts as it is"),
+            (Some(_), _) => {
+                eprintln!("no token is given; this machine has joined a cluster before, and starts as it is")
+            }
             (None, Some((_, error))) => bail!("{error}"),
             (None, None) => bail!(NO_TOKEN),
         }
@@ -92,16 +94,20 @@ pub fn attempt(flags: &Flags) -> Result<Option<Membership>> {
         refuse_another_cluster(&directory, kept.as_ref(), token)?;
     }
     Ok(match role {
-        Role::Worker => as_worker(flags, &directory, kept, (&url, &token))?.map(Box::new).map(Membership::Worker),
-        Role::Server | Role::Witness => {
-            server::prepare(flags.clone(), &directory, kept, (&url, &token))?.map(Box::new).map(Membership::Server)
+        Role::Worker => {
+            as_worker(flags, &directory, kept, (&url, &token))?.map(Box::new).map(Membership::Worker)
         }
+        Role::Server | Role::Witness => server::prepare(flags.clone(), &directory, kept, (&url, &token))?
+            .map(Box::new)
+            .map(Membership::Server),
     })
 }
 
 /// Whether a failed [`attempt`] may succeed later as it is.
 pub fn is_temporary(error: &anyhow::Error) -> bool {
-    let is_no_refusal = |error: &client::Error| matches!(error, client::Error::Transport(_)) || matches!(error.code(), 429 | 500..);
+    let is_no_refusal = |error: &client::Error| {
+        matches!(error, client::Error::Transport(_)) || matches!(error.code(), 429 | 500..)
+    };
     error.is::<Unavailable>() || error.chain().filter_map(|cause| cause.downcast_ref()).any(is_no_refusal)
 }
 
@@ -144,7 +150,9 @@ fn as_worker(
     let shared = match given {
         Token::Generated(_) => shared?,
         // Behind a load balancer, this server may not have heard of the new token yet.
-        Token::Chosen(_) => shared.with_context(|| Unavailable(format!("{url} is not ready for this machine")))?,
+        Token::Chosen(_) => {
+            shared.with_context(|| Unavailable(format!("{url} is not ready for this machine")))?
+        }
     };
     node_address::refuse_second_node(directory, shared.ranges)?;
     let name = flags.node_name.as_deref().or(kept.as_ref().map(|kept| kept.node_name.as_str()));
@@ -184,7 +192,8 @@ fn as_worker(
     let settings = resolve::resolve(directory, kept.as_ref(), &flags)?;
     // Before the cluster gives the name away.
     preflight::check_machine(&settings)?;
-    let [client, serving_certificate] = enrollment::block_on(enrollment::certificates(&server, &token, directory, &node))?;
+    let [client, serving_certificate] =
+        enrollment::block_on(enrollment::certificates(&server, &token, directory, &node))?;
     let node_conf = node_conf::render(url, &node, &server.ca, &client);
     Ok(Some(WorkerMembership { node_conf, authority: server.ca, serving_certificate, kept, settings }))
 }
@@ -289,8 +298,11 @@ mod tests {
         std::fs::create_dir(directory.pki()).unwrap();
         std::fs::write(directory.authority(), &own.pair.certificate).unwrap();
         // A renewed CA still identifies the same cluster.
-        refuse_another_cluster(&directory, Some(&kept), &token_of(&authority(Some(own.pair.key.as_str())))).unwrap();
-        let error = refuse_another_cluster(&directory, Some(&kept), &token_of(&authority(None))).unwrap_err().to_string();
+        refuse_another_cluster(&directory, Some(&kept), &token_of(&authority(Some(own.pair.key.as_str()))))
+            .unwrap();
+        let error = refuse_another_cluster(&directory, Some(&kept), &token_of(&authority(None)))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("is another cluster's") && error.contains("pki/ca.crt"), "{error}");
     }
 
@@ -299,7 +311,10 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let (directory, joined) = (Directory::new(temporary.path()).unwrap(), "https://a:6443");
         directory.create().unwrap();
-        assert_eq!(["a", "b", "b"].map(|url| add_server(&directory, joined, url).unwrap()), [false, true, true]);
+        assert_eq!(
+            ["a", "b", "b"].map(|url| add_server(&directory, joined, url).unwrap()),
+            [false, true, true]
+        );
         let known = KnownServers::load(&directory, joined);
         assert_eq!((known.current.as_str(), known.others()), (joined, vec!["https://b:6443".to_owned()]));
     }
@@ -312,7 +327,10 @@ mod tests {
         for (token, more) in [(generated.as_str(), None), ("chosen", Some("--server=https://server"))] {
             let words = ["https://server", "--token", token, "--node-name=b", &data_dir];
             let flags = join_flags::Flags::parse(&words.map(OsString::from)).unwrap().for_machine();
-            assert_eq!(flags.sources.command_line(), Vec::from_iter([&data_dir, "--node-name=b"].into_iter().chain(more)));
+            assert_eq!(
+                flags.sources.command_line(),
+                Vec::from_iter([&data_dir, "--node-name=b"].into_iter().chain(more))
+            );
         }
     }
 }

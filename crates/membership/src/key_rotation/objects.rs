@@ -51,7 +51,10 @@ impl Coordinator {
                 self.publish_cas().await?;
                 notes.extend(self.delete_join_tokens().await.context("deleting the join tokens")?);
                 if self.directory.tokens().exists() {
-                    notes.push("token and agent-token admit no machine until you set new ones on each server".to_owned());
+                    notes.push(
+                        "token and agent-token admit no machine until you set new ones on each server"
+                            .to_owned(),
+                    );
                 }
             }
             _ => {}

@@ -38,7 +38,8 @@ pub(crate) const SHARED_FILES: [&str; 8] = [
     "sa.key",
 ];
 /// Those that servers share once keys have been rotated or renewed.
-pub(crate) const ROTATED_FILES: [&str; 5] = [CROSS_CERTIFICATES, RETIRED_CAS, encryption_keys::FILE, RETIRED_TOKENS, NAMED_CAS];
+pub(crate) const ROTATED_FILES: [&str; 5] =
+    [CROSS_CERTIFICATES, RETIRED_CAS, encryption_keys::FILE, RETIRED_TOKENS, NAMED_CAS];
 /// The response code that asks the client to repeat its request.
 pub(crate) const TRY_AGAIN: u16 = 503;
 
@@ -112,7 +113,10 @@ impl Admission {
 
     pub(crate) fn check_store(&self) -> Result<(), Refusal> {
         if self.config.has_external_etcd {
-            return Err((409, "this cluster uses --etcd-servers; only one with the built-in store can grow".to_owned()));
+            return Err((
+                409,
+                "this cluster uses --etcd-servers; only one with the built-in store can grow".to_owned(),
+            ));
         }
         Ok(())
     }
@@ -121,7 +125,9 @@ impl Admission {
     pub(crate) async fn add_token(&self, new: &JoinToken, ttl: Duration, description: &str) -> Result<()> {
         let record = TokenRecord::new(new, World::real().clock.now().checked_add(ttl)?, description);
         let lease = self.store.lease_grant(0, ttl.as_secs().try_into()?).await?.id;
-        self.store.put(Put::new(format!("{}{}", token::PREFIX, new.id), serde_json::to_vec(&record)?).lease(lease)).await?;
+        self.store
+            .put(Put::new(format!("{}{}", token::PREFIX, new.id), serde_json::to_vec(&record)?).lease(lease))
+            .await?;
         Ok(())
     }
 

@@ -33,7 +33,12 @@ pub fn hash(secret: &str) -> String {
 
 impl TokenRecord {
     pub fn new(token: &JoinToken, expires: Timestamp, description: &str) -> TokenRecord {
-        TokenRecord { secret_hash: hash(&token.secret), expires, description: description.to_owned(), claim_hash: None }
+        TokenRecord {
+            secret_hash: hash(&token.secret),
+            expires,
+            description: description.to_owned(),
+            claim_hash: None,
+        }
     }
 
     /// The record after a use by the machine with this claim, or why that is refused. Comparing hashes tells an
