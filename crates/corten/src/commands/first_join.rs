@@ -16,7 +16,7 @@ const SUBJECT: &str = "joining";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The same reason is logged again after this long.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(300);
-/// Then `install` and `--detach` return, since whoever runs them may set up the server next.
+/// Then `install` and `--detach` return, since their caller may set up the server next.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 /// A service starts again at once. With a wrong token, each start would give a false server a guess, and use up
 /// those that a true one allows.

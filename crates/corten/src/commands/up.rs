@@ -138,6 +138,13 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial:
         });
         let has_moved = supervisor::node_ip::stop_on_move(directory, &settings, &tasks);
         let must_move = || has_moved.is_cancelled() && !reported.is_cancelled();
+        let restart_if_asked = |error: anyhow::Error| {
+            if reported.is_cancelled() || !error.root_cause().is::<Restart>() {
+                return error;
+            }
+            tracing::warn!("{}; containers keep running", error.root_cause());
+            anyhow::Error::new(start_again(false)).context("restarting")
+        };
         let host = {
             let (directory, settings) = (directory.clone(), settings.clone());
             tokio::task::spawn_blocking(move || check::host(&directory, Some(&settings)))
@@ -148,6 +155,8 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial:
         if cluster.is_err() && must_move() {
             return Err(start_again(true)).context("restarting with the new node IP");
         }
+        // A server that has waited for this one joins before the node is Ready.
+        let cluster = cluster.map_err(restart_if_asked);
         // A host problem may be the cause of the failure.
         let cluster = cluster.inspect_err(|_| progress.list(&host))?;
         boot.abort();
@@ -161,11 +170,7 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial:
         };
         match ended {
             _ if must_move() => Err(start_again(true)).context("restarting with the new node IP"),
-            Err(error) if !reported.is_cancelled() && error.root_cause().is::<Restart>() => {
-                tracing::warn!("{}; containers keep running", error.root_cause());
-                Err(start_again(false)).context("restarting")
-            }
-            ended => ended,
+            ended => ended.map_err(restart_if_asked),
         }
     });
     // Before systemd hears of a stop.
