@@ -152,6 +152,9 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|command| command == supervisor::TRAFFIC_COMMAND) {
         return traffic::process::main(std::env::args_os().skip(2));
     }
+    if std::env::args_os().nth(1).is_some_and(|command| command == addons::helm::sandbox::COMMAND) {
+        return addons::helm::sandbox::main();
+    }
     catch_output_errors(run_and_report)
 }
 

@@ -95,6 +95,7 @@ pub enum Cause {
     NotReady,
     RolloutStuck,
     JobFailed,
+    HelmChartFailed,
     QuotaExceeded,
     AdmissionRefused,
     SelectorMismatch,

@@ -32,6 +32,7 @@ pub static ENDPOINT_SLICES: Resource = resource("discovery.k8s.io/v1", "Endpoint
 /// Only those of type Warning are listed.
 pub static EVENTS: Resource = resource("v1", "Event", "events");
 pub static GATEWAYS: Resource = resource("gateway.networking.k8s.io/v1", "Gateway", "gateways");
+pub static HELM_CHARTS: Resource = resource("helm.cattle.io/v1", "HelmChart", "helmcharts");
 pub static HTTP_ROUTES: Resource = resource("gateway.networking.k8s.io/v1", "HTTPRoute", "httproutes");
 pub static INGRESSES: Resource = resource("networking.k8s.io/v1", "Ingress", "ingresses");
 pub static INGRESS_CLASSES: Resource = resource("networking.k8s.io/v1", "IngressClass", "ingressclasses");

@@ -1,10 +1,10 @@
-//! Starts the control plane's tasks that upstream does not have: applying the manifests in `D/manifests`, and
-//! warning about unsupported features in objects.
+//! Starts the control plane's tasks that upstream does not have: applying the manifests in `D/manifests`,
+//! installing HelmCharts, and warning about unsupported features in objects.
 
 use std::time::Duration;
 
 use addons::manifests::{self, Controller, shared};
-use addons::unsupported_features;
+use addons::{helm, unsupported_features};
 use anyhow::Result;
 use client::Client;
 use components::world::World;
@@ -17,6 +17,7 @@ use tasks::{Finished, Tasks};
 /// How long the start waits for the first pass, so that `up` can print its problems. containerd starts
 /// meanwhile.
 const FIRST_PASS: Duration = Duration::from_millis(300);
+const HELM_CRDS: Duration = Duration::from_secs(1);
 
 /// The client is an administrator's.
 pub async fn start(
@@ -35,6 +36,16 @@ pub async fn start(
         unsupported_features::run(warner.clone(), sent.clone(), clock.clone(), entropy.clone(), ended)
     });
 
+    let (served, helm_crds) = tokio::sync::oneshot::channel();
+    let mut served = Some(served);
+    if let Some(config) = helm::Config::of(directory, settings) {
+        let (client, world, mut served) = (client.clone(), world.clone(), served.take());
+        crate::leases::while_leading("helm", leads.clone(), tasks, move |term| {
+            helm::run(config.clone(), client.clone(), world.clone(), served.take(), term)
+        });
+    }
+    drop(served);
+
     if !settings.is_enabled(Feature::Manifests) {
         return Ok(());
     }
@@ -46,6 +57,10 @@ pub async fn start(
     let (folder, record, problems) =
         (directory.manifests(), directory.manifests_record(), Problems::of(directory));
     manifests::create_folder(&folder, &record);
+    // A first pass before the CRDs are served would report each HelmChart as an unknown kind.
+    if folder.read_dir().is_ok_and(|mut files| files.next().is_some()) {
+        let _ = tokio::time::timeout(HELM_CRDS, helm_crds).await;
+    }
     let (passed, first_pass) = tokio::sync::oneshot::channel();
     let (client, mut passed) = (client.clone(), Some(passed));
     // It ends at once if it cannot read its record, and reports that itself.

@@ -33,6 +33,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use applier::Applier;
+pub(crate) use deletion::deletion_may_lose_data;
 use folder::Entry;
 use local_folder::{LocalFolder, Scan};
 use report::{Report, Reporter};

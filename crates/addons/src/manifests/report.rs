@@ -51,10 +51,6 @@ impl Reporter {
 pub fn explain(item: &Item, obstacle: &Obstacle) -> Failure {
     let (kind, api_version) = (&item.id.kind, item.object.body["apiVersion"].as_str().unwrap_or_default());
     Failure::new(match obstacle {
-        Obstacle::UnknownKind if item.id.group == "helm.cattle.io" => format!(
-            "k3s's {kind} objects are not supported: install the chart with `helm install`, or put the output of \
-             `helm template` into this folder"
-        ),
         Obstacle::UnknownKind => {
             format!("the cluster has no kind {kind} in {api_version}: check the spelling, or install its CRD")
         }

@@ -243,6 +243,7 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
         status.backups = Some(record);
         status.problems.extend(problems);
         status.problems.extend(membership::backups::move_problems(&client, directory).await);
+        status.problems.extend(addons::helm::problems(&client).await.context("listing HelmCharts")?);
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ mod configuration;
 pub mod connection;
 mod containers;
 mod deletion;
+mod helm_charts;
 mod images;
 mod ingress_errors;
 mod ingresses;
@@ -38,6 +39,7 @@ pub fn examine(view: &View, object: &Value) -> Vec<Problem> {
     view.cover(object);
     match (group(object.text("apiVersion")), object.kind()) {
         ("", "Pod") => pods::examine(view, object),
+        ("helm.cattle.io", "HelmChart") => helm_charts::examine(view, object),
         _ if object.is_deleted() => deletion::examine(view, object),
         ("apps", "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet") => {
             workloads::examine(view, object)

@@ -76,6 +76,8 @@ fn contents(view: &View, namespace: &str) -> Vec<Problem> {
     let all_pods = lists(view, &[&PODS], namespace);
     // Of ConfigMaps, only a deletion can be stuck.
     others.extend(view.metadata(&CONFIG_MAPS, namespace).into_iter().flatten().filter(|it| it.is_deleted()));
+    // Few users may read these.
+    let charts = view.optional(|| view.list(&resource::HELM_CHARTS, namespace)).unwrap_or_default();
     if !view.is_complete() {
         return Vec::new();
     }
@@ -85,7 +87,7 @@ fn contents(view: &View, namespace: &str) -> Vec<Problem> {
     let is_revision = |object: &Value| {
         !object.is_deleted() && object.controller().is_some_and(|owner| owner.kind() == "Deployment")
     };
-    for workload in workloads.into_iter().filter(is_left).filter(|object| !is_revision(object)) {
+    for workload in charts.iter().chain(workloads).filter(is_left).filter(|object| !is_revision(object)) {
         problems.extend(super::examine(view, workload));
     }
     problems.extend(pods::by_workload(view, &all_pods.into_iter().filter(is_left).collect::<Vec<_>>()));

@@ -303,6 +303,10 @@ impl Directory {
     pub fn manifests(&self) -> PathBuf {
         self.root.join("manifests")
     }
+    /// The user's chart archives, as in k3s's static folder. A purge leaves them too.
+    pub fn static_files(&self) -> PathBuf {
+        self.root.join("static")
+    }
     /// The objects that a lone server has applied from them.
     pub fn manifests_record(&self) -> PathBuf {
         self.state().join("manifests.json")

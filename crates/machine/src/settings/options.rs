@@ -315,6 +315,14 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "RULES", value_parser = super::backup_retention::valid)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_retention: Option<String>,
+    /// Leave HelmChart objects alone, and do not create their CRDs
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disable_helm_controller: Option<bool>,
+    /// The image whose helm installs HelmCharts if the server has none [default: k3s's klipper-helm]
+    #[arg(long, value_name = "IMAGE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub helm_job_image: Option<String>,
     /// Pass a flag to the API server
     #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]

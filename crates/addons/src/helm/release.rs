@@ -1,0 +1,238 @@
+//! Reads Helm's records of a release, and repairs them after an interruption, for which Helm has no command.
+
+use std::io::{Read as _, Write as _};
+
+use anyhow::{Context as _, Result};
+use apimachinery::codec::yaml::{self, Scalars};
+use apimachinery::codec::json;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use client::{Client, Dynamic, ListParams, PartialObject};
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use serde::{Deserialize, Serialize};
+use tree::Value;
+
+use super::found;
+use super::objects::built_in;
+use crate::manifests;
+
+/// The description of a revision that [`mark_interrupted`] has failed. `helm history` shows it.
+const INTERRUPTED: &str = "Interrupted";
+/// As many as `helm upgrade` keeps.
+const MAX_HISTORY: usize = 10;
+const MAX_RECORD: u64 = 64 << 20;
+
+/// The kind of object in which Helm stores a release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Driver {
+    #[default]
+    #[serde(alias = "")]
+    Secret,
+    ConfigMap,
+}
+
+impl Driver {
+    pub fn name(self) -> &'static str {
+        match self {
+            Driver::Secret => "secret",
+            Driver::ConfigMap => "configmap",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Location {
+    pub namespace: String,
+    pub driver: Driver,
+}
+
+impl Location {
+    fn records(&self, client: &Client) -> Dynamic {
+        client.dynamic(&built_in("", if self.driver == Driver::Secret { "secrets" } else { "configmaps" }))
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum State {
+    #[default]
+    Deployed,
+    Failed,
+    /// Helm is working on it, or was when it was cut off.
+    Pending,
+    /// It was pending, and has been marked as failed.
+    Interrupted,
+    /// Only its history is left.
+    Uninstalled,
+}
+
+/// The latest revision of a release.
+#[derive(Clone, Debug, Default)]
+pub struct Release {
+    pub revision: u64,
+    pub state: State,
+    /// In Unix seconds.
+    pub created: i64,
+    /// Whether any revision has succeeded.
+    pub was_deployed: bool,
+    pub is_server_side: bool,
+    /// What an uninstall would delete, and an install could not bring back. Only known if it has failed.
+    pub data: Option<String>,
+    /// The objects that hold the revisions, the latest one first.
+    pub records: Vec<String>,
+}
+
+pub async fn read(client: &Client, location: &Location, name: &str) -> client::Result<Option<Release>> {
+    let (records, of_release) = (location.records(client), format!("owner=helm,name={name}"));
+    let mut revisions = records.list_metadata(&location.namespace, &ListParams::labels(of_release)).await?.items;
+    let number = |revision: &PartialObject| label(revision, "version").parse::<u64>().unwrap_or_default();
+    revisions.sort_by_key(|revision| std::cmp::Reverse(number(revision)));
+    let Some(latest) = revisions.first() else { return Ok(None) };
+    let names = Vec::from_iter(revisions.iter().filter_map(|revision| revision.metadata.name.clone()));
+    let (object, driver) = (records.get(&location.namespace, &names[0]).await?, location.driver);
+    let status = label(latest, "status").to_owned();
+    // Helm reports a damaged record itself.
+    let summarize = move || summary(&status, decode(&object, driver).ok().as_ref());
+    Ok(Some(Release {
+        revision: number(latest),
+        created: latest.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second()),
+        was_deployed: revisions.iter().any(|it| ["deployed", "superseded"].contains(&label(it, "status"))),
+        records: names,
+        ..linux::run_blocking(summarize).await
+    }))
+}
+
+fn label<'a>(revision: &'a PartialObject, name: &str) -> &'a str {
+    revision.metadata.labels.as_ref().and_then(|labels| labels.get(name)).map_or("", String::as_str)
+}
+
+fn summary(status: &str, record: Option<&Value>) -> Release {
+    let is_interrupted = record.is_some_and(|record| record["info"]["description"] == INTERRUPTED);
+    let state = match status {
+        "deployed" => State::Deployed,
+        "uninstalled" => State::Uninstalled,
+        "failed" if is_interrupted => State::Interrupted,
+        "failed" => State::Failed,
+        _ => State::Pending,
+    };
+    Release {
+        state,
+        is_server_side: record.is_some_and(|record| record["apply_method"] == "ssa"),
+        data: (state == State::Failed).then(|| data_in(record)).flatten(),
+        ..Release::default()
+    }
+}
+
+fn data_in(record: Option<&Value>) -> Option<String> {
+    let manifest = record.map(|record| record["manifest"].as_str().unwrap_or_default());
+    let (Some(record), Some(Ok(documents))) = (record, manifest.map(|it| yaml::documents(it, Scalars::Resolved)))
+    else {
+        return Some("objects that cannot be read".to_owned());
+    };
+    let holds_data = |object: &&Value| {
+        object["metadata"]["annotations"]["helm.sh/resource-policy"] != "keep" && manifests::deletion_may_lose_data(object)
+    };
+    if let Some(object) = documents.iter().map(|it| &it.value).filter(|it| it.is_object()).find(holds_data) {
+        let [kind, name] = [&object["kind"], &object["metadata"]["name"]].map(|it| it.as_str().unwrap_or("?"));
+        return Some(format!("the {kind} {name}"));
+    }
+    let runs_at_deletion = |hook: &&Value| {
+        hook["events"].as_array().into_iter().flatten().any(|it| *it == "pre-delete" || *it == "post-delete")
+    };
+    let hook = record["hooks"].as_array()?.iter().find(runs_at_deletion)?;
+    Some(format!("whatever its hook {} deletes", hook["name"].as_str().unwrap_or("?")))
+}
+
+/// Helm refuses to change a release that is pending.
+pub async fn mark_interrupted(client: &Client, location: &Location, release: &Release) -> Result<()> {
+    let (records, name, driver) = (location.records(client), &release.records[0], location.driver);
+    let mut object = records.get(&location.namespace, name).await?;
+    if ["deployed", "failed"].iter().any(|status| object["metadata"]["labels"]["status"] == *status) {
+        return Ok(());
+    }
+    let change = move || {
+        let mut record = decode(&object, driver)?;
+        anyhow::ensure!(record["info"].is_object(), "it has no status");
+        record["info"]["status"] = "failed".into();
+        record["info"]["description"] = INTERRUPTED.into();
+        object["data"]["release"] = encode(&record, driver)?.into();
+        object["metadata"]["labels"]["status"] = "failed".into();
+        Ok(object)
+    };
+    let object = linux::run_blocking(change).await.with_context(|| format!("reading Helm's record {name}"))?;
+    records.update(&location.namespace, name, &object, "").await?;
+    Ok(())
+}
+
+/// `helm install` adds a revision with each attempt, and removes none.
+pub async fn prune_history(client: &Client, location: &Location, release: &Release) -> client::Result<()> {
+    for name in release.records.iter().skip(MAX_HISTORY - 1) {
+        found(location.records(client).delete(&location.namespace, name, &client::background()).await)?;
+    }
+    Ok(())
+}
+
+/// A record is JSON, compressed, in base64. A Secret adds its own base64.
+fn decode(object: &Value, driver: Driver) -> Result<Value> {
+    let mut bytes = STANDARD.decode(object["data"]["release"].as_str().unwrap_or_default())?;
+    if driver == Driver::Secret {
+        bytes = STANDARD.decode(bytes)?;
+    }
+    let mut text = Vec::new();
+    GzDecoder::new(bytes.as_slice()).take(MAX_RECORD).read_to_end(&mut text)?;
+    Ok(json::parse(&text)?.0)
+}
+
+fn encode(record: &Value, driver: Driver) -> Result<String> {
+    let mut compressor = GzEncoder::new(Vec::new(), flate2::Compression::best());
+    compressor.write_all(record.to_string().as_bytes())?;
+    let text = STANDARD.encode(compressor.finish()?);
+    Ok(if driver == Driver::Secret { STANDARD.encode(text) } else { text })
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::json;
+
+    use super::*;
+
+    #[test]
+    fn a_record_is_read_as_it_was_written() {
+        let record = json!({"info": {"status": "failed", "description": INTERRUPTED}, "apply_method": "ssa"});
+        for driver in [Driver::Secret, Driver::ConfigMap] {
+            let object = json!({"data": {"release": encode(&record, driver).unwrap()}});
+            assert_eq!(decode(&object, driver).unwrap(), record);
+            assert!(decode(&json!({"data": {"release": "AAAA"}}), driver).is_err());
+        }
+        let release = summary("failed", Some(&record));
+        assert_eq!((release.state, release.is_server_side), (State::Interrupted, true));
+    }
+
+    #[test]
+    fn what_an_uninstall_would_lose_is_found() {
+        let web = "---\n# Source: a\n---\n{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}}\n---\n";
+        let claim = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: db";
+        let set = "{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db}, spec: {";
+        for (object, expected) in [
+            (String::new(), None),
+            (format!("{claim}}}}}"), Some("the PersistentVolumeClaim db")),
+            (format!("{claim}, annotations: {{helm.sh/resource-policy: keep}}}}}}"), None),
+            (format!("{set}}}}}"), None),
+            (
+                format!("{set}persistentVolumeClaimRetentionPolicy: {{whenDeleted: Delete}}}}}}"),
+                Some("the StatefulSet db"),
+            ),
+            ("{apiVersion: db.test/v1, kind: Cluster, metadata: {name: db}}".into(), Some("the Cluster db")),
+            ("{apiVersion: v1, kind: List, items: []}".into(), Some("the List ?")),
+            ("{".into(), Some("objects that cannot be read")),
+        ] {
+            let record = json!({"manifest": format!("{web}{object}")});
+            assert_eq!(data_in(Some(&record)).as_deref(), expected, "{object}");
+        }
+        let record = json!({"manifest": web, "hooks": [{"name": "wipe", "events": ["post-delete"]}]});
+        assert_eq!(data_in(Some(&record)).unwrap(), "whatever its hook wipe deletes");
+        assert!(data_in(None).is_some());
+    }
+}
