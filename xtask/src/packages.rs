@@ -206,6 +206,15 @@ pub fn install_kubeadm() -> Result<Option<std::path::PathBuf>> {
     Ok(prefix.map(|prefix| prefix.join("bin/kubeadm")))
 }
 
+/// The real Helm: the one in `CORTEN_TEST_HELM`, or conda-forge's.
+pub fn install_helm() -> Result<Option<std::path::PathBuf>> {
+    if let Some(given) = std::env::var_os("CORTEN_TEST_HELM") {
+        return Ok(Some(given.into()));
+    }
+    Ok(install_from_conda("kubernetes-helm=4.2.0", "helm", "HelmCharts")?
+        .map(|prefix| prefix.join("bin/helm")))
+}
+
 /// Installs SeaweedFS, an S3 server that Debian lacks, from conda-forge. Returns a `PATH` on which its `weed`
 /// is found, if it has to be changed.
 pub fn install_s3_server() -> Result<Option<std::ffi::OsString>> {

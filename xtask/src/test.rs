@@ -82,6 +82,7 @@ fn run_tests(args: &[String], skip_list: &Path) -> Result<()> {
     })?;
     step("npm packages", web::install_tools)?;
     let path = step("an S3 server", packages::install_s3_server)?.map(|path| ("PATH", path));
+    let helm = step("Helm", packages::install_helm)?.map(|file| ("CORTEN_TEST_HELM", file));
     step("nextest", || {
         if output(&mut command("cargo", &["nextest", "--version"])).is_err() {
             execute(&mut command("cargo", &["install", "--locked", "cargo-nextest"]))?;
@@ -109,6 +110,7 @@ fn run_tests(args: &[String], skip_list: &Path) -> Result<()> {
                 .envs(long_form)
                 .envs(upstream)
                 .envs(path)
+                .envs(helm)
                 .envs(kubeadm),
         )
     })?;

@@ -60,7 +60,12 @@ impl HostHelm {
     /// The error has Helm's output. Dropping the future kills Helm.
     pub async fn run(&self, mut invocation: Invocation, admin: &Client, config: &Config) -> Result<()> {
         let lifetime = json!({"spec": {"expirationSeconds": invocation.deadline.as_secs()}});
-        let request = admin.create_subresource::<ServiceAccount, _, Value>(ACCOUNT_NAMESPACE, ACCOUNT, "token", &lifetime);
+        let request = admin.create_subresource::<ServiceAccount, _, Value>(
+            ACCOUNT_NAMESPACE,
+            ACCOUNT,
+            "token",
+            &lifetime,
+        );
         let token = request.await.context("requesting a token for Helm")?["status"]["token"].clone();
         let ca_file = config.ca_file.clone();
         let (ca, files) = linux::run_blocking(move || (std::fs::read(ca_file), host_files())).await;
@@ -78,18 +83,28 @@ impl HostHelm {
     }
 
     /// Returns standard output.
-    async fn execute(&self, invocation: Invocation, mut files: BTreeMap<PathBuf, ByteString>) -> Result<String> {
+    async fn execute(
+        &self,
+        invocation: Invocation,
+        mut files: BTreeMap<PathBuf, ByteString>,
+    ) -> Result<String> {
         let Invocation { files: inputs, mut environment, commands, deadline } = invocation;
-        files.extend(inputs.get(INDEX).map(|index| (Path::new(SCRATCH).join(INDEX), ByteString(index.clone()))));
-        files.extend(inputs.into_iter().map(|(name, content)| (Path::new(INPUT).join(name), ByteString(content))));
-        let folders = BTreeSet::from_iter(self.libraries.iter().filter_map(|library| library.parent()?.to_str()));
+        files.extend(
+            inputs.get(INDEX).map(|index| (Path::new(SCRATCH).join(INDEX), ByteString(index.clone()))),
+        );
+        files.extend(
+            inputs.into_iter().map(|(name, content)| (Path::new(INPUT).join(name), ByteString(content))),
+        );
+        let folders =
+            BTreeSet::from_iter(self.libraries.iter().filter_map(|library| library.parent()?.to_str()));
         let own = [
             ("HOME", SCRATCH.to_owned()),
             // The sandbox has none of the C library's modules for name resolution.
             ("GODEBUG", "netdns=go".to_owned()),
             ("LD_LIBRARY_PATH", Vec::from_iter(folders).join(":")),
         ];
-        environment.extend(own.into_iter().filter(|it| !it.1.is_empty()).map(|(name, it)| (name.to_owned(), it)));
+        environment
+            .extend(own.into_iter().filter(|it| !it.1.is_empty()).map(|(name, it)| (name.to_owned(), it)));
         let (program, libraries) = (self.program.clone(), self.libraries.clone());
         let request =
             sandbox::Request { parent: std::process::id(), program, libraries, files, environment, commands };
@@ -140,7 +155,8 @@ async fn tail(stream: Option<impl AsyncRead + Unpin>) -> String {
 /// What Helm needs to find and verify a repository as other programs of the host do.
 fn host_files() -> BTreeMap<PathBuf, ByteString> {
     let given = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-    let bundle = given.into_iter().chain(CA_BUNDLES.map(PathBuf::from)).find_map(|file| std::fs::read(file).ok());
+    let bundle =
+        given.into_iter().chain(CA_BUNDLES.map(PathBuf::from)).find_map(|file| std::fs::read(file).ok());
     let contents = RESOLVER_FILES.map(|path| (path, std::fs::read(path).ok()));
     let contents = contents.into_iter().chain([(CA_BUNDLES[0], bundle)]);
     contents.filter_map(|(path, content)| Some((path.into(), ByteString(content?)))).collect()

@@ -83,14 +83,17 @@ impl Inputs {
 
     /// A Secret that the HelmChart needs.
     pub fn secret(&self, chart: &HelmChart, name: &str) -> Result<&Data> {
-        self.secrets.get(name).with_context(|| format!("there is no Secret {name:?} in {}", chart.namespace()))
+        self.secrets
+            .get(name)
+            .with_context(|| format!("there is no Secret {name:?} in {}", chart.namespace()))
     }
 
     /// Validates what every operation needs. The source is checked only when Helm is about to fetch it.
     pub fn desired(&self, chart: &HelmChart) -> Result<Desired> {
         let (spec, is_deleted) = (&chart.spec, chart.is_deleted());
         let config_hash = if is_deleted { String::new() } else { self.config_hash(chart)? };
-        let policy = [&self.config.failure_policy, &spec.failure_policy].into_iter().find(|it| !it.is_empty());
+        let policy =
+            [&self.config.failure_policy, &spec.failure_policy].into_iter().find(|it| !it.is_empty());
         Ok(Desired {
             is_deleted,
             input_hash: hash(&json!([chart.metadata.generation, is_deleted, self.versions])),
@@ -102,7 +105,8 @@ impl Inputs {
             },
             back_off_limit: spec.back_off_limit.unwrap_or(DEFAULT_BACK_OFF_LIMIT),
             // A mistake in the spec must not hold up a deletion.
-            timeout: timeout(spec).or_else(|error| if is_deleted { Ok(DEFAULT_TIMEOUT) } else { Err(error) })?,
+            timeout: timeout(spec)
+                .or_else(|error| if is_deleted { Ok(DEFAULT_TIMEOUT) } else { Err(error) })?,
         })
     }
 
@@ -111,7 +115,10 @@ impl Inputs {
     /// the hash of a given HelmChart never changes.
     fn config_hash(&self, chart: &HelmChart) -> Result<String> {
         let (spec, location) = (&chart.spec, chart.desired_location());
-        ensure!(chart.name().len() <= MAX_RELEASE_NAME, "Helm allows {MAX_RELEASE_NAME} characters in a name");
+        ensure!(
+            chart.name().len() <= MAX_RELEASE_NAME,
+            "Helm allows {MAX_RELEASE_NAME} characters in a name"
+        );
         ensure!(["", "v3", "v4"].contains(&&*spec.helm_version), "helmVersion: only v3 and v4 are supported");
         ensure!(
             names::is_dns1123_label(&location.namespace).is_empty(),
@@ -168,7 +175,9 @@ fn timeout(spec: &Spec) -> Result<Duration> {
     }
     let nanoseconds = go_compat::parse_duration(spec.timeout.trim()).ok().and_then(|it| it.try_into().ok());
     let timeout = nanoseconds.map(Duration::from_nanos).filter(|timeout| *timeout <= MAX_TIMEOUT);
-    timeout.with_context(|| format!("timeout: expected a duration of up to 24h, such as 10m, not {:?}", spec.timeout))
+    timeout.with_context(|| {
+        format!("timeout: expected a duration of up to 24h, such as 10m, not {:?}", spec.timeout)
+    })
 }
 
 pub fn hash(value: &Value) -> String {
@@ -190,7 +199,8 @@ mod tests {
     use super::*;
 
     fn spec() -> Value {
-        let secrets = json!([{"name": "a", "keys": ["k"]}, {"name": "b", "keys": ["k"], "ignoreUpdates": true}]);
+        let secrets =
+            json!([{"name": "a", "keys": ["k"]}, {"name": "b", "keys": ["k"], "ignoreUpdates": true}]);
         json!({"chart": "web", "repo": "https://charts.test", "set": {"a": 1}, "values": {"b": [true]}, "valuesSecrets": secrets})
     }
 
@@ -208,7 +218,7 @@ mod tests {
     #[test]
     fn only_a_change_of_the_content_causes_an_upgrade() {
         // Stored in every HelmChart's status.
-        let golden = "GOLDEN";
+        let golden = "feb3c03cc72f869a2c9502cba63822e3";
         assert_eq!(config_hash(spec(), ["c: 1", "d: 1"]), golden);
         assert_eq!(config_hash(spec(), ["c: 1", "d: 2"]), golden);
         assert_ne!(config_hash(spec(), ["c: 2", "d: 1"]), golden);

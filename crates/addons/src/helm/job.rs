@@ -46,7 +46,8 @@ pub fn name(chart: &HelmChart, operation: Operation) -> String {
     if chart.namespace() == ACCOUNT_NAMESPACE && name.len() <= MAX_NAME {
         return name;
     }
-    let (start, suffix) = (&name[..name.len().min(MAX_NAME - 9)], inputs::hash(&json!(chart.key().to_string())));
+    let (start, suffix) =
+        (&name[..name.len().min(MAX_NAME - 9)], inputs::hash(&json!(chart.key().to_string())));
     format!("{}-{}", start.trim_end_matches(['.', '-']), &suffix[..8])
 }
 
@@ -97,7 +98,9 @@ pub async fn observe(client: &Client, job: &Value) -> client::Result<JobState> {
 
 fn state(job: &Value, pods: &[Value]) -> JobState {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let statuses = pods.iter().flat_map(|pod| ["initContainerStatuses", "containerStatuses"].map(|it| &pod["status"][it]));
+    let statuses = pods
+        .iter()
+        .flat_map(|pod| ["initContainerStatuses", "containerStatuses"].map(|it| &pod["status"][it]));
     let states = Vec::from_iter(statuses.filter_map(Value::as_array).flatten().map(|it| &it["state"]));
     if !job["metadata"]["deletionTimestamp"].is_null() || job["spec"]["suspend"] == true {
         return JobState::Abandoned;
@@ -111,7 +114,8 @@ fn state(job: &Value, pods: &[Value]) -> JobState {
         let causes = failed.flat_map(|end| [&end["message"], &end["reason"]]).chain([&failure["message"]]);
         return JobState::Finished(Err(causes.map(text).find(|cause| !cause.is_empty()).unwrap_or_default()));
     }
-    let is_fault = |wait: &&Value| !wait.is_null() && !STARTING.iter().any(|reason| wait["reason"] == *reason);
+    let is_fault =
+        |wait: &&Value| !wait.is_null() && !STARTING.iter().any(|reason| wait["reason"] == *reason);
     let conditions = pods.iter().filter_map(|pod| pod["status"]["conditions"].as_array()).flatten();
     let unscheduled = conditions.filter(|it| it["type"] == "PodScheduled" && it["status"] == "False");
     match states.iter().map(|state| &state["waiting"]).filter(is_fault).chain(unscheduled).next() {
@@ -175,7 +179,8 @@ pub fn objects(
     let mut pod = pod_spec(chart, config);
     pod["initContainers"] = earlier.iter().map(|arguments| container(&arguments[0], arguments)).collect();
     pod["containers"] = json!([container("helm", last)]);
-    let sources = Vec::from_iter(secrets.iter().map(|it| json!({"secret": {"name": it["metadata"]["name"]}})));
+    let sources =
+        Vec::from_iter(secrets.iter().map(|it| json!({"secret": {"name": it["metadata"]["name"]}})));
     pod["volumes"] = json!([
         {"name": "input", "projected": {"sources": sources}},
         {"name": "scratch", "emptyDir": {"medium": "Memory"}},
@@ -216,9 +221,9 @@ fn or_default(given: &Value, default: Value) -> Value {
 }
 
 fn container(chart: &HelmChart, config: &Config) -> Value {
-    let image = Some(chart.spec.job_image.trim()).filter(|image| !image.is_empty()).unwrap_or(&config.job_image);
-    let confined =
-        json!({"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}});
+    let image =
+        Some(chart.spec.job_image.trim()).filter(|image| !image.is_empty()).unwrap_or(&config.job_image);
+    let confined = json!({"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}});
     json!({
         "image": image, "command": ["helm"], "terminationMessagePolicy": "FallbackToLogsOnError",
         "securityContext": or_default(&chart.spec.security_context, confined),
@@ -226,7 +231,8 @@ fn container(chart: &HelmChart, config: &Config) -> Value {
 }
 
 fn pod_spec(chart: &HelmChart, config: &Config) -> Value {
-    let confined = json!({"runAsNonRoot": true, "runAsUser": 1000, "seccompProfile": {"type": "RuntimeDefault"}});
+    let confined =
+        json!({"runAsNonRoot": true, "runAsUser": 1000, "seccompProfile": {"type": "RuntimeDefault"}});
     let on_server = json!({"matchExpressions": [{"key": CONTROL_PLANE_LABEL, "operator": "Exists"}]});
     let mut taints = vec![CONTROL_PLANE_LABEL, "CriticalAddonsOnly"];
     let mut pod = json!({
@@ -294,11 +300,15 @@ mod tests {
         let job = |kind: &str| json!({"status": {"conditions": [{"type": kind, "status": "True", "message": "m"}]}});
         let pod = |state: Value| [json!({"status": {"containerStatuses": [{"state": state}]}})];
         let ended = |end: Value| state(&job("Failed"), &pod(json!({"terminated": end})));
-        let waiting = |reason: &str| state(&json!({}), &pod(json!({"waiting": {"reason": reason, "message": "x"}})));
+        let waiting =
+            |reason: &str| state(&json!({}), &pod(json!({"waiting": {"reason": reason, "message": "x"}})));
         assert_eq!(state(&job("Complete"), &[]), JobState::Finished(Ok(())));
         assert_eq!(state(&job("Failed"), &[]), JobState::Finished(Err("m".into())));
         assert_eq!(ended(json!({"exitCode": 1, "message": "no"})), JobState::Finished(Err("no".into())));
-        assert_eq!(ended(json!({"exitCode": 137, "reason": "OOMKilled"})), JobState::Finished(Err("OOMKilled".into())));
+        assert_eq!(
+            ended(json!({"exitCode": 137, "reason": "OOMKilled"})),
+            JobState::Finished(Err("OOMKilled".into()))
+        );
         assert_eq!(waiting("ContainerCreating"), JobState::Running);
         assert_eq!(waiting("ErrImagePull"), JobState::Stuck("ErrImagePull: x".into()));
         assert_eq!(state(&json!({"spec": {"suspend": true}}), &[]), JobState::Abandoned);

@@ -37,7 +37,9 @@ fn error_lines(output: &str) -> String {
     let lines = Vec::from_iter(output.lines());
     let cause = lines.iter().position(|line| line.starts_with("...Unable to get an update"));
     let relevant = match (cause, lines.iter().position(|line| line.starts_with("Error: "))) {
-        (Some(cause), _) if let Some(line) = lines.get(cause + 1) => format!("reading the repository: {line}"),
+        (Some(cause), _) if let Some(line) = lines.get(cause + 1) => {
+            format!("reading the repository: {line}")
+        }
         (_, error) => lines[error.unwrap_or_default()..].join("\n"),
     };
     let prefixes = ["Error: ", "INSTALLATION FAILED: ", "UPGRADE FAILED: "];
@@ -51,7 +53,9 @@ fn secrets(chart: &HelmChart, inputs: &Inputs) -> Vec<String> {
         secrets.extend(url.query().map(str::to_owned));
     }
     for secret in inputs.secrets.values() {
-        for text in secret.0.keys().filter(|key| *key != "username").filter_map(|key| secret.text(key).ok()?) {
+        for text in
+            secret.0.keys().filter(|key| *key != "username").filter_map(|key| secret.text(key).ok()?)
+        {
             add_scalars(&yaml::parse_file(&text, 0).unwrap_or_default(), &mut secrets);
             secrets.push(one_line(&text));
         }
@@ -79,7 +83,8 @@ mod tests {
     #[test]
     fn a_message_is_one_short_line_without_secrets() {
         let chart = objects::example(json!({"chart": "https://ann:sesame@a.test/w.tgz?token=t0k"}));
-        let secrets: [(_, _, &[u8]); 2] = [("s", "k", b"db: {keys: [hunter2]}"), ("l", "password", b"{p4ss\n")];
+        let secrets: [(_, _, &[u8]); 2] =
+            [("s", "k", b"db: {keys: [hunter2]}"), ("l", "password", b"{p4ss\n")];
         let inputs = inputs::example(json!({}), &secrets);
         for (output, expected) in [
             ("level=WARN x\nError: UPGRADE FAILED: a\n\tb\x1b[2J\n", "a b[2J"),

@@ -125,7 +125,10 @@ pub enum Step {
     /// Another Helm may be working on the release.
     WaitForHelm(Duration),
     /// Without a delay, only a change of the inputs leads to another attempt.
-    Failed { message: String, delay: Option<Duration> },
+    Failed {
+        message: String,
+        delay: Option<Duration>,
+    },
 }
 
 pub fn plan(desired: &Desired, progress: &Progress, release: Option<&Release>, now: i64) -> Step {
@@ -156,7 +159,8 @@ pub fn plan(desired: &Desired, progress: &Progress, release: Option<&Release>, n
         return Step::Failed { message, delay: Some(RECHECK) };
     }
     if let Some(attempt) = failed.filter(|attempt| i64::from(attempt.failures) > desired.back_off_limit) {
-        let message = format!("{}; backOffLimit is reached: change the HelmChart to try again", attempt.error);
+        let message =
+            format!("{}; backOffLimit is reached: change the HelmChart to try again", attempt.error);
         return Step::Failed { message, delay: None };
     }
     // Only if these very inputs were fetched, and failed in the cluster. Otherwise an upgrade may succeed, or
@@ -251,7 +255,10 @@ mod tests {
     fn a_failure_is_retried_with_a_back_off_until_the_limit() {
         let (a, broken) = (desired("a", Retry), release(State::Failed));
         let step = |failures, now| plan(&a, &after("a", &vec![Err("no"); failures]), Some(&broken), now);
-        assert_eq!([failed(step(1, NOW)), failed(step(2, NOW + 1))], [2, 3].map(|it| ("no".into(), Some(it))));
+        assert_eq!(
+            [failed(step(1, NOW)), failed(step(2, NOW + 1))],
+            [2, 3].map(|it| ("no".into(), Some(it)))
+        );
         assert_eq!([step(2, NOW + 4), step(2, NOW - 1)], [Step::Run(Upgrade), Step::Run(Upgrade)]);
         assert_eq!(failed(step(3, NOW + 999)).1, None);
         let exhausted = after("a", &[Err("no"); 3]);
@@ -268,7 +275,10 @@ mod tests {
             assert!(failed(step).0.starts_with("no; failurePolicy is abort"));
         }
         for state in [State::Deployed, State::Interrupted] {
-            assert_eq!(plan(&desired("a", Abort), &progress, Some(&release(state)), later), Step::Run(Upgrade));
+            assert_eq!(
+                plan(&desired("a", Abort), &progress, Some(&release(state)), later),
+                Step::Run(Upgrade)
+            );
         }
     }
 

@@ -3,8 +3,8 @@
 use std::io::{Read as _, Write as _};
 
 use anyhow::{Context as _, Result};
-use apimachinery::codec::yaml::{self, Scalars};
 use apimachinery::codec::json;
+use apimachinery::codec::yaml::{self, Scalars};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, Dynamic, ListParams, PartialObject};
@@ -86,7 +86,8 @@ pub struct Release {
 
 pub async fn read(client: &Client, location: &Location, name: &str) -> client::Result<Option<Release>> {
     let (records, of_release) = (location.records(client), format!("owner=helm,name={name}"));
-    let mut revisions = records.list_metadata(&location.namespace, &ListParams::labels(of_release)).await?.items;
+    let mut revisions =
+        records.list_metadata(&location.namespace, &ListParams::labels(of_release)).await?.items;
     let number = |revision: &PartialObject| label(revision, "version").parse::<u64>().unwrap_or_default();
     revisions.sort_by_key(|revision| std::cmp::Reverse(number(revision)));
     let Some(latest) = revisions.first() else { return Ok(None) };
@@ -127,15 +128,18 @@ fn summary(status: &str, record: Option<&Value>) -> Release {
 
 fn data_in(record: Option<&Value>) -> Option<String> {
     let manifest = record.map(|record| record["manifest"].as_str().unwrap_or_default());
-    let (Some(record), Some(Ok(documents))) = (record, manifest.map(|it| yaml::documents(it, Scalars::Resolved)))
+    let (Some(record), Some(Ok(documents))) =
+        (record, manifest.map(|it| yaml::documents(it, Scalars::Resolved)))
     else {
         return Some("objects that cannot be read".to_owned());
     };
     let holds_data = |object: &&Value| {
-        object["metadata"]["annotations"]["helm.sh/resource-policy"] != "keep" && manifests::deletion_may_lose_data(object)
+        object["metadata"]["annotations"]["helm.sh/resource-policy"] != "keep"
+            && manifests::deletion_may_lose_data(object)
     };
     if let Some(object) = documents.iter().map(|it| &it.value).filter(|it| it.is_object()).find(holds_data) {
-        let [kind, name] = [&object["kind"], &object["metadata"]["name"]].map(|it| it.as_str().unwrap_or("?"));
+        let [kind, name] =
+            [&object["kind"], &object["metadata"]["name"]].map(|it| it.as_str().unwrap_or("?"));
         return Some(format!("the {kind} {name}"));
     }
     let runs_at_deletion = |hook: &&Value| {
@@ -161,7 +165,8 @@ pub async fn mark_interrupted(client: &Client, location: &Location, release: &Re
         object["metadata"]["labels"]["status"] = "failed".into();
         Ok(object)
     };
-    let object = linux::run_blocking(change).await.with_context(|| format!("reading Helm's record {name}"))?;
+    let object =
+        linux::run_blocking(change).await.with_context(|| format!("reading Helm's record {name}"))?;
     records.update(&location.namespace, name, &object, "").await?;
     Ok(())
 }
@@ -212,7 +217,8 @@ mod tests {
 
     #[test]
     fn what_an_uninstall_would_lose_is_found() {
-        let web = "---\n# Source: a\n---\n{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}}\n---\n";
+        let web =
+            "---\n# Source: a\n---\n{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}}\n---\n";
         let claim = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: db";
         let set = "{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db}, spec: {";
         for (object, expected) in [

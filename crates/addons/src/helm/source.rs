@@ -26,7 +26,10 @@ pub enum Source {
     Static(PathBuf),
     /// An archive's URL.
     Download(Url),
-    Repository { url: Url, chart: String },
+    Repository {
+        url: Url,
+        chart: String,
+    },
     Registry(Url),
     /// What only a `jobImage` can have: a file in it, or a URL for one of its plugins.
     OfImage(String),
@@ -49,7 +52,9 @@ impl Source {
             (Some("oci"), _) => parse_url(chart).map(Source::Registry).context("chart"),
             (None, "") if let Some(name) = chart.strip_prefix("stable/") => in_repo(STABLE_REPO, name, false),
             (_, "") if has_image => Ok(Source::OfImage(chart.to_owned())),
-            (None, "") => bail!("chart: {chart:?} needs a repo; or give an https:// or oci:// URL, or chartContent"),
+            (None, "") => {
+                bail!("chart: {chart:?} needs a repo; or give an https:// or oci:// URL, or chartContent")
+            }
             (Some(scheme), _) => bail!("chart: {scheme}:// is not supported; give an https:// or oci:// URL"),
             (None, repo) => in_repo(repo, chart, has_image),
         }

@@ -56,7 +56,8 @@ impl Status {
         let condition = |kind: &str, is_true: bool, has_message: bool| {
             let status = if is_true { "True" } else { "False" };
             let before = self.conditions.iter().find(|it| it["type"] == kind && it["status"] == status);
-            let since = before.and_then(|it| it.get("lastTransitionTime")).map_or_else(|| json!(now), Value::clone);
+            let since =
+                before.and_then(|it| it.get("lastTransitionTime")).map_or_else(|| json!(now), Value::clone);
             let mut condition = json!({"type": kind, "status": status, "lastTransitionTime": since});
             if has_message {
                 (condition["reason"], condition["message"]) = (reason.into(), message.into());
@@ -85,7 +86,10 @@ fn problem(chart: &HelmChart) -> Option<Problem> {
     let message = failure.filter(|_| !chart.is_unmanaged())?["message"].as_str().unwrap_or_default();
     let object = format!("-n {} helmchart/{}", chart.namespace(), chart.name());
     let remedy = if chart.is_deleted() {
-        format!("remove the cause; to keep the release instead, run kubectl annotate {object} {}=", objects::UNMANAGED)
+        format!(
+            "remove the cause; to keep the release instead, run kubectl annotate {object} {}=",
+            objects::UNMANAGED
+        )
     } else {
         format!("remove the cause, or correct the HelmChart; see kubectl describe {object}")
     };
@@ -98,8 +102,10 @@ mod tests {
 
     #[test]
     fn a_failure_is_a_problem_and_keeps_its_time() {
-        let at = |second: u8| tree::from_value::<Time>(json!(format!("2020-01-01T00:00:0{second}Z"))).unwrap();
-        let failed = |status: Status, second| status.with_health(Some(1), &Health::Failed("no".into()), &at(second));
+        let at =
+            |second: u8| tree::from_value::<Time>(json!(format!("2020-01-01T00:00:0{second}Z"))).unwrap();
+        let failed =
+            |status: Status, second| status.with_health(Some(1), &Health::Failed("no".into()), &at(second));
         let mut chart = objects::example(json!({}));
         chart.status = failed(Status::default(), 1);
         assert_eq!(failed(chart.status.clone(), 2), chart.status);

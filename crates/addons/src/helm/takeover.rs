@@ -38,21 +38,32 @@ fn inputs_of_job(chart: &HelmChart) -> [(Gvr, String); 2] {
 }
 
 /// Whether one of k3s's Jobs has succeeded with the HelmChart as it is now.
-pub async fn is_applied(client: &Client, chart: &HelmChart, inputs: &Inputs, jobs: &[Value]) -> client::Result<bool> {
+pub async fn is_applied(
+    client: &Client,
+    chart: &HelmChart,
+    inputs: &Inputs,
+    jobs: &[Value],
+) -> client::Result<bool> {
     let mut objects = Vec::new();
     for (resource, name) in inputs_of_job(chart) {
-        objects.push(found(client.dynamic(&resource).get(chart.namespace(), &name).await)?.unwrap_or_default());
+        objects
+            .push(found(client.dynamic(&resource).get(chart.namespace(), &name).await)?.unwrap_or_default());
     }
     let (stored_values, content) = (Data::of_secret(&objects[0]), Data::of_config_map(&objects[1]));
-    Ok(jobs.iter().any(|job| has_applied(job, chart, inputs)) && has_inputs(chart, inputs, &stored_values, &content))
+    Ok(jobs.iter().any(|job| has_applied(job, chart, inputs))
+        && has_inputs(chart, inputs, &stored_values, &content))
 }
 
 fn has_applied(job: &Value, chart: &HelmChart, inputs: &Inputs) -> bool {
     let (spec, pod) = (&chart.spec, &job["spec"]["template"]["spec"]);
     let container = &pod["containers"][0];
-    let variable = |name: &str| items(&container["env"]).find(|it| it["name"] == name).map_or("", |it| text(&it["value"]));
-    let source = if spec.repo.is_empty() { spec.chart.clone() } else { format!("{}/{}", chart.name(), spec.chart) };
-    let expected = [&source, &spec.repo, &spec.version, &chart.desired_location().namespace].map(String::clone);
+    let variable = |name: &str| {
+        items(&container["env"]).find(|it| it["name"] == name).map_or("", |it| text(&it["value"]))
+    };
+    let source =
+        if spec.repo.is_empty() { spec.chart.clone() } else { format!("{}/{}", chart.name(), spec.chart) };
+    let expected =
+        [&source, &spec.repo, &spec.version, &chart.desired_location().namespace].map(String::clone);
 
     let arguments = Vec::from_iter(items(&container["args"]).map(text));
     let given = arguments.array_windows().filter(|[flag, _]| flag.starts_with("--set"));
@@ -62,7 +73,8 @@ fn has_applied(job: &Value, chart: &HelmChart, inputs: &Inputs) -> bool {
     // The Job does not tell what those Secrets held.
     let sources = items(&pod["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
     let mounted = sources.map(|source| text(&source["secret"]["name"])).skip(1);
-    let secrets = spec.values_secrets.iter().chain(&inputs.config.values_secrets).filter(|it| !it.keys.is_empty());
+    let secrets =
+        spec.values_secrets.iter().chain(&inputs.config.values_secrets).filter(|it| !it.keys.is_empty());
 
     job::condition(job, "Complete").is_some()
         && arguments.first() == Some(&"install")
@@ -77,10 +89,12 @@ fn has_inputs(chart: &HelmChart, inputs: &Inputs, stored_values: &Data, content:
     let stored = stored_values.0.iter().filter(|(key, text)| !is_ca(key) && !text.is_empty());
     let mut stored = Vec::from_iter(stored.map(|(_, text)| normalize(text)));
     let files = values::files(chart, inputs).unwrap_or_default();
-    let mut inline = Vec::from_iter(files.iter().filter(|it| !it.is_secret).map(|it| normalize(it.text.as_bytes())));
+    let mut inline =
+        Vec::from_iter(files.iter().filter(|it| !it.is_secret).map(|it| normalize(it.text.as_bytes())));
     stored.sort();
     inline.sort();
-    stored == inline && content.0.values().next().map_or(&[][..], Vec::as_slice) == chart.spec.chart_content.as_bytes()
+    stored == inline
+        && content.0.values().next().map_or(&[][..], Vec::as_slice) == chart.spec.chart_content.as_bytes()
 }
 
 fn is_ca(key: &str) -> bool {
@@ -99,7 +113,8 @@ fn text(value: &Value) -> &str {
 /// uninstalls a release that has failed. The ServiceAccount is a cluster administrator.
 pub async fn remove_objects(client: &Client, chart: &HelmChart, jobs: &[Value]) -> client::Result<()> {
     let (namespace, name) = (chart.namespace(), chart.name());
-    let binding = (built_in("rbac.authorization.k8s.io", "clusterrolebindings"), format!("helm-{namespace}-{name}"));
+    let binding =
+        (built_in("rbac.authorization.k8s.io", "clusterrolebindings"), format!("helm-{namespace}-{name}"));
     let account = (built_in("", "serviceaccounts"), format!("helm-{name}"));
     let [stored_values, content] = inputs_of_job(chart);
     for (place, (resource, object)) in
@@ -107,7 +122,9 @@ pub async fn remove_objects(client: &Client, chart: &HelmChart, jobs: &[Value]) 
     {
         let objects = client.dynamic(&resource);
         let metadata = found(objects.get(place, &object).await)?.unwrap_or_default()["metadata"].clone();
-        if metadata["annotations"][OWNER_NAME] == *name && metadata["annotations"][OWNER_NAMESPACE] == *namespace {
+        if metadata["annotations"][OWNER_NAME] == *name
+            && metadata["annotations"][OWNER_NAMESPACE] == *namespace
+        {
             let options = client::with_uid(client::background(), text(&metadata["uid"]));
             found(objects.delete(place, &object, &options).await)?;
         }
@@ -135,13 +152,13 @@ mod tests {
         let args = json!(["install", "--namespace", "shop", "--set-string", r"a=b\,c", "--set", "n=1"]);
         let sources = ["chart-values-web", "s"].map(|name| json!({"secret": {"name": name}}));
         let pod = json!({"containers": [{"env": env, "args": args}], "volumes": [{}, {"projected": {"sources": sources}}]});
-        let mut job =
-            json!({"spec": {"template": {"spec": pod}}, "status": {"conditions": [{"type": "Complete", "status": "True"}]}});
+        let mut job = json!({"spec": {"template": {"spec": pod}}, "status": {"conditions": [{"type": "Complete", "status": "True"}]}});
         change(&mut spec, &mut job);
         let stored = json!({"data": {"HelmChartValues": "b:\n  - 1\n", "HelmChartConfigValuesContent": "c: 1", "RepoCA": "PEM"}});
         let chart = objects::example(spec);
         let inputs = inputs::example(json!({"valuesContent": "c: 1"}), &[("s", "k", b"d: 1")]);
-        has_applied(&job, &chart, &inputs) && has_inputs(&chart, &inputs, &Data::of_config_map(&stored), &Data::default())
+        has_applied(&job, &chart, &inputs)
+            && has_inputs(&chart, &inputs, &Data::of_config_map(&stored), &Data::default())
     }
 
     #[test]

@@ -139,7 +139,8 @@ mod tests {
     #[test]
     fn files_come_in_the_order_of_k3s() {
         let secret = |keys: Value| json!([{"name": "s", "keys": keys}]);
-        let spec = json!({"valuesSecrets": secret(json!(["z", "a"])), "values": {"b": 2}, "valuesContent": "1"});
+        let spec =
+            json!({"valuesSecrets": secret(json!(["z", "a"])), "values": {"b": 2}, "valuesContent": "1"});
         let config = json!({"valuesSecrets": secret(json!(["m"])), "values": {"f": 6}, "valuesContent": "5"});
         let secrets: [(_, _, &[u8]); 3] = [("s", "a", b"4"), ("s", "m", b"7"), ("s", "z", b"3")];
         assert_eq!(texts(spec, config, &secrets).unwrap(), "1 b: 2 3 4 5 f: 6 7");
@@ -153,7 +154,10 @@ mod tests {
         };
         assert_eq!(read("s", "utf16", false).unwrap(), "a: 1");
         assert_eq!([read("t", "k", true), read("s", "k", true)].map(Result::unwrap), ["", ""]);
-        assert_eq!(read("t", "k", false).unwrap_err(), r#"valuesSecrets: there is no Secret "t" in kube-system"#);
+        assert_eq!(
+            read("t", "k", false).unwrap_err(),
+            r#"valuesSecrets: there is no Secret "t" in kube-system"#
+        );
         assert_eq!(read("s", "k", false).unwrap_err(), r#"valuesSecrets: the Secret s has no key "k""#);
         assert!(read("s", "latin1", false).unwrap_err().ends_with("its key latin1: line 1 is not UTF-8"));
     }

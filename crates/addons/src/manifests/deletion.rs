@@ -50,7 +50,9 @@ pub fn deletion_may_lose_data(object: &Value) -> bool {
     let group = text("apiVersion").rsplit_once('/').unwrap_or_default().0.to_owned();
     let id = ObjectId { group, kind: text("kind").to_owned(), namespace: String::new(), name: String::new() };
     // What other clients have added to a ConfigMap shows only in the cluster.
-    may_hold_data(&id) || id.kind.ends_with("List") || (id.kind != "ConfigMap" && reason_to_keep(&id, object).is_some())
+    may_hold_data(&id)
+        || id.kind.ends_with("List")
+        || (id.kind != "ConfigMap" && reason_to_keep(&id, object).is_some())
 }
 
 /// An object that the garbage collector deletes along with its owners.

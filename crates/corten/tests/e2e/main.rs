@@ -20,6 +20,7 @@ mod data_upkeep;
 mod devices;
 mod disaster;
 mod eviction;
+mod helm;
 mod history;
 mod host;
 mod host_faults;

@@ -96,17 +96,11 @@ fn manifests_are_applied_and_what_is_ignored_gets_a_warning() {
     write("skipped.yaml.skip", "");
     write("skipped.yaml", &config_maps(&["skipped"]));
     write("typo.yaml", &(config_maps(&["e", "typo"]) + "dat: {}\n"));
-    write(
-        "chart.json",
-        r#"{"apiVersion": "helm.cattle.io/v1", "kind": "HelmChart", "metadata": {"name": "h"}}"#,
-    );
+    write("chart.json", r#"{"apiVersion": "charts.test/v1", "kind": "Chart", "metadata": {"name": "h"}}"#);
     write("early.yaml", "{apiVersion: v1, kind: Secret, metadata: {name: s, namespace: later}}");
     until_config_maps(&c, "a b c d e");
     c.until_field("shop", "widget/w", "{.metadata.name}", "w");
-    until_problems(
-        &c,
-        &["line 2", ".dat: field not declared", "HelmChart objects are not supported", "later"],
-    );
+    until_problems(&c, &["line 2", ".dat: field not declared", "the cluster has no kind Chart", "later"]);
     until_warned(&c, "peers shaped shaped");
 
     step("a fixed file is applied, and so is an object whose namespace has come");

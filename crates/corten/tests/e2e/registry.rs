@@ -99,12 +99,29 @@ impl Registry {
     /// Puts an image under a repository and a tag.
     pub fn push(&self, repository: &str, tag: &str, image: &oci::Image) {
         let (config, layer) = image.blobs();
+        self.push_artifact(repository, tag, (CONFIG, config), (LAYER, layer));
+    }
+
+    /// Serves a plain file.
+    pub fn put(&self, path: &str, bytes: Vec<u8>) {
+        let mut content = self.content.lock().unwrap_or_else(PoisonError::into_inner);
+        content.files.insert(path.to_owned(), ("application/octet-stream", digest(&bytes), bytes));
+    }
+
+    /// The configuration and the layer come with their media types.
+    pub fn push_artifact(
+        &self,
+        repository: &str,
+        tag: &str,
+        (config_type, config): (&str, Vec<u8>),
+        (layer_type, layer): (&str, Vec<u8>),
+    ) {
         let part = |media: &str, bytes: &[u8]| json!({"mediaType": media, "size": bytes.len(), "digest": digest(bytes)});
         let manifest = json!({
             "schemaVersion": 2,
             "mediaType": MANIFEST,
-            "config": part(CONFIG, &config),
-            "layers": [part(LAYER, &layer)],
+            "config": part(config_type, &config),
+            "layers": [part(layer_type, &layer)],
         });
         let manifest = manifest.to_string().into_bytes();
         let mut content = self.content.lock().unwrap_or_else(PoisonError::into_inner);

@@ -21,8 +21,10 @@ pub fn examine(view: &View, chart: &Value) -> Vec<Problem> {
     if !of_job.is_empty() {
         return of_job;
     }
-    let summary = if chart.is_deleted() { "its release is not uninstalled" } else { "its chart is not applied" };
-    let problem = Problem::new(Cause::HelmChartFailed, chart, "failed", summary).detail(failure.text("message"));
+    let summary =
+        if chart.is_deleted() { "its release is not uninstalled" } else { "its chart is not applied" };
+    let problem =
+        Problem::new(Cause::HelmChartFailed, chart, "failed", summary).detail(failure.text("message"));
     vec![if chart.is_deleted() {
         let arguments = [ObjectRef::from(chart).to_string(), format!("{UNMANAGED}=true")];
         let problem = problem.fix("remove the cause, or let the HelmChart go and keep the release");

@@ -87,7 +87,8 @@ pub fn first_conflict(root: &Path) -> io::Result<Option<OsString>> {
         all => all?,
     };
     // If the directory holds unrelated files, an `images` folder may be unrelated too.
-    let is_shared = all.iter().any(|name| !is_own(name) && !among(&[LOST_AND_FOUND, "manifests", "static"], name));
+    let is_shared =
+        all.iter().any(|name| !is_own(name) && !among(&[LOST_AND_FOUND, "manifests", "static"], name));
     let is_brought = |name: &OsStr| !is_shared && among(&MAY_PREEXIST, name);
     // A disk may be mounted there in advance, and `--detach` opens the log before its child process checks.
     let unused = |name: &OsStr| {

@@ -39,7 +39,8 @@ pub use volume_move::VolumeMove;
 const SNAPSHOT_FILE: &str = "snapshot.db";
 const FILES_FOLDER: &str = "files";
 /// The parts of a data directory that are restored as they are.
-const PLAIN_ENTRIES: [&str; 4] = ["manifests", "nodes", "storage-class.json", "corten.state/manifests.json"];
+const PLAIN_ENTRIES: [&str; 5] =
+    ["manifests", "nodes", "static", "storage-class.json", "corten.state/manifests.json"];
 
 fn freeze_record(directory: &Directory) -> PathBuf {
     directory.state().join("frozen-pods")

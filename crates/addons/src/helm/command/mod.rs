@@ -70,7 +70,9 @@ impl Invocation {
 
 pub fn proxy_environment() -> BTreeMap<String, String> {
     let value = |name: &str| {
-        [name, &name.to_lowercase()].into_iter().find_map(|it| std::env::var(it).ok().filter(|it| !it.is_empty()))
+        [name, &name.to_lowercase()]
+            .into_iter()
+            .find_map(|it| std::env::var(it).ok().filter(|it| !it.is_empty()))
     };
     PROXY_VARIABLES.into_iter().filter_map(|name| Some((name.to_owned(), value(name)?))).collect()
 }
@@ -183,9 +185,9 @@ fn add_source(
             // As the only chart of a repository, the URL gets the credentials, and its query is in no argument.
             let access = Access::of(request, url, invocation)?;
             access.add_repository(request, invocation)?;
-            let entry =
-                json!({"apiVersion": "v2", "name": "chart", "version": "1.0.0", "urls": [access.url.as_str()]});
-            invocation.add_file(INDEX, json!({"apiVersion": "v1", "entries": {"chart": [entry]}}).to_string());
+            let entry = json!({"apiVersion": "v2", "name": "chart", "version": "1.0.0", "urls": [access.url.as_str()]});
+            invocation
+                .add_file(INDEX, json!({"apiVersion": "v1", "entries": {"chart": [entry]}}).to_string());
             flags.extend(access.flags(request));
             Ok(format!("{REPOSITORY}/chart"))
         }
@@ -233,8 +235,10 @@ impl Access {
 
     fn flags(&self, request: &Request) -> Vec<String> {
         let spec = &request.chart.spec;
-        let switches =
-            [("--insecure-skip-tls-verify", spec.insecure_skip_tls_verify), ("--plain-http", spec.plain_http)];
+        let switches = [
+            ("--insecure-skip-tls-verify", spec.insecure_skip_tls_verify),
+            ("--plain-http", spec.plain_http),
+        ];
         self.tls_files.iter().map(|(flag, path)| format!("{flag}={path}")).chain(given(switches)).collect()
     }
 

@@ -1,7 +1,8 @@
 use super::super::{inputs, objects};
 use super::*;
 
-const DOCKER: &[u8] = br#"{"auths": {"b.test": {"auth": "eDp5"}}, "credsStore": "x", "credHelpers": {"b.test": "x"}}"#;
+const DOCKER: &[u8] =
+    br#"{"auths": {"b.test": {"auth": "eDp5"}}, "credsStore": "x", "credHelpers": {"b.test": "x"}}"#;
 const SECRETS: &[(&str, &str, &[u8])] = &[
     ("login", "username", b"ann\r\n"),
     ("login", "password", b"\xef\xbb\xbfopen sesame\n"),
@@ -60,7 +61,10 @@ fn the_credentials_of_a_url_are_in_no_argument() {
     let invocation = invoke(json!({"chart": "https://ann:p%40ss@a.test/w.tgz?token=t0k"}), |_| {}).unwrap();
     assert!(invocation.commands.concat().ends_with(&["web".to_owned(), "source/chart".to_owned()]));
     assert_eq!(file(&invocation, "repositories.yaml")["repositories"][0]["password"], "p@ss");
-    assert_eq!(file(&invocation, INDEX)["entries"]["chart"][0]["urls"], json!(["https://a.test/w.tgz?token=t0k"]));
+    assert_eq!(
+        file(&invocation, INDEX)["entries"]["chart"][0]["urls"],
+        json!(["https://a.test/w.tgz?token=t0k"])
+    );
 
     let spec = json!({"chart": "oci://a:b@a.test:5000/web", "dockerRegistrySecret": {"name": "docker"}});
     let invocation = invoke(spec, |_| {}).unwrap();
@@ -95,7 +99,8 @@ fn conflicts_are_forced_only_with_server_side_apply() {
     ] {
         let spec = json!({"chartContent": "H4sIAA==", "serverSide": mode, "forceConflicts": true});
         let invocation = invoke(spec, |request| {
-            (request.operation, request.has_server_side_apply, request.was_server_side) = (operation, has, was);
+            (request.operation, request.has_server_side_apply, request.was_server_side) =
+                (operation, has, was);
         });
         let arguments = invocation.unwrap().commands.concat();
         assert_eq!(arguments[4..arguments.len() - 3].join(" "), expected, "{mode} {operation:?} {has} {was}");

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use apimachinery::names;
-use client::EventType;
+use client::{EventType, Key};
 use tree::json;
 
 use super::{AT_ONCE, LATER, Next, Observed, Precondition, Reconciler, SOON};
@@ -12,9 +12,10 @@ use crate::helm::inputs::Inputs;
 use crate::helm::job::{self, JobState};
 use crate::helm::objects::{HelmChart, built_in};
 use crate::helm::plan::{Operation, Progress};
+use crate::helm::release::{self, State};
 use crate::helm::source::{self, Source};
 use crate::helm::status::{Health, Status};
-use crate::helm::{apply, found, message, release};
+use crate::helm::{apply, found, message};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
@@ -46,14 +47,16 @@ impl Reconciler {
             }
         };
         if chart.has_finalizer() && chart.current_location().namespace != location.namespace {
-            let message = format!("the release in {} is no longer managed", chart.current_location().namespace);
+            let message =
+                format!("the release in {} is no longer managed", chart.current_location().namespace);
             self.announce(chart, EventType::Warning, "ReleaseLeft", &message);
         }
         self.claim(chart).await?;
         let job_name = if let Run::InJob(name, _) = &run { name.clone() } else { String::new() };
         let status = Status { progress: Some(progress.clone()), job_name, ..chart.status.clone() };
         // Of two servers that both think that they lead, only one gets past this.
-        chart.status = self.write_status(chart, status, Health::during(&progress), Precondition::Unchanged).await?;
+        chart.status =
+            self.write_status(chart, status, Health::during(&progress), Precondition::Unchanged).await?;
         if let (Operation::Install, Some(release)) = (operation, release) {
             release::prune_history(&self.client, location, release).await?;
         }
@@ -75,7 +78,13 @@ impl Reconciler {
             }
             source => source,
         };
-        let host = self.host_helm(chart, &observed.inputs, source.as_ref()).await?;
+        let mut host = None;
+        if !self.needs_job(chart, source.as_ref()).await? {
+            host = usable_helm(chart, &observed.inputs).await.unwrap_or_else(|error| {
+                self.announce(chart, EventType::Warning, "HostHelmUnusable", format!("{error:#}").trim());
+                None
+            });
+        }
         let request = Request {
             chart,
             inputs: &observed.inputs,
@@ -91,31 +100,26 @@ impl Reconciler {
             Some(helm) => Run::OnHost(helm, invocation),
             None => {
                 let name = job::name(chart, operation);
-                let objects = job::objects(&name, chart, invocation, command::proxy_environment(), &self.config)?;
+                let objects =
+                    job::objects(&name, chart, invocation, command::proxy_environment(), &self.config)?;
                 Run::InJob(name, objects)
             }
         })
     }
 
-    /// `None` if it takes a Job.
-    async fn host_helm(&self, chart: &HelmChart, inputs: &Inputs, source: Option<&Source>) -> Result<Option<HostHelm>> {
+    /// Also if the host has Helm. The host does not know the names of Services.
+    async fn needs_job(&self, chart: &HelmChart, source: Option<&Source>) -> client::Result<bool> {
         if !chart.spec.job_image.trim().is_empty() {
-            return Ok(None);
+            return Ok(true);
         }
-        // The host does not know the names of Services.
-        if let Some(service) = source.and_then(|source| source.service(chart.namespace()))
-            && [&service.namespace, &service.name].iter().all(|name| names::is_dns1123_label(name).is_empty())
-        {
-            let services = self.client.dynamic(&built_in("", "services"));
-            if found(services.get_metadata(&service.namespace, &service.name).await)?.is_some() {
-                return Ok(None);
-            }
-        }
-        let helm = HostHelm::find().await.unwrap_or_else(|error| {
-            self.announce(chart, EventType::Warning, "HostHelmUnusable", format!("{error:#}").trim());
-            None
-        });
-        Ok(helm.filter(|helm| helm.has_server_side_apply || inputs.server_side(&chart.spec) != "true"))
+        let is_valid =
+            |it: &Key| [&it.namespace, &it.name].iter().all(|it| names::is_dns1123_label(it).is_empty());
+        let Some(service) = source.and_then(|source| source.service(chart.namespace())).filter(is_valid)
+        else {
+            return Ok(false);
+        };
+        let services = self.client.dynamic(&built_in("", "services"));
+        Ok(found(services.get_metadata(&service.namespace, &service.name).await)?.is_some())
     }
 
     async fn create_account(&self) -> client::Result<()> {
@@ -135,7 +139,12 @@ impl Reconciler {
     }
 
     /// Records a Job's result, then deletes the Job, and then forgets it.
-    pub(super) async fn follow_job(&self, chart: &HelmChart, inputs: &Inputs, name: &str) -> client::Result<Next> {
+    pub(super) async fn follow_job(
+        &self,
+        chart: &HelmChart,
+        inputs: &Inputs,
+        name: &str,
+    ) -> client::Result<Next> {
         let progress = chart.status.progress.clone().unwrap_or_default();
         let Some(job) = self.own_job(chart).await? else {
             // If the attempt still counts as running, the plan sees that it was cut off.
@@ -144,15 +153,19 @@ impl Reconciler {
             return Ok(AT_ONCE);
         };
         if let Some(attempt) = progress.attempt.as_ref().filter(|attempt| attempt.is_running) {
-            let is_current = inputs.desired(chart).is_ok_and(|desired| desired.input_hash == attempt.input_hash);
+            let is_current =
+                inputs.desired(chart).is_ok_and(|desired| desired.input_hash == attempt.input_hash);
             match job::observe(&self.client, &job).await? {
                 JobState::Finished(result) => return self.finish(chart, inputs, progress, result).await,
                 JobState::Running => return self.report(chart, Health::during(&progress), SOON).await,
                 JobState::Stuck(cause) if is_current => {
-                    let message = format!("the Job {ACCOUNT_NAMESPACE}/{name}, which runs Helm, cannot start: {cause}");
+                    let message =
+                        format!("the Job {ACCOUNT_NAMESPACE}/{name}, which runs Helm, cannot start: {cause}");
                     // Helm may have been installed meanwhile.
                     let source = Source::of(&chart.spec).ok();
-                    if !matches!(self.host_helm(chart, inputs, source.as_ref()).await, Ok(Some(_))) {
+                    if self.needs_job(chart, source.as_ref()).await?
+                        || !matches!(usable_helm(chart, inputs).await, Ok(Some(_)))
+                    {
                         return self.report(chart, Health::Failed(message), LATER).await;
                     }
                 }
@@ -166,7 +179,8 @@ impl Reconciler {
     async fn own_job(&self, chart: &HelmChart) -> client::Result<Option<tree::Value>> {
         let Some(name) = chart.status.own_job() else { return Ok(None) };
         let job = found(job::jobs(&self.client).get(ACCOUNT_NAMESPACE, name).await)?;
-        Ok(job.filter(|job| job["metadata"]["annotations"][job::OWNER_ANNOTATION] == *chart.key().to_string()))
+        Ok(job
+            .filter(|job| job["metadata"]["annotations"][job::OWNER_ANNOTATION] == *chart.key().to_string()))
     }
 
     pub(super) async fn remove_job(&self, chart: &HelmChart) -> client::Result<()> {
@@ -182,15 +196,31 @@ impl Reconciler {
         chart: &HelmChart,
         inputs: &Inputs,
         progress: Progress,
-        result: Result<(), String>,
+        mut result: Result<(), String>,
     ) -> client::Result<Next> {
-        let operation = progress.attempt.as_ref().map(|attempt| attempt.operation).unwrap_or_default().name();
-        let result = result.map_err(|output| format!("{operation}: {}", message::of_failure(&output, chart, inputs)));
+        let operation = progress.attempt.as_ref().map(|attempt| attempt.operation).unwrap_or_default();
+        if result.is_ok() {
+            // Otherwise the plan would run Helm again and again, without a pause.
+            let release = release::read(&self.client, &progress.location, chart.name()).await?;
+            let is_installed = release.is_some_and(|release| release.state != State::Uninstalled);
+            if is_installed == (operation == Operation::Uninstall) {
+                result =
+                    Err("helm has reported success, but the release's records do not show it".to_owned());
+            }
+        }
+        let operation = operation.name();
+        let result =
+            result.map_err(|output| format!("{operation}: {}", message::of_failure(&output, chart, inputs)));
         let progress = progress.finished(result.clone(), self.world.clock.now().as_second());
         let health = self.health_of(chart, inputs, &progress);
         self.record(chart, progress, chart.status.own_job().unwrap_or_default(), health).await?;
         match result {
-            Ok(()) => self.announce(chart, EventType::Normal, "Succeeded", &format!("helm {operation} has succeeded")),
+            Ok(()) => self.announce(
+                chart,
+                EventType::Normal,
+                "Succeeded",
+                &format!("helm {operation} has succeeded"),
+            ),
             Err(message) => self.announce(chart, EventType::Warning, "Failed", &message),
         }
         Ok(AT_ONCE)
@@ -198,10 +228,16 @@ impl Reconciler {
 
     /// The HelmChart may have changed while a Job ran, and is then not ready yet.
     fn health_of(&self, chart: &HelmChart, inputs: &Inputs, progress: &Progress) -> Health {
-        let is_applied = inputs.desired(chart).is_ok_and(|desired| desired.config_hash == progress.applied_hash);
+        let is_applied =
+            inputs.desired(chart).is_ok_and(|desired| desired.config_hash == progress.applied_hash);
         match Health::during(progress) {
             Health::Ready if !is_applied => Health::Working("the HelmChart has changed".to_owned()),
             health => health,
         }
     }
+}
+
+async fn usable_helm(chart: &HelmChart, inputs: &Inputs) -> Result<Option<HostHelm>> {
+    let is_enough = |helm: &HostHelm| helm.has_server_side_apply || inputs.server_side(&chart.spec) != "true";
+    Ok(HostHelm::find().await?.filter(is_enough))
 }

@@ -61,11 +61,20 @@ impl Reconciler {
         charts.add_index(BY_NAME, |chart| Vec::from_iter(chart.metadata.name.clone()));
         let watches = Watches::new(client.clone(), queue, world.entropy.clone(), tasks.clone());
         let recorder = Recorder::start(client.clone(), CONTROLLER_NAME, "", world.clock.clone(), tasks);
-        Reconciler { config, client, charts, watches, recorder, host_runs: Semaphore::new(MAX_HOST_RUNS), world }
+        Reconciler {
+            config,
+            client,
+            charts,
+            watches,
+            recorder,
+            host_runs: Semaphore::new(MAX_HOST_RUNS),
+            world,
+        }
     }
 
     pub async fn sync(&self, key: &Key) -> client::Result<Next> {
-        let Some(mut chart) = self.read(key).await?.filter(|chart| !chart.belongs_to_another_controller()) else {
+        let Some(mut chart) = self.read(key).await?.filter(|chart| !chart.belongs_to_another_controller())
+        else {
             self.watches.remove(key);
             return Ok(None);
         };
@@ -127,7 +136,12 @@ impl Reconciler {
         }
     }
 
-    async fn take_over(&self, chart: &mut HelmChart, observed: &Observed, jobs: &[Value]) -> client::Result<Next> {
+    async fn take_over(
+        &self,
+        chart: &mut HelmChart,
+        observed: &Observed,
+        jobs: &[Value],
+    ) -> client::Result<Next> {
         if chart.status.progress.is_none()
             && !chart.is_deleted()
             && observed.release.as_ref().is_some_and(|release| release.state == State::Deployed)
@@ -135,14 +149,20 @@ impl Reconciler {
         {
             let (location, applied_hash) = (observed.location.clone(), observed.desired.config_hash.clone());
             self.record(chart, Progress { location, applied_hash, attempt: None }, "", Health::Ready).await?;
-            self.announce(chart, EventType::Normal, "TakenOver", "the release that k3s has installed is up to date");
+            self.announce(
+                chart,
+                EventType::Normal,
+                "TakenOver",
+                "the release that k3s has installed is up to date",
+            );
             return Ok(AT_ONCE);
         }
         takeover::remove_objects(&self.client, chart, jobs).await?;
         if jobs.iter().all(|job| job["metadata"]["deletionTimestamp"].is_null()) {
             return Ok(AT_ONCE);
         }
-        self.report(chart, Health::Working("waiting for the pods of k3s's Job to stop".to_owned()), SOON).await
+        self.report(chart, Health::Working("waiting for the pods of k3s's Job to stop".to_owned()), SOON)
+            .await
     }
 
     async fn read(&self, key: &Key) -> client::Result<Option<HelmChart>> {
@@ -152,7 +172,8 @@ impl Reconciler {
 
     /// A HelmChart of another namespace that has run Helm on the same release. If both have, the older one counts.
     async fn rival(&self, chart: &HelmChart, location: &Location) -> client::Result<Option<Key>> {
-        let holds = |it: &HelmChart| it.has_finalizer() && it.current_location().namespace == location.namespace;
+        let holds =
+            |it: &HelmChart| it.has_finalizer() && it.current_location().namespace == location.namespace;
         let age = |it: &HelmChart| (it.metadata.creation_timestamp.clone(), it.key());
         for namesake in self.charts.by_index(BY_NAME, chart.name()) {
             let key = client::key_of(&*namesake);
@@ -160,7 +181,8 @@ impl Reconciler {
                 && let Some(other) = self.read(&key).await?
                 && holds(&other)
                 && !other.is_unmanaged()
-                && (!holds(chart) || (!other.is_deleted() && (chart.is_deleted() || age(&other) < age(chart))))
+                && (!holds(chart)
+                    || (!other.is_deleted() && (chart.is_deleted() || age(&other) < age(chart))))
             {
                 return Ok(Some(key));
             }
@@ -170,7 +192,8 @@ impl Reconciler {
 
     /// Deleting the CRD or a namespace is no request to uninstall releases, which are mostly elsewhere.
     async fn goes_with_its_container(&self, chart: &HelmChart) -> client::Result<bool> {
-        let namespace = self.client.dynamic(&built_in("", "namespaces")).get_metadata("", chart.namespace()).await?;
+        let namespace =
+            self.client.dynamic(&built_in("", "namespaces")).get_metadata("", chart.namespace()).await?;
         Ok(namespace.metadata.deletion_timestamp.is_some() || crds::is_being_deleted(&self.client).await?)
     }
 
@@ -201,7 +224,8 @@ impl Reconciler {
     /// Fails if the HelmChart has changed since it was read.
     async fn patch_metadata(&self, chart: &HelmChart, mut change: Value) -> client::Result<PartialObject> {
         change["resourceVersion"] = json!(chart.metadata.resource_version);
-        let (charts, patch) = (self.client.dynamic(&objects::charts()), Patch::Merge(json!({"metadata": change})));
+        let (charts, patch) =
+            (self.client.dynamic(&objects::charts()), Patch::Merge(json!({"metadata": change})));
         charts.patch_metadata(chart.namespace(), chart.name(), &patch).await
     }
 
@@ -211,7 +235,13 @@ impl Reconciler {
         Ok(next)
     }
 
-    async fn record(&self, chart: &HelmChart, progress: Progress, job: &str, health: Health) -> client::Result<()> {
+    async fn record(
+        &self,
+        chart: &HelmChart,
+        progress: Progress,
+        job: &str,
+        health: Health,
+    ) -> client::Result<()> {
         let status = Status { progress: Some(progress), job_name: job.to_owned(), ..chart.status.clone() };
         self.write_status(chart, status, health, Precondition::SameObject).await.map(drop)
     }
@@ -234,7 +264,10 @@ impl Reconciler {
                 {"op": "test", "path": path, "value": expected},
                 {"op": "add", "path": "/status", "value": status},
             ]));
-            self.client.dynamic(&objects::charts()).patch(chart.namespace(), chart.name(), &patch, "status").await?;
+            self.client
+                .dynamic(&objects::charts())
+                .patch(chart.namespace(), chart.name(), &patch, "status")
+                .await?;
         }
         Ok(status)
     }
