@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow};
 use apiserver::store_format::{codec, scan, type_of};
 use etcd::Store;
-use etcd::disk::RealDisk;
+use etcd::disk::{RealDisk, TimedDisk};
 use etcd::mirror::{self, Mirror};
 use etcd::raft::Replica;
 use etcd::server::{Server, Tokens};
@@ -123,7 +123,7 @@ pub fn make_directory(directory: &Path) -> Result<()> {
 pub fn open(directory: &Path, world: &World) -> Result<Datastore> {
     make_directory(directory)?;
     let config = etcd::Config { cluster_id: new_id(world), ..etcd::Config::default() };
-    let disk = Arc::new(RealDisk::new(directory));
+    let disk = Arc::new(TimedDisk::new(Arc::new(RealDisk::new(directory))));
     let (store, writer) = Store::open(config, disk).map_err(|error| refused(error, directory))?;
     start(store, writer)
 }
@@ -197,7 +197,7 @@ pub fn new_id(world: &World) -> u64 {
 }
 
 /// Serves the etcd API on a Unix socket, for the administrator: `corten etcdctl --endpoints unix://PATH`.
-pub fn serve(store: &Store, path: &Path, tasks: &Tasks) -> Result<()> {
+pub fn serve(store: &Store, path: &Path, tasks: &Tasks) -> Result<Server> {
     let doing = || format!("serving the store at {}", path.display());
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error).with_context(doing),
@@ -210,9 +210,9 @@ pub fn serve(store: &Store, path: &Path, tasks: &Tasks) -> Result<()> {
         etcd::server::Config { quota_bytes: None, learner_forwards: true, ..etcd::server::Config::default() };
     let tokens = Tokens::parse("simple", Duration::from_secs(300)).context("etcd's tokens")?;
     let server = Server::new(store.clone(), config, tokens, crate::world::for_etcd());
-    let shutdown = tasks.shutdown().clone();
-    tasks.graceful().vital("store/socket", async move { server.serve(listener, None, shutdown).await });
-    Ok(())
+    let (own, shutdown) = (server.clone(), tasks.shutdown().clone());
+    tasks.graceful().vital("store/socket", async move { own.serve(listener, None, shutdown).await });
+    Ok(server)
 }
 
 impl Datastore {

@@ -1,6 +1,7 @@
 //! The queue of requests for the writer. Requests that arrive during a sync form the next batch.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ pub(crate) struct Queue {
     arrived: Condvar,
     notify: Notify,
     max: usize,
+    failures: AtomicU64,
 }
 
 #[derive(Default)]
@@ -35,7 +37,7 @@ struct State {
 
 impl Queue {
     pub(crate) fn new(max: usize) -> Self {
-        Queue { state: Default::default(), arrived: Condvar::new(), notify: Notify::new(), max }
+        Queue { state: Default::default(), arrived: Condvar::new(), notify: Notify::new(), max, failures: AtomicU64::new(0) }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
@@ -43,19 +45,38 @@ impl Queue {
     }
 
     pub(crate) async fn propose(&self, request: Request) -> Result<Reply, Error> {
-        let (reply, response) = oneshot::channel();
-        {
-            let mut state = self.lock();
-            if let Some(error) = &state.closed {
-                return Err(error.clone());
-            }
-            if state.proposals.len() >= self.max {
-                return Err(Error::TooManyRequests);
-            }
-            state.proposals.push_back(Proposal { request, reply });
-            self.ring(state);
+        let is_read = matches!(request, Request::Barrier);
+        let result = match self.push(request) {
+            Ok(response) => response.await.unwrap_or(Err(Error::Stopped)),
+            Err(error) => Err(error),
+        };
+        let is_failure = matches!(
+            result,
+            Err(Error::TooManyRequests | Error::NoSpace | Error::Broken { .. } | Error::Timeout | Error::LeaderChanged)
+        );
+        if is_failure && !is_read {
+            self.failures.fetch_add(1, Ordering::Relaxed);
         }
-        response.await.unwrap_or(Err(Error::Stopped))
+        result
+    }
+
+    fn push(&self, request: Request) -> Result<oneshot::Receiver<Result<Reply, Error>>, Error> {
+        let (reply, response) = oneshot::channel();
+        let mut state = self.lock();
+        if let Some(error) = &state.closed {
+            return Err(error.clone());
+        }
+        if state.proposals.len() >= self.max {
+            return Err(Error::TooManyRequests);
+        }
+        state.proposals.push_back(Proposal { request, reply });
+        self.ring(state);
+        Ok(response)
+    }
+
+    /// The number of writes that have failed through no fault of the request.
+    pub(crate) fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
     }
 
     /// Moves up to `max` proposals to `into`, or fewer if they exceed `max_bytes`.

@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 
 use crate::backup::Backup;
-use crate::disk::Disk;
+use crate::disk::{Disk, Syncs};
 use crate::error::{Error, OpenError};
 use crate::kv::{KeyRange, KeyValue};
 use crate::lease::{LeaseGrantResponse, LeaseTimeToLiveResponse};
@@ -18,6 +18,7 @@ use crate::member::{self, Member, MemberChange, Status};
 use crate::mvcc::sequence::{Core, Reply, Request};
 use crate::mvcc::{Effect, Load, View, range};
 use crate::queue::Queue;
+use crate::raft::peer_metrics::PeerMetrics;
 use crate::settings::SettingsChange;
 use crate::sync::Mutex;
 use crate::transform::Transformer;
@@ -119,6 +120,19 @@ pub(crate) struct StoreInner {
     pub status: Option<Mutex<Status>>,
     /// The first transformer given to a handle. A mirror lets it prepare for values that other servers write.
     pub transformer: OnceLock<Arc<dyn Transformer>>,
+    pub metrics: StoreMetrics,
+}
+
+/// What is counted whether or not a server serves the store.
+#[derive(Default)]
+pub(crate) struct StoreMetrics {
+    /// `None` unless the disk is timed.
+    pub syncs: Option<Arc<Syncs>>,
+    pub peers: PeerMetrics,
+    /// The first leader counts too, as in etcd.
+    pub leader_changes: AtomicU64,
+    /// The last leader that this member has had.
+    pub last_leader: AtomicU64,
 }
 
 /// The progress of upkeep.
@@ -588,7 +602,7 @@ impl Store {
 }
 
 impl StoreInner {
-    pub(crate) fn new(recovered: &RecoveredState, config: Config, status: Option<Status>) -> Self {
+    pub(crate) fn new(recovered: &RecoveredState, config: Config, status: Option<Status>, disk: &dyn Disk) -> Self {
         let view = &recovered.view;
         StoreInner {
             hub: Hub::new(view.revision, config.window_bytes),
@@ -603,6 +617,12 @@ impl StoreInner {
             sequence: AtomicU64::new(recovered.chain.next_seq - 1),
             cluster_id: recovered.cluster_id,
             config,
+            metrics: StoreMetrics {
+                syncs: disk.syncs(),
+                // A standalone store is its own leader.
+                leader_changes: AtomicU64::new(status.is_none().into()),
+                ..StoreMetrics::default()
+            },
             status: status.map(Mutex::new),
             transformer: OnceLock::new(),
         }

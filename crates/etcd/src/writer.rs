@@ -69,8 +69,8 @@ impl Writer {
             return Err(OpenError::Replicated);
         }
         let upkeep = Upkeep::new(Arc::clone(&disk), &config, &recovered);
-        let log = Log::after(&recovered, disk, &config)?;
-        let shared = Arc::new(StoreInner::new(&recovered, config, None));
+        let log = Log::after(&recovered, Arc::clone(&disk), &config)?;
+        let shared = Arc::new(StoreInner::new(&recovered, config, None, &*disk));
         let view = recovered.view;
         let store = Store::from_shared(Arc::clone(&shared));
         let core = Core::new(view, Duration::ZERO);

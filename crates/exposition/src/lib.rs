@@ -5,9 +5,12 @@
 //! values that are read at scrape time, and are in no registry. [`process`] has the standard `process_*`
 //! metrics.
 
+mod histogram;
 pub mod process;
 
 use std::fmt::{Display, Write as _};
+
+pub use histogram::{Histogram, doubling};
 
 /// Appends the samples of one metric family to a scrape response.
 pub struct Samples<'a> {
@@ -108,6 +111,15 @@ pub fn from_open_metrics(open_metrics: &str) -> String {
     out
 }
 
+/// The lines of the families whose names `keep` accepts. For a histogram it also gets the names with suffixes.
+pub fn filter_families(page: &str, keep: impl Fn(&str) -> bool) -> String {
+    let is_kept = |line: &&str| {
+        let line = ["# HELP ", "# TYPE "].iter().find_map(|start| line.strip_prefix(start)).unwrap_or(line);
+        line.split(['{', ' ']).next().is_some_and(&keep)
+    };
+    page.split_inclusive('\n').filter(is_kept).collect()
+}
+
 /// The line of a bucket, with `1` where the registry has written `1.0`; `None` for other lines.
 fn bucket(line: &str) -> Option<String> {
     let (name, rest) = line.split_once("_bucket{le=\"")?;
@@ -132,6 +144,12 @@ mod tests {
         assert_eq!(from_open_metrics(open), expect);
         let open = "h_bucket{le=\"1.0\",x=\"1.0\"} 1\nh_bucket{le=\"+Inf\"} 2\n";
         assert_eq!(from_open_metrics(open), "h_bucket{le=\"1\",x=\"1.0\"} 1\nh_bucket{le=\"+Inf\"} 2\n");
+    }
+
+    #[test]
+    fn families_are_filtered_by_name_alone() {
+        let (a, b) = ("# HELP a_x A.\n# TYPE a_x gauge\na_x 1\n", "# HELP b Not a_x.\nb{l=\"a_x\"} 2\n");
+        assert_eq!(filter_families(&[a, b].concat(), |name| name.starts_with("a_")), a);
     }
 
     #[test]

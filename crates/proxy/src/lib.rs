@@ -24,6 +24,7 @@ mod health;
 mod health_checks;
 mod iptables;
 mod ipvs;
+mod latencies;
 mod machine_addresses;
 mod model;
 mod nftables;

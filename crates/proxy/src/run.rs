@@ -3,13 +3,14 @@
 use super::dataplane::{Check, Dataplane, SyncKind};
 use super::health::{Health, Progress, eligible};
 use super::health_checks::{self, HealthChecks};
+use super::latencies::Latencies;
 use super::machine_addresses::MachineAddresses;
 use super::model::{ServiceKey, ServicePort, machine, observe, service_of};
 use super::stale_flows::{StaleFlows, lost_tcp_endpoints};
 use super::{Config, Mode, Node, NodePortAddresses, Protocol};
 use api::core::v1::{Node as ApiNode, Service};
 use api::discovery::v1::EndpointSlice;
-use apimachinery::clock::Entropy;
+use apimachinery::clock::{Clock, Entropy};
 use client::{Event, Informer, ListParams, SharedInformers};
 use exposition::Samples;
 use linux::conntrack;
@@ -68,6 +69,7 @@ struct State {
     repairs: AtomicU64,
     service_ports: AtomicU64,
     endpoints: AtomicU64,
+    latencies: Latencies,
 }
 
 impl State {
@@ -153,6 +155,7 @@ impl Handle {
             let name = format!("kubeproxy_sync_proxy_rules_{name}");
             Samples::by_name(&mut out, &name, help).sample(&[], value.load(Ordering::Relaxed));
         }
+        s.latencies.write(&mut out);
         out
     }
 
@@ -189,6 +192,7 @@ impl Proxy {
             // A slice's label can change.
             let old = if let Event::Updated { old, .. } = event { service_of(old) } else { None };
             handle.note_change(old.into_iter().chain(service_of(event.object())));
+            handle.state.latencies.note(event);
         });
         let (handle, mut known) = (proxy.handle.clone(), None);
         proxy.node.add_handler(move |event| {
@@ -207,6 +211,12 @@ impl Proxy {
     /// Reports failures to `status` instead of the log.
     pub fn with_status(self, status: Status) -> Self {
         Proxy { status, ..self }
+    }
+
+    /// Also times how long the changes from now on take to reach the kernel.
+    pub fn with_clock(self, clock: Arc<dyn Clock>) -> Self {
+        self.handle.state.latencies.set_clock(clock);
+        self
     }
 
     pub fn handle(&self) -> Handle {
@@ -355,12 +365,14 @@ impl Proxy {
         failures: &mut Failures,
     ) -> bool {
         let state = &self.handle.state;
-        state.progress().begin(Instant::now());
+        let (began, changes) = (Instant::now(), state.latencies.changes());
+        state.progress().begin(began);
         let has_addresses = self.observe(dataplane, addresses).await;
         let kind = match dataplane.sync().await {
             Ok(kind) => kind,
             Err(error) => {
                 state.failures.fetch_add(1, Ordering::Relaxed);
+                state.latencies.synced(began.elapsed(), 0);
                 self.status.report(Part::ServiceRules, Some(sync_failure(self.config.mode, &error)));
                 return false;
             }
@@ -372,6 +384,7 @@ impl Proxy {
         state.service_ports.store(ports as u64, Ordering::Relaxed);
         state.endpoints.store(endpoints as u64, Ordering::Relaxed);
         state.progress().applied(Instant::now());
+        state.latencies.synced(began.elapsed(), changes);
 
         let (change, is_replaced) = (dataplane.services.change(), kind == SyncKind::Replacement);
         let has_health_checks = change.old.iter().chain(&change.new).any(|port| port.health_check_port != 0);

@@ -17,8 +17,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use etcd::disk::RealDisk;
-use etcd::server::{CLUSTER_VERSION, Server, TimedDisk, Tokens, VERSION};
+use etcd::disk::{RealDisk, TimedDisk};
+use etcd::server::{CLUSTER_VERSION, Server, Tokens, VERSION};
 use tasks::{Finished, Tasks};
 use tokio::net::TcpListener;
 
@@ -102,7 +102,6 @@ async fn run_member(given: &EtcdSettings, tasks: &Tasks) -> Result<()> {
     }
 
     let disk = TimedDisk::new(Arc::new(RealDisk::new(&options.data)));
-    let syncs = Some(disk.syncs());
     let config = etcd::Config {
         cluster_id: options.cluster.id,
         member: options.cluster.member.clone(),
@@ -133,7 +132,7 @@ async fn run_member(given: &EtcdSettings, tasks: &Tasks) -> Result<()> {
 
     let server = Server::new(
         store.clone(),
-        etcd::server::Config { syncs, ..options.server },
+        options.server,
         tokens,
         crate::world::for_etcd(),
     );

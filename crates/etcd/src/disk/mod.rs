@@ -4,12 +4,14 @@
 
 mod real_disk;
 mod sim_disk;
+mod timed_disk;
 
 use std::io;
 use std::sync::Arc;
 
 pub use real_disk::{RealDisk, read_only};
 pub use sim_disk::{Faults, SimDisk};
+pub use timed_disk::{Syncs, TimedDisk};
 
 /// One flat directory. Creating, renaming and removing files is durable only after `sync_dir`.
 pub trait Disk: Send + Sync {
@@ -26,6 +28,10 @@ pub trait Disk: Send + Sync {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
     fn sync_dir(&self) -> io::Result<()>;
+    /// The statistics of a [`TimedDisk`], for the metrics.
+    fn syncs(&self) -> Option<Arc<Syncs>> {
+        None
+    }
 }
 
 /// One file. Writes are durable only after `sync`. Readable from many threads while one writes.

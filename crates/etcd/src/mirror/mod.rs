@@ -185,6 +185,7 @@ impl Mirror {
             config: limits,
             status: Some(Mutex::new(status)),
             transformer: OnceLock::new(),
+            metrics: Default::default(),
         });
         let store = Store::from_shared(Arc::clone(&shared));
         let remote = Arc::new(RemoteStore::new(client.clone(), Arc::clone(&names)));

@@ -21,6 +21,7 @@ mod leader;
 mod members;
 mod message;
 mod origin;
+pub(crate) mod peer_metrics;
 mod peers;
 mod reads;
 mod replica;

@@ -129,7 +129,7 @@ impl Replica {
             leads: false,
             is_learner: false,
         };
-        let shared = Arc::new(StoreInner::new(&recovered, config, Some(status)));
+        let shared = Arc::new(StoreInner::new(&recovered, config, Some(status), &*disk));
         let election = cluster.election.max(2) as usize;
         let raft = raft::Config {
             id,
@@ -461,6 +461,10 @@ impl Replica {
                 is_learner: tail.standing.conf.learners.contains(&self.id),
                 ..*status
             };
+            let metrics = &self.shared.metrics;
+            if status.leader != 0 && metrics.last_leader.swap(status.leader, Ordering::Relaxed) != status.leader {
+                metrics.leader_changes.fetch_add(1, Ordering::Relaxed);
+            }
         }
     }
 

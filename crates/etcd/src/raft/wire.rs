@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -30,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::inbox::Mailbox;
 use super::origin::{self, SpawnBlocking};
+use super::peer_metrics::PeerTraffic;
 use super::transfer::{IncomingSnapshot, Transfer};
 use super::{DiskFault, OutgoingMessage};
 use crate::member::{Member, validate_member_url};
@@ -43,6 +45,8 @@ const SNAPSHOT: &str = "/corten/raft/1/snapshot";
 const REPLACE: &str = "/corten/raft/1/replace";
 const LEARNER: &str = "/corten/raft/1/learner";
 const MEMBERS: &str = "/members";
+/// Any response to it shows the round-trip time.
+const PROBING: &str = "/raft/probing";
 /// The header names that upstream's members use.
 const CLUSTER: &str = "x-etcd-cluster-id";
 const FROM: &str = "x-server-from";
@@ -64,6 +68,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a connection that may carry a snapshot. On a slow link pings queue behind the data, and
 /// each attempt starts from the beginning.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns the TLS configuration for the next connection to a peer.
@@ -150,7 +155,26 @@ impl Wire {
                 sender
             });
             // If the peer is too slow, the message is dropped, and Raft resends it.
-            let _ = other.try_send(message);
+            if other.try_send(message).is_err() {
+                self.traffic(to).failures.fetch_add(1, Relaxed);
+            }
+        }
+    }
+
+    fn traffic(&self, peer: u64) -> Arc<PeerTraffic> {
+        self.store.shared().metrics.peers.of(peer)
+    }
+
+    /// Times a request on the connection of the messages, until it is dropped.
+    async fn time_round_trips(&self, to: u64, connection: &Http2<RequestBody>) -> Infallible {
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            let began = tokio::time::Instant::now();
+            if let Ok(request) = self.request(to, PROBING, Empty::new().boxed_unsync())
+                && connection.send(request).await.is_ok()
+            {
+                self.traffic(to).round_trips.observe_duration(began.elapsed());
+            }
         }
     }
 
@@ -158,7 +182,10 @@ impl Wire {
         let mut is_reported = false;
         loop {
             // The queued messages are stale by now.
-            while messages.try_recv().is_ok() {}
+            let stale = std::iter::from_fn(|| messages.try_recv().ok()).count();
+            if is_reported {
+                self.traffic(to).failures.fetch_add(stale as u64, Relaxed);
+            }
             if let Err(error) = self.send_messages(to, &mut messages).await
                 && !std::mem::replace(&mut is_reported, true)
             {
@@ -183,7 +210,8 @@ impl Wire {
             Some((Ok::<_, Infallible>(Frame::data(piece)), pieces))
         });
         let response = connection.send(self.request(to, MESSAGES, StreamBody::new(pieces).boxed_unsync())?);
-        tokio::pin!(response);
+        let (round_trips, traffic) = (self.time_round_trips(to, &connection), self.traffic(to));
+        tokio::pin!(response, round_trips);
         let mut waiting: Vec<Vec<u8>> = Vec::new();
         loop {
             tokio::select! {
@@ -196,12 +224,14 @@ impl Wire {
                     }
                     return Err(status.to_string().into());
                 }
+                never = &mut round_trips => match never {},
                 count = messages.recv_many(&mut waiting, 256) => {
                     if count == 0 {
                         return Ok(());
                     }
                     let mut piece = BytesMut::with_capacity(waiting.iter().map(|message| message.len() + 4).sum());
                     waiting.drain(..).for_each(|message| put(&mut piece, &message));
+                    traffic.sent_bytes.fetch_add(piece.len() as u64, Relaxed);
                     if timeout(PEER_TIMEOUT, body.send(piece.freeze())).await.is_err() {
                         return Err("timed out sending to the peer".into());
                     }
@@ -231,7 +261,10 @@ impl Wire {
                 None
             }
         });
-        let pieces = std::iter::once(first.freeze()).chain(pieces);
+        let traffic = self.traffic(to);
+        let pieces = std::iter::once(first.freeze()).chain(pieces).inspect(move |piece| {
+            traffic.sent_bytes.fetch_add(piece.len() as u64, Relaxed);
+        });
         let body = futures::stream::iter(pieces.map(|piece| Ok::<_, Infallible>(Frame::data(piece))));
         let response =
             connection.send(self.request(to, SNAPSHOT, StreamBody::new(body).boxed_unsync())?).await;
@@ -359,6 +392,7 @@ impl Wire {
                     .extend(progress.parse().ok().map(|value| (HeaderName::from_static(PROGRESS), value)));
                 response
             }
+            (Method::POST, PROBING, _) => respond(StatusCode::OK, String::new()),
             (Method::POST, LEARNER, _) => {
                 let url =
                     request.headers().get(PEER_URLS).and_then(|url| url.to_str().ok()).unwrap_or_default();
@@ -410,7 +444,7 @@ impl Wire {
     }
 
     async fn take_messages(&self, from: u64, body: Body) -> Result<(), TransportError> {
-        let mut pieces = ChunkReader { body, there: BytesMut::new() };
+        let mut pieces = ChunkReader { body, there: BytesMut::new(), traffic: self.traffic(from) };
         while let Some(piece) = pieces.next().await? {
             if !self.mailbox.deliver(from, &piece) {
                 return Err("malformed message".into());
@@ -420,7 +454,7 @@ impl Wire {
     }
 
     async fn take_snapshot(&self, from: u64, body: Body) -> Result<(), TransportError> {
-        let mut pieces = ChunkReader { body, there: BytesMut::new() };
+        let mut pieces = ChunkReader { body, there: BytesMut::new(), traffic: self.traffic(from) };
         let message = pieces.next().await?.ok_or("empty snapshot request")?;
         let mut incoming = IncomingSnapshot::default();
         while let Some(piece) = pieces.next().await? {
@@ -445,6 +479,7 @@ fn put(into: &mut BytesMut, piece: &[u8]) {
 struct ChunkReader {
     body: Body,
     there: BytesMut,
+    traffic: Arc<PeerTraffic>,
 }
 
 impl ChunkReader {
@@ -462,6 +497,7 @@ impl ChunkReader {
             match self.body.frame().await {
                 Some(frame) => {
                     if let Ok(data) = frame?.into_data() {
+                        self.traffic.received_bytes.fetch_add(data.len() as u64, Relaxed);
                         self.there.extend_from_slice(&data);
                     }
                 }

@@ -1,10 +1,8 @@
 //! The server's configuration, with etcd's defaults.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::compaction::Compaction;
-use super::metrics::Syncs;
 
 #[derive(Clone)]
 pub struct Config {
@@ -27,8 +25,6 @@ pub struct Config {
     pub progress_interval: Duration,
     /// Use the common name of a client certificate as the user name.
     pub common_name_is_user: bool,
-    /// Disk statistics for the metrics.
-    pub syncs: Option<Arc<Syncs>>,
     /// Serve the JSON gateway; `--enable-grpc-gateway`.
     pub gateway: bool,
     /// The origins that may call the gateway from a browser, or `*` for all; `--cors`.
@@ -54,7 +50,6 @@ impl Default for Config {
             min_lease_ttl: 2,
             progress_interval: Duration::from_secs(600),
             common_name_is_user: false,
-            syncs: None,
             gateway: true,
             cors: Vec::new(),
             v2: false,

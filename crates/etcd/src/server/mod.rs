@@ -44,7 +44,6 @@ pub use auth::{TokenConfigError, Tokens};
 pub use compaction::{Compaction, RetentionError};
 pub use config::Config;
 pub use connection::{Listener, Tls};
-pub use metrics::TimedDisk;
 
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::store::Store;
@@ -207,7 +206,7 @@ impl Server {
 
     /// Checks for a leader once per election timeout, as etcd does. Never returns.
     async fn watch_leader(&self) {
-        let (mut last, mut missed) = (0, 0);
+        let mut missed = 0;
         loop {
             let leader = self.store().status().leader;
             missed = if leader == 0 { missed + 1 } else { 0 };
@@ -215,10 +214,6 @@ impl Server {
                 std::mem::replace(leaderless, missed >= MAX_ELECTIONS_WITHOUT_LEADER)
                     != (missed >= MAX_ELECTIONS_WITHOUT_LEADER)
             });
-            if leader != 0 && leader != last {
-                self.metrics().leader_changes.add(1);
-                last = leader;
-            }
             tokio::time::sleep(ELECTION).await;
         }
     }

@@ -41,7 +41,7 @@ pub async fn open(
         .await
         .with_context(|| format!("listening for other servers on {address}"))?;
     datastore::make_directory(&path)?;
-    let disk = Arc::new(RealDisk::new(&path));
+    let disk = Arc::new(etcd::disk::TimedDisk::new(Arc::new(RealDisk::new(&path))));
     let own = Member {
         id: first_member_id(&own_url),
         name: config.node_name.clone(),

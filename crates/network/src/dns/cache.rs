@@ -72,6 +72,12 @@ impl Cache {
         self.state().entries.get(key, now)
     }
 
+    /// The number of responses that have not expired, and either are denials or are not.
+    pub fn count(&self, is_denial: bool) -> usize {
+        let (state, now) = (self.state(), Instant::now());
+        state.entries.by_key.values().filter(|it| it.is_fresh(now) && it.is_denial() == is_denial).count()
+    }
+
     pub fn generation(&self) -> Generation {
         self.state().generation
     }

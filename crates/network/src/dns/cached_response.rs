@@ -49,6 +49,10 @@ impl CachedResponse {
         now < self.received + Duration::from_secs(self.ttl.into())
     }
 
+    pub fn is_denial(&self) -> bool {
+        super::metrics::is_denial(&self.bytes)
+    }
+
     /// The memory that it takes, in bytes.
     pub fn size(&self) -> usize {
         size_of::<Self>()

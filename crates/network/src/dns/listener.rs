@@ -13,6 +13,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::metrics::Arrival;
 use super::server::{Core, Reply};
 use super::wire_query::udp_limit;
 
@@ -51,27 +52,30 @@ pub(super) async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown:
             continue;
         }
         let bytes = &buffer[..length];
+        let arrival = Arrival::now(bytes, from, false);
         if core.reply_from_cache(bytes, false, &mut cached) {
+            core.metrics.record(arrival, &cached, true);
             send_datagram(&socket, from, &cached).await;
             continue;
         }
         let Ok(query) = parse(bytes) else { continue };
         match core.local(bytes, &query) {
-            Reply::Done(reply) => send(&socket, from, &query, &reply).await,
+            Reply::Done(reply) => send(&core, &socket, (from, arrival), &query, &reply).await,
             Reply::Ask(forwarding) => {
                 let Some(admission) = waiting.admit_now(from.ip()).await else { continue };
                 let (core, socket) = (core.clone(), socket.clone());
                 tokio::spawn(admission.run(async move {
                     let reply = core.complete(&query, *forwarding, false).await;
-                    send(&socket, from, &query, &reply).await;
+                    send(&core, &socket, (from, arrival), &query, &reply).await;
                 }));
             }
         }
     }
 }
 
-async fn send(socket: &UdpSocket, to: SocketAddr, query: &Message, reply: &Message) {
+async fn send(core: &Core, socket: &UdpSocket, (to, arrival): (SocketAddr, Arrival), query: &Message, reply: &Message) {
     if let Some(bytes) = fit(query, reply) {
+        core.metrics.record(arrival, &bytes, false);
         send_datagram(socket, to, &bytes).await;
     }
 }
@@ -137,7 +141,7 @@ async fn serve_connection(core: Arc<Core>, mut stream: Stream, shutdown: Cancell
             read = read => if let Ok(Ok(buffer)) = read { buffer } else { return },
         };
         let request = stream.usage().request();
-        let Some(bytes) = reply_over_tcp(&core, &buffer).await else { return };
+        let Some(bytes) = reply_over_tcp(&core, &buffer, stream.peer()).await else { return };
         drop(request);
         let Ok(length) = u16::try_from(bytes.len()) else { return };
         let whole = [&length.to_be_bytes(), bytes.as_slice()].concat();
@@ -147,9 +151,10 @@ async fn serve_connection(core: Arc<Core>, mut stream: Stream, shutdown: Cancell
     }
 }
 
-async fn reply_over_tcp(core: &Core, bytes: &[u8]) -> Option<Vec<u8>> {
-    let mut cached = Vec::new();
+async fn reply_over_tcp(core: &Core, bytes: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
+    let (arrival, mut cached) = (Arrival::now(bytes, from, true), Vec::new());
     if core.reply_from_cache(bytes, true, &mut cached) {
+        core.metrics.record(arrival, &cached, true);
         return Some(cached);
     }
     let query = parse(bytes).ok()?;
@@ -158,7 +163,7 @@ async fn reply_over_tcp(core: &Core, bytes: &[u8]) -> Option<Vec<u8>> {
         // Boxed, or every idle connection would need the memory of a forwarded query.
         Reply::Ask(forwarding) => Box::pin(core.complete(&query, *forwarding, true)).await,
     };
-    reply.to_vec().ok()
+    reply.to_vec().ok().inspect(|bytes| core.metrics.record(arrival, bytes, false))
 }
 
 /// Parses a query. A malformed one that can still get a response becomes an empty query, which gets FORMERR.

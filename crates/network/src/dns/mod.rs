@@ -30,6 +30,7 @@ mod feed;
 mod forward;
 mod forward_rule;
 mod listener;
+mod metrics;
 mod names;
 mod objects;
 mod over_tls;

@@ -19,6 +19,7 @@ use super::entry::Changes;
 use super::external_names::Source;
 use super::forward::{ForwardError, Resolvers};
 use super::listener::{serve_tcp, serve_udp};
+use super::metrics::Metrics;
 use super::names::Names;
 use super::wire_query::{MAX_UDP, WireQuery};
 use super::zone::{Question, Resolution, resolve};
@@ -43,6 +44,7 @@ pub(super) struct Core {
     /// Rotates the order of addresses between responses, because most clients use the first.
     turn: AtomicUsize,
     stats: Stats,
+    pub metrics: Metrics,
 }
 
 #[derive(Default)]
@@ -55,9 +57,9 @@ struct Stats {
 
 impl Server {
     pub fn new(entropy: Arc<dyn Entropy>) -> Server {
-        let (configured, local_cache, cache, turn, stats) = Default::default();
+        let (configured, local_cache, cache, turn, stats, metrics) = Default::default();
         let names = RwLock::new(Names::new(entropy));
-        Server { core: Arc::new(Core { names, configured, local_cache, cache, turn, stats }) }
+        Server { core: Arc::new(Core { names, configured, local_cache, cache, turn, stats, metrics }) }
     }
 
     /// Queries see all of the changes or none.
@@ -119,6 +121,8 @@ impl Server {
         ] {
             exposition::Samples::counter(&mut text, name, help).sample(&[], count.load(Ordering::Relaxed));
         }
+        let Core { metrics, cache, local_cache, .. } = &*self.core;
+        metrics.write(&mut text, [false, true].map(|is_denial| cache.count(is_denial) + local_cache.count(is_denial)));
         text
     }
 }

@@ -60,6 +60,15 @@ impl<'a> WireQuery<'a> {
         })
     }
 
+    pub fn record_type(&self) -> u16 {
+        u16::from_be_bytes([self.type_and_class[0], self.type_and_class[1]])
+    }
+
+    /// Whether it has the DO bit.
+    pub fn wants_dnssec(&self) -> bool {
+        self.edns.is_some_and(|(_, dnssec_ok)| dnssec_ok != 0)
+    }
+
     pub fn udp_limit(&self) -> usize {
         udp_limit(self.edns.map(|(size, _)| size))
     }

@@ -1,14 +1,10 @@
 //! The server's metrics, with the names and labels of etcd's `/metrics`. Those that do not apply here, such
 //! as bbolt's and the Go runtime's, are omitted.
 
-mod disk;
-
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tonic::Code;
-
-pub use disk::{Syncs, TimedDisk};
 
 use super::call::CALLS;
 use super::health::Check;
@@ -54,7 +50,6 @@ pub struct Metrics {
     pub watch_streams: Counter,
     pub healthy: Counter,
     pub unhealthy: Counter,
-    pub leader_changes: Counter,
     /// Keyed by endpoint and check name.
     checks: Mutex<BTreeMap<(&'static str, &'static str), CheckResults>>,
 }
@@ -90,7 +85,6 @@ impl Default for Metrics {
             watch_streams: Counter::default(),
             healthy: Counter::default(),
             unhealthy: Counter::default(),
-            leader_changes: Counter::default(),
             checks: Mutex::default(),
         }
     }
@@ -148,13 +142,25 @@ impl Metrics {
 impl Server {
     /// Renders `/metrics` in the Prometheus text format.
     pub(super) fn metrics_page(&self) -> String {
-        let mut page = String::new();
+        let mut page = self.embedded_metrics_page(self.config().quota_bytes);
+        self.request_metrics(&mut page);
+        page
+    }
+
+    /// The metrics of a store whose own process uses it without this server. The counts of keys' requests and
+    /// watches would miss that use, and are left out. `quota_bytes` is the size that the store can reach.
+    pub fn embedded_metrics_page(&self, quota_bytes: Option<u64>) -> String {
+        let (mut page, shared) = (String::new(), self.store().shared());
         self.cluster_metrics(&mut page);
         self.store_metrics(&mut page);
         self.call_metrics(&mut page);
-        if let Some(syncs) = &self.config().syncs {
-            syncs.show(&mut page);
+        // Alerts divide by it, so it is absent rather than 0.
+        if let Some(bytes) = quota_bytes {
+            Samples::gauge(&mut page, "etcd_server_quota_backend_bytes", "The storage quota in bytes.")
+                .sample(&[], bytes);
         }
+        shared.metrics.syncs.iter().for_each(|syncs| syncs.show(&mut page));
+        shared.metrics.peers.write(&mut page, &self.store().members());
         exposition::process::write(&mut page);
         page
     }
@@ -184,24 +190,21 @@ impl Server {
                 "The number of queued proposals.",
                 self.store().waiting() as u64,
             ),
-            (
-                "etcd_server_quota_backend_bytes",
-                "The storage quota in bytes.",
-                self.config().quota_bytes.unwrap_or_default(),
-            ),
         ] {
             Samples::gauge(page, name, help).sample(&[], value);
         }
-        for (name, help, counter) in [
+        let shared = self.store().shared();
+        for (name, help, count) in [
             (
                 "etcd_server_leader_changes_seen_total",
                 "The number of leader changes seen.",
-                &metrics.leader_changes,
+                shared.metrics.leader_changes.load(Ordering::Relaxed),
             ),
-            ("etcd_server_health_success", "The number of successful /health checks.", &metrics.healthy),
-            ("etcd_server_health_failures", "The number of failed /health checks.", &metrics.unhealthy),
+            ("etcd_server_proposals_failed_total", "The number of failed proposals.", shared.queue.failures()),
+            ("etcd_server_health_success", "The number of successful /health checks.", metrics.healthy.get()),
+            ("etcd_server_health_failures", "The number of failed /health checks.", metrics.unhealthy.get()),
         ] {
-            Samples::counter(page, name, help).sample(&[], counter.get());
+            Samples::counter(page, name, help).sample(&[], count);
         }
         let checks = metrics.checks.lock().clone();
         let mut family =
@@ -225,7 +228,7 @@ impl Server {
     }
 
     fn store_metrics(&self, page: &mut String) {
-        let (metrics, view) = (self.metrics(), self.store().view());
+        let view = self.store().view();
         let compacted = if view.compact_revision == 0 { -1 } else { view.compact_revision };
         for (name, help, value) in [
             ("etcd_mvcc_db_total_size_in_bytes", "The size of the store in bytes.", view.bytes as i64),
@@ -242,14 +245,18 @@ impl Server {
                 "The revision of users and roles.",
                 self.rules().revision as i64,
             ),
-            ("etcd_debugging_mvcc_watcher_total", "Watches.", metrics.watchers.get() as i64),
-            (
-                "etcd_debugging_mvcc_watch_stream_total",
-                "The number of watch streams.",
-                metrics.watch_streams.get() as i64,
-            ),
         ] {
             Samples::gauge(page, name, help).sample(&[], value);
+        }
+    }
+
+    fn request_metrics(&self, page: &mut String) {
+        let metrics = self.metrics();
+        for (name, help, gauge) in [
+            ("etcd_debugging_mvcc_watcher_total", "Watches.", &metrics.watchers),
+            ("etcd_debugging_mvcc_watch_stream_total", "The number of watch streams.", &metrics.watch_streams),
+        ] {
+            Samples::gauge(page, name, help).sample(&[], gauge.get());
         }
         for (name, help, counter) in [
             ("etcd_mvcc_put_total", "Put requests, not counting those in transactions.", &metrics.put),

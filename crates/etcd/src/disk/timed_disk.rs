@@ -3,49 +3,30 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
+use exposition::{Histogram, Samples, doubling};
 use tokio::time::Instant;
 
-use super::Counter;
-use crate::disk::{Disk, File};
-use exposition::Samples;
+use super::{Disk, File};
 
-/// The number of histogram buckets. Their upper bounds, in milliseconds, double from one to the next.
-const BUCKETS: usize = 14;
+const SYNC_BOUNDS: [f64; 14] = doubling(0.001);
 
 /// A histogram of the WAL's sync latency, and a count of the bytes written.
-#[derive(Default)]
 pub struct Syncs {
-    /// One more than there are finite bounds.
-    counts: [Counter; BUCKETS + 1],
-    /// In microseconds.
-    sum: AtomicU64,
-    bytes: Counter,
+    durations: Histogram,
+    bytes: AtomicU64,
 }
 
 impl Syncs {
-    fn observe(&self, took: Duration) {
-        let bucket = (0..BUCKETS).find(|at| took <= Duration::from_millis(1 << at));
-        self.counts.get(bucket.unwrap_or(BUCKETS)).into_iter().for_each(|count| count.add(1));
-        self.sum.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
-    }
-
-    pub(super) fn show(&self, page: &mut String) {
+    pub(crate) fn show(&self, page: &mut String) {
         Samples::gauge(page, "etcd_disk_wal_write_bytes_total", "Total bytes written to the WAL.")
-            .sample(&[], self.bytes.get());
+            .sample(&[], self.bytes.load(Ordering::Relaxed));
         // The log is also the database here, so both histograms are the same.
         for (name, help) in [
             ("etcd_disk_wal_fsync_duration_seconds", "Latency of WAL syncs."),
             ("etcd_disk_backend_commit_duration_seconds", "Latency of commits, which are the WAL syncs."),
         ] {
-            let bounds = (0..BUCKETS).map(|at| f64::from(1u32 << at) / 1e3).chain([f64::INFINITY]);
-            let sum = self.sum.load(Ordering::Relaxed) as f64 / 1e6;
-            Samples::histogram(page, name, help).histogram_series(
-                "",
-                bounds.zip(self.counts.iter().map(Counter::get)),
-                sum,
-            );
+            self.durations.write(&mut Samples::histogram(page, name, help), &[]);
         }
     }
 }
@@ -58,11 +39,8 @@ pub struct TimedDisk {
 
 impl TimedDisk {
     pub fn new(disk: Arc<dyn Disk>) -> Self {
-        TimedDisk { disk, syncs: Arc::default() }
-    }
-
-    pub fn syncs(&self) -> Arc<Syncs> {
-        Arc::clone(&self.syncs)
+        let syncs = Syncs { durations: Histogram::new(&SYNC_BOUNDS), bytes: AtomicU64::new(0) };
+        TimedDisk { disk, syncs: Arc::new(syncs) }
     }
 
     fn timed(&self, name: &str, file: Arc<dyn File>) -> Arc<dyn File> {
@@ -75,6 +53,10 @@ impl TimedDisk {
 }
 
 impl Disk for TimedDisk {
+    fn syncs(&self) -> Option<Arc<Syncs>> {
+        Some(Arc::clone(&self.syncs))
+    }
+
     fn lock(&self) -> io::Result<bool> {
         self.disk.lock()
     }
@@ -119,7 +101,7 @@ impl File for TimedFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.syncs.bytes.add(bytes.len() as u64);
+        self.syncs.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.file.write_at(offset, bytes)
     }
 
@@ -134,7 +116,7 @@ impl File for TimedFile {
     fn sync(&self) -> io::Result<()> {
         let began = Instant::now();
         let synced = self.file.sync();
-        self.syncs.observe(began.elapsed());
+        self.syncs.durations.observe_duration(began.elapsed());
         synced
     }
 }
