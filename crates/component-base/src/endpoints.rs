@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use exposition::{from_open_metrics, process};
+use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::server::conn::http1;
@@ -73,7 +74,7 @@ impl Reply {
         Reply { weight: Some(weight), ..self }
     }
 
-    fn error(status: StatusCode) -> Reply {
+    pub fn error(status: StatusCode) -> Reply {
         let body = status.canonical_reason().unwrap_or_default().to_owned();
         Reply { status, ..Reply::text(body) }
     }
@@ -93,6 +94,28 @@ impl Reply {
 
 /// Returns the response for a path; `None` means 404.
 pub type Handler = Arc<dyn Fn(&str) -> Option<Reply> + Send + Sync>;
+
+/// Returns the TLS configuration for the next connection.
+pub type TlsSource = Arc<dyn Fn() -> Arc<rustls::ServerConfig> + Send + Sync>;
+
+/// What a port speaks.
+#[derive(Clone)]
+pub enum Scheme {
+    Http,
+    Https(TlsSource),
+    /// Whichever the client begins with.
+    Either(TlsSource),
+}
+
+/// The client of a request.
+pub struct Peer {
+    pub address: SocketAddr,
+    /// Its certificate chain, not yet verified.
+    pub chain: Arc<[Vec<u8>]>,
+}
+
+/// Responds to the requests of a port, whose bodies are ignored.
+pub type Service = Arc<dyn Fn(Request<()>, Peer) -> BoxFuture<'static, Reply> + Send + Sync>;
 
 /// The endpoints of a component with leader election. `refresh` is called before each scrape, and the text
 /// that it returns is appended to the metrics.
@@ -147,7 +170,9 @@ pub struct SecureConfig {
 /// Binds the port, and serves HTTPS in the background until shutdown.
 pub async fn start_secure(config: SecureConfig, handler: Handler, tasks: &Tasks) -> Result<(), BindError> {
     let listener = bind(config.address, config.permit_port_sharing).await?;
-    tasks.vital("https", serve(listener, Some(config.tls), Some(Arc::new(config.guard)), handler));
+    let SecureConfig { tls, guard, .. } = config;
+    let scheme = Scheme::Https(Arc::new(move || tls.clone()));
+    tasks.vital("https", serve(listener, scheme, service_of(Some(Arc::new(guard)), handler)));
     Ok(())
 }
 
@@ -156,13 +181,13 @@ pub async fn start_plain(address: SocketAddr, handler: Handler, tasks: &Tasks) -
     if address.port() == 0 {
         return Ok(());
     }
-    tasks.vital("http", serve(bind(address, false).await?, None, None, handler));
+    tasks.vital("http", serve(bind(address, false).await?, Scheme::Http, service_of(None, handler)));
     Ok(())
 }
 
 /// Serves plain HTTP on a bound listener until the returned handle is dropped.
 pub fn serve_plain(listener: TcpListener, handler: Handler, tasks: &Tasks) -> AbortOnDropHandle<()> {
-    AbortOnDropHandle::new(tasks.vital("http", serve(listener, None, None, handler)))
+    AbortOnDropHandle::new(tasks.vital("http", serve(listener, Scheme::Http, service_of(None, handler))))
 }
 
 async fn bind(address: SocketAddr, shared: bool) -> Result<TcpListener, BindError> {
@@ -179,37 +204,40 @@ fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
 }
 
 /// Never returns. Dropping the future closes the listener and its connections.
-async fn serve(
-    listener: TcpListener,
-    tls: Option<Arc<rustls::ServerConfig>>,
-    guard: Option<Arc<Guard>>,
-    handler: Handler,
-) {
+pub async fn serve(listener: TcpListener, scheme: Scheme, service: Service) {
     let closing = CancellationToken::new();
     let _guard = closing.drop_guard_ref();
     loop {
         let stream = CONNECTIONS.accept(&listener).await;
         let serve =
-            stream.usage().until_shed(connection(stream, tls.clone(), guard.clone(), handler.clone()));
+            stream.usage().until_shed(connection(stream, scheme.clone(), service.clone()));
         tokio::spawn(closing.clone().run_until_cancelled_owned(serve));
     }
 }
 
-async fn connection(
-    stream: Stream,
-    tls: Option<Arc<rustls::ServerConfig>>,
-    guard: Option<Arc<Guard>>,
-    handler: Handler,
-) {
-    let usage = stream.usage();
+/// Whether the client begins with a TLS handshake.
+async fn begins_tls(stream: &Stream) -> bool {
+    const HANDSHAKE: u8 = 0x16;
+    let mut first = [0];
+    let _ = tokio::time::timeout(CLIENT_TIMEOUT, stream.socket().peek(&mut first)).await;
+    first == [HANDSHAKE]
+}
+
+async fn connection(stream: Stream, scheme: Scheme, respond: Service) {
+    let tls = match scheme {
+        Scheme::Http => None,
+        Scheme::Https(tls) => Some(tls()),
+        Scheme::Either(tls) => begins_tls(&stream).await.then(|| tls()),
+    };
+    let (usage, address) = (stream.usage(), stream.peer());
     let service = |chain: Arc<[Vec<u8>]>| {
         service_fn(move |request: Request<hyper::body::Incoming>| {
-            let (guard, handler, chain) = (guard.clone(), handler.clone(), chain.clone());
-            let in_use = usage.request();
+            let (head, in_use) = (http_plumbing::server::Head::of(&request), usage.request());
+            let reply = respond(request.map(drop), Peer { address, chain: chain.clone() });
             async move {
-                let reply = respond(&request, &chain, guard, &handler).await;
+                let reply = reply.await;
                 Ok::<_, std::convert::Infallible>(
-                    in_use.until_sent(http_plumbing::server::Head::of(&request).fit(reply.response())),
+                    in_use.until_sent(head.fit(reply.response())),
                 )
             }
         })
@@ -237,7 +265,13 @@ async fn connection(
     }
 }
 
-/// `chain` is the client's certificate chain, not yet verified.
+fn service_of(guard: Option<Arc<Guard>>, handler: Handler) -> Service {
+    Arc::new(move |request, peer| {
+        let (guard, handler) = (guard.clone(), handler.clone());
+        Box::pin(async move { respond(&request, &peer.chain, guard, &handler).await })
+    })
+}
+
 async fn respond<B>(
     request: &Request<B>,
     chain: &Arc<[Vec<u8>]>,
@@ -271,8 +305,8 @@ mod tests {
         Ok(response)
     }
 
-    fn ok() -> Handler {
-        Arc::new(|_: &str| Some(Reply::text("ok")))
+    fn ok() -> Service {
+        service_of(None, Arc::new(|_: &str| Some(Reply::text("ok"))))
     }
 
     #[tokio::test(start_paused = true)]
@@ -280,14 +314,14 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _silent = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let stream = Pool::new(1).accept(&listener).await;
-        tokio::time::timeout(CLIENT_TIMEOUT * 100, connection(stream, None, None, ok())).await.unwrap();
+        tokio::time::timeout(CLIENT_TIMEOUT * 100, connection(stream, Scheme::Http, ok())).await.unwrap();
     }
 
     #[tokio::test]
     async fn the_oldest_connection_gives_way() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, None, None, ok()));
+        tokio::spawn(serve(listener, Scheme::Http, ok()));
         let mut silent = Vec::new();
         for _ in 0..CONNECTIONS.capacity() {
             silent.push(TcpStream::connect(address).await.unwrap());

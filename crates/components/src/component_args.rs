@@ -26,10 +26,9 @@ const MANAGED_FOR_ALL: ManagedFlags = &[
     (&["leader-elect*"], "Corten sets up the election among its servers"),
 ];
 
-/// The flags of the HTTPS port of the controller manager and the scheduler.
+/// The flags of the HTTPS port of the controller manager and the scheduler, except for its address.
 pub const SERVING: (&[&str], &str) = (
     &[
-        "bind-address",
         "secure-port",
         "permit-port-sharing",
         "tls-*",
@@ -38,7 +37,7 @@ pub const SERVING: (&[&str], &str) = (
         "authentication-*",
         "authorization-*",
     ],
-    "it shares the API server's process, and serves no port of its own",
+    "its metrics have upstream's port, the node's certificate and the cluster's authentication",
 );
 
 /// A component that runs inside `up` or `join`.

@@ -10,6 +10,7 @@
 pub mod api_server;
 pub mod apiserver;
 pub mod certificates;
+pub mod client_metrics;
 pub mod cluster_dns;
 pub mod component_args;
 pub mod controller_manager;

@@ -79,12 +79,7 @@ pub(crate) fn measured(access: &Access, agent: &str) -> Result<(Client, Registry
     let client = Client::new(Arc::new(transport), agent);
     let (metrics, mut registry) = (client::Metrics::default(), Registry::default());
     metrics.register(&mut registry);
-    Ok((client.with_metrics(&metrics, host_of(&access.server)), registry))
-}
-
-/// The host and port of a server's URL.
-pub(crate) fn host_of(server: &str) -> &str {
-    server.split("://").nth(1).unwrap_or(server).split('/').next().unwrap_or_default()
+    Ok((client.with_metrics(&metrics, crate::client_metrics::host_of(&access.server)), registry))
 }
 
 /// Leader election among several instances of one component.

@@ -36,6 +36,7 @@
 //! - `volume` binds claims and never creates volumes. Provisioners do that.
 
 mod bootstrap;
+pub mod built_in_components;
 mod cached_pod;
 mod certificates;
 mod clock_jumps;

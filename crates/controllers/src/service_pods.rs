@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use api::core::v1::{ObjectReference, Service, ServicePort};
+use api::core::v1::{Node, ObjectReference, Service, ServicePort};
 use api::intstr::IntOrString;
 use api::meta::v1::ObjectMeta;
-use client::{ByLabels, BySelector, Event, Informer, Key, WorkQueue, key_of, service_selector};
+use client::{ByLabels, BySelector, Event, Informer, Key, Store, WorkQueue, key_of, service_selector};
 use jiff::Timestamp;
 
 use crate::cached_pod::Pod;
 use crate::context::{name, namespace, uid};
-use crate::pods;
+use crate::{built_in_components, pods};
 
 /// The annotation with the time of the pod or Service change that triggered the last update.
 pub(crate) const LAST_CHANGE: &str = "endpoints.kubernetes.io/last-change-trigger-time";
@@ -95,13 +95,16 @@ impl TriggerTimes {
     }
 }
 
-/// The pods that a Service selects. `None` if its endpoints are not managed by a selector.
-pub(crate) fn selected(service: &Service, pods: &ByLabels<Pod>) -> Option<Vec<Arc<Pod>>> {
+/// The pods that a Service selects, and stand-ins for built-in components. `None` if its endpoints are not managed by a selector.
+pub(crate) fn selected(service: &Service, pods: &ByLabels<Pod>, nodes: &Store<Node>) -> Option<Vec<Arc<Pod>>> {
     let spec = service.spec.as_ref()?;
     if spec.type_.as_deref() == Some("ExternalName") {
         return None;
     }
-    spec.selector.is_some().then(|| pods.matching(namespace(service), &service_selector(service)))
+    spec.selector.as_ref()?;
+    let mut all = pods.matching(namespace(service), &service_selector(service));
+    all.extend(built_in_components::selected(service, nodes));
+    Some(all)
 }
 
 /// Whether a pod should be listed in the endpoints.
@@ -152,15 +155,15 @@ pub(crate) fn hostname(pod: &Pod, service: &Service) -> Option<String> {
         .then_some(hostname)
 }
 
-/// A reference to the pod behind an address.
-pub(crate) fn target(pod: &Pod) -> ObjectReference {
-    ObjectReference {
+/// A reference to the pod behind an address. A stand-in for a built-in component has none.
+pub(crate) fn target(pod: &Pod) -> Option<ObjectReference> {
+    pod.metadata.name.is_some().then(|| ObjectReference {
         kind: Some("Pod".into()),
         namespace: pod.metadata.namespace.clone(),
         name: Some(name(pod).into()),
         uid: Some(uid(pod).into()),
         ..ObjectReference::default()
-    }
+    })
 }
 
 /// Whether a Service has a cluster IP.

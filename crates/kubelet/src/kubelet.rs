@@ -252,6 +252,11 @@ impl Kubelet {
         self.context.volume_stream.get_or_init(|| program);
     }
 
+    /// The HTTPS server's certificate, for other ports of the node.
+    pub fn serving_tls(&self) -> component_base::endpoints::TlsSource {
+        self.server.tls()
+    }
+
     /// Where the HTTPS server listens.
     pub fn address(&self) -> SocketAddr {
         self.server.address()

@@ -14,6 +14,7 @@ use membership::rollout::records::Records;
 use membership::saved_state::SERVER_TIMEOUT;
 use tasks::Tasks;
 
+use crate::component_metrics::StoreMetrics;
 use crate::node_link::NodeLink;
 use crate::progress::Progress;
 use crate::roles::{self, Part};
@@ -220,7 +221,13 @@ impl<'a> Startup<'a> {
                 self.server = Some(server);
             }
             Part::StoreSocket if snapshots::external_etcd(settings)?.is_some() => {}
-            Part::StoreSocket => datastore::serve(&store?.store, &directory.etcd_socket(), tasks)?,
+            Part::StoreSocket => {
+                let store = store?.store.clone();
+                let server = datastore::serve(&store, &directory.etcd_socket(), tasks)?;
+                if let Some(link) = &self.link {
+                    let _ = link.metrics.store.set(StoreMetrics { server, store, directory: directory.store() });
+                }
+            }
             Part::Snapshots => {
                 let server = self.server.as_ref().with_context(too_early)?;
                 server::start_snapshots(settings, server, &store?.store, world, tasks)?;

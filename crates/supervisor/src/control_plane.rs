@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use apiserver::server::ApiServer;
 use client::{Client, SharedInformers};
+use components::client_metrics;
 use components::controller_manager::in_process as controller_args;
 use components::scheduler::in_process as scheduler_args;
 use components::world::World;
@@ -16,7 +17,7 @@ use machine::{Directory, Settings};
 use scheduler::Scheduler;
 use tasks::Tasks;
 
-use crate::metrics::ActiveScheduler;
+use crate::component_metrics::ControlPlaneMetrics;
 use crate::{leases, transport};
 
 pub fn start_controllers(
@@ -24,6 +25,7 @@ pub fn start_controllers(
     settings: &Settings,
     server: &Arc<ApiServer>,
     (token_key, signing, root_ca): (TokenKey, AuthorityFiles, RootCa),
+    metrics: Arc<ControlPlaneMetrics>,
     world: &World,
     tasks: &Tasks,
 ) -> Result<()> {
@@ -37,19 +39,23 @@ pub fn start_controllers(
         root_ca,
         ..config
     };
-    let client = transport::client(server, "system:kube-controller-manager", &[], NAME);
+    let client = metrics.controllers.measure(transport::client(server, "system:kube-controller-manager", &[], NAME));
     let (server, own_client, World { clock, entropy }) = (server.clone(), client.clone(), world.clone());
     let build = move || {
-        let server = server.clone();
+        let (server, counted) = (server.clone(), own_client.clone());
         let controllers =
             Controllers::build(config.clone(), own_client.clone(), clock.clone(), entropy.clone());
         Ok(controllers.context("configuring the controllers")?.with_identities(move |account| {
             let groups = ["system:serviceaccounts", "system:serviceaccounts:kube-system"];
             let user = format!("system:serviceaccount:kube-system:{account}");
-            transport::client(&server, &user, &groups, &format!("{NAME}/{account}"))
+            transport::client(&server, &user, &groups, &format!("{NAME}/{account}")).with_metrics_of(&counted)
         }))
     };
-    let start = per_term(build, |controllers: Controllers, term| Box::pin(controllers.run(term)))?;
+    let start = per_term(build, move |controllers: Controllers, term| {
+        let (own, queues) = (controllers.metrics(), metrics.controllers.client.clone());
+        let render = move || client_metrics::queues(&queues) + &own.text();
+        metrics.controllers.lead(Box::new(render), controllers.run(term))
+    })?;
     leases::hold(NAME, settings, client, world, tasks, start);
     Ok(())
 }
@@ -58,7 +64,7 @@ pub fn start_scheduler(
     directory: &Directory,
     settings: &Settings,
     server: &Arc<ApiServer>,
-    active: ActiveScheduler,
+    metrics: Arc<ControlPlaneMetrics>,
     world: &World,
     tasks: &Tasks,
 ) -> Result<()> {
@@ -66,13 +72,20 @@ pub fn start_scheduler(
     let config = configs::configure(directory, &scheduler_args::COMPONENT, || {
         scheduler_args::config(&component_options::scheduler(settings))
     })?;
-    let client = transport::client(server, "system:kube-scheduler", &[], NAME);
+    let client = metrics.scheduler.measure(transport::client(server, "system:kube-scheduler", &[], NAME));
     let (own_client, World { clock, entropy }) = (client.clone(), world.clone());
     let build = move || {
         let informers = SharedInformers::new(own_client.clone(), entropy.clone());
         Ok(Scheduler::build(config.clone(), own_client.clone(), clock.clone(), entropy.clone(), informers)?)
     };
-    let start = per_term(build, move |scheduler, term| active.run(scheduler, term))?;
+    let start = per_term(build, move |scheduler: Scheduler, term| {
+        let view = scheduler.view();
+        let render = move || {
+            view.refresh();
+            client_metrics::render(|registry| view.register(registry))
+        };
+        metrics.scheduler.lead(Box::new(render), scheduler.run(term))
+    })?;
     leases::hold(NAME, settings, client, world, tasks, start);
     Ok(())
 }
@@ -99,7 +112,7 @@ pub struct Admin {
     pub node_client: Client,
     /// Whether this server is the one that does the work of which there must be one instance.
     pub leads: tokio::sync::watch::Receiver<bool>,
-    pub scheduler: ActiveScheduler,
+    pub metrics: Arc<ControlPlaneMetrics>,
     /// For the metric of the next one.
     pub snapshots: Option<Snapshots>,
 }

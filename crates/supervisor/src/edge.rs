@@ -61,7 +61,9 @@ impl Edge {
         let traffic = self.traffic.clone();
         node.metrics.add(move || {
             let traffic = traffic.clone();
-            Box::pin(async move { traffic.metrics().await })
+            Box::pin(async move {
+                exposition::filter_families(&traffic.metrics().await, |name| !crate::monitoring::is_of_dns_port(name))
+            })
         });
         let nodes = node.informers.get::<api::core::v1::Node>();
         ingress_nodes::follow(&nodes, self.nodes.clone());

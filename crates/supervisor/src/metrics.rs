@@ -4,10 +4,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use arc_swap::ArcSwapOption;
 use components::world::World;
 use exposition::Samples;
-use futures::future::BoxFuture;
 use kubelet::MetricsSources;
 use machine::certificates::EXPIRATION_METRIC;
 use machine::configs::membership::MemberConfig;
@@ -15,35 +13,8 @@ use machine::problems::{Problem, Problems, Severity};
 use machine::snapshots::{self, Snapshots};
 use machine::{Directory, Settings};
 use membership::replication::survey::{self, Server};
-use prometheus_client::registry::Registry;
-use scheduler::{Scheduler, View};
-use tasks::Tasks;
 
-/// The scheduler of this process, while it holds the Lease.
-#[derive(Clone, Default)]
-pub struct ActiveScheduler(Arc<ArcSwapOption<View>>);
-
-impl ActiveScheduler {
-    /// Runs one term as leader.
-    pub fn run(&self, scheduler: Scheduler, term: Tasks) -> BoxFuture<'static, ()> {
-        let active = self.0.clone();
-        Box::pin(async move {
-            active.store(Some(Arc::new(scheduler.view())));
-            scheduler.run(term).await;
-            active.store(None);
-        })
-    }
-
-    fn metrics(&self) -> String {
-        let Some(view) = self.0.load_full() else { return String::new() };
-        let (mut registry, mut text) = (Registry::default(), String::new());
-        view.register(&mut registry);
-        view.refresh();
-        // Writing to a string cannot fail.
-        let _ = prometheus_client::encoding::text::encode(&mut text, &registry);
-        exposition::from_open_metrics(&text)
-    }
-}
+use crate::component_metrics::ControlPlaneMetrics;
 
 /// Adds the metrics that every node has.
 pub fn add_node(sources: &MetricsSources, directory: &Directory) {
@@ -61,11 +32,12 @@ pub fn add_server(
     sources: &MetricsSources,
     directory: &Directory,
     settings: &Settings,
-    scheduler: ActiveScheduler,
+    control_plane: &Arc<ControlPlaneMetrics>,
     snapshots: Option<Snapshots>,
     world: &World,
 ) {
-    sources.add(move || Box::pin(std::future::ready(scheduler.metrics())));
+    let control_plane = control_plane.clone();
+    sources.add(move || Box::pin(std::future::ready(control_plane.of_scheduler_for_kubelet())));
     if let Some(Snapshots { schedule, directory, mark, .. }) = snapshots {
         let (clock, started) = (world.clock.clone(), world.clock.now());
         add_blocking(sources, move |text| {

@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use client::{Client, SharedInformers};
+use components::proxy::health::ProxyMetrics;
 use components::proxy::health_check_ports;
 use components::world::World;
 use kubelet::Kubelet;
+use machine::configs::monitoring::MonitoringConfig;
+use machine::problems::Problems;
 use machine::configs::network::{PodNetworkConfig, cni_config, firewall_config, proxy_config, routes_config};
 use machine::settings::options::Feature;
 use machine::{Directory, Settings};
@@ -15,7 +18,7 @@ use network::{cni, firewall, policy, routes};
 use tasks::Tasks;
 
 use crate::control_plane::Admin;
-use crate::edge;
+use crate::{edge, monitoring};
 use crate::network_status::status;
 use crate::pod_network::PodNetwork;
 
@@ -74,11 +77,12 @@ pub async fn start(
     settings: &Settings,
     client: Client,
     admin: Option<Admin>,
-    (sandboxes, metrics, policies, edge): (
+    (sandboxes, metrics, policies, edge, identity): (
         kubelet::Sandboxes,
         kubelet::MetricsSources,
         Option<policy::Handle>,
         edge::Edge,
+        monitoring::NodeIdentity,
     ),
     world: &World,
     tasks: &Tasks,
@@ -88,13 +92,22 @@ pub async fn start(
     let status = status(directory);
     let setup = crate::service_proxy::proxy(directory, settings, proxy_config(directory, settings)).await?;
     let proxy = proxy::Proxy::build(setup.config.clone(), &informers, world.entropy.clone())
-        .with_status(status.clone());
+        .with_status(status.clone())
+        .with_clock(world.clock.clone());
     let services = proxy.handle();
+    let proxy_metrics = ProxyMetrics { proxy: proxy.handle(), client: client.metrics().cloned() };
     // Otherwise these ports are left to the proxy that takes its place.
     if settings.is_enabled(Feature::KubeProxy) {
         health_check_ports::start(proxy.handle(), client.clone(), &settings.node_name, world, tasks);
-        crate::service_proxy::serve_proxy_endpoints(directory, &setup, proxy.handle(), world, tasks).await;
+        crate::service_proxy::serve_proxy_endpoints(directory, &setup, proxy_metrics.clone(), world, tasks).await;
     }
+    let sources = monitoring::Sources {
+        control_plane: admin.as_ref().map(|admin| admin.metrics.clone()),
+        proxy: proxy_metrics,
+        proxy_port: setup.metrics,
+        traffic: edge.traffic.clone(),
+    };
+    monitoring::start(MonitoringConfig::of(settings), identity, sources, &informers, Problems::of(directory), tasks);
     proxy.start(tasks);
     if let Some(config) = routes_config(directory, settings) {
         // On a server, the proxy may not write to the Node.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use client::Client;
 use components::certificates::metrics::RenewalMetrics;
+use components::client_metrics;
 use components::kubelet::metrics::build_kubelet;
 use components::world::World;
 use machine::certificates::worker::{access_as_joined, own_certificates};
@@ -16,6 +17,7 @@ use membership::saved_state::SavedState;
 use tasks::Tasks;
 
 use crate::control_plane::Admin;
+use crate::monitoring::NodeIdentity;
 use crate::runtime::{self, Runtime};
 use crate::volumes;
 
@@ -97,7 +99,9 @@ pub async fn start(
         (config.tls_cert_file, config.tls_private_key_file) = (serving.current(), serving.current());
     }
     let address = (config.address, config.port).into();
-    let server = settings.server.as_deref().unwrap_or("in-process");
+    let server = settings.server.as_deref().unwrap_or(client_metrics::IN_PROCESS);
+    let proxy = clients.proxy.with_metrics(&client::Metrics::default(), client_metrics::host_of(server));
+    let node_client = clients.kubelet.clone();
     let for_keys = clients.admin.as_ref().map_or(&clients.kubelet, |admin| &admin.client).clone();
     let kubelet = build_kubelet(config, clients.kubelet, server, clients.renewals, world, tasks)
         .await
@@ -118,8 +122,7 @@ pub async fn start(
     let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
     crate::metrics::add_node(&handles.1, directory);
     if let Some(admin) = &clients.admin {
-        let (scheduler, snapshots) = (admin.scheduler.clone(), admin.snapshots.clone());
-        crate::metrics::add_server(&handles.1, directory, settings, scheduler, snapshots, world);
+        crate::metrics::add_server(&handles.1, directory, settings, &admin.metrics, admin.snapshots.clone(), world);
         crate::backups::add_metrics(&handles.1, &admin.client, world);
     }
     let admin = clients.admin.as_ref();
@@ -128,8 +131,9 @@ pub async fn start(
         crate::saved_state::start(directory, settings, state, &kubelet, tasks);
     }
     let policies =
-        crate::network_policy::start(directory, settings, &clients.proxy, admin, &kubelet, world, tasks);
-    let handles = (handles.0, handles.1, policies, edge);
+        crate::network_policy::start(directory, settings, &proxy, admin, &kubelet, world, tasks);
+    let identity = NodeIdentity { name: settings.node_name.clone(), client: node_client, tls: kubelet.serving_tls() };
+    let handles = (handles.0, handles.1, policies, edge, identity);
     tasks.graceful().vital("kubelet", kubelet.run(tasks.shutdown().clone()));
     if let Some(servers) = clients.servers {
         crate::tunnel::start(directory, servers, address, tasks);
@@ -137,5 +141,5 @@ pub async fn start(
     volumes::provision(directory, settings, clients.volumes, world, tasks);
 
     tasks.job("disk-reserve", reserve::allocate(directory.clone()));
-    crate::network::start(directory, settings, clients.proxy, clients.admin, handles, world, tasks).await
+    crate::network::start(directory, settings, proxy, clients.admin, handles, world, tasks).await
 }

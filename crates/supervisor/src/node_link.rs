@@ -11,8 +11,8 @@ use machine::{Directory, Settings};
 use membership::saved_state::{self, SavedState};
 use tokio::sync::watch;
 
+use crate::component_metrics::ControlPlaneMetrics;
 use crate::control_plane::Admin;
-use crate::metrics::ActiveScheduler;
 use crate::node;
 use crate::transport::{self, ADMIN, ADMIN_GROUPS, Deferred};
 
@@ -20,7 +20,7 @@ pub struct NodeLink {
     /// `None` until the control plane has started.
     server: watch::Sender<Option<Arc<ApiServer>>>,
     pub leads: watch::Sender<bool>,
-    pub scheduler: ActiveScheduler,
+    pub metrics: Arc<ControlPlaneMetrics>,
     /// `None` if the store needs no other machine.
     pub saved_state: Option<SavedState>,
 }
@@ -36,7 +36,7 @@ impl NodeLink {
             saved_state::remove(directory).context("removing the saved state")?;
             None
         };
-        Ok(NodeLink { server, leads: watch::Sender::new(false), scheduler: Default::default(), saved_state })
+        Ok(NodeLink { server, leads: watch::Sender::new(false), metrics: Arc::default(), saved_state })
     }
 
     /// Sends the node's requests to `server` from now on.
@@ -64,7 +64,7 @@ impl NodeLink {
                 client: admin(None),
                 node_client: admin(state),
                 leads: self.leads.subscribe(),
-                scheduler: self.scheduler.clone(),
+                metrics: self.metrics.clone(),
                 snapshots,
             }),
             servers: None,

@@ -124,6 +124,7 @@ pub async fn start_api_server(
     let encryption =
         api_server::encryption_read_by(read, file.as_deref(), true, etcd, &opened.store, world).await?;
     let history = crate::history::config(directory, settings)?;
+    let for_scrapers = Arc::new(std::sync::OnceLock::new());
     let built = configs::configure(directory, &apiserver_args::COMPONENT, || {
         let (arguments, identity) = (
             apiserver_args::Arguments::parse(&component_options::api_server(settings))?,
@@ -142,6 +143,7 @@ pub async fn start_api_server(
                 Some(rollout::endpoint::handler(directory, records, tasks.shutdown().clone()));
             config.node_tunnels = true;
             config.node_feed = Some(route_feed);
+            config.scraper_check = Some(crate::scrapers::handler(for_scrapers.clone()));
             config.stand_in_authority =
                 settings.is_replicated().then(|| bundle.authority.certificate.clone());
             config.metrics_api = settings.is_enabled(Feature::Metrics);
@@ -149,6 +151,7 @@ pub async fn start_api_server(
         })
     });
     let apiserver_args::Server { server, certificates, agreement, auditor } = built?;
+    let _ = for_scrapers.set(Arc::downgrade(&server));
     let root_ca = RootCa::new(&bundle.authority.certificate);
     let (trusting, published) = (server.clone(), root_ca.clone());
     let token_key = TokenKey::new(signing_key(&bundle)?);
@@ -239,9 +242,9 @@ pub async fn start_controllers(
     let authority = (server.token_key.clone(), server.signing.clone(), server.root_ca.clone());
     let ledger = server.ledger.clone();
     let (admin, store, server) = (&server.admin, &server.store, &server.handle.server);
-    control_plane::start_controllers(directory, settings, server, authority, world, tasks)?;
+    control_plane::start_controllers(directory, settings, server, authority, link.metrics.clone(), world, tasks)?;
     if settings.control_plane.k3s.disable_scheduler != Some(true) {
-        control_plane::start_scheduler(directory, settings, server, link.scheduler.clone(), world, tasks)?;
+        control_plane::start_scheduler(directory, settings, server, link.metrics.clone(), world, tasks)?;
     }
     let elector = transport::client(server, ADMIN, &ADMIN_GROUPS, "corten");
     leases::leadership(directory, settings, &elector, link.leads.clone(), world, tasks);

@@ -31,7 +31,7 @@ pub async fn proxy(directory: &Directory, settings: &Settings, default: proxy::C
 pub async fn serve_proxy_endpoints(
     directory: &Directory,
     setup: &ProxySetup,
-    proxy: proxy::Handle,
+    proxy: pages::ProxyMetrics,
     world: &World,
     tasks: &Tasks,
 ) {

@@ -85,7 +85,7 @@ pub async fn run(server: Arc<ApiServer>, tasks: Tasks) {
         let mut again: BTreeSet<String> = known.0.keys().cloned().collect();
         loop {
             let todo = std::mem::take(&mut again);
-            for name in todo {
+            for name in server.metrics.crd_queue.measure(todo.into_iter()) {
                 if let Err(error) = sync_crd(&server, crds, &name, &mut known, &going, &tasks).await {
                     tracing::warn!(name, %error, "failed to update the status of a CRD");
                     again.insert(name);

@@ -5,6 +5,7 @@
 
 pub mod conversions;
 mod key_fetches;
+mod own_controllers;
 mod pod_security;
 pub mod policies;
 mod reloads;
@@ -66,6 +67,8 @@ pub struct Metrics {
     authorizations: [Counter; 2],
     store: StoreTimes,
     pub failed_handshakes: Counter,
+    pub loopback: own_controllers::LoopbackRequests,
+    pub crd_queue: own_controllers::CrdQueue,
     /// Seconds spent in a CRD's CEL rules per object.
     pub rules: Histogram,
     pub policies: policies::Metrics,
@@ -166,6 +169,8 @@ impl Default for Metrics {
         let webhooks = webhooks::Webhooks::register(&mut registry);
         let conversions = conversions::Conversions::register(&mut registry);
         Self {
+            loopback: own_controllers::LoopbackRequests::register(&mut registry),
+            crd_queue: Default::default(),
             registry,
             requests,
             deprecated,

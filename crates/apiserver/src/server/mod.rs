@@ -126,6 +126,8 @@ pub struct Config {
     pub join_handler: Option<JoinHandler>,
     /// Serves the Ingress's routes to workers.
     pub node_feed: Option<crate::proxy::node_feed::NodeFeed>,
+    /// Tells workers which pods may read their metrics.
+    pub scraper_check: Option<crate::proxy::scraper_check::ScraperCheck>,
     /// Accept tunnels from nodes, unless [`Config::egress`] names a proxy for the cluster.
     pub node_tunnels: bool,
     /// `--audit-policy-file` and the audit backends.
@@ -184,6 +186,7 @@ impl Config {
             rollout_handler: None,
             join_handler: None,
             node_feed: None,
+            scraper_check: None,
             node_tunnels: false,
             auditor: None,
             encryption: None,
@@ -297,6 +300,7 @@ impl ApiServer {
                 rollout_handler: config.rollout_handler,
                 join_handler: config.join_handler,
                 node_feed: config.node_feed,
+                scraper_check: config.scraper_check,
                 flags: config.flags,
             },
         });

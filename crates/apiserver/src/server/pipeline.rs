@@ -282,6 +282,10 @@ impl ApiServer {
         if let Some(feed) = self.settings.node_feed.as_ref().filter(|_| info.path == node_feed::PATH) {
             return feed.serve(user, request.headers(), self.storage.store().clone(), self.shutdown.clone());
         }
+        if let Some(check) = self.settings.scraper_check.as_ref().filter(|_| info.path == crate::proxy::scraper_check::PATH) {
+            let is_node = crate::proxy::node_tunnel::calling_node(user, request.headers()).is_some();
+            return boxed_future(|| check.serve(is_node, query)).await;
+        }
         let attributes = authorization::Attributes::from(info);
         let mut decision = self.authorizer.ask(user, &attributes).await;
         if !decision.is_allowed()
@@ -494,7 +498,7 @@ impl ApiServer {
     ) -> Result<Value, Status> {
         let bytes = body.map(|b| serde_json::to_vec(b).unwrap_or_default()).unwrap_or_default();
         let request = Request::builder()
-            .method(method)
+            .method(&method)
             .uri(path)
             .header(header::CONTENT_TYPE, content_type)
             .header(header::USER_AGENT, apimachinery::version::API_SERVER_AGENT)
@@ -502,6 +506,7 @@ impl ApiServer {
             .map_err(Status::internal)?;
         let response = self.handle(Peer::Identity(user.into()), request).await;
         let code = response.status();
+        self.metrics.loopback.count(&method, code);
         let bytes = response::read(response.into_body(), usize::MAX).await?;
         // serde's parser allows less nesting than an object may have.
         let (value, _) = apimachinery::codec::json::parse(&bytes)

@@ -151,6 +151,7 @@ pub struct Settings {
     pub rollout_handler: Option<RolloutHandler>,
     pub join_handler: Option<JoinHandler>,
     pub node_feed: Option<crate::proxy::node_feed::NodeFeed>,
+    pub scraper_check: Option<crate::proxy::scraper_check::ScraperCheck>,
     pub flags: BTreeMap<String, String>,
 }
 

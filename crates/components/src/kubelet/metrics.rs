@@ -3,7 +3,6 @@
 
 use client::Client;
 use kubelet::{Config, Kubelet};
-use prometheus_client::registry::Registry;
 use tasks::Tasks;
 
 use crate::certificates::metrics::RenewalMetrics;
@@ -18,19 +17,12 @@ pub async fn build_kubelet(
     world: &World,
     tasks: &Tasks,
 ) -> Result<Kubelet, kubelet::Error> {
-    let (requests, mut registry) = (client::Metrics::default(), Registry::default());
-    requests.register(&mut registry);
-    let client = client.with_metrics(&requests, crate::program::host_of(server));
+    let requests = client::Metrics::default();
+    let client = client.with_metrics(&requests, crate::client_metrics::host_of(server));
     let kubelet = Kubelet::build(config, client, world.clock.clone(), world.entropy.clone(), tasks).await?;
     let clock = world.clock.clone();
     kubelet.metrics_sources().add(move || {
-        let mut text = String::new();
-        // Writing to a string cannot fail.
-        let _ = prometheus_client::encoding::text::encode(&mut text, &registry);
-        // The registry also has the families of work queues, of which the kubelet has none.
-        let text = exposition::from_open_metrics(&text);
-        let mut text: String =
-            text.split_inclusive('\n').filter(|line| line.contains("rest_client_")).collect();
+        let mut text = crate::client_metrics::requests(&requests);
         renewals.write(&mut text, clock.now());
         Box::pin(std::future::ready(text))
     });

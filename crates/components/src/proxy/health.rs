@@ -24,12 +24,28 @@ pub(crate) fn health_handler(proxy: Handle, clock: Arc<dyn Clock>) -> Handler {
     })
 }
 
-pub(crate) fn metrics_handler(proxy: Handle, tasks: Registry) -> Handler {
+/// The metrics of the proxy, its API client and its process.
+#[derive(Clone, Default)]
+pub struct ProxyMetrics {
+    pub proxy: Handle,
+    pub client: Option<client::Metrics>,
+}
+
+impl ProxyMetrics {
+    pub fn page(&self) -> String {
+        let mut page = self.proxy.metrics();
+        page.extend(self.client.as_ref().map(crate::client_metrics::requests));
+        exposition::process::write(&mut page);
+        page
+    }
+}
+
+pub(crate) fn metrics_handler(metrics: ProxyMetrics, tasks: Registry) -> Handler {
     Arc::new(move |path: &str| match path {
         "/healthz" => Some(Reply::health(&tasks)),
-        "/proxyMode" => Some(Reply::text(proxy.mode().name())),
+        "/proxyMode" => Some(Reply::text(metrics.proxy.mode().name())),
         "/metrics" => {
-            let mut text = proxy.metrics();
+            let mut text = metrics.page();
             tasks.write_metrics(&mut text);
             Some(Reply::metrics(text))
         }
@@ -41,13 +57,13 @@ pub(crate) fn metrics_handler(proxy: Handle, tasks: Registry) -> Handler {
 /// the bind error, if any, of each of the two addresses.
 pub async fn start_where_free(
     [health_at, metrics_at]: [SocketAddr; 2],
-    proxy: Handle,
+    metrics: ProxyMetrics,
     clock: Arc<dyn Clock>,
     tasks: &Tasks,
 ) -> Vec<Option<anyhow::Error>> {
     let ports = [
-        ("health", health_at, health_handler(proxy.clone(), clock)),
-        ("metrics", metrics_at, metrics_handler(proxy, tasks.registry().clone())),
+        ("health", health_at, health_handler(metrics.proxy.clone(), clock)),
+        ("metrics", metrics_at, metrics_handler(metrics, tasks.registry().clone())),
     ];
     let mut errors = Vec::new();
     for (what, address, pages) in ports {
@@ -98,7 +114,7 @@ mod tests {
         let health_at = taken.local_addr().unwrap();
         let free = SocketAddr::from(([127, 0, 2, 50], health_at.port()));
         let tasks = Tasks::default();
-        start_where_free([health_at, free], Handle::default(), World::real().clock, &tasks).await;
+        start_where_free([health_at, free], ProxyMetrics::default(), World::real().clock, &tasks).await;
         let response = ask(TcpStream::connect(free).await.unwrap(), "GET /proxyMode").await.unwrap();
         assert!(response.ends_with("nftables"), "{response}");
     }

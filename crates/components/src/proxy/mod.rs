@@ -19,7 +19,7 @@ use proxy::{Config, Mode, NodePortAddresses, Proxy};
 
 use crate::flags::feature_gates::FeatureGateFlags;
 use crate::oom_score;
-use crate::program::{CommonFlags, client_of, execute, node_name};
+use crate::program::{CommonFlags, access, measured, execute, node_name};
 use configuration::{ProxySettings, bind_address, load};
 use modes::{ModeFlags, parse_mode};
 
@@ -153,18 +153,19 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         }
         let kubeconfig =
             settings.kubeconfig.context("--kubeconfig or clientConnection.kubeconfig is required")?;
-        let client = client_of(&kubeconfig, "kube-proxy")?;
+        let (client, _) = measured(&access(&kubeconfig)?, "kube-proxy")?;
         oom_score::adjust(settings.oom_score_adj)?;
         settings.conntrack.apply().await.context("conntrack")?;
         let informers = SharedInformers::new(client.clone(), world.entropy.clone());
         let node = config.node_name.clone();
-        let proxy = Proxy::build(config, &informers, world.entropy.clone());
+        let proxy = Proxy::build(config, &informers, world.entropy.clone()).with_clock(world.clock.clone());
+        let metrics = health::ProxyMetrics { proxy: proxy.handle(), client: client.metrics().cloned() };
         health_check_ports::start(proxy.handle(), client, &node, &world, &tasks);
         let at = settings.healthz.unwrap_or(health::HEALTH);
         endpoints::start_plain(at, health::health_handler(proxy.handle(), world.clock.clone()), &tasks)
             .await?;
         let at = settings.metrics.unwrap_or(health::METRICS);
-        endpoints::start_plain(at, health::metrics_handler(proxy.handle(), tasks.registry().clone()), &tasks)
+        endpoints::start_plain(at, health::metrics_handler(metrics, tasks.registry().clone()), &tasks)
             .await?;
         proxy.start(&tasks);
         tasks.shutdown().cancelled().await;

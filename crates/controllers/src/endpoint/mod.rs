@@ -5,7 +5,7 @@ mod plan;
 
 use std::sync::Arc;
 
-use api::core::v1::{Endpoints, Service};
+use api::core::v1::{Endpoints, Node, Service};
 use api::meta::v1::DeleteOptions;
 use client::{ByLabels, Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of};
 
@@ -23,11 +23,13 @@ pub(crate) fn start(context: &Context) {
     let services = context.informers.get::<Service>();
     let pods = context.informers.get::<Pod>();
     let endpoints = context.informers.get::<Endpoints>();
+    let nodes = context.informers.get::<Node>();
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         recorder: context.recorder("endpoint-controller"),
         services: services.store().clone(),
         pods: Pod::by_labels(&pods),
+        nodes: nodes.store().clone(),
         endpoints: endpoints.store().clone(),
         queue: WorkQueue::new(),
         written: WriteTracker::default(),
@@ -35,6 +37,7 @@ pub(crate) fn start(context: &Context) {
     });
     let config = &context.config.endpoints;
     service_pods::follow(&services, &pods, &controller.queue, config.endpoint_updates_batch_period);
+    crate::built_in_components::follow(&services, &nodes, &controller.queue);
     let this = controller.clone();
     endpoints.add_handler(move |event| {
         let key = key_of(&**event.object());
@@ -67,6 +70,7 @@ struct Controller {
     recorder: Recorder,
     services: Store<Service>,
     pods: ByLabels<Pod>,
+    nodes: Store<Node>,
     endpoints: Store<Endpoints>,
     queue: WorkQueue<Key>,
     written: WriteTracker,
@@ -85,7 +89,7 @@ impl Controller {
                 _ => Ok(()),
             };
         };
-        let Some(pods) = service_pods::selected(&service, &self.pods) else { return Ok(()) };
+        let Some(pods) = service_pods::selected(&service, &self.pods, &self.nodes) else { return Ok(()) };
         if self.written.behind(&self.endpoints, |written| *written == key) {
             return Err(Error::Behind(format!("Endpoints {key}")));
         }

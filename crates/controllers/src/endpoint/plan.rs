@@ -83,7 +83,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Subsets {
             ip,
             hostname: service_pods::hostname(pod, service),
             node_name: Some(pods::node_name(pod)).filter(|name| !name.is_empty()).map(Into::into),
-            target_ref: Some(service_pods::target(pod)),
+            target_ref: service_pods::target(pod),
         };
         let ready = publish || pods::is_ready(pod);
         let served: Vec<EndpointPort> = ports

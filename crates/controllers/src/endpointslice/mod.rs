@@ -93,6 +93,7 @@ pub(crate) fn start(context: &Context) {
     });
     let batch = config.endpointslice_updates_batch_period;
     service_pods::follow(&services, &pods, &controller.queue, batch);
+    crate::built_in_components::follow(&services, &nodes, &controller.queue);
     let this = controller.clone();
     all_slices.add_handler(move |event| {
         for key in slices::affected(event, &this.written, MANAGER) {
@@ -198,7 +199,7 @@ impl Controller {
             self.topology().forget(&key, None);
             return Ok(());
         };
-        let Some(pods) = service_pods::selected(&service, &self.pods) else { return Ok(()) };
+        let Some(pods) = service_pods::selected(&service, &self.pods, &self.nodes) else { return Ok(()) };
         if self.written.behind(&self.slices, |slice| slices::is_named_after(slice, &key)) {
             return Err(Error::Behind(format!("EndpointSlices of {key}")));
         }

@@ -303,7 +303,7 @@ fn endpoint(service: &Service, pod: &Pod, node: Option<&Node>, family: &str) -> 
         }),
         hostname: service_pods::hostname(pod, service),
         node_name: Some(pods::node_name(pod)).filter(|name| !name.is_empty()).map(Into::into),
-        target_ref: Some(service_pods::target(pod)),
+        target_ref: service_pods::target(pod),
         zone: zone.filter(|zone| !zone.is_empty()).cloned(),
         ..Endpoint::default()
     }

@@ -20,6 +20,7 @@ use api::core::v1::Pod;
 use apimachinery::percent;
 use bytes::Bytes;
 use client::Client;
+use component_base::endpoints::TlsSource;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
@@ -49,14 +50,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// A server that is ready to run.
 pub struct Server {
     listener: TcpListener,
-    tls: tls::Tls,
+    tls: Arc<tls::Tls>,
     auth: Auth,
 }
 
 struct ServerState {
     context: Arc<Context>,
     pods: Pods,
-    tls: tls::Tls,
+    tls: Arc<tls::Tls>,
     auth: Auth,
     rates: tokio::sync::Mutex<usage::Rates>,
 }
@@ -80,7 +81,12 @@ fn json_of(value: &Value) -> Response<Body> {
 
 impl Server {
     pub fn build(config: &Config, listener: TcpListener, client: Client) -> Result<Server, TlsError> {
-        Ok(Server { listener, tls: tls::Tls::build(config)?, auth: Auth::new(config, client) })
+        Ok(Server { listener, tls: Arc::new(tls::Tls::build(config)?), auth: Auth::new(config, client) })
+    }
+
+    pub fn tls(&self) -> TlsSource {
+        let tls = self.tls.clone();
+        Arc::new(move || tls.config())
     }
 
     pub fn address(&self) -> SocketAddr {

@@ -6,6 +6,7 @@ pub mod certificates;
 pub mod component_options;
 pub mod kubelet;
 pub mod membership;
+pub mod monitoring;
 pub mod network;
 pub mod traffic;
 

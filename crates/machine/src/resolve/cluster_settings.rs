@@ -37,7 +37,7 @@ impl Keys {
 
 fn refusal(key: &str, is_taken_by_workers: bool) -> Option<&'static str> {
     Some(match key {
-        "disable" | "enable" => return None,
+        "disable" | "enable" | "etcd-expose-metrics" => return None,
         "upgrade-key" => "each machine verifies packages with the key in its own configuration file",
         _ if FIXED.contains(&key) => "it cannot change after the first start",
         _ if NOT_KEYS.contains(&key) || key == "detach" => "it is a flag of the command line only",

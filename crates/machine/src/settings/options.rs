@@ -173,6 +173,10 @@ pub struct NodeOptions {
     #[arg(long, value_name = "FLAG=VALUE", allow_hyphen_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kube_proxy_arg: Vec<String>,
+    /// Keep the metrics ports of all components open on the node IP; they need authentication
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub supervisor_metrics: Option<bool>,
     /// A minisign public key whose packages `corten upgrade` may install on this machine
     #[arg(long, value_name = "KEY", value_delimiter = ',', value_parser = minisign_key)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -290,6 +294,10 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "SIZE", value_parser = super::history_options::valid_max_size)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_max_size: Option<String>,
+    /// Keep the store's metrics port, 2381, open on the node IP; it needs authentication
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd_expose_metrics: Option<bool>,
     /// The file mode of the administrator's kubeconfig, in octal [default: 600; 640 with a group]
     #[arg(long, value_name = "MODE")]
     #[serde(skip_serializing_if = "Option::is_none")]

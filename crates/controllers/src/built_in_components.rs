@@ -1,0 +1,172 @@
+//! Lets a Service select the components of `corten up`, which have no pods (docs/decisions/0044-monitoring.md).
+//!
+//! A Node lists its components' metrics endpoints in an annotation. A headless Service in kube-system gets them as
+//! endpoints, if it has the label and the port that the component's pod has in a cluster of kubeadm.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use api::core::v1::{Node, Service};
+use api::intstr::IntOrString;
+use client::{Event, Informer, Key, Store, WorkQueue, key_of};
+
+use crate::cached_pod::{Condition, Pod, Status};
+use crate::context::{name, namespace};
+use crate::service_pods::has_cluster_ip;
+
+pub const NAMESPACE: &str = "kube-system";
+/// On a Node: `IP:PORT` of each of its components, with commas between them.
+pub const ANNOTATION: &str = "corten.dev/metrics-endpoints";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Component {
+    Etcd,
+    Dns,
+    Proxy,
+    ControllerManager,
+    Scheduler,
+}
+
+impl Component {
+    pub const ALL: [Component; 5] = [Self::Etcd, Self::Dns, Self::Proxy, Self::ControllerManager, Self::Scheduler];
+
+    /// The port of upstream's metrics.
+    pub fn port(self) -> u16 {
+        match self {
+            Self::Etcd => 2381,
+            Self::Dns => 9153,
+            Self::Proxy => 10249,
+            Self::ControllerManager => 10257,
+            Self::Scheduler => 10259,
+        }
+    }
+
+    /// The label that names upstream's pod.
+    pub fn label(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Etcd => ("component", "etcd"),
+            Self::Dns => ("k8s-app", "kube-dns"),
+            Self::Proxy => ("k8s-app", "kube-proxy"),
+            Self::ControllerManager => ("component", "kube-controller-manager"),
+            Self::Scheduler => ("component", "kube-scheduler"),
+        }
+    }
+
+    /// The component whose metrics a Service selects. It has no other port, so that the endpoints of a Service such
+    /// as CoreDNS's own stay as they are.
+    fn of(service: &Service) -> Option<Component> {
+        let spec = service.spec.as_ref().filter(|_| namespace(service) == NAMESPACE && !has_cluster_ip(service))?;
+        let (selector, [port]) = (spec.selector.as_ref()?, spec.ports.as_deref()?) else { return None };
+        let target = port.target_port.clone().unwrap_or(IntOrString::Int(port.port));
+        Self::ALL.into_iter().find(|component| {
+            let (key, value) = component.label();
+            let is_its_label = |label: (&str, &str)| {
+                label == (key, value) || (key == "component" && label == ("tier", "control-plane"))
+            };
+            target == IntOrString::Int(component.port().into())
+                && selector.contains_key(key)
+                && selector.iter().all(|(key, value)| is_its_label((key, value)))
+        })
+    }
+}
+
+fn annotation(node: &Node) -> Option<&String> {
+    node.metadata.annotations.as_ref()?.get(ANNOTATION)
+}
+
+fn is_ready(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+/// One wrong annotation must not make the API server refuse the endpoints of all nodes.
+fn is_valid_endpoint(ip: IpAddr) -> bool {
+    let is_link_local = match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.to_ipv4_mapped().is_some(),
+    };
+    !(is_link_local || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast())
+}
+
+/// A stand-in for the component's pod on that node. It has no name, and so its endpoint has no `targetRef`. With one
+/// to the Node, Prometheus would add a label by which etcd's alerts take each member for a cluster of its own.
+fn stand_in(component: Component, node: &Node) -> Option<Pod> {
+    let mut listed = annotation(node)?.split(',').filter_map(|it| it.parse::<SocketAddr>().ok());
+    let address = listed.find(|it| it.port() == component.port() && is_valid_endpoint(it.ip()))?;
+    let status = if is_ready(node) { "True" } else { "False" };
+    let ready = Condition { type_: "Ready".into(), status: status.into(), ..Condition::default() };
+    let mut pod = Pod::default();
+    pod.node_name = name(node).into();
+    pod.status = Some(Status {
+        pod_ip: Some(address.ip().to_string().into()),
+        conditions: Some([ready].into()),
+        ..Status::default()
+    });
+    Some(pod)
+}
+
+/// The stand-ins for the components that a Service selects.
+pub(crate) fn selected(service: &Service, nodes: &Store<Node>) -> Vec<Arc<Pod>> {
+    let Some(component) = Component::of(service) else { return Vec::new() };
+    nodes.list().iter().filter_map(|node| stand_in(component, node)).map(Arc::new).collect()
+}
+
+/// Queues the Services that select components when a node's endpoints change.
+pub(crate) fn follow(services: &Informer<Service>, nodes: &Informer<Node>, queue: &WorkQueue<Key>) {
+    let (services, queue) = (services.store().clone(), queue.clone());
+    nodes.add_handler(move |event| {
+        let has_changed = match event {
+            Event::Updated { old, new } => annotation(old) != annotation(new) || is_ready(old) != is_ready(new),
+            Event::Added(node) | Event::Deleted(node) => annotation(node).is_some(),
+        };
+        if has_changed {
+            let all = services.list_namespace(NAMESPACE);
+            all.iter().filter(|it| Component::of(it).is_some()).for_each(|it| queue.add(key_of(&**it)));
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_a_headless_service_for_the_metrics_port_selects_a_component() {
+        let of = |namespace: &str, cluster_ip: &str, selector: Value, ports: Value| {
+            let spec = json!({"clusterIP": cluster_ip, "selector": selector, "ports": ports});
+            Component::of(&tree::from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap())
+        };
+        let (dns, metrics) = (|| json!({"k8s-app": "kube-dns"}), || json!([{"port": 80, "targetPort": 9153}]));
+        assert_eq!(of(NAMESPACE, "None", dns(), metrics()), Some(Component::Dns));
+        let etcd = json!({"component": "etcd", "tier": "control-plane"});
+        assert_eq!(of(NAMESPACE, "None", etcd, json!([{"port": 2381}])), Some(Component::Etcd));
+        for refused in [
+            of("default", "None", dns(), metrics()),
+            of(NAMESPACE, "10.96.0.10", dns(), metrics()),
+            of(NAMESPACE, "None", dns(), json!([{"port": 53}])),
+            of(NAMESPACE, "None", dns(), json!([{"port": 9153}, {"port": 53}])),
+            of(NAMESPACE, "None", json!({"k8s-app": "kube-dns", "app": "mine"}), metrics()),
+            of(NAMESPACE, "None", json!({"tier": "control-plane"}), json!([{"port": 2381}])),
+            of(NAMESPACE, "None", json!({}), metrics()),
+        ] {
+            assert_eq!(refused, None);
+        }
+    }
+
+    #[test]
+    fn a_node_has_the_endpoints_that_it_lists_validly() {
+        for (listed, expect) in [
+            ("10.244.0.1:9153,10.244.0.1:2381", Some("10.244.0.1")),
+            ("junk,[fd00::1]:2381", Some("fd00::1")),
+            ("10.244.0.1:9153", None),
+            ("127.0.0.1:2381,169.254.0.1:2381,0.0.0.0:2381", None),
+            ("", None),
+        ] {
+            let node = json!({"metadata": {"name": "a", "annotations": {ANNOTATION: listed}}});
+            let pod = stand_in(Component::Etcd, &tree::from_value(node).unwrap());
+            assert_eq!(pod.and_then(|pod| pod.status?.pod_ip).as_deref(), expect, "{listed}");
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Which components of a node have a metrics endpoint, and which of those are always open.
+
+use std::net::IpAddr;
+
+use components::component_args::last_value;
+use controllers::built_in_components::Component;
+
+use crate::settings::options::Feature;
+use crate::settings::{Role, Settings};
+
+#[derive(Clone, Debug)]
+pub struct MonitoringConfig {
+    pub components: Vec<Component>,
+    /// That of the primary family first.
+    pub node_ips: Vec<IpAddr>,
+    /// Whether the pod network is the built-in one.
+    pub has_bridge: bool,
+    /// The endpoints that need no Service.
+    pub always_open: Vec<(Component, IpAddr)>,
+}
+
+impl MonitoringConfig {
+    pub fn of(settings: &Settings) -> MonitoringConfig {
+        let (is_server, options) = (settings.role() == Role::Server, &settings.control_plane);
+        let runs = |component: &Component| match component {
+            Component::Etcd => is_server && settings.etcd.is_none(),
+            Component::ControllerManager | Component::Scheduler => is_server,
+            Component::Dns => settings.is_enabled(Feature::Dns),
+            Component::Proxy => settings.is_enabled(Feature::KubeProxy),
+        };
+        let components = Vec::from_iter(Component::ALL.into_iter().filter(runs));
+        let node_ip = settings.advertise_address;
+        let bind_address = |arguments: &[String]| {
+            let given: IpAddr = last_value(arguments, "bind-address")?.parse().ok()?;
+            Some(if given.is_unspecified() { node_ip } else { given })
+        };
+        let always_open = components.iter().filter_map(|component| {
+            let own = match component {
+                Component::Etcd => (options.etcd_expose_metrics == Some(true)).then_some(node_ip),
+                Component::ControllerManager => bind_address(&options.kube_controller_manager_arg),
+                Component::Scheduler => bind_address(&options.kube_scheduler_arg),
+                Component::Dns | Component::Proxy => None,
+            };
+            Some((*component, own.or((settings.node.supervisor_metrics == Some(true)).then_some(node_ip))?))
+        });
+        MonitoringConfig {
+            always_open: always_open.collect(),
+            components,
+            node_ips: settings.node_ips().iter().collect(),
+            has_bridge: settings.has_own_pod_network(),
+        }
+    }
+}
