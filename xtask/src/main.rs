@@ -12,6 +12,7 @@ mod fuzz;
 mod house;
 mod licences;
 mod life;
+mod monitoring;
 mod packages;
 mod packaging;
 mod run;
@@ -49,6 +50,7 @@ cargo xtask simulate [--seeds N] [--seed SEED]     simulate the control plane in
 cargo xtask simulate --bug NN|all                  check that the simulation catches planted bugs
 cargo xtask simulate etcd [--real]                 simulate an etcd cluster, in one thread or as processes
 cargo xtask life [--seed N | --seeds A..B] [--help] run five machines through actions and faults, under load
+cargo xtask monitoring CHART                       run the rules and dashboards of kube-prometheus-stack in a real Prometheus
 cargo xtask fuzz [TARGET...] [--seconds N]          fuzz the parsers of client input
 cargo xtask licences                               write THIRD-PARTY.md
 cargo xtask derive                                 generate crates/api/tables from the reference data";
@@ -68,6 +70,7 @@ fn main() -> Result<()> {
         "swap" => swap::run(&rest),
         "simulate" => simulate::run(&rest),
         "life" => life::run(&rest),
+        "monitoring" => monitoring::run(&rest),
         "licences" => licences::write(),
         "derive" => derive::run(),
         "dist" => dist::run(&rest),

@@ -181,7 +181,7 @@ pub fn install(lists: &[&[Package]]) -> Result<()> {
 }
 
 /// Installs a package from conda-forge below `target`, and returns its prefix. Without micromamba, `test` is skipped.
-fn install_from_conda(package: &str, program: &str, test: &str) -> Result<Option<std::path::PathBuf>> {
+pub fn install_from_conda(package: &str, program: &str, test: &str) -> Result<Option<std::path::PathBuf>> {
     let prefix = crate::run::target().join(package.split('=').next().unwrap_or(package));
     if !prefix.join("bin").join(program).is_file() {
         if find("micromamba").is_err() {

@@ -8,6 +8,7 @@ use regex::Regex;
 use serde_json::Value;
 
 use crate::cluster::{eventually, run, step};
+use crate::component_targets;
 use crate::lan::{Host, Lan};
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/monitoring");
@@ -85,7 +86,7 @@ fn read(file: &str) -> Value {
     }
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
@@ -233,7 +234,7 @@ fn the_monitoring_example_names_only_metrics_that_exist() {
     let Some(lan) = Lan::new(&["a", "b", "c"]) else { return };
     let [a, b, c] = &lan.hosts[..] else { unreachable!() };
     step("two servers, one of them with a problem, and a worker");
-    a.found(&[]);
+    a.found(&["--etcd-expose-metrics"]);
     std::fs::write(b.dir.join("images/damaged.tar"), "no archive").unwrap();
     b.join(&a.token(&["--control-plane"])).has(&["node b is Ready"]);
     c.join(&a.token(&[])).has(&["node c is Ready"]);
@@ -248,6 +249,7 @@ fn the_monitoring_example_names_only_metrics_that_exist() {
 
     step("every metric and label has samples");
     eventually("the workload exists", || a.kubectl(&["apply", "-f", "-"], WORKLOAD).done());
+    eventually("the clients exist", || a.kubectl(&["apply", "-f", "-"], component_targets::CLIENTS).done());
     let mut all = Vec::new();
     for file in ["prometheus/alerts.yml", "grafana/dashboard.json"] {
         let before = all.len();
@@ -277,6 +279,8 @@ fn the_monitoring_example_names_only_metrics_that_exist() {
             assert!(families.insert(name), "{node} has {name} twice");
         }
     }
+
+    component_targets::check(a, b, c, token.trim());
 
     step("a wrong name would be noticed");
     for (expression, templates) in [
