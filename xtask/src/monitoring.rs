@@ -16,8 +16,11 @@ pub fn run(args: &[String]) -> Result<()> {
     let rendered = step("render the chart", || render(Path::new(chart)))?;
     let prometheus = program("prometheus", "prometheus")?;
     packages::install(&[packages::CLUSTER, packages::BUSYBOX, packages::CURL])?;
-    let test = ["test", "--profile", "ci", "-p", "corten", "--test", "e2e", "--", "--exact", "--nocapture", TEST];
-    execute(command("cargo", &test).env("CORTEN_TEST_CHART", rendered).env("CORTEN_TEST_PROMETHEUS", prometheus))
+    let test =
+        ["test", "--profile", "ci", "-p", "corten", "--test", "e2e", "--", "--exact", "--nocapture", TEST];
+    execute(
+        command("cargo", &test).env("CORTEN_TEST_CHART", rendered).env("CORTEN_TEST_PROMETHEUS", prometheus),
+    )
 }
 
 /// The one on `PATH`, or conda-forge's.
@@ -42,6 +45,8 @@ fn render(chart: &Path) -> Result<PathBuf> {
     std::fs::write(copy.join("Chart.yaml"), about.replace("\ndependencies:", "\nunusedDependencies:"))?;
     let mut helm = std::process::Command::new(program("helm", "kubernetes-helm")?);
     helm.args(["template", "--namespace=monitoring", "--kube-version=1.36.0", "stack"]).arg(&copy);
+    // The chart reads these defaults of its dependencies.
+    helm.arg("--set=prometheus-node-exporter.kubeRBACProxy.enabled=false,kube-state-metrics.kubeRBACProxy.enabled=false");
     let rendered = work.join("chart.yaml");
     std::fs::write(&rendered, output(&mut helm)?)?;
     Ok(rendered)

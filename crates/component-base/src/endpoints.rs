@@ -209,8 +209,7 @@ pub async fn serve(listener: TcpListener, scheme: Scheme, service: Service) {
     let _guard = closing.drop_guard_ref();
     loop {
         let stream = CONNECTIONS.accept(&listener).await;
-        let serve =
-            stream.usage().until_shed(connection(stream, scheme.clone(), service.clone()));
+        let serve = stream.usage().until_shed(connection(stream, scheme.clone(), service.clone()));
         tokio::spawn(closing.clone().run_until_cancelled_owned(serve));
     }
 }
@@ -236,9 +235,7 @@ async fn connection(stream: Stream, scheme: Scheme, respond: Service) {
             let reply = respond(request.map(drop), Peer { address, chain: chain.clone() });
             async move {
                 let reply = reply.await;
-                Ok::<_, std::convert::Infallible>(
-                    in_use.until_sent(head.fit(reply.response())),
-                )
+                Ok::<_, std::convert::Infallible>(in_use.until_sent(head.fit(reply.response())))
             }
         })
     };

@@ -28,7 +28,8 @@ pub enum Component {
 }
 
 impl Component {
-    pub const ALL: [Component; 5] = [Self::Etcd, Self::Dns, Self::Proxy, Self::ControllerManager, Self::Scheduler];
+    pub const ALL: [Component; 5] =
+        [Self::Etcd, Self::Dns, Self::Proxy, Self::ControllerManager, Self::Scheduler];
 
     /// The port of upstream's metrics.
     pub fn port(self) -> u16 {
@@ -55,7 +56,8 @@ impl Component {
     /// The component whose metrics a Service selects. It has no other port, so that the endpoints of a Service such
     /// as CoreDNS's own stay as they are.
     fn of(service: &Service) -> Option<Component> {
-        let spec = service.spec.as_ref().filter(|_| namespace(service) == NAMESPACE && !has_cluster_ip(service))?;
+        let spec =
+            service.spec.as_ref().filter(|_| namespace(service) == NAMESPACE && !has_cluster_ip(service))?;
         let (selector, [port]) = (spec.selector.as_ref()?, spec.ports.as_deref()?) else { return None };
         let target = port.target_port.clone().unwrap_or(IntOrString::Int(port.port));
         Self::ALL.into_iter().find(|component| {
@@ -116,7 +118,9 @@ pub(crate) fn follow(services: &Informer<Service>, nodes: &Informer<Node>, queue
     let (services, queue) = (services.store().clone(), queue.clone());
     nodes.add_handler(move |event| {
         let has_changed = match event {
-            Event::Updated { old, new } => annotation(old) != annotation(new) || is_ready(old) != is_ready(new),
+            Event::Updated { old, new } => {
+                annotation(old) != annotation(new) || is_ready(old) != is_ready(new)
+            }
             Event::Added(node) | Event::Deleted(node) => annotation(node).is_some(),
         };
         if has_changed {
@@ -136,9 +140,12 @@ mod tests {
     fn only_a_headless_service_for_the_metrics_port_selects_a_component() {
         let of = |namespace: &str, cluster_ip: &str, selector: Value, ports: Value| {
             let spec = json!({"clusterIP": cluster_ip, "selector": selector, "ports": ports});
-            Component::of(&tree::from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap())
+            Component::of(
+                &tree::from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap(),
+            )
         };
-        let (dns, metrics) = (|| json!({"k8s-app": "kube-dns"}), || json!([{"port": 80, "targetPort": 9153}]));
+        let (dns, metrics) =
+            (|| json!({"k8s-app": "kube-dns"}), || json!([{"port": 80, "targetPort": 9153}]));
         assert_eq!(of(NAMESPACE, "None", dns(), metrics()), Some(Component::Dns));
         let etcd = json!({"component": "etcd", "tier": "control-plane"});
         assert_eq!(of(NAMESPACE, "None", etcd, json!([{"port": 2381}])), Some(Component::Etcd));

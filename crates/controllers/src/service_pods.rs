@@ -96,7 +96,11 @@ impl TriggerTimes {
 }
 
 /// The pods that a Service selects, and stand-ins for built-in components. `None` if its endpoints are not managed by a selector.
-pub(crate) fn selected(service: &Service, pods: &ByLabels<Pod>, nodes: &Store<Node>) -> Option<Vec<Arc<Pod>>> {
+pub(crate) fn selected(
+    service: &Service,
+    pods: &ByLabels<Pod>,
+    nodes: &Store<Node>,
+) -> Option<Vec<Arc<Pod>>> {
     let spec = service.spec.as_ref()?;
     if spec.type_.as_deref() == Some("ExternalName") {
         return None;

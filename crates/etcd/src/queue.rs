@@ -37,7 +37,13 @@ struct State {
 
 impl Queue {
     pub(crate) fn new(max: usize) -> Self {
-        Queue { state: Default::default(), arrived: Condvar::new(), notify: Notify::new(), max, failures: AtomicU64::new(0) }
+        Queue {
+            state: Default::default(),
+            arrived: Condvar::new(),
+            notify: Notify::new(),
+            max,
+            failures: AtomicU64::new(0),
+        }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
@@ -52,7 +58,11 @@ impl Queue {
         };
         let is_failure = matches!(
             result,
-            Err(Error::TooManyRequests | Error::NoSpace | Error::Broken { .. } | Error::Timeout | Error::LeaderChanged)
+            Err(Error::TooManyRequests
+                | Error::NoSpace
+                | Error::Broken { .. }
+                | Error::Timeout
+                | Error::LeaderChanged)
         );
         if is_failure && !is_read {
             self.failures.fetch_add(1, Ordering::Relaxed);

@@ -602,7 +602,12 @@ impl Store {
 }
 
 impl StoreInner {
-    pub(crate) fn new(recovered: &RecoveredState, config: Config, status: Option<Status>, disk: &dyn Disk) -> Self {
+    pub(crate) fn new(
+        recovered: &RecoveredState,
+        config: Config,
+        status: Option<Status>,
+        disk: &dyn Disk,
+    ) -> Self {
         let view = &recovered.view;
         StoreInner {
             hub: Hub::new(view.revision, config.window_bytes),

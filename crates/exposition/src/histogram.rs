@@ -47,7 +47,11 @@ impl Histogram {
     pub fn write(&self, family: &mut Samples<'_>, labels: &[(&str, &str)]) {
         let bounds = self.bounds.iter().copied().chain([f64::INFINITY]);
         let counts = self.counts.iter().map(|count| count.load(Relaxed));
-        family.histogram_series(&crate::labels(labels), bounds.zip(counts), f64::from_bits(self.sum.load(Relaxed)));
+        family.histogram_series(
+            &crate::labels(labels),
+            bounds.zip(counts),
+            f64::from_bits(self.sum.load(Relaxed)),
+        );
     }
 }
 

@@ -91,6 +91,7 @@ impl Latencies {
 
 /// `None` for a headless Service, which has no rules.
 fn trigger_time(slice: &EndpointSlice) -> Option<Timestamp> {
-    let is_headless = slice.metadata.labels.as_ref().is_some_and(|all| all.contains_key(api::labels::HEADLESS));
+    let is_headless =
+        slice.metadata.labels.as_ref().is_some_and(|all| all.contains_key(api::labels::HEADLESS));
     slice.metadata.annotations.as_ref().filter(|_| !is_headless)?.get(TRIGGER_TIME)?.parse().ok()
 }

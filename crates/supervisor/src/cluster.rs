@@ -225,7 +225,8 @@ impl<'a> Startup<'a> {
                 let store = store?.store.clone();
                 let server = datastore::serve(&store, &directory.etcd_socket(), tasks)?;
                 if let Some(link) = &self.link {
-                    let _ = link.metrics.store.set(StoreMetrics { server, store, directory: directory.store() });
+                    let _ =
+                        link.metrics.store.set(StoreMetrics { server, store, directory: directory.store() });
                 }
             }
             Part::Snapshots => {

@@ -36,7 +36,11 @@ impl ElectedComponent {
     }
 
     /// Runs one term as leader, during which `render` has the component's own metrics.
-    pub fn lead(&self, render: Render, work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, ()> {
+    pub fn lead(
+        &self,
+        render: Render,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> BoxFuture<'static, ()> {
         struct Term(Arc<ArcSwapOption<Render>>);
         // The elector drops the work when the Lease is lost.
         impl Drop for Term {

@@ -39,7 +39,8 @@ pub fn start_controllers(
         root_ca,
         ..config
     };
-    let client = metrics.controllers.measure(transport::client(server, "system:kube-controller-manager", &[], NAME));
+    let client =
+        metrics.controllers.measure(transport::client(server, "system:kube-controller-manager", &[], NAME));
     let (server, own_client, World { clock, entropy }) = (server.clone(), client.clone(), world.clone());
     let build = move || {
         let (server, counted) = (server.clone(), own_client.clone());

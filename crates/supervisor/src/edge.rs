@@ -62,7 +62,9 @@ impl Edge {
         node.metrics.add(move || {
             let traffic = traffic.clone();
             Box::pin(async move {
-                exposition::filter_families(&traffic.metrics().await, |name| !crate::monitoring::is_of_dns_port(name))
+                exposition::filter_families(&traffic.metrics().await, |name| {
+                    !crate::monitoring::is_of_dns_port(name)
+                })
             })
         });
         let nodes = node.informers.get::<api::core::v1::Node>();

@@ -9,8 +9,8 @@ use components::proxy::health_check_ports;
 use components::world::World;
 use kubelet::Kubelet;
 use machine::configs::monitoring::MonitoringConfig;
-use machine::problems::Problems;
 use machine::configs::network::{PodNetworkConfig, cni_config, firewall_config, proxy_config, routes_config};
+use machine::problems::Problems;
 use machine::settings::options::Feature;
 use machine::{Directory, Settings};
 use network::status::{Failure, Part};
@@ -18,9 +18,9 @@ use network::{cni, firewall, policy, routes};
 use tasks::Tasks;
 
 use crate::control_plane::Admin;
-use crate::{edge, monitoring};
 use crate::network_status::status;
 use crate::pod_network::PodNetwork;
+use crate::{edge, monitoring};
 
 /// Adds the firewall rules for pod traffic. [`start`] maintains them.
 pub async fn open_firewall(directory: &Directory, settings: &Settings) {
@@ -99,7 +99,8 @@ pub async fn start(
     // Otherwise these ports are left to the proxy that takes its place.
     if settings.is_enabled(Feature::KubeProxy) {
         health_check_ports::start(proxy.handle(), client.clone(), &settings.node_name, world, tasks);
-        crate::service_proxy::serve_proxy_endpoints(directory, &setup, proxy_metrics.clone(), world, tasks).await;
+        crate::service_proxy::serve_proxy_endpoints(directory, &setup, proxy_metrics.clone(), world, tasks)
+            .await;
     }
     let sources = monitoring::Sources {
         control_plane: admin.as_ref().map(|admin| admin.metrics.clone()),
@@ -107,7 +108,14 @@ pub async fn start(
         proxy_port: setup.metrics,
         traffic: edge.traffic.clone(),
     };
-    monitoring::start(MonitoringConfig::of(settings), identity, sources, &informers, Problems::of(directory), tasks);
+    monitoring::start(
+        MonitoringConfig::of(settings),
+        identity,
+        sources,
+        &informers,
+        Problems::of(directory),
+        tasks,
+    );
     proxy.start(tasks);
     if let Some(config) = routes_config(directory, settings) {
         // On a server, the proxy may not write to the Node.

@@ -122,7 +122,14 @@ pub async fn start(
     let handles = (kubelet.sandboxes(), kubelet.metrics_sources());
     crate::metrics::add_node(&handles.1, directory);
     if let Some(admin) = &clients.admin {
-        crate::metrics::add_server(&handles.1, directory, settings, &admin.metrics, admin.snapshots.clone(), world);
+        crate::metrics::add_server(
+            &handles.1,
+            directory,
+            settings,
+            &admin.metrics,
+            admin.snapshots.clone(),
+            world,
+        );
         crate::backups::add_metrics(&handles.1, &admin.client, world);
     }
     let admin = clients.admin.as_ref();
@@ -130,9 +137,9 @@ pub async fn start(
     if let Some(state) = clients.saved_state {
         crate::saved_state::start(directory, settings, state, &kubelet, tasks);
     }
-    let policies =
-        crate::network_policy::start(directory, settings, &proxy, admin, &kubelet, world, tasks);
-    let identity = NodeIdentity { name: settings.node_name.clone(), client: node_client, tls: kubelet.serving_tls() };
+    let policies = crate::network_policy::start(directory, settings, &proxy, admin, &kubelet, world, tasks);
+    let identity =
+        NodeIdentity { name: settings.node_name.clone(), client: node_client, tls: kubelet.serving_tls() };
     let handles = (handles.0, handles.1, policies, edge, identity);
     tasks.graceful().vital("kubelet", kubelet.run(tasks.shutdown().clone()));
     if let Some(servers) = clients.servers {

@@ -242,7 +242,15 @@ pub async fn start_controllers(
     let authority = (server.token_key.clone(), server.signing.clone(), server.root_ca.clone());
     let ledger = server.ledger.clone();
     let (admin, store, server) = (&server.admin, &server.store, &server.handle.server);
-    control_plane::start_controllers(directory, settings, server, authority, link.metrics.clone(), world, tasks)?;
+    control_plane::start_controllers(
+        directory,
+        settings,
+        server,
+        authority,
+        link.metrics.clone(),
+        world,
+        tasks,
+    )?;
     if settings.control_plane.k3s.disable_scheduler != Some(true) {
         control_plane::start_scheduler(directory, settings, server, link.metrics.clone(), world, tasks)?;
     }

@@ -16,13 +16,17 @@ pub struct LoopbackRequests(Family<super::Labels, Counter>);
 impl LoopbackRequests {
     pub fn register(registry: &mut Registry) -> LoopbackRequests {
         let own = LoopbackRequests::default();
-        registry.register("rest_client_requests", "Number of requests of this server to itself", own.0.clone());
+        registry.register(
+            "rest_client_requests",
+            "Number of requests of this server to itself",
+            own.0.clone(),
+        );
         own
     }
 
     pub fn count(&self, method: &http::Method, code: http::StatusCode) {
         let labels = [("code", code.as_str()), ("host", "in-process"), ("method", method.as_str())];
-        self.0.get_or_create(&labels.map(|(name, value)| (name, value.to_owned())).into()).inc();
+        self.0.get_or_create(&Vec::from(labels.map(|(name, value)| (name, value.to_owned())))).inc();
     }
 }
 
@@ -35,7 +39,11 @@ pub struct CrdQueue {
 
 impl Default for CrdQueue {
     fn default() -> CrdQueue {
-        CrdQueue { adds: AtomicU64::new(0), depth: AtomicUsize::new(0), waited: Histogram::new(&QUEUE_BOUNDS) }
+        CrdQueue {
+            adds: AtomicU64::new(0),
+            depth: AtomicUsize::new(0),
+            waited: Histogram::new(&QUEUE_BOUNDS),
+        }
     }
 }
 

@@ -12,8 +12,8 @@ pub mod location;
 pub mod log_options;
 pub mod node_feed;
 pub mod node_tunnel;
-pub mod scraper_check;
 pub mod rewrite;
+pub mod scraper_check;
 pub mod service;
 pub mod target;
 

@@ -33,7 +33,8 @@ impl ScraperCheck {
             return Err(Status::failure(403, "Forbidden", "only a node may ask who reads its metrics"));
         }
         let address = query.all("address").next().and_then(|address| address.parse().ok());
-        let address = address.ok_or_else(|| Status::failure(400, "BadRequest", "address: expected an IP address"))?;
+        let address =
+            address.ok_or_else(|| Status::failure(400, "BadRequest", "address: expected an IP address"))?;
         let is_masqueraded = query.all("masqueraded").any(|value| value == "true");
         let is_allowed = self.0(address, is_masqueraded).await.map_err(Status::internal)?;
         Ok(response::bytes(200, "application/json", is_allowed.to_string()))

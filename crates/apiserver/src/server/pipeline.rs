@@ -282,7 +282,9 @@ impl ApiServer {
         if let Some(feed) = self.settings.node_feed.as_ref().filter(|_| info.path == node_feed::PATH) {
             return feed.serve(user, request.headers(), self.storage.store().clone(), self.shutdown.clone());
         }
-        if let Some(check) = self.settings.scraper_check.as_ref().filter(|_| info.path == crate::proxy::scraper_check::PATH) {
+        if let Some(check) =
+            self.settings.scraper_check.as_ref().filter(|_| info.path == crate::proxy::scraper_check::PATH)
+        {
             let is_node = crate::proxy::node_tunnel::calling_node(user, request.headers()).is_some();
             return boxed_future(|| check.serve(is_node, query)).await;
         }

@@ -130,12 +130,7 @@ async fn run_member(given: &EtcdSettings, tasks: &Tasks) -> Result<()> {
     };
     talking.thread("store", write).context("starting the store's thread")?;
 
-    let server = Server::new(
-        store.clone(),
-        options.server,
-        tokens,
-        crate::world::for_etcd(),
-    );
+    let server = Server::new(store.clone(), options.server, tokens, crate::world::for_etcd());
     let serving: Vec<_> = listeners
         .into_iter()
         .map(|(listener, tls, for_clients)| {

@@ -19,7 +19,7 @@ use proxy::{Config, Mode, NodePortAddresses, Proxy};
 
 use crate::flags::feature_gates::FeatureGateFlags;
 use crate::oom_score;
-use crate::program::{CommonFlags, access, measured, execute, node_name};
+use crate::program::{CommonFlags, access, execute, measured, node_name};
 use configuration::{ProxySettings, bind_address, load};
 use modes::{ModeFlags, parse_mode};
 

@@ -15,8 +15,15 @@ use crate::monitoring::items;
 const ALERT_DELAY: Duration = Duration::from_secs(10);
 const INTERVAL: &str = "5s";
 
-const JOBS: [&str; 7] =
-    ["apiserver", "coredns", "kube-controller-manager", "kube-etcd", "kube-proxy", "kube-scheduler", "kubelet"];
+const JOBS: [&str; 7] = [
+    "apiserver",
+    "coredns",
+    "kube-controller-manager",
+    "kube-etcd",
+    "kube-proxy",
+    "kube-scheduler",
+    "kubelet",
+];
 const DASHBOARDS: [&str; 7] =
     ["apiserver", "controller-manager", "etcd", "k8s-coredns", "kubelet", "proxy", "scheduler"];
 
@@ -66,7 +73,8 @@ fn of_kind<'a>(chart: &'a [Value], kind: &'a str) -> impl Iterator<Item = &'a Va
 /// What the operator makes of one endpoint of a ServiceMonitor.
 fn scrape_config(monitor: &Value, number: usize, endpoint: &Value) -> Value {
     let meta = |name: &str| format!("__meta_kubernetes_{}", name.replace(['-', '.', '/'], "_"));
-    let keep = |name: &str, value: &Value| json!({"action": "keep", "source_labels": [meta(name)], "regex": value});
+    let keep =
+        |name: &str, value: &Value| json!({"action": "keep", "source_labels": [meta(name)], "regex": value});
     let copy = |name: &str, to: &str| json!({"source_labels": [meta(name)], "target_label": to});
     let own = |field: &str| {
         let renamed = endpoint[field].to_string().replace("sourceLabels", "source_labels");
@@ -74,7 +82,8 @@ fn scrape_config(monitor: &Value, number: usize, endpoint: &Value) -> Value {
     };
     let (spec, account) = (&monitor["spec"], "/var/run/secrets/kubernetes.io/serviceaccount");
     let selector = spec["selector"]["matchLabels"].as_object().unwrap();
-    let mut rules = Vec::from_iter(selector.iter().map(|(key, value)| keep(&format!("service_label_{key}"), value)));
+    let mut rules =
+        Vec::from_iter(selector.iter().map(|(key, value)| keep(&format!("service_label_{key}"), value)));
     rules.extend([
         keep("endpoint_port_name", &endpoint["port"]),
         json!({
@@ -113,17 +122,21 @@ fn scrape_config(monitor: &Value, number: usize, endpoint: &Value) -> Value {
 fn configuration(chart: &[Value]) -> [(&'static str, Value); 2] {
     // The others monitor the chart's own pods.
     let is_of_cluster = |monitor: &&Value| {
-        items(&monitor["spec"]["namespaceSelector"]["matchNames"]).any(|it| it == "kube-system" || it == "default")
+        items(&monitor["spec"]["namespaceSelector"]["matchNames"])
+            .any(|it| it == "kube-system" || it == "default")
     };
     let jobs = of_kind(chart, "ServiceMonitor").filter(is_of_cluster).flat_map(|monitor| {
-        items(&monitor["spec"]["endpoints"]).enumerate().map(move |(number, it)| scrape_config(monitor, number, it))
+        items(&monitor["spec"]["endpoints"])
+            .enumerate()
+            .map(move |(number, it)| scrape_config(monitor, number, it))
     });
     let main = json!({
         "global": {"scrape_interval": INTERVAL, "evaluation_interval": INTERVAL},
         "rule_files": ["rules.json"],
         "scrape_configs": Vec::from_iter(jobs),
     });
-    let mut groups = Vec::from_iter(of_kind(chart, "PrometheusRule").flat_map(|it| items(&it["spec"]["groups"])).cloned());
+    let mut groups =
+        Vec::from_iter(of_kind(chart, "PrometheusRule").flat_map(|it| items(&it["spec"]["groups"])).cloned());
     for group in &mut groups {
         let rules = items(&group["rules"]).map(|rule| match rule["alert"].is_string() {
             // Without the annotations, whose templates may need a newer Prometheus.
@@ -143,12 +156,15 @@ fn objects(chart: &[Value], lan: &Lan, folder: &std::path::Path) -> Value {
     let account = &of_kind(chart, "Prometheus").next().unwrap()["spec"]["serviceAccountName"];
     let is_needed = |object: &&Value| match object["kind"].as_str() {
         Some("Service") => object["metadata"]["namespace"] == "kube-system",
-        Some("ServiceAccount" | "ClusterRole" | "ClusterRoleBinding") => object["metadata"]["name"] == *account,
+        Some("ServiceAccount" | "ClusterRole" | "ClusterRoleBinding") => {
+            object["metadata"]["name"] == *account
+        }
         _ => false,
     };
     let kubelet = json!({"name": "kubelet", "namespace": "kube-system", "labels": {"k8s-app": "kubelet"}});
     let ports = json!([{"name": "https-metrics", "port": 10250}]);
-    let nodes = lan.hosts.iter().map(|it| json!({"ip": it.address, "targetRef": {"kind": "Node", "name": it.name}}));
+    let nodes =
+        lan.hosts.iter().map(|it| json!({"ip": it.address, "targetRef": {"kind": "Node", "name": it.name}}));
     let mut all = vec![json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "monitoring"}})];
     all.extend(chart.iter().filter(is_needed).cloned());
     all.extend([
@@ -204,7 +220,8 @@ impl Prometheus<'_> {
         let firing = eventually("the right alerts fire", || {
             let firing = self.firing()?;
             let mut wrong = firing.symmetric_difference(&expected);
-            let is_right = wrong.all(|it| !expected.contains(it) && possible.iter().any(|name| it.starts_with(name)));
+            let is_right =
+                wrong.all(|it| !expected.contains(it) && possible.iter().any(|name| it.starts_with(name)));
             if is_right { Ok(firing) } else { Err(format!("{firing:#?}")) }
         });
         println!("firing: {firing:#?}");
@@ -220,15 +237,20 @@ fn expressions(value: &Value) -> Vec<String> {
 fn queries(chart: &[Value]) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     for name in DASHBOARDS {
-        let text = of_kind(chart, "ConfigMap").find_map(|it| it["data"][format!("{name}.json")].as_str()).unwrap();
+        let text =
+            of_kind(chart, "ConfigMap").find_map(|it| it["data"][format!("{name}.json")].as_str()).unwrap();
         for panel in expressions(&serde_json::from_str(text).unwrap()) {
             let panel = panel.replace(r#"job="$job""#, r#"job=~".*""#).replace("$cluster", "");
-            all.insert(panel.replace("$job", ".*").replace("$instance", ".*").replace("$__rate_interval", "5m"));
+            all.insert(
+                panel.replace("$job", ".*").replace("$instance", ".*").replace("$__rate_interval", "5m"),
+            );
         }
     }
     let selector = Regex::new(&format!(r#"\b(\w+)\{{job=~?"({}|\.\*etcd\.\*)""#, JOBS.join("|"))).unwrap();
     for rule in of_kind(chart, "PrometheusRule").flat_map(expressions) {
-        all.extend(selector.captures_iter(&rule).map(|found| format!(r#"{}{{job=~"{}"}}"#, &found[1], &found[2])));
+        all.extend(
+            selector.captures_iter(&rule).map(|found| format!(r#"{}{{job=~"{}"}}"#, &found[1], &found[2])),
+        );
     }
     all
 }
@@ -253,7 +275,8 @@ fn the_charts_targets_rules_and_dashboards_work() {
     }
     a.kubectl(&["apply", "-f", "-"], &objects(&chart, &lan, &folder).to_string()).ok();
     let prometheus = eventually("Prometheus runs", || {
-        let ip = a.kubectl(&["get", "-n", "monitoring", "pod/prometheus", "-o=jsonpath={.status.podIP}"], "").out;
+        let ip =
+            a.kubectl(&["get", "-n", "monitoring", "pod/prometheus", "-o=jsonpath={.status.podIP}"], "").out;
         let (prometheus, log) = (Prometheus { host: w, ip }, std::fs::read_to_string(folder.join("log")));
         prometheus.ip.parse::<std::net::IpAddr>().map_err(|_| "it has no IP".to_owned())?;
         prometheus.firing().map(|_| prometheus).map_err(|error| format!("{error}\n{log:?}"))
@@ -266,7 +289,8 @@ fn the_charts_targets_rules_and_dashboards_work() {
             let mut up = prometheus.query("up == 1", &["job"])?;
             up.sort();
             let targets = prometheus.get("targets", "")?;
-            let errors = Vec::from_iter(items(&targets["activeTargets"]).filter_map(|it| it["lastError"].as_str()));
+            let errors =
+                Vec::from_iter(items(&targets["activeTargets"]).filter_map(|it| it["lastError"].as_str()));
             if up == expect { Ok(()) } else { Err(format!("{up:?}\n{}", errors.join("\n"))) }
         });
     };

@@ -42,7 +42,8 @@ impl PeerMetrics {
     /// Leaves out the peers that are no longer `members`.
     pub fn write(&self, page: &mut String, members: &[Member]) {
         let all = self.0.lock().clone();
-        let peers = members.iter().filter_map(|member| Some((format!("{:x}", member.id), all.get(&member.id)?)));
+        let peers =
+            members.iter().filter_map(|member| Some((format!("{:x}", member.id), all.get(&member.id)?)));
         let peers = Vec::from_iter(peers);
         let mut counter = |name, help, label, count: fn(&PeerTraffic) -> &AtomicU64| {
             let mut family = Samples::counter(page, name, help);

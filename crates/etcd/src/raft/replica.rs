@@ -462,7 +462,9 @@ impl Replica {
                 ..*status
             };
             let metrics = &self.shared.metrics;
-            if status.leader != 0 && metrics.last_leader.swap(status.leader, Ordering::Relaxed) != status.leader {
+            if status.leader != 0
+                && metrics.last_leader.swap(status.leader, Ordering::Relaxed) != status.leader
+            {
                 metrics.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
         }

@@ -73,7 +73,13 @@ pub(super) async fn serve_udp(core: Arc<Core>, socket: Arc<UdpSocket>, shutdown:
     }
 }
 
-async fn send(core: &Core, socket: &UdpSocket, (to, arrival): (SocketAddr, Arrival), query: &Message, reply: &Message) {
+async fn send(
+    core: &Core,
+    socket: &UdpSocket,
+    (to, arrival): (SocketAddr, Arrival),
+    query: &Message,
+    reply: &Message,
+) {
     if let Some(bytes) = fit(query, reply) {
         core.metrics.record(arrival, &bytes, false);
         send_datagram(socket, to, &bytes).await;

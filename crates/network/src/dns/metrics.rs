@@ -23,7 +23,8 @@ const TYPES: [(u16, &str); 20] = [
     (251, "IXFR"), (252, "AXFR"), (255, "ANY"),
 ];
 /// By their numbers. The last stands for all others.
-const RESPONSE_CODES: [&str; 7] = ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMPL", "REFUSED", "other"];
+const RESPONSE_CODES: [&str; 7] =
+    ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMPL", "REFUSED", "other"];
 const DURATIONS: [f64; 16] = doubling(0.00025);
 #[rustfmt::skip]
 const SIZES: [f64; 14] =
@@ -57,7 +58,8 @@ pub struct Arrival {
 impl Arrival {
     pub fn now(query: &[u8], from: SocketAddr, is_tcp: bool) -> Arrival {
         let parsed = WireQuery::parse(query);
-        let kind = parsed.as_ref().and_then(|it| TYPES.iter().position(|(kind, _)| *kind == it.record_type()));
+        let kind =
+            parsed.as_ref().and_then(|it| TYPES.iter().position(|(kind, _)| *kind == it.record_type()));
         Arrival {
             at: Instant::now(),
             is_tcp,
@@ -83,7 +85,16 @@ impl Default for Metrics {
         let (requests, dnssec_requests, responses, hits, misses) = Default::default();
         let sizes = || [Histogram::new(&SIZES), Histogram::new(&SIZES)];
         let (durations, request_sizes, response_sizes) = (Histogram::new(&DURATIONS), sizes(), sizes());
-        Metrics { requests, dnssec_requests, responses, hits, misses, durations, request_sizes, response_sizes }
+        Metrics {
+            requests,
+            dnssec_requests,
+            responses,
+            hits,
+            misses,
+            durations,
+            request_sizes,
+            response_sizes,
+        }
     }
 }
 
@@ -107,13 +118,15 @@ impl Metrics {
 
     /// `entries` has the numbers of cached successes and denials.
     pub fn write(&self, page: &mut String, entries: [usize; 2]) {
-        let mut family = Samples::counter(page, "coredns_dns_requests_total", "DNS queries that got a response.");
+        let mut family =
+            Samples::counter(page, "coredns_dns_requests_total", "DNS queries that got a response.");
         for (protocol, by_family) in PROTOCOLS.into_iter().zip(&self.requests) {
             for (ip_family, by_type) in FAMILIES.into_iter().zip(by_family) {
                 for ((_, kind), count) in TYPES.into_iter().zip(by_type.iter().map(|it| it.load(Relaxed))) {
                     // Dashboards list their targets by this family, so an idle server has a series too.
                     if count > 0 || (protocol, ip_family, kind) == ("udp", "1", "A") {
-                        let labels = [SERVER, ZONE, ("proto", protocol), ("family", ip_family), ("type", kind)];
+                        let labels =
+                            [SERVER, ZONE, ("proto", protocol), ("family", ip_family), ("type", kind)];
                         family.sample(&labels, count);
                     }
                 }
@@ -121,12 +134,14 @@ impl Metrics {
         }
         Samples::counter(page, "coredns_dns_do_requests_total", "DNS queries with the DO bit.")
             .sample(&[SERVER, ZONE], self.dnssec_requests.load(Relaxed));
-        let mut family = Samples::counter(page, "coredns_dns_responses_total", "DNS responses, by their code.");
+        let mut family =
+            Samples::counter(page, "coredns_dns_responses_total", "DNS responses, by their code.");
         for (code, count) in RESPONSE_CODES.into_iter().zip(&self.responses) {
             family.sample(&[SERVER, ZONE, ("rcode", code)], count.load(Relaxed));
         }
         let name = "coredns_dns_request_duration_seconds";
-        self.durations.write(&mut Samples::histogram(page, name, "Time until the response."), &[SERVER, ZONE]);
+        self.durations
+            .write(&mut Samples::histogram(page, name, "Time until the response."), &[SERVER, ZONE]);
         for (name, help, sizes) in [
             ("coredns_dns_request_size_bytes", "Size of queries.", &self.request_sizes),
             ("coredns_dns_response_size_bytes", "Size of responses.", &self.response_sizes),

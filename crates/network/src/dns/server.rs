@@ -122,7 +122,10 @@ impl Server {
             exposition::Samples::counter(&mut text, name, help).sample(&[], count.load(Ordering::Relaxed));
         }
         let Core { metrics, cache, local_cache, .. } = &*self.core;
-        metrics.write(&mut text, [false, true].map(|is_denial| cache.count(is_denial) + local_cache.count(is_denial)));
+        metrics.write(
+            &mut text,
+            [false, true].map(|is_denial| cache.count(is_denial) + local_cache.count(is_denial)),
+        );
         text
     }
 }

@@ -151,7 +151,11 @@ mod tests {
                     None => std::future::pending().await,
                 }
             };
-            assert_eq!(cache.is_allowed(([10, 0, 0, 1].into(), false), lookup).await.ok(), expect, "step {step}");
+            assert_eq!(
+                cache.is_allowed(([10, 0, 0, 1].into(), false), lookup).await.ok(),
+                expect,
+                "step {step}"
+            );
         }
     }
 }

@@ -112,15 +112,25 @@ pub fn start(
     let changed = ports_changed.clone();
     slices.add_handler(move |event| {
         let matters = |slice: &EndpointSlice| {
-            slice.metadata.namespace.as_deref() == Some(NAMESPACE) && plan::components_of(slice).next().is_some()
+            slice.metadata.namespace.as_deref() == Some(NAMESPACE)
+                && plan::components_of(slice).next().is_some()
         };
         if matters(event.object()) || matches!(event, Event::Updated { old, .. } if matters(old)) {
             changed.notify_one();
         }
     });
     let access = Access::new(node.client.clone());
-    let this =
-        Arc::new(Monitoring { config, node, sources, access, problems, nodes, slices, ports_changed, node_changed });
+    let this = Arc::new(Monitoring {
+        config,
+        node,
+        sources,
+        access,
+        problems,
+        nodes,
+        slices,
+        ports_changed,
+        node_changed,
+    });
     tasks.restarting("metrics-ports", move |tasks| {
         let this = this.clone();
         async move {
@@ -161,7 +171,9 @@ impl Monitoring {
         }
         ports.extend(&self.config.always_open);
         let is_open_already = |(component, ip): &Port| {
-            let covers = |it: SocketAddr| it.port() == component.port() && (it.ip().is_unspecified() || it.ip() == *ip);
+            let covers = |it: SocketAddr| {
+                it.port() == component.port() && (it.ip().is_unspecified() || it.ip() == *ip)
+            };
             self.sources.proxy_port.is_some_and(covers)
         };
         ports.retain(|port| !is_open_already(port));
@@ -180,8 +192,12 @@ impl Monitoring {
                 let address = SocketAddr::new(ip, component.port());
                 match linux::tcp::bind(address).await {
                     Ok(listener) => {
-                        let ((tasks, guard), scheme) = (tasks.scoped(), Scheme::Either(self.node.tls.clone()));
-                        tasks.vital(&address.to_string(), endpoints::serve(listener, scheme, self.service(port)));
+                        let ((tasks, guard), scheme) =
+                            (tasks.scoped(), Scheme::Either(self.node.tls.clone()));
+                        tasks.vital(
+                            &address.to_string(),
+                            endpoints::serve(listener, scheme, self.service(port)),
+                        );
                         open.insert(port, guard);
                     }
                     // The bridge has yet to get its address. A lost node IP is a problem of its own.
@@ -212,11 +228,18 @@ impl Monitoring {
         let this = self.clone();
         Arc::new(move |request, peer| {
             let this = this.clone();
-            Box::pin(async move { this.respond(port, request, peer).await.map_or_else(Reply::error, Reply::metrics) })
+            Box::pin(async move {
+                this.respond(port, request, peer).await.map_or_else(Reply::error, Reply::metrics)
+            })
         })
     }
 
-    async fn respond(&self, (component, ip): Port, request: Request<()>, peer: Peer) -> Result<String, StatusCode> {
+    async fn respond(
+        &self,
+        (component, ip): Port,
+        request: Request<()>,
+        peer: Peer,
+    ) -> Result<String, StatusCode> {
         if request.uri().path() != "/metrics" {
             return Err(StatusCode::NOT_FOUND);
         }

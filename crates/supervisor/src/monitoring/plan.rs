@@ -17,23 +17,29 @@ pub fn address(config: &MonitoringConfig, node: &Node) -> Option<IpAddr> {
     if !config.has_bridge {
         return config.node_ips.first().copied();
     }
-    network::cni::gateway(&node.spec.as_ref()?.pod_cidr.as_ref()?.parse().ok()?)
+    network::cni::gateway(&node.spec.as_ref()?.pod_cidr.as_ref()?.parse::<linux::netlink::IpNet>().ok()?)
 }
 
 /// The value of the Node's annotation.
 pub fn annotation(config: &MonitoringConfig, address: IpAddr) -> String {
-    let endpoints = config.components.iter().map(|it| std::net::SocketAddr::new(address, it.port()).to_string());
+    let endpoints =
+        config.components.iter().map(|it| std::net::SocketAddr::new(address, it.port()).to_string());
     Vec::from_iter(endpoints).join(",")
 }
 
 /// The components whose ports a slice has.
 pub fn components_of(slice: &EndpointSlice) -> impl Iterator<Item = Component> {
-    let has = |it: &Component| slice.ports.iter().flatten().any(|port| port.port == Some(it.port().into()));
+    let has =
+        move |it: &Component| slice.ports.iter().flatten().any(|port| port.port == Some(it.port().into()));
     Component::ALL.into_iter().filter(has)
 }
 
 /// The ports of this node that the slices list. That includes Endpoints that a user has written with node IPs.
-pub fn listed(config: &MonitoringConfig, address: Option<IpAddr>, slices: &[Arc<EndpointSlice>]) -> BTreeSet<Port> {
+pub fn listed(
+    config: &MonitoringConfig,
+    address: Option<IpAddr>,
+    slices: &[Arc<EndpointSlice>],
+) -> BTreeSet<Port> {
     let mut ports = BTreeSet::new();
     for slice in slices {
         for component in components_of(slice).filter(|it| config.components.contains(it)) {

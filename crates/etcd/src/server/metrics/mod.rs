@@ -200,7 +200,11 @@ impl Server {
                 "The number of leader changes seen.",
                 shared.metrics.leader_changes.load(Ordering::Relaxed),
             ),
-            ("etcd_server_proposals_failed_total", "The number of failed proposals.", shared.queue.failures()),
+            (
+                "etcd_server_proposals_failed_total",
+                "The number of failed proposals.",
+                shared.queue.failures(),
+            ),
             ("etcd_server_health_success", "The number of successful /health checks.", metrics.healthy.get()),
             ("etcd_server_health_failures", "The number of failed /health checks.", metrics.unhealthy.get()),
         ] {
@@ -254,7 +258,11 @@ impl Server {
         let metrics = self.metrics();
         for (name, help, gauge) in [
             ("etcd_debugging_mvcc_watcher_total", "Watches.", &metrics.watchers),
-            ("etcd_debugging_mvcc_watch_stream_total", "The number of watch streams.", &metrics.watch_streams),
+            (
+                "etcd_debugging_mvcc_watch_stream_total",
+                "The number of watch streams.",
+                &metrics.watch_streams,
+            ),
         ] {
             Samples::gauge(page, name, help).sample(&[], gauge.get());
         }
