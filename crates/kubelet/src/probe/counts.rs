@@ -55,6 +55,13 @@ impl Counts {
         probes[index].1.clone()
     }
 
+    pub(super) fn keep_readiness(&self, uid: &str) {
+        let label = exposition::labels(&[("probe_type", Kind::Readiness.name())]);
+        if let Some(probes) = lock(&self.0).get_mut(uid) {
+            probes.retain(|(labels, _)| labels.contains(&label));
+        }
+    }
+
     pub(super) fn remove_pod(&self, uid: &str) {
         lock(&self.0).remove(uid);
     }

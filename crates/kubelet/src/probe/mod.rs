@@ -79,9 +79,9 @@ struct Entry {
     /// The container's ID.
     id: String,
     results: Arc<Mutex<Results>>,
-    /// Wakes the probes that wait for the startup probe.
-    started: Arc<Notify>,
-    _stop: Vec<DropGuard>,
+    /// Dropping one stops that probe.
+    tasks: Vec<(Kind, DropGuard)>,
+    is_terminating: bool,
 }
 
 /// The state of one probe task.
@@ -94,6 +94,7 @@ struct Task {
     ip: String,
     started_at: Timestamp,
     results: Arc<Mutex<Results>>,
+    /// Wakes the probes that wait for the startup probe.
     started: Arc<Notify>,
     /// Notifies the pod's worker.
     wake: Arc<Notify>,
@@ -148,7 +149,8 @@ impl Probes {
         let ip = sorted_ips(ips, host_ips).into_iter().next().unwrap_or_default();
         let mut pods = lock(&self.pods);
         let containers = pods.entry(uid.to_owned()).or_default();
-        containers.retain(|entry| observed.running().any(|c| c.id == entry.id));
+        // A node's shutdown may be called off, and its pods then need all their probes again.
+        containers.retain(|entry| !entry.is_terminating && observed.running().any(|c| c.id == entry.id));
         for seen in observed.running() {
             if containers.iter().any(|entry| entry.id == seen.id) {
                 continue;
@@ -208,9 +210,9 @@ impl Probes {
                     Finished
                 }
             });
-            stop.push(guard);
+            stop.push((kind, guard));
         }
-        Entry { id: seen.id.clone(), results, started, _stop: stop }
+        Entry { id: seen.id.clone(), results, tasks: stop, is_terminating: false }
     }
 
     async fn probe(&self, task: &Task) {
@@ -330,13 +332,14 @@ impl Probes {
         self.counts.remove_pod(uid);
     }
 
-    /// Keeps liveness and startup probes from killing a container that is already terminating.
-    pub fn suppress_kills(&self, uid: &str) {
-        for entry in lock(&self.pods).get(uid).into_iter().flatten() {
-            entry.started.notify_waiters();
-            let mut results = lock(&entry.results);
-            results.liveness = Some(true);
+    /// For a pod that begins to terminate. As upstream, its readiness probes go on until its containers have
+    /// stopped, so that a draining pod keeps its traffic for as long as it says so.
+    pub fn stop_liveness_and_startup(&self, uid: &str) {
+        for entry in lock(&self.pods).get_mut(uid).into_iter().flatten() {
+            entry.tasks.retain(|(kind, _)| *kind == Kind::Readiness);
+            entry.is_terminating = true;
         }
+        self.counts.keep_readiness(uid);
     }
 }
 

@@ -37,7 +37,7 @@ impl Worker {
             Err(step) => return step,
         };
         if observed.has_running() || observed.sandboxes.iter().any(|sandbox| sandbox.ready) {
-            context.probes.suppress_kills(uid);
+            context.probes.stop_liveness_and_startup(uid);
             let running = observed.running().map(|c| c.id.clone()).collect();
             let all = observed.containers.iter().map(|c| c.id.clone()).collect();
             interruption::mark(&context.pod_dir(uid), running, all).await;

@@ -160,11 +160,11 @@ impl Worker {
     pub(super) async fn terminate(&mut self, desired: &DesiredState) -> Step {
         let pod = desired.pod.clone();
         let uid = spec::uid(&pod).to_owned();
+        self.context.probes.stop_liveness_and_startup(&uid);
         let observed = match self.observe(&pod).await {
             Ok(observed) => observed,
             Err(step) => return step,
         };
-        self.context.probes.suppress_kills(&uid);
         self.show(&pod, &observed, false);
         let ends_now = !spec::is_terminal(spec::status(&pod).phase.as_deref());
         if ends_now || observed.has_running() || observed.sandboxes.iter().any(|s| s.ready) {

@@ -613,6 +613,29 @@ async fn a_pod_that_drains_is_ready_only_while_its_probe_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_readiness_is_probed_while_a_pod_terminates() {
+    if !node::possible() {
+        return;
+    }
+    let node = Node::start("ends").await;
+    let probe = |script: &str| json!({"exec": {"command": ["sh", "-c", script]}, "periodSeconds": 1, "failureThreshold": 1000});
+    let script = format!("trap 'touch /term; sleep 3; touch /late' TERM; touch /up; {WAIT}");
+    let (mut live, mut starting) = (shell(&script), shell(&script));
+    live["livenessProbe"] = probe("test ! -e /term || { echo terminating; false; }");
+    live["readinessProbe"] = probe("test ! -e /late || { echo late; false; }");
+    starting["name"] = json!("starting");
+    starting["startupProbe"] = probe("test -e /up && echo up; test -e /term && echo terminating; false");
+    node.create("p", json!({"containers": [live, starting]}));
+    until_event(&node, "p", "Unhealthy", "Startup probe failed: up").await;
+    node.api.delete_pod("p", 3600);
+    until_event(&node, "p", "Unhealthy", "Readiness probe failed: late").await;
+    let events = node.api.events("p");
+    assert!(!events.iter().any(|(_, message)| message.contains("terminating")), "{events:?}");
+    node.api.delete_pod("p", 1);
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_runtime_class_names_the_handler() {
     if !node::possible() {
         return;
