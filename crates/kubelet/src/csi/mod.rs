@@ -35,7 +35,7 @@ use crate::volumes::setup::is_mounted;
 use attachment::InUse;
 use layout::{Layout, Target, VolumeId};
 use plan::{Demand, Presence, Publication, VolumeState};
-pub use registration::{deregister, register};
+pub use registration::{create_csi_node, deregister, register};
 pub use request::Request;
 pub use volume_stats::measure;
 

@@ -141,34 +141,33 @@ async fn try_write(
     if let Some(patch) = node_patch(&node, driver, info).map_err(WriteError::Rejection)? {
         client.patch::<Node>("", name, &Patch::Merge(patch)).await?;
     }
-    let uid = node.metadata.uid.unwrap_or_default();
-    let found = match client.get::<CSINode>("", name).await {
-        Ok(found) if found.metadata.owner_references.iter().flatten().any(|it| it.uid == uid) => Some(found),
-        // It belongs to an earlier Node of this name, and would be garbage-collected with our entry.
-        Ok(_) => client.delete::<CSINode>("", name, &DeleteOptions::default()).await.map(|()| None)?,
-        Err(error) if error.is_not_found() => None,
-        Err(error) => return Err(error.into()),
-    };
     let entry = info.map(|info| info.entry(driver));
-    let Some(mut object) = found else {
-        let Some(entry) = entry else { return Ok(()) };
-        let owner = OwnerReference {
-            api_version: "v1".into(),
-            kind: "Node".into(),
-            name: name.into(),
-            uid,
-            ..Default::default()
-        };
-        let metadata =
-            ObjectMeta { name: Some(name.into()), owner_references: Some(vec![owner]), ..Default::default() };
-        client.create(&CSINode { metadata, spec: CSINodeSpec { drivers: vec![entry] } }).await?;
-        return Ok(());
-    };
+    let mut object = get_or_create(client, node).await?;
     for drivers in driver_lists(&object.spec.drivers, driver, entry) {
         object.spec.drivers = drivers;
         object = client.update(&object).await?;
     }
     Ok(())
+}
+
+/// Creates the CSINode if it is missing, without drivers.
+pub async fn initialize(client: &Client, name: &str) -> Result<(), client::Error> {
+    get_or_create(client, client.get("", name).await?).await.map(drop)
+}
+
+async fn get_or_create(client: &Client, node: Node) -> Result<CSINode, client::Error> {
+    let (name, uid) = (node.metadata.name.unwrap_or_default(), node.metadata.uid.unwrap_or_default());
+    match client.get::<CSINode>("", &name).await {
+        Ok(found) if found.metadata.owner_references.iter().flatten().any(|it| it.uid == uid) => return Ok(found),
+        // It belongs to an earlier Node of this name, and would be garbage-collected with our entries.
+        Ok(_) => client.delete::<CSINode>("", &name, &DeleteOptions::default()).await?,
+        Err(error) if error.is_not_found() => {}
+        Err(error) => return Err(error),
+    }
+    let (api_version, kind) = ("v1".into(), "Node".into());
+    let owner = OwnerReference { api_version, kind, name: name.clone(), uid, ..Default::default() };
+    let metadata = ObjectMeta { name: Some(name), owner_references: Some(vec![owner]), ..Default::default() };
+    client.create(&CSINode { metadata, spec: CSINodeSpec::default() }).await
 }
 
 #[cfg(test)]

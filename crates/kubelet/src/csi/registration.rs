@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::storage::v1::CSIDriver;
 use apimachinery::names;
-use client::{Informer, ListParams};
+use client::{Backoff, Informer, ListParams};
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
@@ -92,6 +92,18 @@ fn validate(plugin: &Plugin) -> Result<(), String> {
 
 async fn read_info(driver: &Driver) -> Result<NodeInfo, String> {
     NodeInfo::of(driver.info().await.map_err(|error| format!("NodeGetInfo failed: {error}"))?)
+}
+
+/// Gives the node its CSINode, which upstream's nodes have even without a driver. Returns when it exists.
+pub async fn create_csi_node(context: Arc<Context>) {
+    let mut backoff = Backoff::reflector();
+    loop {
+        let turn = context.csi.drivers.writing.lock().await;
+        let Err(error) = node_info::initialize(&context.client, &context.config.node_name).await else { return };
+        drop(turn);
+        tracing::warn!("creating the CSINode: {}", error.chain());
+        tokio::time::sleep(backoff.next(&*context.entropy)).await;
+    }
 }
 
 /// The error is sent to the plugin.

@@ -127,6 +127,7 @@ pub async fn run(context: Arc<Context>, port: u16, tasks: Tasks) {
         }
     }
     tasks.vital("lease", lease::run(context.clone()));
+    tasks.job("csi-node", crate::csi::create_csi_node(context.clone()));
     let mut reported = None;
     loop {
         let _ = tokio::time::timeout(RUNTIME_TIMEOUT, identity.refresh(&context)).await;
