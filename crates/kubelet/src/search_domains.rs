@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 
 /// Asks one name server for the addresses of a name.
 pub type DnsLookup =
-    Box<dyn Fn(SocketAddr, String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> + Send + Sync>;
+    Box<dyn Fn(String, String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> + Send + Sync>;
 
 #[derive(Default)]
 pub struct SearchDomains {
@@ -70,10 +70,10 @@ impl SearchDomains {
 
 /// The response of the first server in the list that gives one.
 async fn probe(lookup: &DnsLookup, servers: &[String], domain: &str) -> Option<Vec<IpAddr>> {
-    let mut servers: Vec<IpAddr> = servers.iter().filter_map(|server| server.parse().ok()).collect();
+    let mut servers = servers.to_vec();
     // A server is asked for addresses of its own family, and most wildcards have only an IPv4 address.
-    servers.sort_by_key(IpAddr::is_ipv6);
-    let ask = |ip| timeout(TIMEOUT, lookup(SocketAddr::new(ip, 53), format!("{PROBE_NAME}.{domain}")));
+    servers.sort_by_key(|server| server.contains(':'));
+    let ask = |server| timeout(TIMEOUT, lookup(server, format!("{PROBE_NAME}.{domain}")));
     let mut responses: FuturesOrdered<_> = servers.into_iter().map(ask).collect();
     loop {
         if let Ok(Ok(addresses)) = responses.next().await? {
@@ -112,7 +112,7 @@ mod tests {
         let (domains, shared) = (SearchDomains::default(), (is_silent.clone(), queries.clone()));
         let lookup: DnsLookup = Box::new(move |server, name| {
             shared.1.fetch_add(1, Relaxed);
-            if shared.0.load(Relaxed) || server.ip() == IpAddr::from([192, 0, 2, 1]) {
+            if shared.0.load(Relaxed) || server == "192.0.2.1" {
                 return Box::pin(std::future::pending());
             }
             let address = name.ends_with(".wild.test").then_some(IpAddr::from([192, 0, 2, 99]));

@@ -107,7 +107,10 @@ pub async fn start(
         .await
         .context("starting the kubelet")?;
     kubelet.probe_search_domains(Box::new(|server, name| {
-        Box::pin(async move { ::network::dns::look_up(server, &name).await })
+        Box::pin(async move {
+            let server = ::network::dns::parse_name_server(&server).ok_or(std::io::ErrorKind::InvalidInput)?;
+            ::network::dns::look_up(server, &name).await
+        })
     }));
     kubelet.serve_volume_streams(volumes::stream_program(directory));
     let keys = Arc::new(NodeKeys {

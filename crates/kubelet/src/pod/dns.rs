@@ -73,6 +73,10 @@ pub fn pod_dns(pod: &Pod, host: Option<&DnsConfig>, cluster: &Cluster) -> (DnsCo
     let mut warnings = Vec::new();
     let wants_cluster = wants_cluster_dns(pod);
     let mut out = host.cloned().unwrap_or_default();
+    // A zone names an interface of the host. A pod would wait for that server in vain before it asks the others.
+    if !spec::host_network(pod) && out.servers.iter().any(|server| !server.contains('%')) {
+        out.servers.retain(|server| !server.contains('%'));
+    }
     if spec::spec(pod).dns_policy.as_deref() == Some("None") {
         out = DnsConfig::default();
     } else if wants_cluster && !cluster.servers.is_empty() {

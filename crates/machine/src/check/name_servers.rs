@@ -51,17 +51,21 @@ fn finding(path: &Path, is_given: bool, servers: io::Result<Vec<IpAddr>>) -> Fin
             format!("{path} lists none, so pods resolve no names outside the cluster"),
             "configure a name server for the host, or give --resolv-conf a file with a line `nameserver ADDRESS`",
         )
-    } else if servers.iter().all(IpAddr::is_loopback) {
+    } else if servers.iter().all(is_only_for_host) {
         Finding::warning(
             SUBJECT,
             format!(
-                "{path} lists only loopback ({list}): the built-in DNS reaches that, pods with dnsPolicy Default do not"
+                "{path} lists only loopback or link-local addresses ({list}): the built-in DNS reaches those, pods with dnsPolicy Default do not"
             ),
             "if you run such pods, give --resolv-conf a file that lists a server on the network",
         )
     } else {
         Finding::ok(SUBJECT, format!("{list} in {path}"))
     }
+}
+
+fn is_only_for_host(server: &IpAddr) -> bool {
+    server.is_loopback() || matches!(server, IpAddr::V6(address) if address.is_unicast_link_local())
 }
 
 #[cfg(test)]
@@ -75,7 +79,7 @@ mod tests {
         let missing = || Err(io::ErrorKind::NotFound.into());
         for (is_given, servers, expect) in [
             (false, servers(&["127.0.0.1", "192.0.2.1"]), "ok: name servers: 127.0.0.1, 192.0.2.1 in /f"),
-            (false, servers(&["127.0.1.1", "::1"]), "warning: name servers: /f lists only loopback"),
+            (false, servers(&["127.0.1.1", "::1", "fe80::1"]), "warning: name servers: /f lists only loopback"),
             (true, servers(&[]), "warning: name servers: /f lists none"),
             (false, missing(), "warning: name servers: /f lists none"),
             (true, missing(), "error: name servers: /f cannot be read"),

@@ -86,7 +86,8 @@ impl<'a> ForwardOptions<'a> {
     pub fn server(&self, text: &str) -> Result<NameServer, String> {
         let invalid = || format!("{text}: expected ADDRESS or ADDRESS:PORT, with or without tls://");
         let Some(rest) = text.strip_prefix("tls://") else {
-            let address = address(text.strip_prefix("dns://").unwrap_or(text), 53).ok_or_else(invalid)?;
+            let text = text.strip_prefix("dns://").unwrap_or(text);
+            let address = address(text, 53).or_else(|| super::parse_name_server(text)).ok_or_else(invalid)?;
             return Ok(NameServer { address, tls: None });
         };
         let (rest, name) = match rest.split_once('%') {

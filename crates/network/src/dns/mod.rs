@@ -48,6 +48,6 @@ pub use listener::bind;
 pub use objects::service_objects;
 pub use over_tls::TlsSettings;
 pub use probe::look_up;
-pub use resolv_conf::{ResolvConf, parse_resolv_conf};
+pub use resolv_conf::{ResolvConf, parse_name_server, parse_resolv_conf};
 pub use server::Server;
 pub use zone::{Question, Resolution, Zone, resolve};

@@ -1,7 +1,7 @@
 //! Reads and follows the machine's resolv.conf.
 
 use std::convert::Infallible;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,10 +29,17 @@ pub fn parse_resolv_conf(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
     let servers = text.trim_start_matches('\u{feff}').lines().filter_map(|line| {
         let mut words = line.split_whitespace();
         let address = (words.next()? == "nameserver").then(|| words.next())??;
-        // Servers with a zone index (fe80::1%eth0) are skipped: the address alone is ambiguous.
-        address.parse::<IpAddr>().ok()
+        parse_name_server(address)
     });
-    servers.filter(|a| !own.contains(a)).map(|a| SocketAddr::new(a, 53)).collect()
+    servers.filter(|server| !own.contains(&server.ip())).collect()
+}
+
+/// Port 53 of an address. An IPv6 address may have a zone: the name or index of an interface, as in
+/// `fe80::1%eth0`. `None` also if the machine has no interface of that name.
+pub fn parse_name_server(text: &str) -> Option<SocketAddr> {
+    let Some((address, zone)) = text.split_once('%') else { return Some(SocketAddr::new(text.parse().ok()?, 53)) };
+    let index = nix::net::if_::if_nametoindex(zone).ok().or_else(|| zone.parse().ok())?;
+    Some(SocketAddrV6::new(address.parse().ok()?, 53, 0, index).into())
 }
 
 impl ResolvConf {
@@ -91,10 +98,18 @@ mod tests {
 
     #[test]
     fn only_usable_name_servers_are_read() {
-        let text = "# x\nsearch a b\nnameserver 10.0.0.1\n nameserver  fd00::1 # y\nnameserver 10.244.0.1\nnameserver\nnameserver x\nnameserver fe80::1%eth0\noptions ndots:5\n";
+        let text = "# x\nsearch a b\nnameserver 10.0.0.1\n nameserver  fd00::1 # y\nnameserver 10.244.0.1\nnameserver\nnameserver x\nnameserver fe80::1%missing\noptions ndots:5\n";
         let own = ["10.244.0.1".parse().unwrap()];
         let want: Vec<SocketAddr> = ["10.0.0.1:53", "[fd00::1]:53"].map(|a| a.parse().unwrap()).to_vec();
         assert_eq!(parse_resolv_conf(text, &own), want);
+    }
+
+    #[test]
+    fn a_zone_names_the_interface_and_reaches_the_traffic_process() {
+        let servers = parse_resolv_conf("nameserver fe80::1%lo\nnameserver fe80::2%7\nnameserver 10.0.0.1%lo", &[]);
+        let sent = tree::to_value(NodeResolvers { servers, unusable_file: None }).unwrap();
+        let received: NodeResolvers = tree::from_value(sent).unwrap();
+        assert_eq!(received.servers, ["[fe80::1%1]:53", "[fe80::2%7]:53"].map(|it| it.parse().unwrap()));
     }
 
     #[test]
@@ -104,7 +119,7 @@ mod tests {
         let former = NodeResolvers { servers: vec!["192.0.2.1:53".parse().unwrap()], unusable_file: None };
         for (text, is_unusable) in [
             ("search lan\n# nameserver 192.0.2.1", false),
-            ("nameserver fe80::1%eth0\nnameserver 10.96.0.10", true),
+            ("nameserver fe80::1%missing\nnameserver 10.96.0.10", true),
         ] {
             fs::write(&file.path, text).unwrap();
             assert_eq!(file.read(&[]).unusable_file.is_some(), is_unusable);
