@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use etcd::client::{self, Client};
 use etcd::disk::RealDisk;
-use etcd::proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
+use etcd::proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest, StatusRequest};
 use etcd::{Put, Store};
 
 /// Only ends a hanging test; it is not a performance bound.
@@ -78,11 +78,17 @@ async fn start(directory: &Path, ports: &[u16; 6], count: usize) -> Member {
     loop {
         let mut maintenance = member.client.maintenance();
         match client::within(Duration::from_secs(5), maintenance.status(StatusRequest {})).await {
-            Ok(status) if status.leader != 0 => return member,
+            Ok(status) if status.leader != 0 => break,
             other => assert!(begin.elapsed() < TIMEOUT, "{other:?}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    // A learner serves no member list.
+    if count == 1 {
+        let list = client::within(TIMEOUT, member.client.cluster().member_list(MemberListRequest::default())).await;
+        assert_eq!(list.unwrap().members[0].client_ur_ls, [member.url.as_str()], "it serves before it has published");
+    }
+    member
 }
 
 #[tokio::test]

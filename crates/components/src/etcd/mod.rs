@@ -13,14 +13,16 @@ mod tls;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use client::Backoff;
 use etcd::disk::{RealDisk, TimedDisk};
 use etcd::server::{CLUSTER_VERSION, Server, Tokens, VERSION};
 use tasks::{Finished, Tasks};
 use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
 
 use crate::logging;
 use crate::reload::follow;
@@ -78,7 +80,7 @@ async fn serve(given: &EtcdSettings, tasks: Tasks) -> Result<()> {
 async fn run_member(given: &EtcdSettings, tasks: &Tasks) -> Result<()> {
     let shutdown = tasks.shutdown();
     let options = Options::new(given)?;
-    let ttl = std::time::Duration::from_secs(given.number("auth-token-ttl")?);
+    let ttl = Duration::from_secs(given.number("auth-token-ttl")?);
     let tokens = Tokens::parse(given.get("auth-token"), ttl).context("--auth-token")?;
     refuse_upstreams(&options.data, given)?;
     crate::datastore::make_directory(&options.data)?;
@@ -131,29 +133,40 @@ async fn run_member(given: &EtcdSettings, tasks: &Tasks) -> Result<()> {
     talking.thread("store", write).context("starting the store's thread")?;
 
     let server = Server::new(store.clone(), options.server, tokens, crate::world::for_etcd());
+    let published = CancellationToken::new();
     let serving: Vec<_> = listeners
         .into_iter()
         .map(|(listener, tls, for_clients)| {
-            let (server, shutdown) = (server.clone(), shutdown.clone());
+            let (server, shutdown, published) = (server.clone(), shutdown.clone(), published.clone());
             tasks.graceful().vital("listener", async move {
                 match for_clients {
-                    true => server.serve(listener, tls, shutdown).await,
+                    // Clients that connect earlier wait in the listener's backlog.
+                    true => {
+                        shutdown.run_until_cancelled(published.cancelled()).await;
+                        server.serve(listener, tls, shutdown).await;
+                    }
                     false => server.serve_health_and_metrics(listener, tls, shutdown).await,
                 }
             })
         })
         .collect();
     let clients: Vec<String> = options.clients.iter().map(|listen| listen.address.to_string()).collect();
-    tracing::info!(
-        revision = store.revision(),
-        version = CLUSTER_VERSION,
-        "serving clients on {}",
-        clients.join(", ")
-    );
+    let admit_clients = async {
+        until_published(&store, &options.cluster.member).await;
+        published.cancel();
+        tracing::info!(
+            revision = store.revision(),
+            version = CLUSTER_VERSION,
+            "serving clients on {}",
+            clients.join(", ")
+        );
+        std::future::pending().await
+    };
     follow(watched, tasks);
     tokio::select! {
         biased;
         () = server.upkeep(shutdown.clone()) => {}
+        () = admit_clients => {}
         () = repair::leave_if_damaged(&store, &options.data) => shutdown.cancel(),
     }
     for one in serving {
@@ -168,6 +181,18 @@ async fn run_member(given: &EtcdSettings, tasks: &Tasks) -> Result<()> {
         // in this process.
         Some(error) if Damage::noted(&options.data).is_none() => Err(error).context("the store has failed"),
         _ => Ok(()),
+    }
+}
+
+/// Waits until the cluster's record of this member has its name and client URLs. Clients replace their endpoints
+/// with those URLs. A member that restarts with the same flags does not wait, and so needs no quorum.
+async fn until_published(store: &etcd::Store, own: &etcd::Member) {
+    let is_published = |member: &etcd::Member| {
+        member.id == store.status().member_id && member.name == own.name && member.client_urls == own.client_urls
+    };
+    let mut backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
+    while !store.members().iter().any(is_published) {
+        tokio::time::sleep(backoff.next_without_jitter()).await;
     }
 }
 

@@ -75,6 +75,8 @@ pub struct Replica {
     pub(super) conf_index: u64,
     next_tick: Duration,
     started: bool,
+    /// Whether [`Replica::introduce`] has been tried with a leader and this member's record known.
+    is_introduced: bool,
     ticks: u64,
     /// Why this member has stopped.
     pub(super) ended: Option<Error>,
@@ -177,6 +179,7 @@ impl Replica {
             retry: Duration::ZERO,
             next_tick: Duration::ZERO,
             started: false,
+            is_introduced: false,
             ticks: 0,
             ended: None,
         };
@@ -278,6 +281,9 @@ impl Replica {
                 self.tick(now);
             }
             self.notice(now);
+            if !self.is_introduced && self.node.raft.leader_id != 0 {
+                self.introduce(now);
+            }
             self.serve(now);
             self.advance(now);
         }
@@ -367,6 +373,7 @@ impl Replica {
         let view = self.shared.view.load_full();
         let key = member::member_key(self.id);
         let Some(known) = view.settings.get(&key) else { return };
+        self.is_introduced = self.node.raft.leader_id != 0;
         let is_learner = member::of(&view).iter().any(|member| member.id == self.id && member.is_learner);
         let own = &self.shared.config.member;
         let Some(there) = member::of(&view).into_iter().find(|member| member.id == self.id) else { return };
