@@ -42,6 +42,7 @@ pub use image::{Image, ImageConfig};
 pub use import::names_in_archive;
 pub use layer::unpack_layer;
 pub use reference::Reference;
+pub use registry::Rewrites;
 pub use service::ImageService;
 pub use store::Store;
 

@@ -109,7 +109,8 @@ fn registries_drop_ins_and_archives() {
         );
         let mirrors = format!(
             "mirrors:\n  docker.io:\n    endpoint: [\"https://{secure_at}/v2/hub\"]\n  \"*\":\n    \
-             endpoint: [\"http://{plain_at}\"]\n  mine.test:\n"
+             endpoint: [\"http://{plain_at}\"]\n  mine.test:\n  prefix.test:\n    \
+             endpoint: [\"http://{plain_at}\"]\n    rewrite: {{'^(.*)$': by-flag/$1}}\n"
         );
         let registries = write(c.home.join("registries.yaml"), "mirrors:\n  docker.io:\n    endpoints: []\n");
         let mirror = format!("--registry-mirror=flag.test=http://{plain_at}/v2/by-flag");
@@ -161,6 +162,7 @@ fn registries_drop_ins_and_archives() {
         let output = c.corten(&["image", "pull"], &["other.test/any:1", "flag.test/app:1", &direct]).ok();
         assert_eq!(output.out, format!("other.test/any:1\nflag.test/app:1\n{direct}\n"));
         output.has(&["pulling other.test/any:1"]);
+        c.corten(&["image", "pull"], &["prefix.test/app:1"]).ok();
         c.corten(&["image", "pull"], &[&format!("{plain_at}/none:1")]).fails().has(&["not found"]);
 
         step("image rm");

@@ -33,6 +33,9 @@ pub struct Endpoint {
     /// The URL's path is the root of the registry API. Otherwise containerd appends `/v2`.
     pub override_path: bool,
     pub tls: Tls,
+    /// Replacements in repository names, by regular expression. Only the built-in runtime and k3s's containerd
+    /// apply them.
+    pub rewrites: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -61,6 +64,12 @@ impl Hosts {
                 text.push_str("override_path = true\n");
             }
             mirror.tls.write(&mut text);
+            if !mirror.rewrites.is_empty() {
+                let _ = writeln!(text, "[host.{}.rewrite]", quote(&mirror.url));
+            }
+            for (pattern, replacement) in &mirror.rewrites {
+                let _ = writeln!(text, "{} = {}", quote(pattern), quote(replacement));
+            }
         }
         text
     }

@@ -7,13 +7,14 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use toml::{Spanned, Table, Value};
 use url::Url;
 
+use super::Rewrites;
 use crate::reference::DOCKER_HUB;
 use crate::{Error, Result, files};
 
 pub const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
 /// A registry or one of its mirrors.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Endpoint {
     /// The root of the API, usually `https://HOST/v2`.
     pub url: Url,
@@ -26,6 +27,7 @@ pub struct Endpoint {
     pub client: Option<(PathBuf, PathBuf)>,
     pub skip_verify: bool,
     pub headers: HeaderMap,
+    pub rewrites: Rewrites,
     /// Use HTTP if the server does not speak TLS.
     pub may_be_plain: bool,
 }
@@ -133,6 +135,7 @@ fn endpoint(address: &str, settings: &Table, directory: &Path) -> Result<Endpoin
         client: None,
         skip_verify: false,
         headers: HeaderMap::new(),
+        rewrites: Rewrites::default(),
         may_be_plain: false,
     };
     let mut override_path = false;
@@ -170,6 +173,12 @@ fn endpoint(address: &str, settings: &Table, directory: &Path) -> Result<Endpoin
             }
             "header" => {
                 endpoint.headers = headers(value).ok_or_else(|| invalid("a table of HTTP headers"))?
+            }
+            "rewrite" => {
+                let rules: Option<Vec<_>> = value.as_table().and_then(|table| {
+                    table.iter().map(|(pattern, to)| Some((pattern.as_str(), to.as_str()?))).collect()
+                });
+                endpoint.rewrites = Rewrites::new(rules.ok_or_else(|| invalid("a table of strings"))?)?;
             }
             _ => tracing::warn!(
                 "{}/hosts.toml: {key} is not supported, and has no effect",

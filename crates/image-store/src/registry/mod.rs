@@ -4,6 +4,7 @@ mod attempts;
 mod auth;
 mod hosts;
 mod reply;
+mod rewrite;
 mod session;
 mod token;
 
@@ -18,6 +19,7 @@ use url::{Position, Url};
 
 use self::attempts::Attempts;
 use self::reply::Reply;
+pub use self::rewrite::Rewrites;
 use self::session::Session;
 use crate::manifest::{ACCEPT, Descriptor, MAX_DOCUMENT_BYTES};
 use crate::reference::{DOCKER_HUB, Version};
@@ -67,7 +69,7 @@ impl Repository {
         url.set_path(&format!(
             "{}/{}/{kind}/{name}",
             url.path().trim_end_matches('/'),
-            self.reference.repository
+            session.repository
         ));
         let host = &url[Position::BeforeHost..Position::AfterPort];
         // A mirror may serve several registries.

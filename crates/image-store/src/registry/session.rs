@@ -32,6 +32,8 @@ pub struct Session {
     login: Login,
     /// The node's credentials by host, for the targets of redirects.
     credentials: BTreeMap<String, Credentials>,
+    /// The repository's name at this endpoint.
+    pub repository: String,
     /// `repository:NAME:pull`
     pub scope: String,
     stall_timeout: Duration,
@@ -108,6 +110,7 @@ impl Session {
         auth: Option<&AuthConfig>,
         repository: &str,
     ) -> Result<Session> {
+        let repository = endpoint.rewrites.apply(repository).map_err(Error::Config)?;
         let login = auth::login_for(host_and_port(&endpoint.url), auth, &config.credentials)?;
         let mut bundle = Vec::new();
         for path in &endpoint.ca_files {
@@ -133,6 +136,7 @@ impl Session {
             login,
             credentials: config.credentials.clone(),
             scope: format!("repository:{repository}:pull"),
+            repository,
             stall_timeout: config.limits.stall_timeout,
             access,
             transports: Mutex::default(),

@@ -235,3 +235,20 @@ async fn a_range_with_the_status_200_is_resumed() {
     });
     node.open().await.pull(&name, None).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_mirror_is_asked_for_the_rewritten_name_and_the_registry_for_the_original() {
+    let Some(node) = Node::new() else { return };
+    let store = node.open().await;
+    let (mirror, _) = registry(|request| match request.line.contains("/token") {
+        true => Some(ok(r#"{"token": "t"}"#)),
+        false if request.header("authorization").is_empty() => Some(challenge(request, "")),
+        false => request.line.contains("/blobs/").then(|| Message::status(404)),
+    });
+    let (origin, name) = registry(|_| None);
+    node.write_hosts(&origin.address, &format!("[host.'http://{}'.rewrite]\n'^(.*)$' = 'new/$1'", mirror.address));
+    store.pull(&name, None).await.unwrap();
+    assert!(!mirror.requests("/v2/new/app/manifests/1").is_empty() && mirror.requests("/v2/app/").is_empty());
+    assert!(!mirror.requests("scope=repository%3Anew%2Fapp%3Apull").is_empty());
+    assert!(!origin.requests("/v2/app/blobs/").is_empty() && origin.requests("new").is_empty());
+}

@@ -37,7 +37,8 @@ pub fn plan(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> Re
     }
     config.drop_ins = read_drop_ins(directory)?;
     add_handlers(&mut config, node)?;
-    let (registries, exposure) = registries::load(directory, node, mirrors)?;
+    let (mut registries, exposure) = registries::load(directory, node, mirrors)?;
+    registries::replace_rewrites(&mut registries.hosts)?;
     config.credentials = registries.credentials;
 
     let requested = given(&node.snapshotter);

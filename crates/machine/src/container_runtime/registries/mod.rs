@@ -2,6 +2,7 @@
 //!
 //! **Invariant.** No error or problem quotes a password.
 
+mod containerd_rewrites;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tree::Value;
 
+pub use self::containerd_rewrites::replace_rewrites;
 use crate::data_dir::Directory;
 use crate::problems::Problem;
 use crate::settings::config_file;
@@ -36,6 +38,8 @@ const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 struct RegistriesFile {
     mirrors: Option<BTreeMap<String, Value>>,
     configs: Option<BTreeMap<String, Value>>,
+    /// The deprecated place of `configs.*.auth`.
+    auths: Option<BTreeMap<String, Value>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -52,7 +56,7 @@ struct ConfigEntry {
     tls: Option<TlsEntry>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "`key: value`")]
 struct AuthEntry {
     username: Option<String>,
@@ -85,10 +89,28 @@ struct Entries {
     credentials: BTreeMap<String, Credentials>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Section {
+    Mirrors,
+    Configs,
+    Auths,
+}
+
+impl Section {
+    fn name(self) -> &'static str {
+        match self {
+            Section::Mirrors => "mirrors",
+            Section::Configs => "configs",
+            Section::Auths => "auths",
+        }
+    }
+}
+
 struct MirrorUrl {
     url: String,
     registry: String,
     override_path: bool,
+    rewrites: BTreeMap<String, String>,
 }
 
 /// The `registries.yaml` of this cluster, if it has one.
@@ -151,46 +173,75 @@ impl Entries {
         Ok(())
     }
 
-    /// Relative paths in the text are taken from `base`.
+    /// Relative paths in the text are taken from `base`. The error has a line for each entry that is wrong.
     fn add_file(&mut self, text: &str, base: &Path) -> Result<()> {
+        let mut errors = Vec::new();
         for document in yaml::documents(text, Scalars::AsTyped)? {
             if let Some(duplicates) = &document.duplicates {
                 bail!("{}", yaml::as_warnings(duplicates).join("; "));
             }
-            self.add_document(decode(&document.value)?, base)?;
+            errors.extend(self.add_document(decode(&document.value)?, base));
         }
+        if let Some(credentials) = self.credentials.remove(DEFAULT) {
+            errors.extend(self.share_among_mirrors(&credentials).err());
+        }
+        let lines = Vec::from_iter(errors.iter().map(|error| format!("{error:#}")));
+        ensure!(lines.is_empty(), "{}", lines.join("\n"));
         Ok(())
     }
 
-    fn add_document(
-        &mut self,
-        RegistriesFile { mirrors, configs }: RegistriesFile,
-        base: &Path,
-    ) -> Result<()> {
-        for (key, entry) in mirrors.unwrap_or_default() {
-            let registry = registry_name(&key).context("mirrors")?;
-            let entry: MirrorEntry = decode(&entry).with_context(|| format!("mirrors: {key}"))?;
-            if entry.rewrite.is_some_and(|rules| !rules.is_empty()) {
-                bail!(
-                    "mirrors: {key}: rewrite is not supported, since only k3s's own containerd has it; for a \
-                     prefix, give the endpoint a path, such as https://mirror.example/v2/PREFIX"
-                );
+    fn add_document(&mut self, file: RegistriesFile, base: &Path) -> Vec<anyhow::Error> {
+        let mut errors = Vec::new();
+        let sections = [(Section::Mirrors, file.mirrors), (Section::Configs, file.configs), (Section::Auths, file.auths)];
+        for (section, entries) in sections {
+            for (key, entry) in entries.unwrap_or_default() {
+                errors.extend(self.add_entry(section, &key, &entry, base).err());
             }
-            let urls = entry.endpoint.iter().flatten().map(|url| mirror_url(url));
-            let urls: Vec<MirrorUrl> =
-                urls.collect::<Result<_>>().with_context(|| format!("mirrors: {key}"))?;
-            self.mirrors.entry(registry).or_default().extend(urls);
         }
-        for (key, entry) in configs.unwrap_or_default() {
-            // k3s's manual has a URL here for Docker Hub.
-            let registry = if key.contains("://") {
-                mirror_url(&key).map(|it| it.registry)
-            } else {
-                registry_name(&key)
-            };
-            let registry = registry.context("configs")?;
-            let added = decode(&entry).and_then(|entry| self.add_config(&registry, entry, base));
-            added.with_context(|| format!("configs: {key}"))?;
+        errors
+    }
+
+    fn add_entry(&mut self, section: Section, key: &str, entry: &Value, base: &Path) -> Result<()> {
+        // k3s's manual has a URL here for Docker Hub.
+        let is_url = section != Section::Mirrors && key.contains("://");
+        let registry = if is_url { mirror_url(key).map(|it| it.registry) } else { registry_name(key) };
+        let registry = registry.context(section.name())?;
+        match section {
+            Section::Mirrors => decode(entry).and_then(|entry| self.add_mirrors(registry, entry)),
+            Section::Configs => decode(entry).and_then(|entry| self.add_config(&registry, entry, base)),
+            Section::Auths => decode(entry).and_then(AuthEntry::credentials).map(|credentials| {
+                if let Some(credentials) = credentials {
+                    self.credentials.entry(registry).or_insert(credentials);
+                }
+            }),
+        }
+        .with_context(|| format!("{}: {key}", section.name()))
+    }
+
+    fn add_mirrors(&mut self, registry: String, entry: MirrorEntry) -> Result<()> {
+        let rewrites = entry.rewrite.unwrap_or_default();
+        let rules = rewrites.iter().map(|(pattern, to)| (pattern.as_str(), to.as_str()));
+        image_store::Rewrites::new(rules).map_err(|why| anyhow!("rewrite: {why}"))?;
+        let mirror = |url: &String| Ok(MirrorUrl { rewrites: rewrites.clone(), ..mirror_url(url)? });
+        let mut mirrors: Vec<MirrorUrl> = entry.endpoint.iter().flatten().map(mirror).collect::<Result<_>>()?;
+        // As in k3s, a last endpoint that is the registry's default one is not a mirror.
+        if let Some(last) = mirrors.last_mut().filter(|it| it.url == format!("https://{}", host_of(&registry))) {
+            last.rewrites.clear();
+        }
+        self.mirrors.entry(registry).or_default().extend(mirrors);
+        Ok(())
+    }
+
+    /// The credentials of `"*"` go only to hosts that the user has named. Otherwise any pod could get them, by
+    /// naming a registry of its own.
+    fn share_among_mirrors(&mut self, credentials: &Credentials) -> Result<()> {
+        let mut mirrors = self.mirrors.values().flatten().peekable();
+        ensure!(
+            mirrors.peek().is_some(),
+            "configs: \"*\": auth goes only to the endpoints under mirrors, and there are none; name each registry"
+        );
+        for mirror in mirrors.filter(|mirror| !self.tls.contains_key(&mirror.registry)) {
+            self.credentials.entry(mirror.registry.clone()).or_insert_with(|| credentials.clone());
         }
         Ok(())
     }
@@ -198,10 +249,6 @@ impl Entries {
     fn add_config(&mut self, registry: &str, entry: ConfigEntry, base: &Path) -> Result<()> {
         let tls = entry.tls.map(|tls| tls.check(base)).transpose().context("tls")?.unwrap_or_default();
         let credentials = entry.auth.map(AuthEntry::credentials).transpose().context("auth")?.flatten();
-        ensure!(
-            registry != DEFAULT || credentials.is_none(),
-            "auth is not supported for \"*\", which would send it to every registry; name each registry or mirror"
-        );
         let is_same = |old: &Tls| *old == tls && self.credentials.get(registry) == credentials.as_ref();
         ensure!(
             self.tls.get(registry).is_none_or(is_same),
@@ -222,6 +269,7 @@ impl Entries {
             let mirrors = urls.filter(|mirror| seen.insert(&mirror.url)).map(|mirror| Endpoint {
                 url: mirror.url.clone(),
                 override_path: mirror.override_path,
+                rewrites: mirror.rewrites.clone(),
                 // With TLS settings containerd would try HTTPS first.
                 tls: if mirror.url.starts_with("https:") { tls_of(&mirror.registry) } else { Tls::default() },
             });
@@ -248,9 +296,10 @@ impl AuthEntry {
         let given = [self.username, self.password, self.auth, self.identity_token];
         Ok(match given.map(|value| value.filter(|value| !value.is_empty())) {
             [None, None, None, None] => None,
-            // containerd prefers them to `auth` too.
-            [Some(username), Some(password), _, None] => Some(Credentials::Password { username, password }),
-            [None, None, Some(auth), None] => {
+            // This is containerd's order of preference.
+            [Some(username), Some(password), _, _] => Some(Credentials::Password { username, password }),
+            [_, None, _, Some(token)] => Some(Credentials::IdentityToken(token)),
+            [_, _, Some(auth), None] => {
                 let bytes = STANDARD_NO_PAD.decode(auth.replace(['=', ' ', '\n'], "")).ok();
                 let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default();
                 // `echo USER:PASSWORD | base64` adds a newline.
@@ -260,7 +309,6 @@ impl AuthEntry {
                     .context("auth must be USER:PASSWORD in base64")?;
                 Some(Credentials::Password { username: username.to_owned(), password: password.to_owned() })
             }
-            [None, None, None, Some(token)] => Some(Credentials::IdentityToken(token)),
             _ => bail!("give username and password, or auth, or identity_token"),
         })
     }
@@ -353,5 +401,5 @@ fn mirror_url(given: &str) -> Result<MirrorUrl> {
     };
     let override_path = !["", "v2"].contains(&path);
     let path = if override_path { format!("/{path}") } else { String::new() };
-    Ok(MirrorUrl { url: format!("{scheme}://{}{path}", host_of(&registry)), registry, override_path })
+    Ok(MirrorUrl { url: format!("{scheme}://{}{path}", host_of(&registry)), registry, override_path, rewrites: BTreeMap::new() })
 }

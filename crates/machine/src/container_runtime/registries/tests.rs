@@ -72,6 +72,48 @@ fn credentials_are_text_and_go_by_the_host_that_asks() {
 }
 
 #[test]
+fn the_wildcards_credentials_go_only_to_named_mirrors_without_an_entry() {
+    let text = "mirrors: {'*': {endpoint: [a.test, b.test, c.test]}}\n\
+                configs: {'*': {auth: {username: all, password: p}}, b.test: , d.test: {auth: {username: u, identity_token: t}}}\n\
+                auths: {'https://c.test': {username: old, password: q}, d.test: {username: old, password: q}}\n";
+    let expect = [
+        ("a.test".to_owned(), password("all", "p")),
+        ("c.test".to_owned(), password("old", "q")),
+        ("d.test".to_owned(), Credentials::IdentityToken("t".into())),
+    ];
+    assert_eq!(plan(&[], text).unwrap().credentials, expect.into());
+}
+
+#[test]
+fn rewrites_are_for_the_files_mirrors_and_not_for_the_registry_itself() {
+    let text = "mirrors:\n  r.test:\n    endpoint: ['r.test:443', r.test]\n    rewrite: {'^a\\.b/(.*)': c/$1}\n";
+    let hosts = &plan(&["r.test=http://flag.test"], text).unwrap().hosts["r.test"];
+    assert_eq!(Vec::from_iter(hosts.mirrors.iter().map(|mirror| mirror.rewrites.len())), [0, 1, 0]);
+    let table = "[host.\"https://r.test:443\".rewrite]\n\"^a\\\\.b/(.*)\" = \"c/$1\"\n";
+    assert!(hosts.toml().contains(table), "{}", hosts.toml());
+}
+
+#[test]
+fn containerd_gets_a_prefix_as_a_path_and_no_other_rewrite() {
+    for (endpoint, rules, expect) in [
+        ("m.test", "'^(.*)$': hub/$1", Some("https://m.test/v2/hub")),
+        ("m.test/v2/", "'(.*)': 'a/b/${1}'", Some("https://m.test/v2/a/b")),
+        ("m.test/api", "'^': hub/", Some("https://m.test/api/hub")),
+        ("m.test", "'^team/(.*)': hub/$1", None),
+        ("m.test", "'(.*)': $1/$1", None),
+        ("m.test", "'(.*)': a/$1, '^b': c", None),
+    ] {
+        let text = format!("mirrors:\n  r.test:\n    endpoint: [{endpoint}]\n    rewrite: {{{rules}}}\n");
+        let mut hosts = plan(&[], &text).unwrap().hosts;
+        match (replace_rewrites(&mut hosts), expect) {
+            (Ok(()), Some(url)) => assert_eq!(urls(&hosts["r.test"]), [(url, true)]),
+            (Err(error), None) => assert!(error.to_string().contains("--runtime builtin"), "{error}"),
+            (result, _) => panic!("{rules}: {result:?}"),
+        }
+    }
+}
+
+#[test]
 fn every_document_counts_and_aliases_share_entries() {
     let text = "---\nmirrors:\n  a.test: &m {endpoint: [m.test]}\n  b.test: *m\n---\nmirrors: {c.test: {endpoint: [n.test]}}\n---\n";
     let hosts = plan(&[], text).unwrap().hosts;
@@ -100,7 +142,8 @@ fn mistakes_are_named_and_passwords_are_not() {
         ),
         ("mirrors:\nmirrors:\n".into(), "line 2: key \"mirrors\" already set"),
         (tls("{insecure_skip_verify: maybe}"), "insecure_skip_verify: expected true or false"),
-        (mirror("{rewrite: {'^a': b}}"), "mirrors: a.test: rewrite is not supported"),
+        (mirror("{rewrite: {'^(a': b}}"), "mirrors: a.test: rewrite: \"^(a\" is not a regular expression"),
+        ("mirrors: {a.test: {x: }}\nconfigs: {b.test: {y: }}".into(), "`rewrite`\nconfigs: b.test: unknown field `y`"),
         (mirror("{endpoint: [ftp://b.test]}"), "is not the URL of a registry"),
         (mirror("{endpoint: ['https://u:s3cret@b.test']}"), "credentials cannot be part"),
         ("mirrors: {../a: }".into(), "is not a registry"),
@@ -114,7 +157,7 @@ fn mistakes_are_named_and_passwords_are_not() {
         (auth("{username: u, password: \"s3cret}"), "line"),
         (auth("\n      username: u\n      password: *s3cret"), "line 5"),
         (auth("\n      username: u\n      password: !s3cret"), "quote a value"),
-        ("configs: {'*': {auth: {username: u, password: s3cret}}}".into(), "not supported for \"*\""),
+        ("configs: {'*': {auth: {username: u, password: s3cret}}}".into(), "only to the endpoints under mirrors"),
         ("configs: {docker.io: {auth: {identity_token: t}}, index.docker.io: }".into(), "keep one"),
         (tls("{ca_file: none.pem}"), "tls: ca_file: reading"),
         (tls("{cert_file: ca.pem}"), "give both"),
