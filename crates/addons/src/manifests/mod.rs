@@ -19,7 +19,7 @@ mod record;
 mod report;
 mod requests;
 pub mod shared;
-mod watch;
+pub mod watch;
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};

@@ -58,14 +58,20 @@ impl FolderWatch {
     }
 
     /// Reads the folder, and watches what is in it now. Blocks.
-    pub fn scan(&mut self) -> Entries {
+    pub(super) fn scan(&mut self) -> Entries {
+        self.scan_with(folder::scan)
+    }
+
+    /// The same for other contents. `scan` gets the folder, and a function that it must call with each folder
+    /// and each link to a file before it reads them.
+    pub fn scan_with<T>(&mut self, scan: impl FnOnce(&Path, &mut dyn FnMut(&Path)) -> T) -> T {
         let writes = Flags::IN_MODIFY | Flags::IN_CLOSE_WRITE | Flags::IN_ATTRIB;
         let names = Flags::IN_CREATE | Flags::IN_DELETE | Flags::IN_MOVE;
         let mask = writes | names | Flags::IN_MOVE_SELF | Flags::IN_DELETE_SELF;
         self.read_events();
         (self.has_changed, self.error) = (false, None);
         let before = std::mem::take(&mut self.paths);
-        let entries = folder::scan(&self.root, &mut |path| match self.inotify.add_watch(path, mask) {
+        let entries = scan(&self.root, &mut |path| match self.inotify.add_watch(path, mask) {
             Ok(descriptor) => drop(self.paths.insert(descriptor, path.to_owned())),
             // The scan reports it.
             Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => {}

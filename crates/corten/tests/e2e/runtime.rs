@@ -165,6 +165,25 @@ fn registries_drop_ins_and_archives() {
         c.corten(&["image", "pull"], &["prefix.test/app:1"]).ok();
         c.corten(&["image", "pull"], &[&format!("{plain_at}/none:1")]).fails().has(&["not found"]);
 
+        step("the images folder is watched");
+        let until_listed = |name: &str| {
+            eventually(name, || Some(c.corten(&["image", "ls"], &[]).ok().out).filter(|all| !all.contains(name)).map_or(Ok(()), Err));
+        };
+        let late = small_image("e2e.local/late:1").to_bytes();
+        let archive = write(c.dir.join("images/more/late.tar"), &late[..late.len() / 2]);
+        plain.push("listed", "1", &small_image("listed"));
+        let list = write(c.dir.join("images/pull.txt"), "\u{feff}a b\r\nother.test/listed:1");
+        until_listed("other.test/listed:1");
+        eventually("both are reported", || {
+            let all = problems(&c);
+            (all.contains("image archive more/late.tar") && all.contains("line 1: ")).then_some(()).ok_or(all)
+        });
+        write(archive.into(), late);
+        fs::remove_file(list).unwrap();
+        until_listed("e2e.local/late:1");
+        until_cleared(&c, "late.tar");
+        until_cleared(&c, "pull.txt");
+
         step("image rm");
         c.corten(&["image", "rm"], &["app:1"]).fails().has(&["the pod default/second uses it"]);
         c.corten(&["image", "rm"], &["corten.local/pause:1"]).fails().has(&["pod sandboxes use it"]);

@@ -11,7 +11,7 @@ use machine::problems::Problems;
 use machine::{Directory, Settings};
 use tasks::{Finished, Tasks};
 
-use super::{archives, cni_directories, cni_file, trial_sandbox};
+use super::{images_folder, cni_directories, cni_file, trial_sandbox};
 
 /// The start continues if the runtime does not respond within this time. The node is then not Ready, and
 /// reports why.
@@ -80,7 +80,7 @@ async fn set_up(
     if has_bridge && kind != RuntimeKind::Containerd {
         cni_directories::check(directory, client, kind, tasks);
     }
-    archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
+    images_folder::start(directory, (client, Images::at(client.path())), Some(client.path()), tasks).await?;
     trial_sandbox::check(directory, client, trial_sandbox::Backend::External(kind), tasks).await;
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! The container runtime of `up` and `join`: the built-in one, a containerd of our own or the user's runtime,
 //! and the images that it starts with.
 
-mod archives;
 mod builtin_runtime;
 mod cni_directories;
 mod cni_file;
 mod containerd_access;
 mod external_runtime;
+pub mod images_folder;
 mod remedies;
 pub mod removal;
 mod switch;
@@ -156,7 +156,7 @@ pub(crate) async fn import_images(
         Backend::External => return external_runtime::prepare(directory, settings, client, tasks).await,
         Backend::Builtin(store) => {
             switch::enter_builtin(directory, settings, store).await?;
-            archives::import(directory, &Images::at(client.path()), Some(client.path())).await?;
+            images_folder::start(directory, (client, Images::at(client.path())), Some(client.path()), tasks).await?;
             if needs_trial {
                 let systemd_cgroup = machine::cgroups::uses_systemd(settings);
                 trial_sandbox::check(
@@ -184,7 +184,7 @@ pub(crate) async fn import_images(
         let context = || format!("importing the pause image with the snapshotter {}", config.snapshotter);
         images.import(&file).await.with_context(context)?;
     }
-    archives::import(directory, &images, None).await?;
+    images_folder::start(directory, (client, images), None, tasks).await?;
     let is_default =
         config.sandbox_image == PAUSE && config.snapshotter == "overlayfs" && config.drop_ins.is_empty();
     if needs_trial || !is_default {

@@ -139,17 +139,8 @@ impl Node {
         Ok(names)
     }
 
-    /// Through the CRI, as the kubelet does for a pod without pull secrets.
     async fn pull(&self, name: &str) -> Result<Vec<String>> {
-        let mut credentials =
-            kubelet::node_credentials(name, &self.directory.kubelet().join("config.json")).into_iter();
-        let pull = async {
-            let mut pulled = self.client.pull_image(name, credentials.next(), None).await;
-            while let Some(next) = credentials.next().filter(|_| pulled.is_err()) {
-                pulled = self.client.pull_image(name, Some(next), None).await;
-            }
-            pulled
-        };
+        let pull = supervisor::runtime::images_folder::pull(&self.directory, &self.client, name);
         let mut seen = BTreeMap::new();
         let measure = async || add_downloads(&mut seen, self.client.downloads().await.unwrap_or_default());
         let what = format!("pulling {name}");
