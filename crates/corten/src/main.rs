@@ -113,6 +113,9 @@ enum Command {
     /// Run the cluster DNS in a pod
     #[command(hide = true)]
     ClusterDns(cluster_dns::Flags),
+    /// Run the built-in pod network in a pod
+    #[command(hide = true)]
+    PodNetwork(commands::pod_network::Flags),
     /// The etcd client, as upstream's; `corten etcdctl --help` lists its commands
     #[command(disable_help_flag = true)]
     Etcdctl(commands::etcdctl::Flags),
@@ -226,6 +229,7 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Kubectl(flags) => Ok(commands::kubectl::run(flags.arguments)),
         Command::Kubeadm(command) => commands::kubeadm::run(command),
         Command::ClusterDns(flags) => cluster_dns::run(flags),
+        Command::PodNetwork(flags) => commands::pod_network::run(flags),
         Command::Etcdctl(_) => commands::etcdctl::run(),
         Command::Etcdutl(flags) => commands::etcdutl::run(flags),
         Command::KubeApiserver(flags) => components::apiserver::run(*flags),

@@ -36,6 +36,7 @@ use anyhow::Result;
 pub use flags::Command;
 pub use host::Host;
 pub use objects::create_proxy_for_label;
+pub use oci::components::{POD_NETWORK, add_on as add_on_image};
 
 /// Runs one command.
 pub async fn run(command: Command, host: &Host) -> Result<()> {

@@ -74,7 +74,7 @@ pub async fn run(flags: Reset, host: &Host) -> Result<()> {
     println!("[reset] Removing kubeadm's files");
     remove_files(host, manifests::flag(&etcd, "data-dir"))?;
     println!(
-        "The Node object, images, CNI configuration and kube-proxy's rules stay. `corten kube-proxy --cleanup` removes the rules."
+        "The Node object, images, a CNI plugin's configuration and kube-proxy's rules stay. `corten kube-proxy --cleanup` removes the rules."
     );
     Ok(())
 }

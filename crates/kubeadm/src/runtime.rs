@@ -53,6 +53,7 @@ impl Runtime {
     pub async fn import_images(&self, host: &Host, cluster: &Cluster, is_worker: bool) -> Result<()> {
         let mut names =
             components::names(LOCAL_REPOSITORY, &cluster.kubernetes_version, &cluster.etcd.local.image_tag);
+        names.extend(components::ADD_ONS.map(components::add_on));
         // A worker needs no registry in upstream's cluster either.
         let proxy = cluster.image("kube-proxy");
         if is_worker

@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// For how long new sandboxes use the last result.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
-/// Asks one name server for the addresses of a name.
+/// Asks one name server, as resolv.conf has it, for the addresses of a name.
 pub type DnsLookup =
     Box<dyn Fn(String, String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> + Send + Sync>;
 

@@ -15,6 +15,10 @@ pub const PAUSE_IMAGES: [&str; 3] =
     ["registry.k8s.io/pause:3.10", "registry.k8s.io/pause:3.10.1", "registry.k8s.io/pause:3.10.2"];
 /// The name of Corten's DNS server, which upstream does not have.
 pub const DNS: &str = "cluster-dns";
+/// The name of the built-in pod network as a pod.
+pub const POD_NETWORK: &str = "pod-network";
+/// What runs from the image on any node.
+pub const ADD_ONS: [&str; 3] = ["kube-proxy", DNS, POD_NETWORK];
 
 const KUBERNETES: [&str; 4] = ["kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler"];
 
@@ -23,6 +27,12 @@ pub fn names(repository: &str, version: &str, etcd_tag: &str) -> Vec<String> {
     let dns = (repository == LOCAL_REPOSITORY).then_some(DNS);
     let versioned = KUBERNETES.into_iter().chain(dns).map(|name| format!("{repository}/{name}:{version}"));
     versioned.chain([format!("{repository}/etcd:{etcd_tag}")]).collect()
+}
+
+/// The image of an add-on. Its tag names no version, but whichever program the node has: nodes are upgraded one
+/// by one, and cannot pull it.
+pub fn add_on(name: &str) -> String {
+    format!("{LOCAL_REPOSITORY}/{name}:node")
 }
 
 /// This machine's `nft`, which kube-proxy runs.

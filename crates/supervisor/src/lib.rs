@@ -20,6 +20,7 @@ mod metrics;
 mod monitoring;
 mod network;
 mod network_mode;
+pub mod network_pod;
 mod network_policy;
 mod network_status;
 mod node;

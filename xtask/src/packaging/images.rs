@@ -14,8 +14,9 @@ const OLDER_PAUSE_IMAGES: [&str; 2] = ["registry.k8s.io/pause:3.6", "registry.k8
 pub fn write(program: &Program, directory: &Path) -> Result<()> {
     let result = output(&mut program.command(&["kubelet", "--version"]))?;
     let version = result.split([' ', '+']).nth(1).context("`corten kubelet --version` names no version")?;
-    let names =
+    let mut names =
         [UPSTREAM_REPOSITORY, LOCAL_REPOSITORY].map(|it| components::names(it, version, ETCD_TAG)).concat();
+    names.extend(components::ADD_ONS.map(components::add_on));
     let nft = components::find_nft().context("kube-proxy's image needs nft: install nftables")?;
     let mut image = components::image(&program.path, &nft, &names)?;
     for name in ["LICENSE", "THIRD-PARTY.md"] {

@@ -11,5 +11,10 @@ pub fn run(command: Command) -> Result<ExitCode> {
     let program = std::env::current_exe().context("finding this program")?;
     let host = kubeadm::Host { clock, entropy, program, root: "/".into() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(kubeadm::run(command, &host)).map(|()| ExitCode::SUCCESS)
+    let is_reset = matches!(command, Command::Reset(_));
+    runtime.block_on(kubeadm::run(command, &host))?;
+    if is_reset {
+        runtime.block_on(super::pod_network::cleanup())?;
+    }
+    Ok(ExitCode::SUCCESS)
 }

@@ -24,6 +24,7 @@ pub mod logs;
 mod machine_comparison;
 mod new_address;
 pub mod node;
+pub mod pod_network;
 mod purge;
 pub mod recover;
 pub mod reference;

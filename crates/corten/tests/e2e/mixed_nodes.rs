@@ -71,6 +71,54 @@ fn until_worker_works(server: &IsolatedMachine, worker: &IsolatedMachine) {
     eventually("logs work", || server.sh(&format!("kubectl logs -n kube-system $({pod})")).done());
 }
 
+/// A server and a client on each node: `server-1`, `client-2` and so on.
+const PODS: &str = r#"for n in 1 2; do
+  run="--image e2e.local/busybox:1 --overrides {\"spec\":{\"nodeName\":\"node-$n\",\"terminationGracePeriodSeconds\":0}}"
+  kubectl run server-$n $run --expose --port 80 --command -- sh -c 'hostname > /tmp/index.html; httpd -f -h /tmp'
+  kubectl run client-$n $run --command -- sleep 600
+done"#;
+
+const POLICIES: &str = "kubectl apply -f - <<END
+{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, spec: {podSelector: {matchLabels: {run: server-2}}}}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: only-dns}
+spec:
+  podSelector: {matchLabels: {run: client-2}}
+  policyTypes: [Egress]
+  egress: [{to: [{namespaceSelector: {}, podSelector: {matchLabels: {k8s-app: kube-dns}}}]}]
+END";
+
+#[track_caller]
+fn check_pod_network(server: &IsolatedMachine, worker: &IsolatedMachine) {
+    step("pods of both nodes reach each other by name");
+    for (machine, import) in [(server, "corten image import"), (worker, "ctr -n k8s.io images import")] {
+        busybox_archive("e2e.local/busybox:1", &machine.path("busybox.tar"));
+        machine.sh(&format!("{import} busybox.tar")).ok();
+    }
+    server.sh(PODS).ok();
+    let get = |from: u8, to: u8| server.sh(&format!("kubectl exec client-{from} -- curl -sS --max-time 1 server-{to}"));
+    for (from, to) in [(1, 2), (2, 1), (2, 2)] {
+        eventually("the server responds", || get(from, to).is(&format!("server-{to}")));
+    }
+    eventually("its pods are masqueraded and filtered", || {
+        let filters = "for port in $(ip -o link show type veth | grep -o 'veth[0-9a-f]*'); do tc filter show dev $port ingress; done";
+        worker.sh(&format!("nft list ruleset | grep -q '10.50.*masquerade'; {filters} | grep -c bytecode")).is("2")
+    });
+
+    step("policies hold there, and allow the DNS");
+    server.sh(POLICIES).ok();
+    for (from, to) in [(1, 2), (2, 1)] {
+        eventually("the connection times out", || {
+            let output = get(from, to);
+            (output.code == 28 && !output.err.contains("Resolving")).then_some(()).ok_or(output.to_string())
+        });
+    }
+    get(1, 1).is("server-1").unwrap();
+    server.sh("kubectl delete networkpolicies,pods --all --wait=false").ok();
+}
+
 fn stop_kubelet(machine: &IsolatedMachine, pid: &str) {
     machine.sh(&format!("kill {pid}")).ok();
     eventually("the kubelet has stopped", || {
@@ -113,6 +161,7 @@ fn a_kubeadm_node_joins_up_and_takes_the_settings_of_installers() {
     let Some(switch) = Switch::new() else { return };
     let [server, worker] = [1, 2].map(|number| switch.boot(number));
     let join = start_server(&server, "");
+    worker.sh("rm /etc/cni/net.d/*").ok();
     // The machines share a disk that may be nearly full.
     let roomy = r"s/^\( *\)rotateCertificates: true$/&\n\1evictionHard: {nodefs.available: 100Mi}\n\1imageGCHighThresholdPercent: 100/";
     server.sh(&format!("kubectl get -n kube-system configmap kubelet-config -o yaml | sed '{roomy}' | kubectl replace -f -")).ok();
@@ -121,10 +170,9 @@ fn a_kubeadm_node_joins_up_and_takes_the_settings_of_installers() {
     step("join");
     worker.sh(&format!("kubeadm {join}")).ok();
     until_worker_works(&server, &worker);
-    server
-        .sh("kubectl get pods -n kube-system -o jsonpath='{.items[*].spec.nodeName}'")
-        .is("node-2")
-        .unwrap();
+    let nodes_of_pods = "kubectl get pods -n kube-system -o jsonpath='{.items[*].spec.nodeName}'";
+    eventually("only that node has the add-ons", || server.sh(nodes_of_pods).is("node-2 node-2"));
+    check_pod_network(&server, &worker);
 
     step("the kubelet starts again with more settings");
     std::fs::write(worker.path("more.yaml"), MORE_CONFIG).unwrap();
@@ -177,6 +225,10 @@ fn a_kubeadm_node_joins_up_and_takes_the_settings_of_installers() {
     for installer in ["kubeadm", "kubespray", "kind", "minikube", "k0s", "talos"] {
         start_with_sample(&worker, installer);
     }
+
+    step("reset removes the pod network");
+    worker.sh("kubeadm reset --force").ok().has(&["Removed the built-in pod network"]);
+    worker.sh("ls /etc/cni/net.d; { ip route; ip link; nft list tables; } | grep -E '10[.]50[.]|crt|corten' || true").is("").unwrap();
 }
 
 /// The directory of upstream's programs, if this is a run that has them.
@@ -204,21 +256,16 @@ fn upstreams_node_joins_up() {
         return;
     };
     let [server, worker] = [1, 2].map(|number| switch.boot(number));
-    let join = start_server(&server, "--pod-network none");
+    let join = start_server(&server, "--pod-network vxlan");
+    worker.sh("rm /etc/cni/net.d/*").ok();
+    import(&worker, CORTEN.as_ref(), &[oci::components::add_on(oci::components::POD_NETWORK)]);
     // In place of the registry.
     let image = format!("registry.k8s.io/kube-proxy:{}", apimachinery::version::UPSTREAM);
     import(&worker, &programs.join("kube-proxy"), &[image]);
     install_upstream(&worker, &programs);
     worker.sh(&format!("kubeadm {join} {PREFLIGHT}")).ok();
     until_worker_works(&server, &worker);
-
-    step("a pod there finds a Service by its name");
-    busybox_archive("e2e.local/busybox:1", &worker.path("busybox.tar"));
-    worker.sh("ctr -n k8s.io images import busybox.tar").ok();
-    let place = r#"--overrides '{"spec": {"nodeName": "node-2"}}'"#;
-    server.sh(&format!("kubectl run client --image e2e.local/busybox:1 {place} --command -- sleep 600")).ok();
-    let lookup = "kubectl exec client -- timeout 5 nslookup -type=a kubernetes.default.svc.cluster.local";
-    eventually("the DNS responds", || server.sh(lookup).done()).has(&["10.96.0.1\n"]);
+    check_pod_network(&server, &worker);
 }
 
 #[test]

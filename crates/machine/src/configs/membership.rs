@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
+use super::network_pod::NetworkPodConfig;
 use crate::data_dir::Directory;
 use crate::ip::ranges::Ranges;
 use crate::node_address;
@@ -78,6 +79,8 @@ pub struct JoinedNodesConfig {
     pub pod_network: PodNetworkMode,
     pub has_kube_proxy: bool,
     pub disabled_on_all_nodes: Vec<Feature>,
+    /// `None` under `--pod-network none`.
+    pub network_pod: Option<NetworkPodConfig>,
 }
 
 impl JoinedNodesConfig {
@@ -90,6 +93,7 @@ impl JoinedNodesConfig {
             pod_network: settings.pod_network(),
             has_kube_proxy: settings.is_enabled(Feature::KubeProxy),
             disabled_on_all_nodes: settings.control_plane.k3s.disabled_features(),
+            network_pod: NetworkPodConfig::of(settings),
         }
     }
 }

@@ -8,6 +8,7 @@ pub mod kubelet;
 pub mod membership;
 pub mod monitoring;
 pub mod network;
+pub mod network_pod;
 pub mod traffic;
 
 use anyhow::Result;

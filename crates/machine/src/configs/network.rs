@@ -52,13 +52,7 @@ pub fn firewall_config(directory: &Directory, ranges: Ranges) -> firewall::Confi
 
 /// `None` under `--pod-network none`, where another plugin's routes look like ours.
 pub fn routes_config(directory: &Directory, settings: &Settings) -> Option<routes::Config> {
-    let mode = match settings.pod_network() {
-        PodNetworkMode::Auto => routes::Mode::Auto,
-        PodNetworkMode::Routes => routes::Mode::Routes,
-        PodNetworkMode::Vxlan => routes::Mode::Vxlan,
-        PodNetworkMode::Wireguard => routes::Mode::WireGuard,
-        PodNetworkMode::None => return None,
-    };
+    let mode = routes_mode(settings.pod_network())?;
     Some(routes::Config {
         node_name: settings.node_name.clone(),
         node_ip: settings.advertise_address,
@@ -66,6 +60,16 @@ pub fn routes_config(directory: &Directory, settings: &Settings) -> Option<route
         mode,
         bridge: cni::names(&directory.root).bridge,
     })
+}
+
+pub fn routes_mode(mode: PodNetworkMode) -> Option<routes::Mode> {
+    match mode {
+        PodNetworkMode::Auto => Some(routes::Mode::Auto),
+        PodNetworkMode::Routes => Some(routes::Mode::Routes),
+        PodNetworkMode::Vxlan => Some(routes::Mode::Vxlan),
+        PodNetworkMode::Wireguard => Some(routes::Mode::WireGuard),
+        PodNetworkMode::None => None,
+    }
 }
 
 pub fn cni_config(directory: &Directory, settings: &Settings) -> cni::Config {

@@ -3,11 +3,9 @@
 
 use anyhow::{Context, Result};
 use api::apps::v1::DaemonSet;
-use api::core::v1::Node;
-use client::{Client, Patch};
+use client::Client;
 use kubeadm::token::NAMESPACE;
 use machine::configs::membership::JoinedNodesConfig;
-use tree::json;
 
 pub const LABEL: &str = "corten.dev/kube-proxy";
 
@@ -19,11 +17,4 @@ pub async fn create(client: &Client, config: &JoinedNodesConfig) -> Result<()> {
     }
     let server = format!("https://{}", config.public_endpoint);
     kubeadm::create_proxy_for_label(client, &server, &config.ranges.pods.to_string(), LABEL).await
-}
-
-pub async fn label(client: &Client, node: &str) -> Result<()> {
-    let mut patch = json!({"metadata": {"labels": {}}});
-    patch["metadata"]["labels"][LABEL] = json!("true");
-    let patched = client.patch::<Node>("", node, &Patch::Merge(patch)).await;
-    patched.map(drop).with_context(|| format!("labelling the Node {node}"))
 }

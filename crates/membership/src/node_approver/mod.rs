@@ -5,6 +5,7 @@
 //! Here one ConfigMap records that. Every server runs this approver: a claim is written before its CSR is
 //! approved, and the ConfigMap's resourceVersion keeps two servers from giving away the same thing.
 
+mod kubeadm_network;
 mod kubeadm_proxy;
 mod plan;
 #[cfg(test)]
@@ -20,7 +21,7 @@ use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequest
 use api::core::v1::{ConfigMap, Node, Service};
 use api::discovery::v1::EndpointSlice;
 use api::meta::v1::ObjectMeta;
-use client::{Client, Event, Gvr, Informer, Kind as _, ListParams, PartialObject, WorkQueue};
+use client::{Client, Event, Gvr, Informer, Kind as _, ListParams, PartialObject, Patch, WorkQueue};
 use components::world::World;
 use kubeadm::token::NAMESPACE;
 use machine::Directory;
@@ -46,7 +47,7 @@ struct Approver {
     nodes: Informer<PartialObject>,
     /// Set once the policy for joined nodes is in place. A cluster without any does not pay for it.
     volume_policy: OnceCell<()>,
-    kubeadm_proxy: OnceCell<()>,
+    kubeadm_add_ons: OnceCell<()>,
 }
 
 /// Runs until shutdown. The client is an administrator's.
@@ -81,7 +82,7 @@ pub async fn run(
         requests,
         nodes,
         volume_policy: OnceCell::new(),
-        kubeadm_proxy: OnceCell::new(),
+        kubeadm_add_ons: OnceCell::new(),
     };
     let work = async {
         while queue.get().await.is_some() {
@@ -174,18 +175,30 @@ impl Approver {
         for (csr, decision) in decisions {
             self.apply(csr, decision).await?;
         }
-        self.add_proxies(&claims).await?;
+        self.select_kubeadm_nodes(&claims).await?;
         Ok(age.map(|age| Duration::from_secs((age / 4).clamp(1, 30).unsigned_abs())))
     }
 
-    /// A node whose label the user has set to another value keeps that.
-    async fn add_proxies(&self, claims: &Claims) -> Result<()> {
-        let is_enabled = self.config.has_kube_proxy;
-        for (name, _) in claims.0.iter().filter(|(_, claim)| claim.kubeadm && is_enabled) {
+    /// Gives the nodes that have joined with kubeadm the labels of their DaemonSets. A label that the user has set
+    /// to another value stays.
+    async fn select_kubeadm_nodes(&self, claims: &Claims) -> Result<()> {
+        let (client, config) = (&self.client, &self.config);
+        let create = async || {
+            if config.has_kube_proxy {
+                kubeadm_proxy::create(client, config).await?;
+            }
+            kubeadm_network::apply(client, config.network_pod.as_ref()).await
+        };
+        let labels = [(kubeadm_proxy::LABEL, config.has_kube_proxy), (kubeadm_network::LABEL, config.network_pod.is_some())];
+        for (name, _) in claims.0.iter().filter(|(_, claim)| claim.kubeadm) {
             let Some(node) = self.nodes.store().get("", name) else { continue };
-            self.kubeadm_proxy.get_or_try_init(|| kubeadm_proxy::create(&self.client, &self.config)).await?;
-            if !node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(kubeadm_proxy::LABEL)) {
-                kubeadm_proxy::label(&self.client, name).await?;
+            self.kubeadm_add_ons.get_or_try_init(&create).await?;
+            let is_set = |label: &str| node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(label));
+            let missing = labels.iter().filter(|(label, is_enabled)| *is_enabled && !is_set(label));
+            let missing = BTreeMap::from_iter(missing.map(|(label, _)| (*label, "true")));
+            if !missing.is_empty() {
+                let patch = Patch::Merge(tree::json!({"metadata": {"labels": missing}}));
+                client.patch::<Node>("", name, &patch).await.with_context(|| format!("labelling the Node {name}"))?;
             }
         }
         Ok(())

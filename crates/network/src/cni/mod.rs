@@ -153,7 +153,7 @@ pub async fn prepare_kernel(config: &Config) -> Result<Setup, Error> {
 }
 
 /// Whether the kernel has `br_netfilter`, without which no rule sees the traffic between a node's pods.
-pub(crate) fn has_bridge_netfilter() -> bool {
+pub fn has_bridge_netfilter() -> bool {
     sysctl::exists("net/bridge/bridge-nf-call-iptables")
 }
 

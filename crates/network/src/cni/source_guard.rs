@@ -6,11 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
+use linux::inotify::FileWatch;
 use linux::netlink::{Netlink, Sources};
 use tokio::sync::Mutex;
 
 use super::{Config, leases};
+use crate::status::{Failure, Part, Status};
+
+/// The pause between a new lease and the next pass. It doubles, since the interface gets its address later.
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 pub struct SourceGuard {
     config: Config,
@@ -32,6 +39,25 @@ impl SourceGuard {
     /// only while the cluster is not creating sandboxes.
     pub async fn filter_running_pods(&self) -> linux::Result<()> {
         self.filter(true).await
+    }
+
+    /// For a kubelet that does not wait for the filter: adds it as soon as a sandbox has its lease. Runs until it
+    /// is dropped.
+    pub async fn follow_leases(&self, status: &Status) -> linux::Result<()> {
+        let (directory, watch) = (leases::directory(&self.config), FileWatch::open()?);
+        let mut pause = FIRST_PAUSE;
+        loop {
+            std::fs::create_dir_all(&directory)
+                .map_err(|error| linux::Error::new(format!("creating {}", directory.display()), error))?;
+            watch.add(&directory)?;
+            let failure = self.filter_new_pods().await.err().map(|error| {
+                let message = format!("pods can send from the addresses of others: {}", error.chain());
+                Failure::error(message, "install the kernel modules sch_ingress and cls_bpf")
+            });
+            status.report(Part::SourceFilter, failure);
+            let has_changed = tokio::time::timeout(pause, watch.changed()).await.is_ok();
+            pause = if has_changed { FIRST_PAUSE } else { LONGEST_PAUSE.min(pause * 2) };
+        }
     }
 
     async fn filter(&self, includes_unknown: bool) -> linux::Result<()> {
