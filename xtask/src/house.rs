@@ -57,7 +57,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
         "api apiextensions apimachinery cel client etcd exposition go-compat http-plumbing kinds linux shedding streaming tasks tls tree",
     ),
     ("controllers", "api apimachinery client exposition go-compat kinds tasks tree"),
-    ("kubeadm", "api apimachinery client cri etcd go-compat linux oci pki tree"),
+    ("kubeadm", "api apimachinery client cri etcd etcd-cli go-compat linux oci pki tree"),
     ("scheduler", "api apimachinery client kinds tasks tree"),
     (
         "kubelet",

@@ -85,8 +85,13 @@ async fn start(directory: &Path, ports: &[u16; 6], count: usize) -> Member {
     }
     // A learner serves no member list.
     if count == 1 {
-        let list = client::within(TIMEOUT, member.client.cluster().member_list(MemberListRequest::default())).await;
-        assert_eq!(list.unwrap().members[0].client_ur_ls, [member.url.as_str()], "it serves before it has published");
+        let list =
+            client::within(TIMEOUT, member.client.cluster().member_list(MemberListRequest::default())).await;
+        assert_eq!(
+            list.unwrap().members[0].client_ur_ls,
+            [member.url.as_str()],
+            "it serves before it has published"
+        );
     }
     member
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use apimachinery::names::{is_dns1123_subdomain, is_wildcard_dns1123_subdomain};
 use apimachinery::version::UPSTREAM;
 use ipnet::IpNet;
-use oci::components::{ETCD_TAG, LOCAL_REPOSITORY};
+use oci::components::{ETCD_TAG, LOCAL_REPOSITORY, add_on};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -19,6 +19,8 @@ use crate::host::PKI_DIR;
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";
 pub const KUBELET_VERSION: &str = "kubelet.config.k8s.io/v1beta1";
 pub const PROXY_VERSION: &str = "kubeproxy.config.k8s.io/v1alpha1";
+/// Precedes the build in an image's tag.
+pub const BUILD_MARK: &str = "_corten";
 pub const DEFAULT_CRI_SOCKET: &str = "unix:///run/containerd/containerd.sock";
 
 /// Fields that upstream always writes, with the values that are supported.
@@ -33,6 +35,9 @@ const FIXED_FIELDS: [(&str, &str); 3] = [
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Cluster {
     pub api_server: Component,
+    /// This machine's [`Host::build`](crate::Host::build).
+    #[serde(skip)]
+    pub build: String,
     pub cluster_name: String,
     pub control_plane_endpoint: String,
     pub controller_manager: Component,
@@ -257,9 +262,22 @@ impl Cluster {
         Ok(url(host, port.unwrap_or(node.port)))
     }
 
+    /// Whether the components' image is made from this program.
+    pub fn has_local_images(&self) -> bool {
+        self.image_repository == LOCAL_REPOSITORY
+    }
+
+    /// The image of a static pod. A local one names its build, so that it can be replaced and put back. The
+    /// underscore is Kubernetes' spelling of a version's `+`.
     pub fn image(&self, component: &str) -> String {
         let tag = if component == "etcd" { &self.etcd.local.image_tag } else { &self.kubernetes_version };
-        format!("{}/{component}:{tag}", self.image_repository)
+        let build =
+            if self.has_local_images() { format!("{BUILD_MARK}{}", self.build) } else { String::new() };
+        format!("{}/{component}:{tag}{build}", self.image_repository)
+    }
+
+    pub fn proxy_image(&self) -> String {
+        if self.has_local_images() { add_on("kube-proxy") } else { self.image("kube-proxy") }
     }
 
     /// The document for the ConfigMap `kubeadm-config`.

@@ -103,6 +103,12 @@ fn entries(host: &Host) -> Vec<Entry> {
     present
 }
 
+pub fn renew_all(host: &Host) -> Result<()> {
+    entries(host)
+        .iter()
+        .try_for_each(|entry| entry.renew(host).with_context(|| format!("renewing {}", entry.name)))
+}
+
 /// The time that is left, in its largest unit.
 pub fn time_left(seconds: i64) -> String {
     let units = [(365 * 86_400, 'y'), (86_400, 'd'), (3600, 'h'), (60, 'm'), (1, 's')];

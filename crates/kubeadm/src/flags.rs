@@ -13,6 +13,9 @@ pub enum Command {
     Init(Box<Init>),
     /// Add this machine to a cluster, as a worker or a control plane
     Join(Box<Join>),
+    /// Upgrade the cluster to this program, one machine after the other
+    #[command(subcommand)]
+    Upgrade(Upgrade),
     /// Undo init or join on this machine
     Reset(Reset),
     /// Manage bootstrap tokens
@@ -137,6 +140,76 @@ pub struct Join {
     pub control_plane: bool,
     #[command(flatten)]
     pub node: NodeFlags,
+}
+
+#[derive(Subcommand)]
+pub enum Upgrade {
+    /// Check the cluster, and show what runs now and what would run
+    Plan {
+        #[command(flatten)]
+        target: Target,
+        /// The checks that only warn, or all
+        #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+        ignore_preflight_errors: Vec<String>,
+        /// The format
+        #[arg(short, long, value_name = "FORMAT", default_value = "text", value_parser = ["text", "json", "yaml"])]
+        output: String,
+    },
+    /// Show how this control plane's manifests would change
+    Diff {
+        #[command(flatten)]
+        target: Target,
+        /// The unchanged lines around each change
+        #[arg(short, long, value_name = "N", default_value_t = 3)]
+        context_lines: usize,
+    },
+    /// Upgrade the first control plane, and the cluster's configuration
+    Apply {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        steps: UpgradeSteps,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+        /// Do not ask, and only warn of failed checks
+        #[arg(short, long)]
+        force: bool,
+    },
+    /// Upgrade a further control plane, or a worker
+    Node {
+        /// The kubeconfig [default: admin.conf, or a worker's kubelet.conf, in /etc/kubernetes]
+        #[arg(long, value_name = "FILE")]
+        kubeconfig: Option<PathBuf>,
+        #[command(flatten)]
+        steps: UpgradeSteps,
+    },
+}
+
+#[derive(Args)]
+pub struct Target {
+    /// The Kubernetes version [default: this program's]
+    pub version: Option<String>,
+    /// An administrator's kubeconfig
+    #[arg(long, value_name = "FILE", default_value = ADMIN_KUBECONFIG)]
+    pub kubeconfig: PathBuf,
+}
+
+/// The flags of both `upgrade apply` and `upgrade node`.
+#[derive(Args)]
+pub struct UpgradeSteps {
+    /// Renew this control plane's certificates
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub certificate_renewal: bool,
+    /// Upgrade this control plane's etcd member too
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub etcd_upgrade: bool,
+    /// Run the checks, show how the files would change, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// The checks that only warn, or all
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub ignore_preflight_errors: Vec<String>,
 }
 
 #[derive(Args)]

@@ -1,5 +1,6 @@
 //! The machine that a command runs on: kubeadm's paths, the clock, and waiting.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,14 @@ pub struct Host {
 }
 
 impl Host {
+    /// Tells this program from any other: its version and the beginning of its hash, as in `0.3.0.1a2b3c4d5e6f`.
+    pub(crate) fn build(&self) -> Result<String> {
+        let program =
+            std::fs::read(&self.program).with_context(|| format!("reading {}", self.program.display()))?;
+        let hash = ring::digest::digest(&ring::digest::SHA256, &program);
+        Ok(format!("{}.{}", env!("CARGO_PKG_VERSION"), hex::encode(&hash.as_ref()[..6])))
+    }
+
     pub(crate) fn path(&self, absolute: &str) -> PathBuf {
         self.root.join(absolute.trim_start_matches('/'))
     }
@@ -86,6 +95,19 @@ pub fn client(access: Access) -> Result<Client> {
 
 pub fn require_root(command: &str) -> Result<()> {
     ensure!(linux::is_root(), "kubeadm {command} needs root; run it with sudo");
+    Ok(())
+}
+
+/// Asks, and fails unless the user agrees. `flag` is the one that skips the question.
+pub fn confirm(question: &str, flag: &str) -> Result<()> {
+    print!("{question} Proceed? [y/N]: ");
+    std::io::stdout().flush()?;
+    let mut reply = String::new();
+    std::io::stdin().read_line(&mut reply)?;
+    ensure!(
+        ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()),
+        "nothing was changed; {flag} does not ask"
+    );
     Ok(())
 }
 

@@ -26,7 +26,7 @@ pub async fn run(mut flags: Init, host: &Host) -> Result<()> {
         None => File::default(),
     };
     file.init.complete_flags(&mut flags)?;
-    let cluster = file.cluster.with_flags(&flags)?;
+    let cluster = Cluster { build: host.build()?, ..file.cluster.with_flags(&flags)? };
     let node = Node::new(&flags.node, file.init).await?;
     let token = tokens::given_or_random(flags.token.as_deref(), host)?;
     let expiration = tokens::expiration(flags.token_ttl.as_deref().unwrap_or("24h"), host.clock.now())?;
@@ -90,18 +90,30 @@ pub async fn run(mut flags: Init, host: &Host) -> Result<()> {
 }
 
 pub fn write_manifest(host: &Host, pod: &Value) -> Result<()> {
-    let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+    write_manifest_text(
+        host,
+        pod["metadata"]["name"].as_str().unwrap_or_default(),
+        &crate::yaml::to_string(pod)?,
+    )
+}
+
+pub fn write_manifest_text(host: &Host, name: &str, text: &str) -> Result<()> {
     // The kubelet would run a temporary file in its directory, unless that is hidden.
     let hidden = manifests::path(&format!(".{name}"));
-    host.write(&hidden, &crate::yaml::to_string(pod)?, 0o600)?;
+    host.write(&hidden, text, 0o600)?;
     let path = manifests::path(name);
-    std::fs::rename(host.path(&hidden), host.path(&path)).with_context(|| format!("writing {path}"))
+    linux::file::rename_durably(&host.path(&hidden), &host.path(&path))
+        .with_context(|| format!("writing {path}"))
+}
+
+pub fn control_plane_pods(host: &Host, cluster: &Cluster, node: &Node) -> [Value; 3] {
+    let public_cas: Vec<&str> =
+        manifests::CA_DIRECTORIES.into_iter().filter(|it| host.path(it).is_dir()).collect();
+    manifests::control_plane(cluster, node, &public_cas)
 }
 
 pub fn write_control_plane(host: &Host, cluster: &Cluster, node: &Node) -> Result<()> {
-    let public_cas: Vec<&str> =
-        manifests::CA_DIRECTORIES.into_iter().filter(|it| host.path(it).is_dir()).collect();
-    manifests::control_plane(cluster, node, &public_cas).iter().try_for_each(|pod| write_manifest(host, pod))
+    control_plane_pods(host, cluster, node).iter().try_for_each(|pod| write_manifest(host, pod))
 }
 
 /// Waits until the API server is ready, and has created its namespaces.

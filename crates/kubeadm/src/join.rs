@@ -5,10 +5,9 @@ use api::core::v1::Node as NodeObject;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::{Access, Client, Secret};
-use oci::components::UPSTREAM_REPOSITORY;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::config::{Cluster, File, InitConfiguration, Node, split_endpoint, url};
+use crate::config::{Cluster, InitConfiguration, Node, split_endpoint, url};
 use crate::flags::Join;
 use crate::host::{self, Host, PKI_DIR, kubeconfig_path, require_root, wait_for};
 use crate::members::Members;
@@ -38,10 +37,12 @@ pub async fn run(flags: Join, host: &Host) -> Result<()> {
         token: Some(Secret::Inline(token.bearer().into_bytes())),
         ..Access::default()
     })?;
-    let cluster = read_cluster(&client, flags.control_plane).await?;
-    let kubelet_config = objects::read_entry(&client, "kubelet-config", "kubelet").await?;
-    let kubelet_config: serde_json::Map<String, Value> =
-        crate::yaml::from_str(&kubelet_config).context("reading the cluster's kubelet configuration")?;
+    let cluster = objects::read_cluster(&client, host, flags.control_plane).await?;
+    ensure!(
+        !flags.control_plane || !cluster.control_plane_endpoint.is_empty(),
+        "no control plane can join: the cluster was created without --control-plane-endpoint"
+    );
+    let kubelet_config = objects::read_kubelet_config(&client).await?;
 
     println!("[preflight] Checking this machine");
     let control_plane = flags.control_plane.then_some(&cluster);
@@ -63,7 +64,7 @@ pub async fn run(flags: Join, host: &Host) -> Result<()> {
     shared_keys::check_unused(host, &files)?;
 
     certificates::mark_provided(host)?;
-    kubelet::configure(host, &node, &kubelet_flags, kubelet_config.into(), runtime.cgroup_driver())?;
+    kubelet::configure(host, &node, &kubelet_flags, kubelet_config, runtime.cgroup_driver())?;
     for (path, text) in files {
         host.write(&path, &text, if path.ends_with(".key") { 0o600 } else { 0o644 })?;
     }
@@ -90,25 +91,6 @@ pub async fn run(flags: Join, host: &Host) -> Result<()> {
     host.remove(&bootstrap_file)?;
     println!("\nThis machine has joined the cluster as {}.", node.name);
     Ok(())
-}
-
-/// A worker needs only the images' names, so it also joins a cluster with settings that are not supported.
-async fn read_cluster(client: &Client, is_control_plane: bool) -> Result<Cluster> {
-    let text = objects::read_entry(client, "kubeadm-config", "ClusterConfiguration").await?;
-    if !is_control_plane {
-        let all: Value = crate::yaml::from_str(&text).context("reading the cluster's configuration")?;
-        let kubernetes_version = all["kubernetesVersion"].as_str().unwrap_or_default().to_owned();
-        let named = all["imageRepository"].as_str().filter(|name| !name.is_empty());
-        let image_repository = named.unwrap_or(UPSTREAM_REPOSITORY).to_owned();
-        return Cluster { kubernetes_version, image_repository, ..Cluster::default() }.complete();
-    }
-    let cluster = File::parse(&text).and_then(|file| file.cluster.complete());
-    let cluster = cluster.context("reading the cluster's configuration")?;
-    ensure!(
-        !cluster.control_plane_endpoint.is_empty(),
-        "no control plane can join: the cluster was created without --control-plane-endpoint"
-    );
-    Ok(cluster)
 }
 
 /// As upstream, the name of a node that is not Ready may be taken over.

@@ -69,18 +69,32 @@ pub fn configure(
     host: &Host,
     node: &Node,
     flags: &[String],
-    mut config: Value,
+    config: Value,
     cgroup_driver: &str,
 ) -> Result<()> {
-    config["containerRuntimeEndpoint"] = node.cri_socket.as_str().into();
+    let config = local_config(host, config, &node.cri_socket, cgroup_driver)?;
+    host.write(KUBELET_FLAGS, &format!("KUBELET_KUBEADM_ARGS=\"{}\"\n", flags.join(" ")), 0o644)?;
+    host.write(KUBELET_CONFIG, &config, 0o644)?;
+    std::fs::create_dir_all(host.path(MANIFESTS_DIR)).with_context(|| format!("creating {MANIFESTS_DIR}"))
+}
+
+/// The flags that [`configure`] has written.
+pub fn saved_flags(host: &Host) -> Result<Vec<String>> {
+    let text = host.read(KUBELET_FLAGS)?;
+    let line = text.lines().find_map(|line| line.trim().strip_prefix("KUBELET_KUBEADM_ARGS="));
+    let line = line.with_context(|| format!("{KUBELET_FLAGS} does not set KUBELET_KUBEADM_ARGS"))?;
+    Ok(line.trim_matches(['"', '\'']).split_whitespace().map(str::to_owned).collect())
+}
+
+/// The text of this machine's configuration file, from the shared configuration.
+pub fn local_config(host: &Host, mut config: Value, cri_socket: &str, cgroup_driver: &str) -> Result<String> {
+    config["containerRuntimeEndpoint"] = cri_socket.into();
     config["cgroupDriver"] = cgroup_driver.into();
     // The stub resolver on 127.0.0.53 cannot be reached from a pod.
     if config["resolvConf"].is_null() && host.path(SYSTEMD_RESOLV_CONF).exists() {
         config["resolvConf"] = SYSTEMD_RESOLV_CONF.into();
     }
-    host.write(KUBELET_FLAGS, &format!("KUBELET_KUBEADM_ARGS=\"{}\"\n", flags.join(" ")), 0o644)?;
-    host.write(KUBELET_CONFIG, &crate::yaml::to_string(&config)?, 0o644)?;
-    std::fs::create_dir_all(host.path(MANIFESTS_DIR)).with_context(|| format!("creating {MANIFESTS_DIR}"))
+    crate::yaml::to_string(&config)
 }
 
 fn has_systemd(host: &Host) -> bool {
@@ -112,26 +126,38 @@ fn unit(program: &str) -> String {
     )
 }
 
-/// Runs the kubelet, and then `steps`. They fail at once if the kubelet exits.
+/// Runs a new node's kubelet, and then `steps`.
 pub async fn start_then<T>(
     host: &Host,
     flags: &[String],
     steps: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    let advice = |log: &str| {
-        format!(
-            "the node did not start; see {log} and /var/log/pods, and run `kubeadm reset` before the next attempt"
-        )
-    };
+    run_then(host, flags, steps).await.with_context(|| {
+        let log = log_name(host);
+        format!("the node did not start; see {log} and /var/log/pods, and run `kubeadm reset` before the next attempt")
+    })
+}
+
+pub fn log_name(host: &Host) -> &'static str {
+    if has_systemd(host) { "`journalctl -u kubelet`" } else { LOG_FILE }
+}
+
+/// Whether kubeadm can stop and start the kubelet.
+pub fn is_managed(host: &Host) -> bool {
+    has_systemd(host) || host.path(PID_FILE).exists()
+}
+
+/// Runs the kubelet, and then `steps`. Without systemd, they fail at once if the kubelet exits.
+pub async fn run_then<T>(host: &Host, flags: &[String], steps: impl Future<Output = Result<T>>) -> Result<T> {
     if has_systemd(host) {
         // A unit from a package, or the user's own, is used as it is.
-        if systemctl(&["cat", "kubelet.service"]).is_err() {
+        if has_own_unit(host) || systemctl(&["cat", "kubelet.service"]).is_err() {
             host.write(UNIT, &unit(&host.program.to_string_lossy()), 0o644)?;
             systemctl(&["daemon-reload"])?;
         }
         systemctl(&["enable", "kubelet.service"])?;
         systemctl(&["restart", "kubelet.service"])?;
-        return steps.await.with_context(|| advice("`journalctl -u kubelet`"));
+        return steps.await;
     }
     eprintln!("warning: systemd is not running, so nothing restarts the kubelet after a crash or a reboot");
     let log = std::fs::File::options().create(true).append(true).open(host.path(LOG_FILE));
@@ -141,26 +167,35 @@ pub async fn start_then<T>(
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     let mut child = tokio::process::Command::from(command).spawn().context("starting the kubelet")?;
     host.write(PID_FILE, &child.id().unwrap_or_default().to_string(), 0o644)?;
-    let outcome = tokio::select! {
+    tokio::select! {
         biased;
         outcome = steps => outcome,
         _ = child.wait() => {
             let log = host.read(LOG_FILE).unwrap_or_default();
             Err(anyhow::anyhow!("the kubelet exited: {}", log.lines().last().unwrap_or_default()))
         }
-    };
-    outcome.with_context(|| advice(LOG_FILE))
+    }
+}
+
+fn has_own_unit(host: &Host) -> bool {
+    host.read(UNIT).is_ok_and(|text| text.starts_with(UNIT_HEADER))
 }
 
 /// Stops the kubelet, and removes its unit if kubeadm wrote that.
+pub async fn remove(host: &Host) -> Result<()> {
+    stop(host).await?;
+    if has_systemd(host) && has_own_unit(host) {
+        systemctl(&["disable", "kubelet.service"])?;
+        host.remove(UNIT)?;
+        systemctl(&["daemon-reload"])?;
+    }
+    host.remove(PID_FILE)
+}
+
+/// Its containers keep running.
 pub async fn stop(host: &Host) -> Result<()> {
     if has_systemd(host) && systemctl(&["cat", "kubelet.service"]).is_ok() {
         systemctl(&["stop", "kubelet.service"])?;
-        if host.read(UNIT).is_ok_and(|text| text.starts_with(UNIT_HEADER)) {
-            systemctl(&["disable", "kubelet.service"])?;
-            host.remove(UNIT)?;
-            systemctl(&["daemon-reload"])?;
-        }
     }
     let pid = host.read(PID_FILE).ok().and_then(|text| text.parse().ok());
     if let Some(process) = pid.and_then(|pid| linux::process::Pidfd::open(pid).ok()) {
@@ -170,7 +205,7 @@ pub async fn stop(host: &Host) -> Result<()> {
             process.ended().await?;
         }
     }
-    host.remove(PID_FILE)
+    Ok(())
 }
 
 #[cfg(test)]

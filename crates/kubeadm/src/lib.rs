@@ -5,7 +5,7 @@
 //! shared with `corten up`.
 //!
 //! ```text
-//! commands:  init join reset tokens expiration
+//! commands:  init join upgrade reset tokens expiration
 //! steps:     discovery preflight runtime kubelet certificates shared_keys members objects
 //! pure:      config manifests token kubeconfig yaml
 //! ```
@@ -29,6 +29,7 @@ mod runtime;
 mod shared_keys;
 pub mod token;
 mod tokens;
+mod upgrade;
 mod yaml;
 
 use anyhow::Result;
@@ -43,6 +44,7 @@ pub async fn run(command: Command, host: &Host) -> Result<()> {
     match command {
         Command::Init(flags) => init::run(*flags, host).await,
         Command::Join(flags) => join::run(*flags, host).await,
+        Command::Upgrade(command) => upgrade::run(command, host).await,
         Command::Reset(flags) => reset::run(flags, host).await,
         Command::Token(flags) => tokens::run(flags, host).await,
         Command::Certs(command) => expiration::run(command, host),

@@ -8,6 +8,8 @@ use crate::host::{MANIFESTS_DIR, PKI_DIR, kubeconfig_path};
 pub const COMPONENTS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 /// The annotation of an etcd pod by which joining control planes find that member.
 pub const ETCD_URL_ANNOTATION: &str = "kubeadm.kubernetes.io/etcd.advertise-client-urls";
+/// The annotation of an API server's pod with its address and port.
+pub const ENDPOINT_ANNOTATION: &str = "kubeadm.kubernetes.io/kube-apiserver.advertise-address.endpoint";
 pub const ETCD_CLIENT_PORT: u16 = 2379;
 pub const ETCD_PEER_PORT: u16 = 2380;
 
@@ -198,8 +200,7 @@ pub fn control_plane(cluster: &Cluster, node: &Node, public_cas: &[&str]) -> [Va
     };
     let mut pods = [api_server, controller_manager, scheduler].map(|pod| pod.render(cluster));
     let endpoint = std::net::SocketAddr::new(address, port).to_string();
-    pods[0]["metadata"]["annotations"] =
-        json!({"kubeadm.kubernetes.io/kube-apiserver.advertise-address.endpoint": endpoint});
+    pods[0]["metadata"]["annotations"] = json!({ENDPOINT_ANNOTATION: endpoint});
     pods
 }
 

@@ -7,7 +7,7 @@ use api::core::v1::Pod;
 use client::{Client, ListParams};
 use etcd::client::{Config, Tls, within};
 use etcd::proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, StatusRequest,
 };
 
 use crate::host::{Host, PKI_DIR, wait_for};
@@ -45,6 +45,26 @@ impl Members {
             .await
             .context("listing etcd's members")?
             .members)
+    }
+
+    /// The names of the voters that do not respond, or have no leader.
+    pub async fn unhealthy(&self, host: &Host) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for member in self.list().await?.into_iter().filter(|member| !member.is_learner) {
+            let status = async {
+                let client = Members::at(host, member.client_ur_ls.clone()).ok()?.0;
+                within(CALL_TIMEOUT, client.maintenance().status(StatusRequest {})).await.ok()
+            };
+            if status.await.is_none_or(|status| status.leader == 0) {
+                names.push(member.name);
+            }
+        }
+        Ok(names)
+    }
+
+    pub async fn save_snapshot(&self, path: &std::path::Path) -> Result<()> {
+        let saved = etcd_cli::ctl::save_snapshot(&self.0, path).await;
+        saved.map_err(anyhow::Error::msg).context("saving a snapshot of etcd")
     }
 
     /// Adds a learner, which does not count towards the quorum. Returns its ID, and the others as `name=URL`.

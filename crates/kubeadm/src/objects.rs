@@ -1,19 +1,20 @@
 //! The API objects that `init` creates, under upstream's names: configuration, roles and add-ons.
 
 use anyhow::{Context, Result, ensure};
+use api::apps::v1::DaemonSet;
 use api::core::v1::{ConfigMap, Node};
 use apimachinery::version::UPSTREAM;
 use client::{Client, Gvr, Patch};
-use oci::components::{DNS, LOCAL_REPOSITORY, UPSTREAM_REPOSITORY};
+use oci::components::{DNS, UPSTREAM_REPOSITORY, add_on};
 use serde_json::{Map, Value, json};
 
-use crate::config::{Cluster, PROXY_VERSION};
-use crate::host::wait_for;
+use crate::config::{Cluster, File, PROXY_VERSION};
+use crate::host::{Host, wait_for};
 use crate::kubeconfig;
 use crate::token::KUBEADM_GROUP as BOOTSTRAPPERS;
 
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
-const SYSTEM: &str = "kube-system";
+pub const SYSTEM: &str = "kube-system";
 const NODES: &str = "system:nodes";
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
@@ -89,6 +90,26 @@ pub async fn prepare_joins(
     server: &str,
     authority: &str,
 ) -> Result<()> {
+    store_cluster(admin, cluster).await?;
+    let objects = [
+        config_map(SYSTEM, "kubelet-config", json!({"kubelet": crate::yaml::to_string(kubelet)?})),
+        config_map(
+            "kube-public",
+            "cluster-info",
+            json!({"kubeconfig": kubeconfig::cluster_info(server, authority)}),
+        ),
+    ];
+    apply_all(admin, objects).await?;
+    grant_roles(admin).await
+}
+
+pub async fn store_cluster(admin: &Client, cluster: &Cluster) -> Result<()> {
+    apply(admin, &config_map(SYSTEM, "kubeadm-config", json!({"ClusterConfiguration": cluster.to_yaml()?})))
+        .await
+}
+
+/// Grants what administrators, the API server and joining machines need.
+pub async fn grant_roles(admin: &Client) -> Result<()> {
     let requests = "system:certificates.k8s.io:certificatesigningrequests";
     let rule = json!({"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]});
     let group = |name| subject("Group", name);
@@ -112,13 +133,6 @@ pub async fn prepare_joins(
             &format!("{requests}:selfnodeclient"),
             group(NODES),
         ),
-        config_map(SYSTEM, "kubeadm-config", json!({"ClusterConfiguration": cluster.to_yaml()?})),
-        config_map(SYSTEM, "kubelet-config", json!({"kubelet": crate::yaml::to_string(kubelet)?})),
-        config_map(
-            "kube-public",
-            "cluster-info",
-            json!({"kubeconfig": kubeconfig::cluster_info(server, authority)}),
-        ),
     ];
     apply_all(admin, objects).await?;
     for (role, name) in
@@ -138,6 +152,29 @@ pub async fn read_entry(client: &Client, name: &str, key: &str) -> Result<String
         .and_then(|mut data| data.remove(key))
         .with_context(|| format!("it has no {key}"))
         .with_context(reading)
+}
+
+/// A worker needs only the images' names, so it also joins a cluster with settings that are not supported.
+pub async fn read_cluster(client: &Client, host: &Host, is_control_plane: bool) -> Result<Cluster> {
+    let text = read_entry(client, "kubeadm-config", "ClusterConfiguration").await?;
+    let read = || {
+        if is_control_plane {
+            return File::parse(&text)?.cluster.complete();
+        }
+        let all: Value = crate::yaml::from_str(&text)?;
+        let kubernetes_version = all["kubernetesVersion"].as_str().unwrap_or_default().to_owned();
+        let named = all["imageRepository"].as_str().filter(|name| !name.is_empty());
+        let image_repository = named.unwrap_or(UPSTREAM_REPOSITORY).to_owned();
+        Cluster { kubernetes_version, image_repository, ..Cluster::default() }.complete()
+    };
+    Ok(Cluster { build: host.build()?, ..read().context("reading the cluster's configuration")? })
+}
+
+pub async fn read_kubelet_config(client: &Client) -> Result<Value> {
+    let text = read_entry(client, "kubelet-config", "kubelet").await?;
+    let config: Map<String, Value> =
+        crate::yaml::from_str(&text).context("reading the cluster's kubelet configuration")?;
+    Ok(config.into())
 }
 
 /// Waits until the kubelet has registered its node.
@@ -166,13 +203,13 @@ pub async fn create_addons(
 ) -> Result<()> {
     let network = &cluster.networking;
     if !cluster.proxy.disabled {
-        create_proxy(admin, &cluster.image("kube-proxy"), server, &network.pod_subnet, proxy, None).await?;
+        create_proxy(admin, &cluster.proxy_image(), server, &network.pod_subnet, proxy, None).await?;
     }
     if !cluster.dns.disabled {
         let role = "corten:cluster-dns";
         apply(admin, &cluster_binding(role, role, subject("ServiceAccount", DNS))).await?;
         let text = include_str!("objects/dns.yaml")
-            .replace("@IMAGE@", &format!("{LOCAL_REPOSITORY}/{DNS}:{}", cluster.kubernetes_version))
+            .replace("@IMAGE@", &add_on(DNS))
             .replace("@ADDRESS@", &cluster.service_address(10)?.to_string())
             .replace("@DOMAIN@", &network.dns_domain)
             .replace(
@@ -182,6 +219,17 @@ pub async fn create_addons(
         apply_all(admin, crate::yaml::documents(&text)?).await?;
     }
     Ok(())
+}
+
+/// Gives kube-proxy the cluster's version. Local images keep their name, and each node replaces its own. Nothing
+/// else changes, so the user's edits stay.
+pub async fn upgrade_proxy(admin: &Client, cluster: &Cluster) -> Result<()> {
+    let container = tree::json!({"name": "kube-proxy", "image": cluster.proxy_image()});
+    let patch = Patch::Strategic(tree::json!({"spec": {"template": {"spec": {"containers": [container]}}}}));
+    match admin.patch::<DaemonSet>(SYSTEM, "kube-proxy", &patch).await {
+        Err(error) if error.is_not_found() => Ok(()),
+        patched => patched.map(drop).context("updating the DaemonSet kube-proxy"),
+    }
 }
 
 /// Creates upstream's kube-proxy for the nodes on which `label` is `true`.

@@ -10,7 +10,7 @@ use crate::host::{Host, KUBELET_CONFIG, KUBELET_FLAGS, kubeconfig_path};
 use crate::{kubelet, manifests};
 
 /// A failed check: its name for `--ignore-preflight-errors`, and what to do.
-type Failure = (String, String);
+pub type Failure = (String, String);
 
 /// `control_plane` is the cluster's configuration if this machine is to run a control plane.
 pub fn check(host: &Host, node: &Node, control_plane: Option<&Cluster>, ignored: &[String]) -> Result<()> {
@@ -39,6 +39,11 @@ pub fn check(host: &Host, node: &Node, control_plane: Option<&Cluster>, ignored:
             format!("kubelet.service does not read {KUBELET_FLAGS}: remove it, or add kubeadm's drop-in");
         failures.push(("Service-Kubelet".to_owned(), message));
     }
+    judge(failures, ignored)
+}
+
+/// Warns of the failures that are `ignored`, and fails if there are others.
+pub fn judge(failures: Vec<Failure>, ignored: &[String]) -> Result<()> {
     let mut errors = String::new();
     for (name, message) in failures {
         if ignored.iter().any(|it| it == "all" || it.eq_ignore_ascii_case(&name)) {

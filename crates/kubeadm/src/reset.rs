@@ -1,16 +1,14 @@
 //! `kubeadm reset`. It removes files by name, never whole directories that may hold the user's.
 
-use std::io::Write as _;
-
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::certificates::{self, KUBECONFIGS, PROVIDED};
 use crate::config::{DEFAULT_CRI_SOCKET, socket_url};
 use crate::flags::Reset;
-use crate::host::{Host, KUBELET_CONFIG, KUBELET_DIR, KUBELET_FLAGS, kubeconfig_path, require_root};
+use crate::host::{Host, KUBELET_CONFIG, KUBELET_DIR, KUBELET_FLAGS, confirm, kubeconfig_path, require_root};
 use crate::members::Members;
-use crate::{kubelet, manifests, runtime};
+use crate::{kubelet, manifests, runtime, upgrade};
 
 /// What kubeadm and the kubelet create in the kubelet's directory. The records of who may use a pulled image
 /// stay, as the images do.
@@ -35,14 +33,7 @@ pub async fn run(flags: Reset, host: &Host) -> Result<()> {
         return Ok(());
     }
     if !flags.force {
-        print!("This removes this node's pods, certificates and etcd data. Proceed? [y/N]: ");
-        std::io::stdout().flush()?;
-        let mut reply = String::new();
-        std::io::stdin().read_line(&mut reply)?;
-        ensure!(
-            ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()),
-            "nothing was changed; --force does not ask"
-        );
+        confirm("This removes this node's pods, certificates and etcd data.", "--force")?;
     }
     let etcd = read_yaml(host, &manifests::path("etcd"));
     if let Some(peer) = manifests::flag(&etcd, "initial-advertise-peer-urls") {
@@ -55,7 +46,7 @@ pub async fn run(flags: Reset, host: &Host) -> Result<()> {
         }
     }
     println!("[reset] Stopping the kubelet and its pods");
-    kubelet::stop(host).await?;
+    kubelet::remove(host).await?;
     let configured = read_yaml(host, KUBELET_CONFIG)["containerRuntimeEndpoint"].as_str().map(str::to_owned);
     let socket = flags.cri_socket.or(configured).filter(|socket| !socket.is_empty());
     remove_pods(host, &socket_url(socket.as_deref().unwrap_or(DEFAULT_CRI_SOCKET))).await?;
@@ -73,6 +64,9 @@ pub async fn run(flags: Reset, host: &Host) -> Result<()> {
     }
     println!("[reset] Removing kubeadm's files");
     remove_files(host, manifests::flag(&etcd, "data-dir"))?;
+    if !host.entries(upgrade::BACKUPS_DIR).is_empty() {
+        println!("The backups in {} stay. Those of etcd hold the cluster's Secrets.", upgrade::BACKUPS_DIR);
+    }
     println!(
         "The Node object, images, a CNI plugin's configuration and kube-proxy's rules stay. `corten kube-proxy --cleanup` removes the rules."
     );

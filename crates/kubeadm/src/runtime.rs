@@ -7,12 +7,16 @@ use serde_json::Value;
 
 use crate::config::Cluster;
 use crate::host::{Host, KUBELET_DIR};
+use crate::manifests::COMPONENTS;
 
 /// Where the archive is stored until it is imported.
 pub const ARCHIVE: &str = "kubeadm-images.tar";
+/// What the add-ons of a cluster from release 0.2 name, also after its upgrades.
+const FIRST_ADD_ON_IMAGES: [&str; 2] =
+    ["corten.local/kube-proxy:v1.36.2", "corten.local/cluster-dns:v1.36.2"];
 
 pub struct Runtime {
-    client: cri::Client,
+    pub client: cri::Client,
     /// containerd's CRI configuration.
     config: Value,
     nft: std::path::PathBuf,
@@ -49,21 +53,36 @@ impl Runtime {
         }
     }
 
-    /// Imports this program as the image of all components, and a pause image if the runtime has none.
+    /// Imports this program as the image of all components.
     pub async fn import_images(&self, host: &Host, cluster: &Cluster, is_worker: bool) -> Result<()> {
-        let mut names =
-            components::names(LOCAL_REPOSITORY, &cluster.kubernetes_version, &cluster.etcd.local.image_tag);
-        names.extend(components::ADD_ONS.map(components::add_on));
+        let add_ons = self.add_on_names(cluster, is_worker).await?;
+        self.import(host, &[static_pod_names(cluster), add_ons].concat()).await
+    }
+
+    /// The names under which add-ons run this machine's program.
+    pub async fn add_on_names(&self, cluster: &Cluster, is_worker: bool) -> Result<Vec<String>> {
+        let mut names = Vec::from(components::ADD_ONS.map(components::add_on));
+        names.extend(FIRST_ADD_ON_IMAGES.map(str::to_owned));
         // A worker needs no registry in upstream's cluster either.
-        let proxy = cluster.image("kube-proxy");
-        if is_worker
-            && cluster.image_repository == UPSTREAM_REPOSITORY
-            && self.client.image_status(&proxy).await?.is_none()
-        {
-            println!("[images] {proxy} is Corten's kube-proxy on this machine");
-            names.push(proxy);
+        let proxy = cluster.proxy_image();
+        if is_worker && cluster.image_repository == UPSTREAM_REPOSITORY {
+            let is_local = |name: &String| name.starts_with(LOCAL_REPOSITORY);
+            if self
+                .client
+                .image_status(&proxy)
+                .await?
+                .is_none_or(|image| image.repo_tags.iter().any(is_local))
+            {
+                println!("[images] {proxy} is Corten's kube-proxy on this machine");
+                names.push(proxy);
+            }
         }
-        let mut images = vec![components::image(&host.program, &self.nft, &names)?];
+        Ok(names)
+    }
+
+    /// Imports this program under these names, and a pause image if the runtime has none.
+    pub async fn import(&self, host: &Host, names: &[String]) -> Result<()> {
+        let mut images = vec![components::image(&host.program, &self.nft, names)?];
         // containerd 2 does not report its pause image: those of its releases are the candidates.
         let configured = self.config["sandboxImage"].as_str().filter(|name| !name.is_empty());
         for name in configured.map_or(PAUSE_IMAGES.to_vec(), |name| vec![name]) {
@@ -78,4 +97,9 @@ impl Runtime {
         host.remove(&format!("{KUBELET_DIR}/{ARCHIVE}"))?;
         Ok(imported.map(drop)?)
     }
+}
+
+/// Empty if the cluster's images are from a registry.
+pub fn static_pod_names(cluster: &Cluster) -> Vec<String> {
+    COMPONENTS.iter().filter(|_| cluster.has_local_images()).map(|name| cluster.image(name)).collect()
 }

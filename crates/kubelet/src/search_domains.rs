@@ -29,8 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_AGE: Duration = Duration::from_secs(60);
 
 /// Asks one name server, as resolv.conf has it, for the addresses of a name.
-pub type DnsLookup =
-    Box<dyn Fn(String, String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> + Send + Sync>;
+pub type DnsLookup = Box<dyn Fn(String, String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> + Send + Sync>;
 
 #[derive(Default)]
 pub struct SearchDomains {

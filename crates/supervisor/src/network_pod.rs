@@ -93,18 +93,23 @@ impl NetworkPod {
         );
         let Parts { cni, firewall, policy, proxy, routes } = self.parts()?;
         pki::file::write_file(&saved_file(), &serde_json::to_vec(&self)?, 0o644)?;
-        let access = Access::from_kubeconfig(Path::new(KUBECONFIG), None).with_context(|| format!("reading {KUBECONFIG}"))?;
+        let access = Access::from_kubeconfig(Path::new(KUBECONFIG), None)
+            .with_context(|| format!("reading {KUBECONFIG}"))?;
         let client = Client::new(Arc::new(HttpTransport::new(access)?), "corten-pod-network");
-        let (informers, status) = (SharedInformers::new(client.clone(), world.entropy.clone()), Status::default());
+        let (informers, status) =
+            (SharedInformers::new(client.clone(), world.entropy.clone()), Status::default());
         let nodes = informers.get::<Node>();
 
         let policies = if self.config.has_network_policy {
-            let enforcer = policy::Enforcer::build(policy, client.clone(), status.clone(), world.entropy.clone());
+            let enforcer =
+                policy::Enforcer::build(policy, client.clone(), status.clone(), world.entropy.clone());
             let handle = enforcer.handle();
             enforcer.start(&tasks);
             Some(handle)
         } else {
-            policy::cleanup(&policy.table, &policy.bridge).await.context("removing the NetworkPolicy rules")?;
+            policy::cleanup(&policy.table, &policy.bridge)
+                .await
+                .context("removing the NetworkPolicy rules")?;
             None
         };
         let proxy = proxy::Proxy::build(proxy, &informers, world.entropy.clone()).with_status(status.clone());
@@ -112,11 +117,16 @@ impl NetworkPod {
         proxy.start(&tasks);
         let cni = cni::Config { mtu: Some(routes::pod_mtu(&routes).await?).filter(|mtu| *mtu < 1500), ..cni };
         let (clock, entropy) = (world.clock.clone(), world.entropy.clone());
-        let keys = routes::KeyEnvironment { client, file: Path::new(STATE_DIR).join("wireguard.key"), clock, entropy };
+        let keys = routes::KeyEnvironment {
+            client,
+            file: Path::new(STATE_DIR).join("wireguard.key"),
+            clock,
+            entropy,
+        };
         routes::start(routes, informers.clone(), keys, status.clone(), &tasks);
 
         let (sender, gateway) = watch::channel(None);
-        let report = |bridge: cni::BridgeState| drop(sender.send_replace(bridge.gateways.first().copied()));
+        let report = |bridge: cni::BridgeState| _ = sender.send_replace(bridge.gateways.first().copied());
         let dns = NodeDns { config: &self.config, informers: &informers, services, policies };
         let guard = cni::SourceGuard::new(cni.clone());
         tokio::select! {
@@ -140,14 +150,23 @@ struct NodeDns<'a> {
 }
 
 impl NodeDns<'_> {
-    async fn serve(self, mut gateways: watch::Receiver<Option<IpAddr>>, world: &World, tasks: &Tasks) -> Result<()> {
+    async fn serve(
+        self,
+        mut gateways: watch::Receiver<Option<IpAddr>>,
+        world: &World,
+        tasks: &Tasks,
+    ) -> Result<()> {
         let gateway = (*gateways.wait_for(Option::is_some).await?).context("the bridge has no address")?;
-        let sockets = dns::bind(SocketAddr::new(gateway, 0)).with_context(|| format!("listening for DNS on {gateway}"))?;
+        let sockets = dns::bind(SocketAddr::new(gateway, 0))
+            .with_context(|| format!("listening for DNS on {gateway}"))?;
         let (address, cluster_ip) = (sockets.0.local_addr()?, self.config.ranges.dns_address());
         let config = dns::Config {
             domain: self.config.cluster_domain.clone(),
             reverse: self.config.ranges.networks(),
-            resolv_conf: Some(dns::ResolvConf { path: HOST_RESOLV_CONF.into(), own: vec![gateway, cluster_ip] }),
+            resolv_conf: Some(dns::ResolvConf {
+                path: HOST_RESOLV_CONF.into(),
+                own: vec![gateway, cluster_ip],
+            }),
             ..dns::Config::default()
         };
         let custom = dns_objects::custom_informer(self.informers.client().clone(), world);
@@ -170,8 +189,8 @@ pub async fn cleanup() -> Result<bool> {
     if !file.exists() {
         return Ok(false);
     }
-    let saved: NetworkPod =
-        serde_json::from_str(&components::text::read(&file)?).with_context(|| format!("reading {}", file.display()))?;
+    let saved: NetworkPod = serde_json::from_str(&components::text::read(&file)?)
+        .with_context(|| format!("reading {}", file.display()))?;
     let Parts { cni, firewall, policy, proxy, routes } = saved.parts()?;
     proxy::cleanup(&proxy).await.context("removing the pod network's rules")?;
     policy::cleanup(&policy.table, &policy.bridge).await.context("removing the NetworkPolicy rules")?;

@@ -108,7 +108,8 @@ pub async fn start(
         .context("starting the kubelet")?;
     kubelet.probe_search_domains(Box::new(|server, name| {
         Box::pin(async move {
-            let server = ::network::dns::parse_name_server(&server).ok_or(std::io::ErrorKind::InvalidInput)?;
+            let server =
+                ::network::dns::parse_name_server(&server).ok_or(std::io::ErrorKind::InvalidInput)?;
             ::network::dns::look_up(server, &name).await
         })
     }));

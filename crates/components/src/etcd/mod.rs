@@ -188,7 +188,9 @@ async fn run_member(given: &EtcdSettings, tasks: &Tasks) -> Result<()> {
 /// with those URLs. A member that restarts with the same flags does not wait, and so needs no quorum.
 async fn until_published(store: &etcd::Store, own: &etcd::Member) {
     let is_published = |member: &etcd::Member| {
-        member.id == store.status().member_id && member.name == own.name && member.client_urls == own.client_urls
+        member.id == store.status().member_id
+            && member.name == own.name
+            && member.client_urls == own.client_urls
     };
     let mut backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
     while !store.members().iter().any(is_published) {

@@ -28,7 +28,8 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     components::logging::start("info", None)?;
     components::executor::run(async |tasks| match (flags.node_name, flags.node_ip, flags.config) {
         (Some(node_name), Some(node_ip), Some(config)) if !flags.cleanup => {
-            let config = serde_json::from_str(&config).context("--config: install the servers' version of Corten here")?;
+            let config = serde_json::from_str(&config)
+                .context("--config: install the servers' version of Corten here")?;
             NetworkPod { node_name, node_ip, config }.run(World::real(), tasks).await
         }
         _ => cleanup().await,

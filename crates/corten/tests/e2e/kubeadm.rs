@@ -49,6 +49,17 @@ const MEMBER_LIST: &str = "kubectl exec -n kube-system etcd-node-1 -- etcdctl --
     --cacert /etc/kubernetes/pki/etcd/ca.crt --cert /etc/kubernetes/pki/etcd/peer.crt \
     --key /etc/kubernetes/pki/etcd/peer.key member list | grep -c 'started.*false'";
 
+/// Another build of the program, as `next/kubeadm`.
+const NEXT_BUILD: &str =
+    "mkdir next; cp -L bin/corten next/; echo next >> next/corten; ln -s corten next/kubeadm";
+
+/// Every process of Corten on the machine, in a container or not, runs the file of [`NEXT_BUILD`].
+#[track_caller]
+fn assert_runs_next_build(machine: &IsolatedMachine) {
+    let sizes = "for exe in /proc/[0-9]*/exe; do case $(readlink $exe) in */corten) stat -Lc %s $exe; esac; done | sort -u";
+    machine.sh(sizes).is(machine.sh("stat -c %s next/corten").ok().out.trim()).unwrap();
+}
+
 fn write_config(machine: &IsolatedMachine, has_dns: bool) {
     let text =
         CONFIG.replace("VERSION", apimachinery::version::UPSTREAM).replace("NO_DNS", &(!has_dns).to_string());
@@ -98,6 +109,20 @@ fn kubeadm_creates_a_cluster_and_resets_it() {
     machine.sh("kubeadm token delete abcdef").fails().has(&["not found"]);
     machine.sh("kubeadm certs renew all; kubeadm certs check-expiration").ok().has(&["etcd-peer", "9y"]);
     machine.sh("kubectl get node node-1").ok().has(&[" Ready ", "control-plane"]);
+
+    step("upgrade");
+    machine.sh("kubeadm upgrade diff").is("").unwrap();
+    machine.sh(NEXT_BUILD).ok();
+    machine.sh("next/kubeadm upgrade plan").ok().has(&["kube-apiserver  ", "kubeadm upgrade apply v1."]);
+    machine.sh("next/kubeadm upgrade diff | grep -c '^+ *image:'").is("4").unwrap();
+    machine.sh("echo n | next/kubeadm upgrade apply").fails().has(&["nothing was changed"]);
+    machine.sh("next/kubeadm upgrade apply --yes").ok().has(&["Replacing etcd", "Restarting kube-proxy"]);
+    until_pods_are_ready(&machine, 7);
+    assert_runs_next_build(&machine);
+    machine.sh("kubeadm token list").ok().has(&["23h"]);
+    machine
+        .sh("corten etcdutl snapshot status /etc/kubernetes/tmp/*/etcd.db; rm -r /etc/kubernetes/tmp")
+        .ok();
 
     step("reset");
     machine.sh("echo n | kubeadm reset").fails().has(&["nothing was changed"]);
@@ -157,6 +182,9 @@ fn three_control_planes(prepare: impl Fn(&IsolatedMachine) -> String, is_cortens
     third.sh("kubeadm certs renew all; kubectl get nodes | grep -c ' Ready '").ok().has(&["\n4\n"]);
 
     if is_cortens {
+        upgrade(&[&first, &second, &third, &worker]);
+        until_pods_are_ready(&first, 3 * 4 + 4 + dns_pods);
+
         step("reset removes the member, and the machine joins again");
         third.sh("kubeadm reset --force").ok().has(&["Removed this machine's etcd member"]);
         first.sh(MEMBER_LIST).is("2").unwrap();
@@ -172,6 +200,32 @@ fn three_control_planes(prepare: impl Fn(&IsolatedMachine) -> String, is_cortens
     eventually("the controllers run", || {
         second.sh(&format!("{kubectl} get -n after serviceaccount default")).done()
     });
+}
+
+/// The first machine is a control plane.
+fn upgrade(machines: &[&IsolatedMachine]) {
+    machines.iter().for_each(|machine| drop(machine.sh(NEXT_BUILD).ok()));
+    let (first, manifests) = (machines[0], "cat /etc/kubernetes/manifests/*");
+    let edit = |script: &str| {
+        first.sh(&format!("kubectl get -n kube-system configmap kubeadm-config -o yaml | sed '{script}' | kubectl replace -f -")).ok();
+    };
+    step("an API server that does not start is put back, and etcd with it");
+    let before = first.sh(manifests).ok().out;
+    edit("s/^    apiServer: {}$/    apiServer: {extraArgs: [{name: no-such-flag, value: x}]}/");
+    first
+        .sh("next/kubeadm upgrade apply --yes")
+        .fails()
+        .has(&["the manifests are as before", "no-such-flag"]);
+    assert_eq!(first.sh(manifests).ok().out, before);
+    edit("s/^    apiServer: {extraArgs.*/    apiServer: {}/");
+
+    step("upgrade");
+    first.sh("next/kubeadm upgrade apply --yes").ok();
+    for machine in machines {
+        machine.sh("next/kubeadm upgrade node").ok();
+        assert_runs_next_build(machine);
+    }
+    first.sh("next/kubeadm upgrade plan").ok().has(&["up to date"]);
 }
 
 fn is_full_run() -> bool {

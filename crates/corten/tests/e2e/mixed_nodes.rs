@@ -98,13 +98,17 @@ fn check_pod_network(server: &IsolatedMachine, worker: &IsolatedMachine) {
         machine.sh(&format!("{import} busybox.tar")).ok();
     }
     server.sh(PODS).ok();
-    let get = |from: u8, to: u8| server.sh(&format!("kubectl exec client-{from} -- curl -sS --max-time 1 server-{to}"));
+    let get = |from: u8, to: u8| {
+        server.sh(&format!("kubectl exec client-{from} -- curl -sS --max-time 1 server-{to}"))
+    };
     for (from, to) in [(1, 2), (2, 1), (2, 2)] {
         eventually("the server responds", || get(from, to).is(&format!("server-{to}")));
     }
     eventually("its pods are masqueraded and filtered", || {
         let filters = "for port in $(ip -o link show type veth | grep -o 'veth[0-9a-f]*'); do tc filter show dev $port ingress; done";
-        worker.sh(&format!("nft list ruleset | grep -q '10.50.*masquerade'; {filters} | grep -c bytecode")).is("2")
+        worker
+            .sh(&format!("nft list ruleset | grep -q '10.50.*masquerade'; {filters} | grep -c bytecode"))
+            .is("2")
     });
 
     step("policies hold there, and allow the DNS");

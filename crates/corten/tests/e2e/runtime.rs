@@ -167,7 +167,11 @@ fn registries_drop_ins_and_archives() {
 
         step("the images folder is watched");
         let until_listed = |name: &str| {
-            eventually(name, || Some(c.corten(&["image", "ls"], &[]).ok().out).filter(|all| !all.contains(name)).map_or(Ok(()), Err));
+            eventually(name, || {
+                Some(c.corten(&["image", "ls"], &[]).ok().out)
+                    .filter(|all| !all.contains(name))
+                    .map_or(Ok(()), Err)
+            });
         };
         let late = small_image("e2e.local/late:1").to_bytes();
         let archive = write(c.dir.join("images/more/late.tar"), &late[..late.len() / 2]);

@@ -66,11 +66,7 @@ impl Repository {
 
     fn url(&self, session: &Session, kind: &str, name: &dyn std::fmt::Display) -> Url {
         let (mut url, registry) = (session.endpoint.url.clone(), self.reference.registry.as_str());
-        url.set_path(&format!(
-            "{}/{}/{kind}/{name}",
-            url.path().trim_end_matches('/'),
-            session.repository
-        ));
+        url.set_path(&format!("{}/{}/{kind}/{name}", url.path().trim_end_matches('/'), session.repository));
         let host = &url[Position::BeforeHost..Position::AfterPort];
         // A mirror may serve several registries.
         if host != registry && (registry, host) != (DOCKER_HUB, hosts::DOCKER_HUB_HOST) {

@@ -26,7 +26,8 @@ impl Rewrites {
 
     /// Applies the first rule that changes the name.
     pub fn apply(&self, repository: &str) -> Result<String, String> {
-        let mut results = self.0.iter().map(|(regex, to)| (regex, regex.replace_all(repository, to.as_str())));
+        let mut results =
+            self.0.iter().map(|(regex, to)| (regex, regex.replace_all(repository, to.as_str())));
         let Some((regex, name)) = results.find(|(_, name)| name != repository) else {
             return Ok(repository.to_owned());
         };
@@ -53,7 +54,9 @@ mod tests {
     fn the_longest_pattern_that_changes_the_name_applies() {
         let rules = [("(.*)", "all/$1"), ("^team/(?P<rest>.*)", "x/${rest}-y"), ("^(library/kept.*)$", "$1")];
         let rewrites = Rewrites::new(rules).unwrap();
-        for (name, expect) in [("team/a/b", "x/a/b-y"), ("other/a", "all/other/a"), ("library/kept", "all/library/kept")] {
+        for (name, expect) in
+            [("team/a/b", "x/a/b-y"), ("other/a", "all/other/a"), ("library/kept", "all/library/kept")]
+        {
             assert_eq!(rewrites.apply(name).unwrap(), expect);
         }
         assert_eq!(Rewrites::new([("^a/", "b/")]).unwrap().apply("c/a/d").unwrap(), "c/a/d");
@@ -61,7 +64,10 @@ mod tests {
 
     #[test]
     fn mistakes_are_named() {
-        assert_eq!(Rewrites::new([("(a", "")]).unwrap_err(), "\"(a\" is not a regular expression: unclosed group");
+        assert_eq!(
+            Rewrites::new([("(a", "")]).unwrap_err(),
+            "\"(a\" is not a regular expression: unclosed group"
+        );
         for replacement in ["../$1", "a/$2", "/$1", "$1?x", ""] {
             let error = Rewrites::new([("^(.*)$", replacement)]).unwrap().apply("app").unwrap_err();
             assert!(error.contains("not the name of a repository"), "{replacement}: {error}");

@@ -246,7 +246,10 @@ async fn a_mirror_is_asked_for_the_rewritten_name_and_the_registry_for_the_origi
         false => request.line.contains("/blobs/").then(|| Message::status(404)),
     });
     let (origin, name) = registry(|_| None);
-    node.write_hosts(&origin.address, &format!("[host.'http://{}'.rewrite]\n'^(.*)$' = 'new/$1'", mirror.address));
+    node.write_hosts(
+        &origin.address,
+        &format!("[host.'http://{}'.rewrite]\n'^(.*)$' = 'new/$1'", mirror.address),
+    );
     store.pull(&name, None).await.unwrap();
     assert!(!mirror.requests("/v2/new/app/manifests/1").is_empty() && mirror.requests("/v2/app/").is_empty());
     assert!(!mirror.requests("scope=repository%3Anew%2Fapp%3Apull").is_empty());

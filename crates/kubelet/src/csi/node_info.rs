@@ -158,7 +158,9 @@ pub async fn initialize(client: &Client, name: &str) -> Result<(), client::Error
 async fn get_or_create(client: &Client, node: Node) -> Result<CSINode, client::Error> {
     let (name, uid) = (node.metadata.name.unwrap_or_default(), node.metadata.uid.unwrap_or_default());
     match client.get::<CSINode>("", &name).await {
-        Ok(found) if found.metadata.owner_references.iter().flatten().any(|it| it.uid == uid) => return Ok(found),
+        Ok(found) if found.metadata.owner_references.iter().flatten().any(|it| it.uid == uid) => {
+            return Ok(found);
+        }
         // It belongs to an earlier Node of this name, and would be garbage-collected with our entries.
         Ok(_) => client.delete::<CSINode>("", &name, &DeleteOptions::default()).await?,
         Err(error) if error.is_not_found() => {}

@@ -99,7 +99,9 @@ pub async fn create_csi_node(context: Arc<Context>) {
     let mut backoff = Backoff::reflector();
     loop {
         let turn = context.csi.drivers.writing.lock().await;
-        let Err(error) = node_info::initialize(&context.client, &context.config.node_name).await else { return };
+        let Err(error) = node_info::initialize(&context.client, &context.config.node_name).await else {
+            return;
+        };
         drop(turn);
         tracing::warn!("creating the CSINode: {}", error.chain());
         tokio::time::sleep(backoff.next(&*context.entropy)).await;

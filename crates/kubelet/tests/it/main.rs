@@ -59,7 +59,8 @@ async fn a_pod_runs_and_goes() {
     node.api
         .until("the lease", |api| api.get("apis/coordination.k8s.io/v1", "leases", "kube-node-lease", "n1"))
         .await;
-    let csi_node = node.api.until("the CSINode", |api| api.get("apis/storage.k8s.io/v1", "csinodes", "", "n1"));
+    let csi_node =
+        node.api.until("the CSINode", |api| api.get("apis/storage.k8s.io/v1", "csinodes", "", "n1"));
     assert_eq!(csi_node.await["metadata"]["ownerReferences"][0]["uid"], api_node["metadata"]["uid"]);
 
     node.api.put(

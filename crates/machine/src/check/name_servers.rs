@@ -79,7 +79,11 @@ mod tests {
         let missing = || Err(io::ErrorKind::NotFound.into());
         for (is_given, servers, expect) in [
             (false, servers(&["127.0.0.1", "192.0.2.1"]), "ok: name servers: 127.0.0.1, 192.0.2.1 in /f"),
-            (false, servers(&["127.0.1.1", "::1", "fe80::1"]), "warning: name servers: /f lists only loopback"),
+            (
+                false,
+                servers(&["127.0.1.1", "::1", "fe80::1"]),
+                "warning: name servers: /f lists only loopback",
+            ),
             (true, servers(&[]), "warning: name servers: /f lists none"),
             (false, missing(), "warning: name servers: /f lists none"),
             (true, missing(), "error: name servers: /f cannot be read"),

@@ -34,9 +34,12 @@ fn daemon_set(config: &NetworkPodConfig) -> Result<Value> {
         ("kubeconfig", "/etc/kubernetes/kubelet.conf", "File", true),
         ("certificate", "/var/lib/kubelet/pki", "Directory", true),
     ];
-    let volumes = paths.map(|(name, path, kind, _)| json!({"name": name, "hostPath": {"path": path, "type": kind}}));
-    let mounts = paths.map(|(name, path, _, read_only)| json!({"name": name, "mountPath": path, "readOnly": read_only}));
-    let field = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+    let volumes =
+        paths.map(|(name, path, kind, _)| json!({"name": name, "hostPath": {"path": path, "type": kind}}));
+    let mounts = paths
+        .map(|(name, path, _, read_only)| json!({"name": name, "mountPath": path, "readOnly": read_only}));
+    let field =
+        |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
     let config = format!("--config={}", serde_json::to_string(config)?);
     let container = json!({
         "name": kubeadm::POD_NETWORK,

@@ -189,16 +189,23 @@ impl Approver {
             }
             kubeadm_network::apply(client, config.network_pod.as_ref()).await
         };
-        let labels = [(kubeadm_proxy::LABEL, config.has_kube_proxy), (kubeadm_network::LABEL, config.network_pod.is_some())];
+        let labels = [
+            (kubeadm_proxy::LABEL, config.has_kube_proxy),
+            (kubeadm_network::LABEL, config.network_pod.is_some()),
+        ];
         for (name, _) in claims.0.iter().filter(|(_, claim)| claim.kubeadm) {
             let Some(node) = self.nodes.store().get("", name) else { continue };
             self.kubeadm_add_ons.get_or_try_init(&create).await?;
-            let is_set = |label: &str| node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(label));
+            let is_set =
+                |label: &str| node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(label));
             let missing = labels.iter().filter(|(label, is_enabled)| *is_enabled && !is_set(label));
             let missing = BTreeMap::from_iter(missing.map(|(label, _)| (*label, "true")));
             if !missing.is_empty() {
                 let patch = Patch::Merge(tree::json!({"metadata": {"labels": missing}}));
-                client.patch::<Node>("", name, &patch).await.with_context(|| format!("labelling the Node {name}"))?;
+                client
+                    .patch::<Node>("", name, &patch)
+                    .await
+                    .with_context(|| format!("labelling the Node {name}"))?;
             }
         }
         Ok(())

@@ -37,7 +37,9 @@ pub fn parse_resolv_conf(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
 /// Port 53 of an address. An IPv6 address may have a zone: the name or index of an interface, as in
 /// `fe80::1%eth0`. `None` also if the machine has no interface of that name.
 pub fn parse_name_server(text: &str) -> Option<SocketAddr> {
-    let Some((address, zone)) = text.split_once('%') else { return Some(SocketAddr::new(text.parse().ok()?, 53)) };
+    let Some((address, zone)) = text.split_once('%') else {
+        return Some(SocketAddr::new(text.parse().ok()?, 53));
+    };
     let index = nix::net::if_::if_nametoindex(zone).ok().or_else(|| zone.parse().ok())?;
     Some(SocketAddrV6::new(address.parse().ok()?, 53, 0, index).into())
 }
@@ -106,7 +108,8 @@ mod tests {
 
     #[test]
     fn a_zone_names_the_interface_and_reaches_the_traffic_process() {
-        let servers = parse_resolv_conf("nameserver fe80::1%lo\nnameserver fe80::2%7\nnameserver 10.0.0.1%lo", &[]);
+        let servers =
+            parse_resolv_conf("nameserver fe80::1%lo\nnameserver fe80::2%7\nnameserver 10.0.0.1%lo", &[]);
         let sent = tree::to_value(NodeResolvers { servers, unusable_file: None }).unwrap();
         let received: NodeResolvers = tree::from_value(sent).unwrap();
         assert_eq!(received.servers, ["[fe80::1%1]:53", "[fe80::2%7]:53"].map(|it| it.parse().unwrap()));

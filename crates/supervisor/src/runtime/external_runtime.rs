@@ -11,7 +11,7 @@ use machine::problems::Problems;
 use machine::{Directory, Settings};
 use tasks::{Finished, Tasks};
 
-use super::{images_folder, cni_directories, cni_file, trial_sandbox};
+use super::{cni_directories, cni_file, images_folder, trial_sandbox};
 
 /// The start continues if the runtime does not respond within this time. The node is then not Ready, and
 /// reports why.

@@ -156,7 +156,8 @@ pub(crate) async fn import_images(
         Backend::External => return external_runtime::prepare(directory, settings, client, tasks).await,
         Backend::Builtin(store) => {
             switch::enter_builtin(directory, settings, store).await?;
-            images_folder::start(directory, (client, Images::at(client.path())), Some(client.path()), tasks).await?;
+            images_folder::start(directory, (client, Images::at(client.path())), Some(client.path()), tasks)
+                .await?;
             if needs_trial {
                 let systemd_cgroup = machine::cgroups::uses_systemd(settings);
                 trial_sandbox::check(

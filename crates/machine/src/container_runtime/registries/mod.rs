@@ -192,7 +192,11 @@ impl Entries {
 
     fn add_document(&mut self, file: RegistriesFile, base: &Path) -> Vec<anyhow::Error> {
         let mut errors = Vec::new();
-        let sections = [(Section::Mirrors, file.mirrors), (Section::Configs, file.configs), (Section::Auths, file.auths)];
+        let sections = [
+            (Section::Mirrors, file.mirrors),
+            (Section::Configs, file.configs),
+            (Section::Auths, file.auths),
+        ];
         for (section, entries) in sections {
             for (key, entry) in entries.unwrap_or_default() {
                 errors.extend(self.add_entry(section, &key, &entry, base).err());
@@ -223,9 +227,12 @@ impl Entries {
         let rules = rewrites.iter().map(|(pattern, to)| (pattern.as_str(), to.as_str()));
         image_store::Rewrites::new(rules).map_err(|why| anyhow!("rewrite: {why}"))?;
         let mirror = |url: &String| Ok(MirrorUrl { rewrites: rewrites.clone(), ..mirror_url(url)? });
-        let mut mirrors: Vec<MirrorUrl> = entry.endpoint.iter().flatten().map(mirror).collect::<Result<_>>()?;
+        let mut mirrors: Vec<MirrorUrl> =
+            entry.endpoint.iter().flatten().map(mirror).collect::<Result<_>>()?;
         // As in k3s, a last endpoint that is the registry's default one is not a mirror.
-        if let Some(last) = mirrors.last_mut().filter(|it| it.url == format!("https://{}", host_of(&registry))) {
+        if let Some(last) =
+            mirrors.last_mut().filter(|it| it.url == format!("https://{}", host_of(&registry)))
+        {
             last.rewrites.clear();
         }
         self.mirrors.entry(registry).or_default().extend(mirrors);
@@ -401,5 +408,10 @@ fn mirror_url(given: &str) -> Result<MirrorUrl> {
     };
     let override_path = !["", "v2"].contains(&path);
     let path = if override_path { format!("/{path}") } else { String::new() };
-    Ok(MirrorUrl { url: format!("{scheme}://{}{path}", host_of(&registry)), registry, override_path, rewrites: BTreeMap::new() })
+    Ok(MirrorUrl {
+        url: format!("{scheme}://{}{path}", host_of(&registry)),
+        registry,
+        override_path,
+        rewrites: BTreeMap::new(),
+    })
 }

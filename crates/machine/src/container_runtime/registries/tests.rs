@@ -86,7 +86,8 @@ fn the_wildcards_credentials_go_only_to_named_mirrors_without_an_entry() {
 
 #[test]
 fn rewrites_are_for_the_files_mirrors_and_not_for_the_registry_itself() {
-    let text = "mirrors:\n  r.test:\n    endpoint: ['r.test:443', r.test]\n    rewrite: {'^a\\.b/(.*)': c/$1}\n";
+    let text =
+        "mirrors:\n  r.test:\n    endpoint: ['r.test:443', r.test]\n    rewrite: {'^a\\.b/(.*)': c/$1}\n";
     let hosts = &plan(&["r.test=http://flag.test"], text).unwrap().hosts["r.test"];
     assert_eq!(Vec::from_iter(hosts.mirrors.iter().map(|mirror| mirror.rewrites.len())), [0, 1, 0]);
     let table = "[host.\"https://r.test:443\".rewrite]\n\"^a\\\\.b/(.*)\" = \"c/$1\"\n";
@@ -143,7 +144,10 @@ fn mistakes_are_named_and_passwords_are_not() {
         ("mirrors:\nmirrors:\n".into(), "line 2: key \"mirrors\" already set"),
         (tls("{insecure_skip_verify: maybe}"), "insecure_skip_verify: expected true or false"),
         (mirror("{rewrite: {'^(a': b}}"), "mirrors: a.test: rewrite: \"^(a\" is not a regular expression"),
-        ("mirrors: {a.test: {x: }}\nconfigs: {b.test: {y: }}".into(), "`rewrite`\nconfigs: b.test: unknown field `y`"),
+        (
+            "mirrors: {a.test: {x: }}\nconfigs: {b.test: {y: }}".into(),
+            "`rewrite`\nconfigs: b.test: unknown field `y`",
+        ),
         (mirror("{endpoint: [ftp://b.test]}"), "is not the URL of a registry"),
         (mirror("{endpoint: ['https://u:s3cret@b.test']}"), "credentials cannot be part"),
         ("mirrors: {../a: }".into(), "is not a registry"),
@@ -157,7 +161,10 @@ fn mistakes_are_named_and_passwords_are_not() {
         (auth("{username: u, password: \"s3cret}"), "line"),
         (auth("\n      username: u\n      password: *s3cret"), "line 5"),
         (auth("\n      username: u\n      password: !s3cret"), "quote a value"),
-        ("configs: {'*': {auth: {username: u, password: s3cret}}}".into(), "only to the endpoints under mirrors"),
+        (
+            "configs: {'*': {auth: {username: u, password: s3cret}}}".into(),
+            "only to the endpoints under mirrors",
+        ),
         ("configs: {docker.io: {auth: {identity_token: t}}, index.docker.io: }".into(), "keep one"),
         (tls("{ca_file: none.pem}"), "tls: ca_file: reading"),
         (tls("{cert_file: ca.pem}"), "give both"),

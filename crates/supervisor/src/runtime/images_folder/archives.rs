@@ -38,8 +38,10 @@ impl Archives {
     /// A bad archive is reported, is not read again until it changes, and does not hold up the others.
     pub async fn sync(&mut self, files: &Files) -> Result<()> {
         let record = self.directory.containerd().join("imported.json");
-        let before: BTreeMap<String, String> =
-            std::fs::read(&record).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
+        let before: BTreeMap<String, String> = std::fs::read(&record)
+            .ok()
+            .and_then(|text| serde_json::from_slice(&text).ok())
+            .unwrap_or_default();
         let (mut imported, failed_before) = (BTreeMap::new(), std::mem::take(&mut self.failed));
         for (path, file) in files {
             let name = path.display().to_string();
@@ -70,7 +72,8 @@ impl Archives {
         let Err(error) = self.try_import(path).await else { return true };
         // A file that has changed meanwhile was incomplete, and the change leads to another pass.
         if fingerprint(path).is_ok_and(|now| now == listed) {
-            let is_final = matches!(error.downcast_ref(), Some(Error::Import { .. } | Error::NotInstalled { .. }));
+            let is_final =
+                matches!(error.downcast_ref(), Some(Error::Import { .. } | Error::NotInstalled { .. }));
             self.fail(path, format!("{error:#}"), if is_final { listed } else { "" });
         }
         false

@@ -76,8 +76,10 @@ mod tests {
         }
         nix::unistd::mkfifo(&at("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         let files = list(root.path(), &mut |_| ());
-        let found = Vec::from_iter(files.into_iter().map(|(path, file)| (path, matches!(file, File::Complete(_)))));
-        let expect = [("a.tar", true), ("dangling", false), ("link.tar", true), ("pipe", false), ("sub/b.txt", true)];
+        let found =
+            Vec::from_iter(files.into_iter().map(|(path, file)| (path, matches!(file, File::Complete(_)))));
+        let expect =
+            [("a.tar", true), ("dangling", false), ("link.tar", true), ("pipe", false), ("sub/b.txt", true)];
         assert_eq!(found, expect.map(|(name, is_complete)| (at(name), is_complete)));
         assert_eq!(list(&at("none"), &mut |_| ()), Files::new());
     }

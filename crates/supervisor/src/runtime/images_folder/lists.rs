@@ -24,7 +24,8 @@ pub fn is_list(path: &Path) -> bool {
 
 /// Pulls as the kubelet does for a pod without pull secrets, and returns the image's ID.
 pub async fn pull(directory: &Directory, client: &cri::Client, name: &str) -> Result<String, cri::Error> {
-    let mut credentials = kubelet::node_credentials(name, &directory.kubelet().join("config.json")).into_iter();
+    let mut credentials =
+        kubelet::node_credentials(name, &directory.kubelet().join("config.json")).into_iter();
     let mut pulled = client.pull_image(name, credentials.next(), None).await;
     while let Some(next) = credentials.next().filter(|_| pulled.is_err()) {
         pulled = client.pull_image(name, Some(next), None).await;
@@ -34,7 +35,9 @@ pub async fn pull(directory: &Directory, client: &cri::Client, name: &str) -> Re
 
 /// Runs as long as `lists` has a sender. A change of the lists interrupts a pull, which may hang.
 pub async fn follow(directory: &Directory, client: &cri::Client, mut lists: watch::Receiver<Files>) {
-    let subject = |path: &Path| format!("image list {}", path.strip_prefix(directory.images()).unwrap_or(path).display());
+    let subject = |path: &Path| {
+        format!("image list {}", path.strip_prefix(directory.images()).unwrap_or(path).display())
+    };
     let (problems, mut known) = (Problems::of(directory), BTreeSet::<String>::new());
     loop {
         let files = lists.borrow_and_update().clone();
@@ -72,7 +75,8 @@ struct Failures {
 }
 
 async fn sync(directory: &Directory, client: &cri::Client, path: &Path) -> Failures {
-    let (names, content) = read(path).map_or_else(|error| (Vec::new(), vec![format!("{error:#}")]), |it| parse(&it));
+    let (names, content) =
+        read(path).map_or_else(|error| (Vec::new(), vec![format!("{error:#}")]), |it| parse(&it));
     let mut failures = Failures { content, ..Failures::default() };
     for name in names {
         let result = ensure_image(directory, client, &name).await;
@@ -121,7 +125,8 @@ fn report(problems: &Problems, subject: String, Failures { content, pulls }: &Fa
         count if count > MAX_SHOWN => lines.push(format!("and {} more", count - MAX_SHOWN)),
         _ => {}
     }
-    let remedy = "give one image on each line, from a registry that this node can pull from; failed pulls are retried";
+    let remedy =
+        "give one image on each line, from a registry that this node can pull from; failed pulls are retried";
     problems.report(&Problem::error(subject, lines.join("\n"), remedy));
 }
 
@@ -132,7 +137,8 @@ mod tests {
     #[test]
     fn a_list_is_read_as_editors_save_it_and_a_bad_line_spares_the_others() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, text) = (directory.path().join("a.TXT"), "\u{feff}# ours\r\n redis:7 # cache\r\n\r\na b\r\nr.test/app");
+        let (path, text) =
+            (directory.path().join("a.TXT"), "\u{feff}# ours\r\n redis:7 # cache\r\n\r\na b\r\nr.test/app");
         for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
             std::fs::write(&path, bytes).unwrap();
             let (names, mistakes) = parse(&read(&path).unwrap());

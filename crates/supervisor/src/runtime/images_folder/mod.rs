@@ -51,7 +51,8 @@ async fn follow(directory: &Directory, mut archives: Archives, lists: watch::Sen
     let mut watch = None;
     loop {
         let (files, opened) = scan(directory.images(), watch.take()).await;
-        let error = opened.as_ref().map_or_else(|error| Some(error.to_string()), |it| Some(it.error()?.to_string()));
+        let error =
+            opened.as_ref().map_or_else(|error| Some(error.to_string()), |it| Some(it.error()?.to_string()));
         report_unwatched(directory, error.as_deref());
         watch = opened.ok();
         let is_incomplete = files.values().any(|file| *file == File::Incomplete);
