@@ -107,7 +107,12 @@ impl Planner<'_> {
             table.chains.insert(name.to_owned(), Chain { hook: Some(hook), rules });
         };
         // nft 1.0.6 knows "dstnat" by name on prerouting only: numbers work everywhere.
-        base("nat-prerouting", "type nat hook prerouting priority -100; policy accept;", &["jump services"]);
+        let prerouting = match self.config.all_services {
+            true => "type nat hook prerouting priority -100; policy accept;",
+            // Before the other proxy, which would send pods' queries to the DNS of another node.
+            false => "type nat hook prerouting priority -101; policy accept;",
+        };
+        base("nat-prerouting", prerouting, &["jump services"]);
         base("nat-output", "type nat hook output priority -100; policy accept;", &["jump services"]);
         base(
             "nat-postrouting",
