@@ -248,7 +248,7 @@ async fn a_mirror_is_asked_for_the_rewritten_name_and_the_registry_for_the_origi
     let (origin, name) = registry(|_| None);
     node.write_hosts(
         &origin.address,
-        &format!("[host.'http://{}'.rewrite]\n'^(.*)$' = 'new/$1'", mirror.address),
+        &format!("[host.'http://{}']\nrewrite.'^(.*)$' = 'new/$1'", mirror.address),
     );
     store.pull(&name, None).await.unwrap();
     assert!(!mirror.requests("/v2/new/app/manifests/1").is_empty() && mirror.requests("/v2/app/").is_empty());

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::coordination::v1::Lease;
+use api::core::v1::Pod;
 use cri::v1::{Container, ContainerState};
 use oci::components::{ADD_ONS, LOCAL_REPOSITORY, POD_NETWORK, add_on};
 
@@ -71,30 +72,32 @@ async fn restart_kubelet(plan: &Plan<'_>) -> Result<()> {
 async fn restart_add_ons(plan: &Plan<'_>, has_own_proxy: bool) -> Result<()> {
     let client = &plan.runtime.client;
     let image = client.image_status(&add_on(POD_NETWORK)).await?.context("the imported image is missing")?.id;
-    let running = async || {
-        let all = client.list_containers(None).await?.into_iter();
-        anyhow::Ok(Vec::from_iter(
-            all.filter(|container| container.state() == ContainerState::ContainerRunning),
-        ))
-    };
-    for container in running().await? {
-        let (name, pod) = (label(&container, "container.name"), label(&container, "pod.name"));
-        let is_add_on = label(&container, "pod.namespace") == SYSTEM && ADD_ONS.contains(&name);
+    let containers = client.list_containers(None).await?;
+    for container in containers.iter().filter(|it| it.state() == ContainerState::ContainerRunning) {
+        let (name, pod) = (label(container, "container.name"), label(container, "pod.name"));
+        let is_add_on = label(container, "pod.namespace") == SYSTEM && ADD_ONS.contains(&name);
         if !is_add_on || container.image_ref == image || (name == "kube-proxy" && !has_own_proxy) {
             continue;
         }
         println!("[addons] Restarting {pod}");
+        let was_ready = ready_container(plan, pod).await.is_ok();
         client.stop_container(&container.id, STOP_GRACE).await.with_context(|| format!("stopping {pod}"))?;
-        wait_for(pod, async || {
-            ensure!(
-                running().await?.iter().any(|other| label(other, "pod.name") == pod),
-                "it is not running"
-            );
-            Ok(())
-        })
-        .await?;
+        let is_replaced = async || {
+            ensure!(!ready_container(plan, pod).await?.ends_with(&container.id), "it has not restarted");
+            anyhow::Ok(())
+        };
+        if was_ready {
+            wait_for(pod, is_replaced).await?;
+        }
     }
     Ok(())
+}
+
+/// The ID of an add-on's container, if that is ready.
+async fn ready_container(plan: &Plan<'_>, pod: &str) -> Result<String> {
+    let statuses = plan.client.get::<Pod>(SYSTEM, pod).await?.status.and_then(|it| it.container_statuses);
+    let ready = statuses.into_iter().flatten().find(|it| it.ready && ADD_ONS.contains(&it.name.as_str()));
+    ready.and_then(|status| status.container_id).context("it is not ready")
 }
 
 fn label<'a>(container: &'a Container, name: &str) -> &'a str {

@@ -99,7 +99,7 @@ mod tests {
             ("corten.local", later(0), Some(UPSTREAM[1..].to_owned()), UPSTREAM),
             ("corten.local", later(0), Some(later(-1)), "run the release"),
             ("corten.local", later(-2), None, "cannot skip"),
-            ("r.test", later(-2), Some(later(-1)), &later(-1)),
+            ("r.test", later(-2), Some(later(-1)), &*later(-1)),
             ("r.test", later(0), Some(later(-2)), "cannot skip"),
             ("r.test", later(0), Some(later(1)), "newer than this program"),
             ("r.test", later(0), Some("latest".into()), "is not a version"),

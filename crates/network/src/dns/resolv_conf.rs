@@ -112,7 +112,10 @@ mod tests {
             parse_resolv_conf("nameserver fe80::1%lo\nnameserver fe80::2%7\nnameserver 10.0.0.1%lo", &[]);
         let sent = tree::to_value(NodeResolvers { servers, unusable_file: None }).unwrap();
         let received: NodeResolvers = tree::from_value(sent).unwrap();
-        assert_eq!(received.servers, ["[fe80::1%1]:53", "[fe80::2%7]:53"].map(|it| it.parse().unwrap()));
+        assert_eq!(
+            received.servers,
+            ["[fe80::1%1]:53", "[fe80::2%7]:53"].map(|it| it.parse::<SocketAddr>().unwrap())
+        );
     }
 
     #[test]
