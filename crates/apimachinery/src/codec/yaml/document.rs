@@ -45,6 +45,18 @@ pub enum Scalars {
     Resolved,
     /// Strings as they were typed, unless they are null, so that a password `007` or a mode `0644` stays.
     AsTyped,
+    /// Strings that keep their style, for [`styled`]. The rest follows go-yaml v3: keys stay as they were typed,
+    /// the first of two equal keys wins, and a merge overrides nothing.
+    Styled,
+}
+
+/// The first character of a [`Scalars::Styled`] string.
+const PLAIN: &str = " ";
+const QUOTED: &str = "\"";
+
+/// The text of a scalar that was read as [`Scalars::Styled`], and whether its style or tag makes it a string.
+pub fn styled(scalar: &str) -> (&str, bool) {
+    (scalar.get(1..).unwrap_or_default(), scalar.starts_with(QUOTED))
 }
 
 #[derive(Clone, Copy, Default)]
@@ -355,12 +367,16 @@ impl<'t> Reader<'t> {
         let value_line = self.options.lines_before + self.tokens.peek()?.1.line;
         let Node { value, height, .. } = if has_colon { self.node(place, depth)? } else { Node::default() };
         object.height = object.height.max(height);
+        let is_styled = self.options.scalars == Scalars::Styled;
         if key.is_merge {
             // When several objects are merged, the first takes precedence.
             for other in value.as_array().map_or(std::slice::from_ref(&value), List::as_slice).iter().rev() {
                 let fields = other.as_object().ok_or_else(|| at.error("only maps can be merged"))?;
                 self.count(Size { nodes: fields.len(), bytes: 0 })?;
                 for (name, value) in fields {
+                    if is_styled && object.map.contains_key(name) && !object.merged.contains(name) {
+                        continue;
+                    }
                     self.insert(object, name.clone(), value.clone(), line, depth);
                     object.merged.insert(name.clone());
                 }
@@ -369,7 +385,8 @@ impl<'t> Reader<'t> {
         }
         // Upstream names the line of the value.
         let reported_line = if value.is_null() { line } else { value_line };
-        if self.insert(object, name.clone(), value, line, depth) && !object.merged.remove(&name) {
+        let is_kept = is_styled && object.map.contains_key(&name) && !object.merged.contains(&name);
+        if is_kept || self.insert(object, name.clone(), value, line, depth) && !object.merged.remove(&name) {
             let message = self.document.duplicates.get_or_insert_with(|| DUPLICATES.to_owned());
             if message.len() < MAX_DUPLICATE_MESSAGE_BYTES {
                 message
@@ -393,6 +410,14 @@ impl<'t> Reader<'t> {
         let is_untagged = is_plain && tag.is_none();
         let is_merge =
             text == "<<" && (is_untagged || tag == Some(Token::EmptyTag) || core_tag == Some("merge"));
+        if self.options.scalars == Scalars::Styled && core_tag != Some("binary") {
+            let is_plain = is_untagged || matches!(core_tag, Some("null" | "bool" | "int" | "float"));
+            let value: Text = match place {
+                Place::Key => text.into(),
+                _ => [if is_plain { PLAIN } else { QUOTED }, text].concat().into(),
+            };
+            return Ok(Node { value: value.into(), height: 0, is_merge });
+        }
         let resolved = match core_tag {
             Some(name @ ("null" | "bool" | "int" | "float")) => Some(
                 plain_scalar::resolve_as(name, text)
@@ -401,7 +426,9 @@ impl<'t> Reader<'t> {
             Some("binary") => {
                 let bytes = STANDARD.decode(text.replace(['\n', '\r'], ""));
                 let bytes = bytes.map_err(|_| self.at.error("!!binary is not base64"))?;
-                return Ok(Node { value: plain_scalar::binary(&bytes).into(), ..Node::default() });
+                let style = if self.options.scalars == Scalars::Styled { QUOTED } else { "" };
+                let text = style.to_owned() + &plain_scalar::binary(&bytes);
+                return Ok(Node { value: text.into(), ..Node::default() });
             }
             _ => is_untagged.then(|| resolve(text)).flatten(),
         };
@@ -419,7 +446,7 @@ impl<'t> Reader<'t> {
             (Scalars::AsTyped, _) if tag == Some(Token::Tag(None)) => {
                 return Err(self.at.error("quote a value that starts with !"));
             }
-            (Scalars::AsTyped, _) => text.into(),
+            (Scalars::AsTyped | Scalars::Styled, _) => text.into(),
         };
         Ok(Node { value, height: 0, is_merge })
     }

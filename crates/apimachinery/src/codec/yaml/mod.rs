@@ -20,9 +20,9 @@ mod tokens;
 mod write;
 
 use document::Options;
-pub use document::{Document, Scalars};
+pub use document::{Document, Scalars, styled};
 pub use stream::documents;
-pub use write::to_string;
+pub use write::{is_timestamp, to_string};
 
 /// The first line of the message about duplicate keys. One line per key follows.
 const DUPLICATES: &str = "yaml: unmarshal errors:";
@@ -67,6 +67,11 @@ pub fn parse_file(text: &str, lines_before: usize) -> Result<Value, Error> {
             Ok(document::read(text, options)?.value)
         }
     }
+}
+
+/// The value of an unquoted scalar, unless that is a string.
+pub fn resolve_plain(text: &str) -> Option<Result<Value, String>> {
+    plain_scalar::resolve(text).map(|plain| plain_scalar::value(Some(plain), text))
 }
 
 /// Ends the last line, as upstream does when it cuts a file into documents. A `|` scalar there gains a line break.

@@ -11,7 +11,9 @@ use crate::codec::Error;
 /// or an object without `---` before it, and would be left out unnoticed.
 pub fn documents(text: &str, scalars: Scalars) -> Result<Vec<Document>, Error> {
     let mut documents = Vec::new();
-    for (lines_before, text) in split(&with_last_break(text)) {
+    // go-yaml v3 adds no line break to a `|` scalar at the end.
+    let text = if scalars == Scalars::Styled { text.into() } else { with_last_break(text) };
+    for (lines_before, text) in split(&text) {
         let options = Options { lines_before, is_file: true, scalars, is_whole: true };
         documents.extend(Some(document::read(text, options)?).filter(|document| !document.value.is_null()));
     }

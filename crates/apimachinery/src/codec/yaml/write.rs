@@ -324,7 +324,7 @@ fn is_base60(text: &str) -> bool {
 }
 
 /// A date, or a date and a time.
-fn is_timestamp(text: &str) -> bool {
+pub fn is_timestamp(text: &str) -> bool {
     let number =
         |s: &str, most: usize| (1..=most).contains(&s.len()) && s.bytes().all(|b| b.is_ascii_digit());
     let (date, time) = match text.find(['T', 't', ' ']) {
