@@ -3,6 +3,7 @@
 
 mod bench;
 mod compare_etcd;
+mod compare_kustomize;
 mod conformance;
 mod derive;
 mod dist;
@@ -45,6 +46,7 @@ cargo xtask bench traffic [--traefik FILE] [--coredns FILE] [MEASURE...]  benchm
 cargo xtask check [--no-clippy]                    format, clippy, shellcheck, licences, house rules
 cargo xtask conformance REPORT.xml...              update docs/conformance.tsv from upstream's e2e.test
 cargo xtask compare-etcd [--part clients|servers]  compare Corten's etcdctl or etcd with upstream's
+cargo xtask compare-kustomize FOLDER --program FILE --upstream FILE  compare and time kubectl kustomize beside upstream's
 cargo xtask swap --upstream D --etcd FILE ...      replace one part of upstream's control plane with Corten's
 cargo xtask simulate [--seeds N] [--seed SEED]     simulate the control plane in one thread, with seeded faults
 cargo xtask simulate --bug NN|all                  check that the simulation catches planted bugs
@@ -67,6 +69,7 @@ fn main() -> Result<()> {
         "check" => test::check(&rest),
         "conformance" => conformance::run(&rest),
         "compare-etcd" => compare_etcd::run(&rest),
+        "compare-kustomize" => compare_kustomize::run(&rest),
         "swap" => swap::run(&rest),
         "simulate" => simulate::run(&rest),
         "life" => life::run(&rest),

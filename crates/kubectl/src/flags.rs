@@ -50,7 +50,7 @@ pub const GLOBAL: &[Flag] = &[
 /// Read by [`Query::files`](crate::query::Query::files).
 pub const FILES: &[Flag] = &[
     Flag::list("filename", "A file, directory or URL with objects; - for standard input").short('f'),
-    Flag::string("kustomize", "Build this kustomization directory with the kustomize on PATH").short('k'),
+    Flag::string("kustomize", "A directory or git URL with a kustomization").short('k'),
     Flag::bool("recursive", "Read the directories of -f recursively").short('R'),
 ];
 

@@ -21,9 +21,6 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use apimachinery::codec::yaml;
-use tree::Value;
-
 macro_rules! error {
     ($($message:tt)*) => { $crate::Error(format!($($message)*)) };
 }
@@ -47,6 +44,7 @@ mod merge;
 mod node;
 mod order;
 mod origin;
+mod output;
 mod plugins;
 mod references;
 mod resource;
@@ -55,8 +53,10 @@ mod selector;
 mod transformers;
 mod vars;
 
+pub use budget::MAX_FILE_BYTES;
 pub use build::{build, directories_in_use};
 pub use loader::read_file;
+pub use output::{file_names, to_yaml};
 
 /// The release of Kustomize whose behaviour this is.
 pub const VERSION: &str = "v5.8.1";
@@ -111,9 +111,4 @@ impl<T, E: Display> Context<T> for Result<T, E> {
     fn within<P: Display>(self, place: impl FnOnce() -> P) -> Result<T> {
         self.map_err(|error| error!("{}: {error}", place()))
     }
-}
-
-/// The objects as one YAML stream.
-pub fn to_yaml(objects: &[Value]) -> String {
-    objects.iter().map(yaml::to_string).collect::<Vec<_>>().join("---\n")
 }

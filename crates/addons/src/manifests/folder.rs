@@ -7,10 +7,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use super::kustomizations;
 use super::parse::{self, Object};
 
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
-pub const MAX_FILE_SIZE: u64 = 64 << 20;
+pub const MAX_FILE_SIZE: u64 = kustomize::MAX_FILE_BYTES;
 
 /// The state of one path in the folder.
 #[derive(Debug)]
@@ -21,6 +22,8 @@ pub enum Entry {
     Empty,
     /// Not a manifest.
     Invalid { error: String, text: String },
+    /// A kustomization that cannot be built. Any object may be one of its.
+    BuildFailure(String),
     /// A file that cannot be read.
     Unreadable(String),
     /// A folder that cannot be listed.
@@ -37,8 +40,10 @@ pub type Entries = BTreeMap<String, Entry>;
 /// Calls `watch` with each folder, and each link to a file, before it is read.
 pub fn scan(root: &Path, watch: &mut dyn FnMut(&Path)) -> Entries {
     let mut entries = Entries::new();
-    for (name, found) in list(root, watch) {
-        entries.insert(name, found.map_or_else(|entry| entry, |path| read(&path)));
+    let mut listing = list(root, watch);
+    kustomizations::select(root, &mut listing);
+    for (name, found) in listing {
+        entries.insert(name, found.map_or_else(|entry| entry, |path| read(&path, watch)));
     }
     entries
 }
@@ -49,7 +54,9 @@ pub fn has_files(root: &Path) -> bool {
 }
 
 /// The files to read, and the entries that are known without reading.
-fn list(root: &Path, watch: &mut dyn FnMut(&Path)) -> BTreeMap<String, Result<PathBuf, Entry>> {
+pub type Listing = BTreeMap<String, Result<PathBuf, Entry>>;
+
+pub fn list(root: &Path, watch: &mut dyn FnMut(&Path)) -> Listing {
     let (mut found, mut visited) = (BTreeMap::new(), BTreeSet::new());
     let mut folders = vec![(String::new(), root.to_owned())];
     while let Some((folder, path)) = folders.pop() {
@@ -69,7 +76,8 @@ fn list(root: &Path, watch: &mut dyn FnMut(&Path)) -> BTreeMap<String, Result<Pa
         for name in names.iter().filter(|name| !name.as_encoded_bytes().starts_with(b".")) {
             let (path, mut skip) = (path.join(name), name.clone());
             let relative = Path::new(&folder).join(name).to_string_lossy().into_owned();
-            let is_manifest = EXTENSIONS.iter().any(|extension| has_extension(&path, extension));
+            let is_manifest = EXTENSIONS.iter().any(|extension| has_extension(&path, extension))
+                || kustomizations::has_file_name(&path);
             skip.push(".skip");
             if names.contains(&skip) {
                 continue;
@@ -100,24 +108,25 @@ fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension))
 }
 
-fn read(path: &Path) -> Entry {
-    match read_bytes(path) {
+fn read(path: &Path, watch: &mut dyn FnMut(&Path)) -> Entry {
+    match content(path, watch) {
         Ok((bytes, modified)) => parse_bytes(path, &bytes, modified),
-        Err(error) => Entry::Unreadable(error.to_string()),
+        Err(entry) => entry,
     }
 }
 
-/// The content of a file, and its modification time.
+/// A file's bytes or a kustomization's output, with the modification time.
+pub fn content(path: &Path, watch: &mut dyn FnMut(&Path)) -> Result<(Vec<u8>, SystemTime), Entry> {
+    match kustomizations::is_kustomization(path) {
+        true => kustomizations::build(path, watch).map_err(|error| Entry::BuildFailure(error.to_string())),
+        false => read_bytes(path).map_err(|error| Entry::Unreadable(error.to_string())),
+    }
+}
+
+/// The bytes of a file, and its modification time.
 pub fn read_bytes(path: &Path) -> std::io::Result<(Vec<u8>, SystemTime)> {
-    let meta = path.metadata()?;
-    // Reading a named pipe would block.
-    if !meta.is_file() {
-        return Err(std::io::Error::other("it is not a regular file"));
-    }
-    if meta.len() > MAX_FILE_SIZE {
-        return Err(std::io::Error::other(format!("it is larger than {} MiB", MAX_FILE_SIZE >> 20)));
-    }
-    Ok((fs::read(path)?, meta.modified()?))
+    let modified = path.metadata()?.modified()?;
+    Ok((kustomize::read_file(path)?, modified))
 }
 
 pub fn parse_bytes(path: &Path, bytes: &[u8], modified: impl Hash) -> Entry {

@@ -7,6 +7,7 @@ use machine::problems::Problem;
 
 use super::MAX_RETRY;
 use super::folder::{self, Entries, Entry};
+use super::kustomizations;
 use super::mounts::{self, Mounts};
 use super::watch::FolderWatch;
 
@@ -35,7 +36,11 @@ impl LocalFolder {
         let (mut entries, problem) = self.read().await;
         open_files.extend(self.open_files());
         let mut is_incomplete = false;
-        for (_, entry) in entries.iter_mut().filter(|(path, _)| open_files.contains(*path)) {
+        let is_input_open = open_files.iter().any(|file| kustomizations::may_read(&self.path.join(file)));
+        let is_open = |path: &String| {
+            open_files.contains(path) || (is_input_open && kustomizations::has_file_name(path.as_ref()))
+        };
+        for (_, entry) in entries.iter_mut().filter(|(path, _)| is_open(path)) {
             (*entry, is_incomplete) = (Entry::Skipped, true);
         }
         Scan { entries, is_incomplete, problem }

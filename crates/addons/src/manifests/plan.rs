@@ -126,7 +126,7 @@ pub fn removals<'a>(
         let may_hold_it = |(path, entry): &(&String, &Entry)| match entry {
             Entry::Objects { .. } => false,
             // The file may have been moved there.
-            Entry::Unlistable(_) => true,
+            Entry::Unlistable(_) | Entry::BuildFailure(_) => true,
             Entry::Invalid { text, .. } if mentions(text, &id.kind) && mentions(text, &id.name) => true,
             _ => Path::new(&origin.file).starts_with(path),
         };

@@ -73,7 +73,7 @@ impl Report {
     /// Whether another pass may succeed even if no file changes.
     pub fn needs_retry(&self, entries: &Entries) -> bool {
         let is_unread =
-            |entry: &Entry| matches!(entry, Entry::Unreadable(_) | Entry::Unlistable(_) | Entry::Unmounted);
+            |entry: &Entry| matches!(entry, Entry::Unreadable(_) | Entry::Unlistable(_) | Entry::Unmounted | Entry::BuildFailure(_));
         !self.failures.is_empty() || entries.values().any(is_unread)
     }
 
@@ -92,6 +92,11 @@ impl Report {
                 subject,
                 format!("nothing in it is applied: {error}"),
                 format!("correct {path}"),
+            ),
+            Some(Entry::BuildFailure(error)) => Problem::error(
+                subject,
+                format!("nothing in it is applied: {error}"),
+                "correct the kustomization; kubectl kustomize FOLDER shows what it builds",
             ),
             Some(Entry::Unreadable(error)) => {
                 Problem::error(subject, format!("reading it: {error}"), format!("repair or remove {path}"))

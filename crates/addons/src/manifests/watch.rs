@@ -72,7 +72,7 @@ impl FolderWatch {
         (self.has_changed, self.error) = (false, None);
         let before = std::mem::take(&mut self.paths);
         let entries = scan(&self.root, &mut |path| match self.inotify.add_watch(path, mask) {
-            Ok(descriptor) => drop(self.paths.insert(descriptor, path.to_owned())),
+            Ok(descriptor) => drop(self.paths.entry(descriptor).or_insert_with(|| path.to_owned())),
             // The scan reports it.
             Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => {}
             Err(error) => self.error = Some(error),
@@ -95,12 +95,14 @@ impl FolderWatch {
         self.has_changed
     }
 
-    /// The paths, within the folder, of the files that may be half written.
+    /// The paths, within the folder, of the files that may be half written. Those of a kustomization's base
+    /// outside the folder are absolute.
     pub fn open_files(&mut self) -> BTreeSet<String> {
         self.read_events();
         self.open_files.retain(|_, written| written.elapsed() < MAX_WRITE_PAUSE);
         let relative = |(descriptor, name): &(WatchDescriptor, Option<OsString>)| {
-            let mut path = self.paths.get(descriptor)?.strip_prefix(&self.root).ok()?.to_owned();
+            let folder = self.paths.get(descriptor)?;
+            let mut path = folder.strip_prefix(&self.root).unwrap_or(folder).to_owned();
             path.extend(name);
             Some(path.to_string_lossy().into_owned())
         };

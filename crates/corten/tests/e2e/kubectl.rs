@@ -61,15 +61,12 @@ fn without_a_kubeconfig_it_uses_the_local_cluster() {
     kubectl(CORTEN.as_ref(), &["kubectl", "get", "nodes"]).ok().has(&["Ready"]);
     kubectl(&link, &["get", "namespace", "default", "-o", "name"]).ok().has(&["namespace/default"]);
 
-    step("-k says how to get kustomize");
-    let mut without_kustomize = Command::new(&link);
-    without_kustomize
-        .env("PATH", &cluster.home)
-        .env("KUBECONFIG", cluster.kubeconfig())
-        .env("HOME", &cluster.home);
-    run(without_kustomize.args(["apply", "-k", "."]), "")
-        .fails()
-        .has(&["kustomize is not on PATH", "install it"]);
+    step("-k needs no other program");
+    let kustomization = "{namePrefix: test-, configMapGenerator: [{name: settings, literals: [a=b]}]}";
+    std::fs::write(cluster.home.join("kustomization.yaml"), kustomization).unwrap();
+    for verb in ["apply", "get", "delete"] {
+        kubectl(&link, &[verb, "-k", cluster.home.to_str().unwrap()]).ok().has(&["test-settings-4h2mbtbbt6"]);
+    }
 
     step("~/.kube/config comes first");
     std::fs::create_dir_all(cluster.home.join(".kube")).unwrap();

@@ -1,42 +1,74 @@
-//! `kubectl kustomize`, which runs `kustomize build`.
+//! `kubectl kustomize`.
+
+use std::path::Path;
+
+use apimachinery::codec::yaml;
+use kustomize::Options;
 
 use crate::cli::{Args, Command, Flag};
-use crate::query::sources::kustomize;
-use crate::{Context, Result, output};
+use crate::error::path_error;
+use crate::query::sources::build_kustomization;
+use crate::{Context, Result, error, fail, output};
 
-/// Passed on as they are.
 const FLAGS: &[Flag] = &[
-    Flag::string("output", "Write to this file or directory").short('o'),
-    Flag::string("load-restrictor", "LoadRestrictionsNone allows files outside the directory"),
-    Flag::string("reorder", "The order of the objects: legacy or none").hidden(),
-    Flag::bool("enable-helm", "Allow Helm charts"),
-    Flag::string("helm-command", "The helm program"),
-    Flag::array("helm-api-versions", "API versions for Helm's capabilities"),
-    Flag::string("helm-kube-version", "The Kubernetes version for Helm's capabilities"),
-    Flag::bool("helm-debug", "Show Helm's debug output"),
-    Flag::bool("enable-alpha-plugins", "Allow kustomize plugins"),
+    Flag::string("output", "Write to this file, or one file for each object into this directory").short('o'),
+    Flag::string("load-restrictor", "LoadRestrictionsNone allows files outside the directory")
+        .default("LoadRestrictionsRootOnly"),
+    Flag::string("reorder", "The order of the objects: legacy or none").default("legacy").hidden(),
     Flag::bool("enable-managedby-label", "Add the managed-by label").hidden(),
-    Flag::bool("as-current-user", "Run functions in containers as the current user"),
-    Flag::array("env", "An environment variable for functions").short('e'),
-    Flag::array("mount", "A mount for functions"),
-    Flag::bool("network", "Give functions network access"),
-    Flag::string("network-name", "The Docker network for functions"),
+];
+
+/// Scripts pass these for every kustomization. One that needs them is refused, with the chart's or plugin's name.
+const FOR_CHARTS_AND_PLUGINS: &[Flag] = &[
+    Flag::bool("enable-helm", "").hidden(),
+    Flag::string("helm-command", "").hidden(),
+    Flag::array("helm-api-versions", "").hidden(),
+    Flag::string("helm-kube-version", "").hidden(),
+    Flag::bool("helm-debug", "").hidden(),
+    Flag::bool("enable-alpha-plugins", "").hidden(),
+    Flag::bool("as-current-user", "").hidden(),
+    Flag::array("env", "").short('e').hidden(),
+    Flag::array("mount", "").hidden(),
+    Flag::bool("network", "").hidden(),
+    Flag::string("network-name", "").hidden(),
 ];
 
 pub static COMMAND: Command = Command {
     usage: "[DIRECTORY | URL]",
-    description: "Runs `kustomize build`. kustomize is a separate program, and must be on PATH.",
+    description: "Prints the objects of the kustomization in a directory or a git repository. External plugins and \
+                  helmCharts are not supported.",
     examples: &[("Print the objects of an overlay", "kubectl kustomize overlays/production")],
-    flags: &[FLAGS],
+    flags: &[FLAGS, FOR_CHARTS_AND_PLUGINS],
     run: Some(run),
     ..Command::new("kustomize", "Build a kustomization")
 };
 
 fn run(_: &Context, args: &Args) -> Result<()> {
-    let own = args.given().filter(|(name, _)| FLAGS.iter().any(|flag| flag.name == *name));
-    let flags: Vec<String> = own.map(|(name, value)| format!("--{name}={value}")).collect();
-    let words =
-        flags.iter().map(String::as_str).chain(["--"]).chain(args.positional.iter().map(String::as_str));
-    output::write(&kustomize(&words.collect::<Vec<_>>())?);
+    let target = match args.positional.as_slice() {
+        [] => ".",
+        [target] => target,
+        _ => fail!("specify one path to kustomization.yaml"),
+    };
+    let choice = |flag: &str, [off, on]: [&str; 2]| match args.string(flag) {
+        value if value == off || value == on => Ok(value == on),
+        value => Err(error!("illegal flag value --{flag} {value}; legal values: [{off} {on}]")),
+    };
+    let options = Options {
+        allows_files_outside_root: choice("load-restrictor", ["LoadRestrictionsRootOnly", "LoadRestrictionsNone"])?,
+        keeps_order: choice("reorder", ["legacy", "none"])?,
+        adds_managed_by_label: args.bool("enable-managedby-label"),
+    };
+    let objects = build_kustomization(target, &options)?;
+    let write = |path: &Path, text: String| std::fs::write(path, text).map_err(|error| path_error("open", path, &error));
+    match Path::new(args.string("output")) {
+        path if path.as_os_str().is_empty() => output::write(kustomize::to_yaml(&objects).as_bytes()),
+        directory if directory.is_dir() => {
+            let names = kustomize::file_names(&objects).map_err(|error| error!("{error}"))?;
+            for (name, object) in names.iter().zip(&objects) {
+                write(&directory.join(name), yaml::to_string(object))?;
+            }
+        }
+        file => write(file, kustomize::to_yaml(&objects))?,
+    }
     Ok(())
 }

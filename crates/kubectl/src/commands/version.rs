@@ -34,15 +34,12 @@ fn run(context: &Context, args: &Args) -> Result<()> {
             context.api()?.bytes(Request::get("/version")).and_then(|body| Ok(Some((decode(&body)?, body))))
         }
     };
-    let kustomize = kustomize_version();
     let known_server = server.as_ref().ok().and_then(Option::as_ref);
     // JSON is put together as text, to keep upstream's order of fields.
     let mut fields = vec![format!(
         r#""clientVersion":{{"major":"1","minor":"{MINOR}","gitVersion":"{GIT_VERSION}","gitCommit":"","gitTreeState":"clean","buildDate":"1970-01-01T00:00:00Z","goVersion":"","compiler":"rustc","platform":"{PLATFORM}"}}"#
     )];
-    fields.extend(
-        kustomize.iter().map(|version| format!(r#""kustomizeVersion":{}"#, to_json(&json!(version)))),
-    );
+    fields.push(format!(r#""kustomizeVersion":"{}""#, kustomize::VERSION));
     let compact = known_server.and_then(|(_, body)| apimachinery::codec::json::compacted(body).ok());
     fields.extend(compact.map(|version| format!(r#""serverVersion":{version}"#)));
     let document = format!("{{{}}}", fields.join(","));
@@ -51,7 +48,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
         "yaml" => outln!("{}", yaml::to_string(&parse_json(document.as_bytes())?)),
         _ => {
             outln!("Client Version: {GIT_VERSION}");
-            outln!("Kustomize Version: {}", kustomize.as_deref().unwrap_or("not installed"));
+            outln!("Kustomize Version: {}", kustomize::VERSION);
             if let Some((version, _)) = known_server {
                 outln!("Server Version: {}", escape_terminal(version["gitVersion"].text()));
             }
@@ -63,12 +60,6 @@ fn run(context: &Context, args: &Args) -> Result<()> {
         None => {}
     }
     Ok(())
-}
-
-/// The version of the kustomize on `PATH`, which `-k` runs.
-fn kustomize_version() -> Option<String> {
-    let result = std::process::Command::new("kustomize").arg("version").output().ok()?;
-    result.status.success().then(|| String::from_utf8_lossy(&result.stdout).trim().to_owned())
 }
 
 fn skew_warning(server: &Value) -> Option<String> {

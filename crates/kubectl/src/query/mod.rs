@@ -162,7 +162,7 @@ impl<'a> Query<'a> {
     /// Whether the command line names one object or one file, so that a single result is not printed as a list.
     pub fn implies_single_item(&self) -> bool {
         match self.targets() {
-            Ok(Targets::Files(sources)) => sources.len() == 1 && !matches!(sources[0], Source::Stdin),
+            Ok(Targets::Files(sources)) => matches!(sources[..], [Source::File(_) | Source::Url(_)]),
             Ok(Targets::Named(items)) => items.len() == 1,
             _ => false,
         }

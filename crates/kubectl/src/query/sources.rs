@@ -1,8 +1,7 @@
-//! Where `-f` and `-k` read from: files, directories, URLs, standard input and kustomize.
+//! Where `-f` and `-k` read from: files, directories, URLs, standard input and kustomizations.
 
 use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,7 +45,9 @@ impl Source {
             }
             Source::File(path) => std::fs::read(path).map_err(|error| path_error("open", path, &error)),
             Source::Url(url) => download(url).map(Vec::from),
-            Source::Kustomization(directory) => kustomize(&["--", directory]),
+            Source::Kustomization(target) => {
+                Ok(kustomize::to_yaml(&build_kustomization(target, &Default::default())?).into_bytes())
+            }
         }
     }
 }
@@ -129,22 +130,24 @@ fn add_directory(directory: &Path, recursive: bool, sources: &mut Vec<Source>) -
     Ok(())
 }
 
-/// Runs `kustomize build` with these arguments, and returns its output.
-pub fn kustomize(arguments: &[&str]) -> Result<Vec<u8>> {
-    let result = match Command::new("kustomize").arg("build").args(arguments).stdin(Stdio::null()).output() {
-        Ok(result) => result,
-        Err(error) if error.kind() == ErrorKind::NotFound => fail!(
-            "kustomize is not on PATH. Corten's kubectl does not include it: install it from \
-             https://github.com/kubernetes-sigs/kustomize/releases"
-        ),
-        Err(error) => fail!("running kustomize: {}", os_message(&error)),
-    };
-    if !result.status.success() {
-        let message = String::from_utf8_lossy(&result.stderr);
-        fail!("{}", message.trim_end().trim_start_matches("Error: "));
+struct KustomizeHost;
+
+impl kustomize::Host for KustomizeHost {
+    fn allows_remote(&self) -> bool {
+        true
     }
-    output::write_error(&result.stderr);
-    Ok(result.stdout)
+
+    fn download(&self, url: &str) -> Result<Vec<u8>, String> {
+        download(url).map(Vec::from).map_err(|error| error.to_string())
+    }
+
+    fn warn(&self, message: &str) {
+        output::warn(message);
+    }
+}
+
+pub fn build_kustomization(target: &str, options: &kustomize::Options) -> Result<Vec<tree::Value>> {
+    kustomize::build(target, options, &KustomizeHost).map_err(|error| error!("{error}"))
 }
 
 /// Tries again after a connection error or a server error.

@@ -5,7 +5,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use go_compat::shell_quote;
 use linux::file::Draft;
 use machine::problems::{Problem, Problems};
@@ -116,18 +116,20 @@ fn describe(root: &Path, entries: &mut Entries) -> Folder {
     entries.retain(|path, entry| {
         match entry {
             Entry::Objects { .. } | Entry::Invalid { .. } | Entry::Empty => {
-                match folder::read_bytes(&root.join(path)) {
+                match folder::content(&root.join(path), &mut |_| ()) {
                     Ok((bytes, modified)) => {
                         folder.files.insert(path.clone(), FileCopy::of(&bytes, milliseconds(modified)));
                         return false;
                     }
-                    Err(error) => *entry = Entry::Unreadable(error.to_string()),
+                    Err(failure) => *entry = failure,
                 }
             }
             Entry::Skipped => drop(folder.files.insert(format!("{path}{SKIP}"), FileCopy::of(b"", 0))),
-            // Any file may have been moved there.
-            Entry::Unlistable(_) => folder.unread.push(String::new()),
-            Entry::Unreadable(_) | Entry::Unmounted => {}
+            Entry::Unlistable(_) | Entry::BuildFailure(_) | Entry::Unreadable(_) | Entry::Unmounted => {}
+        }
+        // Any file may have been moved there.
+        if matches!(entry, Entry::Unlistable(_) | Entry::BuildFailure(_)) {
+            folder.unread.push(String::new());
         }
         folder.unread.push(path.clone());
         true
@@ -215,8 +217,9 @@ impl Publisher {
 
     async fn upload(&self, path: &str, file: &File) -> Result<()> {
         let path = self.folder.path.join(path);
-        let (bytes, _) = linux::run_blocking(move || folder::read_bytes(&path)).await?;
-        ensure!(file.is_current(&FileCopy::of(&bytes, 0)), "it has changed meanwhile");
+        let content = linux::run_blocking(move || folder::content(&path, &mut |_| ()).ok()).await;
+        let bytes = content.map(|(bytes, _)| bytes).filter(|bytes| file.is_current(&FileCopy::of(bytes, 0)));
+        let bytes = bytes.context("it has changed meanwhile")?;
         store::upload(&self.server.client, &file.current, &bytes).await
     }
 
