@@ -112,3 +112,6 @@ impl<T, E: Display> Context<T> for Result<T, E> {
         self.map_err(|error| error!("{}: {error}", place()))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -243,6 +243,7 @@ mod tests {
             (vec![(own, Entry::Skipped)], waits(own)),
             (vec![("app", Entry::Unreadable(String::new()))], waits("app")),
             (vec![("", Entry::Unlistable(String::new()))], waits("")),
+            (vec![("app/Kustomization", Entry::BuildFailure(String::new()))], waits("app/Kustomization")),
             (vec![("renamed", invalid("kind: Pod\n name: web"))], waits("renamed")),
             (vec![("other", invalid("kind: Pod\n name: web-2"))], Some(Removal::Delete)),
             (vec![("ap", Entry::Skipped), ("other", file("x/v1 Thing web"))], delete),
