@@ -54,7 +54,8 @@ pub fn run(words: &[String]) -> Result<()> {
 }
 
 fn kustomizations(folder: &str) -> Result<Vec<PathBuf>> {
-    let names = "( -name kustomization.yaml -o -name kustomization.yml -o -name Kustomization ) -printf %h\\0";
+    let names =
+        "( -name kustomization.yaml -o -name kustomization.yml -o -name Kustomization ) -printf %h\\0";
     let found = output(command("find", &[folder]).args(names.split(' ')))?;
     let mut directories: Vec<PathBuf> = found.split_terminator('\0').map(PathBuf::from).collect();
     directories.sort();

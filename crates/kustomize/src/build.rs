@@ -32,20 +32,25 @@ pub fn build(target: &str, options: &Options, host: &dyn Host) -> Result<Vec<Val
 
 fn build_root(loader: &Loader, options: &Options) -> Result<Vec<Value>> {
     let mut kustomization = Kustomization::load(loader)?;
-    let (order, build_metadata) = (kustomization.order.take(), std::mem::take(&mut kustomization.build_metadata));
-    let (schemas, mut accumulator) = (SchemaSlot::default(), Accumulator::new());
+    let (order, build_metadata) =
+        (kustomization.order.take(), std::mem::take(&mut kustomization.build_metadata));
+    let (schemas, mut accumulator) = (SchemaSlot::default(), Accumulator::default());
     schemas.load(&kustomization, loader, true)?;
-    let level = Level { loader, schemas: &schemas, origin: (!build_metadata.is_empty()).then(Origin::default) };
+    let level =
+        Level { loader, schemas: &schemas, origin: (!build_metadata.is_empty()).then(Origin::default) };
     level.run(kustomization, &mut accumulator)?;
 
     let Accumulator { mut resources, config, vars } = accumulator;
+    let config = config.unwrap_or_default();
     Transformer::Hash.apply(&mut resources, level.environment())?;
     references::update(&mut resources, &config.name_references)?;
     vars::expand_all(&vars, &mut resources, &config.vars, loader)?;
     resources.retain(|resource| !resource.is_local_config());
     resources.iter_mut().for_each(|resource| resource.refresh(schemas.get()));
     resource::refuse_duplicates(&resources)?;
-    order.unwrap_or_else(|| if options.keeps_order { Order::Fifo } else { Order::default() }).sort(&mut resources);
+    order
+        .unwrap_or_else(|| if options.keeps_order { Order::Fifo } else { Order::default() })
+        .sort(&mut resources);
     if options.adds_managed_by_label || build_metadata.iter().any(|option| option == "managedByLabel") {
         let label = [("app.kubernetes.io/managed-by".into(), format!("kustomize-{VERSION}").into())];
         let specs = vec![FieldSpec::new(Gvk::default(), "metadata/labels", true)];
@@ -67,9 +72,17 @@ pub fn directories_in_use(directory: &Path) -> Result<BTreeSet<PathBuf>> {
     let (mut found, mut queue) = (BTreeSet::new(), vec![directory.to_owned()]);
     while let Some(directory) = queue.pop() {
         let loader = start.enter(&directory.to_string_lossy())?;
-        let Kustomization { resources, components, generator_plugins, transformer_plugins, validator_plugins, .. } =
-            Kustomization::load(&loader)?;
-        for entry in [resources, components, generator_plugins, transformer_plugins, validator_plugins].concat() {
+        let Kustomization {
+            resources,
+            components,
+            generator_plugins,
+            transformer_plugins,
+            validator_plugins,
+            ..
+        } = Kustomization::load(&loader)?;
+        for entry in
+            [resources, components, generator_plugins, transformer_plugins, validator_plugins].concat()
+        {
             match loader.root.join(entry.as_str()).canonicalize() {
                 Ok(path) if path.is_dir() && found.insert(path.clone()) => queue.push(path),
                 Err(error) if entry.starts_with("..") => fail!("{entry}: {error}"),
@@ -102,15 +115,17 @@ impl SchemaSlot {
 }
 
 /// What a kustomization passes to the one that includes it.
+#[derive(Default)]
 struct Accumulator {
     resources: Vec<Resource>,
-    config: Arc<Config>,
+    /// `None` until a kustomization has added its own.
+    config: Option<Arc<Config>>,
     vars: BTreeMap<Text, Var>,
 }
 
 impl Accumulator {
-    fn new() -> Accumulator {
-        Accumulator { resources: Vec::new(), config: Config::built_in(), vars: BTreeMap::new() }
+    fn add_config(&mut self, config: Option<Arc<Config>>) -> Result<()> {
+        config.map_or(Ok(()), |config| Config::merge_shared(&mut self.config, config))
     }
 
     fn add_var(&mut self, var: Var) -> Result<()> {
@@ -141,27 +156,44 @@ impl Level<'_> {
     fn run(&self, kustomization: Kustomization, accumulator: &mut Accumulator) -> Result<()> {
         let file = self.origin_of(kustomization.file_name);
         let built_in = |plugin: &str| file.as_ref().map(|file| file.of_plugin(plugin, "", ""));
-        let plugin_origin = |it: &Resource| it.origin.as_ref().map(|file| file.of_plugin(&it.id.gvk.kind, &it.id.name, it.namespace()));
+        let plugin_origin = |it: &Resource| {
+            it.origin.as_ref().map(|file| file.of_plugin(&it.id.gvk.kind, &it.id.name, it.namespace()))
+        };
 
         self.add_resources(&kustomization.resources, accumulator)?;
         self.add_config(&kustomization, accumulator)?;
         for generator in &kustomization.generators {
-            self.generate(generator, built_in(&format!("{}Generator", generator.kind)), &mut accumulator.resources)?;
+            self.generate(
+                generator,
+                built_in(&format!("{}Generator", generator.kind)),
+                &mut accumulator.resources,
+            )?;
         }
         for plugin in self.plugins(&kustomization.generator_plugins, &file).within(|| "generators")? {
+            if let Some(account) = plugins::iam_service_account(&plugin).within(|| &plugin.id)? {
+                let account = Resource::new(account, self.schemas.get());
+                accumulator.resources.push(Resource { origin: plugin_origin(&plugin), ..account });
+                continue;
+            }
             let generator = plugins::generator(&plugin).within(|| &plugin.id)?;
             self.generate(&generator, plugin_origin(&plugin), &mut accumulator.resources)?;
         }
         for entry in &kustomization.components {
             self.include(entry, true, accumulator).within(|| entry)?;
+            // Upstream merges the result into an empty accumulator, which may drop field specs.
+            let config = accumulator.config.take();
+            accumulator.add_config(config).within(|| entry)?;
         }
-        let resources = &mut accumulator.resources;
-        for Step { field, plugin, transformer } in kustomization.changes.into_steps(&accumulator.config)? {
+        let (resources, config) =
+            (&mut accumulator.resources, accumulator.config.clone().unwrap_or_default());
+        for Step { field, plugin, transformer } in kustomization.changes.into_steps(&config)? {
             self.transform(&[transformer], built_in(plugin), resources).within(|| field)?;
         }
         for plugin in self.plugins(&kustomization.transformer_plugins, &file).within(|| "transformers")? {
             let transformers = plugins::transformer(&plugin, self.loader);
-            transformers.and_then(|all| self.transform(&all, plugin_origin(&plugin), resources)).within(|| &plugin.id)?;
+            transformers
+                .and_then(|all| self.transform(&all, plugin_origin(&plugin), resources))
+                .within(|| &plugin.id)?;
         }
         for plugin in self.plugins(&kustomization.validator_plugins, &file).within(|| "validators")? {
             self.validate(&plugin, resources).within(|| &plugin.id)?;
@@ -183,7 +215,8 @@ impl Level<'_> {
             _ => {}
         }
         self.schemas.load(&kustomization, &loader, false)?;
-        Level { loader: &loader, schemas: self.schemas, origin: self.origin_of(entry) }.run(kustomization, accumulator)
+        Level { loader: &loader, schemas: self.schemas, origin: self.origin_of(entry) }
+            .run(kustomization, accumulator)
     }
 
     fn add_resources(&self, entries: &[Text], accumulator: &mut Accumulator) -> Result<()> {
@@ -197,54 +230,64 @@ impl Level<'_> {
                 fail!("{entry}: {} is already defined", resource.id);
             }
             accumulator.resources.extend(resources);
-            Config::merge_shared(&mut accumulator.config, config).within(|| entry)?;
+            accumulator.add_config(config).within(|| entry)?;
             vars.into_values().try_for_each(|var| accumulator.add_var(var)).within(|| entry)?;
         }
         Ok(())
     }
 
     fn load_entry(&self, entry: &str) -> Result<Accumulator> {
-        let mut accumulator = Accumulator::new();
+        let mut accumulator = Accumulator::default();
         let mut file_error = None;
         if is_url(entry) || !self.loader.is_directory(entry) {
             match self.loader.parse(entry, |text| self.parse_resources(text, self.origin_of(entry))) {
                 Ok(resources) => return Ok(Accumulator { resources, ..accumulator }),
-                Err(error) if is_url(entry) && self.loader.host.allows_remote() && Repository::parse(entry).is_some() => {
+                Err(error)
+                    if is_url(entry)
+                        && self.loader.host.allows_remote()
+                        && Repository::parse(entry).is_some() =>
+                {
                     file_error = Some(error);
                 }
                 Err(error) => return Err(error),
             }
         }
-        let place = || file_error.map_or_else(|| entry.to_owned(), |error| format!("{error}; as a repository"));
+        let place =
+            || file_error.map_or_else(|| entry.to_owned(), |error| format!("{error}; as a repository"));
         self.include(entry, false, &mut accumulator).within(place)?;
         Ok(accumulator)
     }
 
     fn parse_resources(&self, text: &str, origin: Option<Origin>) -> Result<Vec<Resource>> {
         let objects = documents::objects(text, self.loader.budget)?.into_iter();
-        Ok(objects.map(|node| Resource { origin: origin.clone(), ..Resource::new(node, self.schemas.get()) }).collect())
+        Ok(objects
+            .map(|node| Resource { origin: origin.clone(), ..Resource::new(node, self.schemas.get()) })
+            .collect())
     }
 
     fn add_config(&self, kustomization: &Kustomization, accumulator: &mut Accumulator) -> Result<()> {
         if kustomization.configurations.is_empty() && kustomization.crds.is_empty() {
-            return Ok(());
+            return accumulator.add_config(Some(Config::built_in()));
         }
         let mut own = Config::default();
         for name in &kustomization.configurations {
-            own = self.loader.parse_settings(name, |value| own.merge(Fields::strict(value, Config::read)?))?;
+            own =
+                self.loader.parse_settings(name, |value| own.merge(Fields::strict(value, Config::read)?))?;
         }
         for name in &kustomization.crds {
-            own = self.loader.parse_settings(name, |value| own.merge(Config::from_crds(value, self.loader.budget)?))?;
+            own = self
+                .loader
+                .parse_settings(name, |value| own.merge(Config::from_crds(value, self.loader.budget)?))?;
         }
         let config = Config::clone(&Config::built_in()).merge(own).within(|| "configurations")?;
-        Config::merge_shared(&mut accumulator.config, Arc::new(config)).within(|| "configurations")
+        accumulator.add_config(Some(Arc::new(config))).within(|| "configurations")
     }
 
     /// The plugins' configurations: first the inline ones, then those of files and directories.
     fn plugins(&self, entries: &[Text], file: &Option<Origin>) -> Result<Vec<Resource>> {
         let is_inline = |entry: &Text| entry.contains('\n') || entry.trim_start().starts_with('{');
         let (inline, paths): (Vec<Text>, Vec<Text>) = entries.iter().cloned().partition(is_inline);
-        let mut accumulator = Accumulator::new();
+        let mut accumulator = Accumulator::default();
         for text in inline {
             accumulator.resources.extend(self.parse_resources(&text, file.clone())?);
         }
@@ -252,14 +295,25 @@ impl Level<'_> {
         Ok(accumulator.resources)
     }
 
-    fn generate(&self, generator: &Generator, origin: Option<Origin>, resources: &mut Vec<Resource>) -> Result<()> {
+    fn generate(
+        &self,
+        generator: &Generator,
+        origin: Option<Origin>,
+        resources: &mut Vec<Resource>,
+    ) -> Result<()> {
         let schemas = self.schemas.get();
         let generated = generator.generate(self.loader, schemas);
-        let absorbed = generated.and_then(|new| generator.absorb(Resource { origin, ..new }, resources, schemas));
+        let absorbed =
+            generated.and_then(|new| generator.absorb(Resource { origin, ..new }, resources, schemas));
         absorbed.within(|| format!("generating the {} {}", generator.kind, generator.name))
     }
 
-    fn transform(&self, transformers: &[Transformer], origin: Option<Origin>, resources: &mut Vec<Resource>) -> Result<()> {
+    fn transform(
+        &self,
+        transformers: &[Transformer],
+        origin: Option<Origin>,
+        resources: &mut Vec<Resource>,
+    ) -> Result<()> {
         transformers.iter().try_for_each(|transformer| transformer.apply(resources, self.environment()))?;
         if let Some(origin) = origin {
             self.loader.budget.spend(resources.len() * size_of::<Origin>() * 4)?;

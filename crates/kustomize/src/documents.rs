@@ -41,7 +41,8 @@ pub fn nodes(text: &str, budget: &Budget) -> Result<Vec<(usize, Node)>> {
         if let Some(message) = document.duplicates {
             // Upstream rewrites the annotations, and so lets only those pass.
             let annotations = node.at(&["metadata", "annotations"]).map_or(&[][..], Node::entries);
-            let is_annotation = |line: &&str| annotations.iter().any(|(key, _)| line.contains(&format!("{key:?}")));
+            let is_annotation =
+                |line: &&str| annotations.iter().any(|(key, _)| line.contains(&format!("{key:?}")));
             if let Some(line) = message.lines().skip(1).find(|line| !is_annotation(line)) {
                 fail!("{}: remove one of the two, or put a line --- between objects", line.trim());
             }

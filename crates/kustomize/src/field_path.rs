@@ -4,9 +4,9 @@ use apimachinery::codec::MAX_DEPTH;
 use regex::Regex;
 use tree::Text;
 
+use crate::Result;
 use crate::field_spec::split_path;
 use crate::node::{Node, Tag};
-use crate::Result;
 
 /// Dots within brackets do not separate.
 pub fn split(path: &str) -> Result<Vec<Text>> {
@@ -44,7 +44,8 @@ impl Step<'_> {
         Ok(match segment.strip_circumfix('[', ']') {
             Some(inner) => {
                 let parts = inner.split_once('=');
-                let (field, value) = parts.ok_or_else(|| error!("{segment} must have the form [field=value]"))?;
+                let (field, value) =
+                    parts.ok_or_else(|| error!("{segment} must have the form [field=value]"))?;
                 Step::Match(field, value)
             }
             None if segment == "*" => Step::Every,
@@ -61,7 +62,9 @@ pub fn lookup<'a>(mut node: &'a Node, path: &[Text]) -> Result<Option<&'a Node>>
             (Step::Index(index), _) => node.items().get(index),
             (Step::Field("-"), Node::List(items)) => items.last(),
             (Step::Field(name), _) => node.get(name),
-            (Step::Match(field, value), _) => node.items().iter().find(|item| key_of(item, field) == Some(value)),
+            (Step::Match(field, value), _) => {
+                node.items().iter().find(|item| key_of(item, field) == Some(value))
+            }
         };
         let Some(found) = found else { return Ok(None) };
         node = found;
@@ -77,7 +80,12 @@ fn key_of<'a>(item: &'a Node, field: &str) -> Option<&'a str> {
 pub type VisitTarget<'a> = &'a mut dyn FnMut(&mut Node, &[Text]) -> Result<()>;
 
 /// Visits the fields that a target names. A missing one starts as `initial`, if there is one.
-pub fn visit_targets(node: &mut Node, path: &[Text], initial: Option<&Node>, visit: VisitTarget) -> Result<()> {
+pub fn visit_targets(
+    node: &mut Node,
+    path: &[Text],
+    initial: Option<&Node>,
+    visit: VisitTarget,
+) -> Result<()> {
     let Some((segment, rest)) = path.split_first() else { return visit(node, path) };
     let step = Step::parse(segment)?;
     let new_child = |initial: &Node| match rest.first().map(|next| Step::parse(next)) {

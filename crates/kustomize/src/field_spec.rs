@@ -60,7 +60,9 @@ impl FieldSpec {
 fn descend(node: &mut Node, path: &[Text], initial: Option<&Node>, visit: Visit) -> Result<()> {
     let Some((segment, rest)) = path.split_first() else { return visit(node) };
     let map = match node {
-        Node::List(items) => return items.iter_mut().try_for_each(|item| descend(item, path, initial, visit)),
+        Node::List(items) => {
+            return items.iter_mut().try_for_each(|item| descend(item, path, initial, visit));
+        }
         Node::Map(map) => map,
         _ if node.is_null() => return Ok(()),
         Node::Scalar(_) => fail!("expected a list or a map before {segment}, found a scalar"),

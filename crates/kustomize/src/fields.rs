@@ -24,7 +24,11 @@ impl<'a> Fields<'a> {
         Fields::read(value, false, read)
     }
 
-    fn read<T>(value: &'a Value, is_strict: bool, read: impl FnOnce(&mut Fields<'a>) -> Result<T>) -> Result<T> {
+    fn read<T>(
+        value: &'a Value,
+        is_strict: bool,
+        read: impl FnOnce(&mut Fields<'a>) -> Result<T>,
+    ) -> Result<T> {
         if !value.is_object() && !value.is_null() {
             fail!("expected a map of fields");
         }
@@ -53,7 +57,9 @@ impl<'a> Fields<'a> {
         match value {
             Value::String(text) => Ok(text.clone()),
             Value::Null => Ok(Text::default()),
-            Value::Bool(_) | Value::Number(_) if self.is_strict => fail!("expected a string: put it in quotes"),
+            Value::Bool(_) | Value::Number(_) if self.is_strict => {
+                fail!("expected a string: put it in quotes")
+            }
             Value::Bool(_) | Value::Number(_) => Ok(value.to_string().into()),
             _ => fail!("expected a string; quote it if it has a colon, or starts with a bracket"),
         }
@@ -68,11 +74,15 @@ impl<'a> Fields<'a> {
     }
 
     pub fn flag(&mut self, name: &str) -> Result<bool> {
-        self.take(name).map_or(Some(false), Value::as_bool).ok_or_else(|| error!("{name}: expected true or false"))
+        self.take(name)
+            .map_or(Some(false), Value::as_bool)
+            .ok_or_else(|| error!("{name}: expected true or false"))
     }
 
     pub fn integer(&mut self, name: &str) -> Result<i64> {
-        self.take(name).map_or(Some(0), Value::as_i64).ok_or_else(|| error!("{name}: expected a whole number"))
+        self.take(name)
+            .map_or(Some(0), Value::as_i64)
+            .ok_or_else(|| error!("{name}: expected a whole number"))
     }
 
     fn items(&mut self, name: &str) -> Result<&'a [Value]> {
@@ -91,16 +101,23 @@ impl<'a> Fields<'a> {
     pub fn strings(&mut self, name: &str) -> Result<Strings> {
         let Some(value) = self.take(name) else { return Ok(Strings::new()) };
         let map = value.as_object().ok_or_else(|| error!("{name}: expected a map"))?;
-        map.iter().map(|(key, value)| Ok((key.clone(), self.text_of(value).within(|| format!("{name}: {key}"))?))).collect()
+        map.iter()
+            .map(|(key, value)| Ok((key.clone(), self.text_of(value).within(|| format!("{name}: {key}"))?)))
+            .collect()
     }
 
-    pub fn object<T>(&mut self, name: &str, read: impl FnOnce(&mut Fields<'a>) -> Result<T>) -> Result<Option<T>> {
+    pub fn object<T>(
+        &mut self,
+        name: &str,
+        read: impl FnOnce(&mut Fields<'a>) -> Result<T>,
+    ) -> Result<Option<T>> {
         self.take(name).map(|value| Fields::read(value, self.is_strict, read)).transpose().within(|| name)
     }
 
     pub fn objects<T>(&mut self, name: &str, read: impl Fn(&mut Fields<'a>) -> Result<T>) -> Result<Vec<T>> {
         let items = self.items(name)?.iter().enumerate();
-        let read = |(index, item)| Fields::read(item, self.is_strict, &read).within(|| format!("{name}[{index}]"));
+        let read =
+            |(index, item)| Fields::read(item, self.is_strict, &read).within(|| format!("{name}[{index}]"));
         items.map(read).collect()
     }
 }

@@ -88,7 +88,8 @@ impl Generator {
             pairs.push((key.into(), unquoted.unwrap_or(value).into()));
         }
         for source in &self.files {
-            let (key, path) = source.split_once('=').unwrap_or((source.rsplit('/').next().unwrap_or(source), source));
+            let (key, path) =
+                source.split_once('=').unwrap_or((source.rsplit('/').next().unwrap_or(source), source));
             if key.is_empty() || path.is_empty() || path.contains('=') {
                 fail!("files: expected path or key=path, found {source:?}");
             }
@@ -117,7 +118,8 @@ impl Generator {
                 Err(_) => binary_data.insert(key, base64_lines(&bytes)),
             };
         }
-        let mut resource = Resource { is_generated: true, needs_hash: !self.options.disables_hash, ..Resource::default() };
+        let mut resource =
+            Resource { is_generated: true, needs_hash: !self.options.disables_hash, ..Resource::default() };
         let object = resource.node.map_mut()?;
         object.insert("apiVersion", Node::string("v1"));
         object.insert("kind", Node::string(self.kind));
@@ -125,7 +127,10 @@ impl Generator {
         object.set_strings("binaryData", binary_data);
         if is_secret {
             object.get_or_insert("data", Node::empty_map);
-            object.insert("type", Node::string(if self.secret_type.is_empty() { "Opaque" } else { &self.secret_type }));
+            object.insert(
+                "type",
+                Node::string(if self.secret_type.is_empty() { "Opaque" } else { &self.secret_type }),
+            );
         }
         if self.options.is_immutable {
             object.insert("immutable", Node::scalar("true", Tag::Bool));
@@ -159,7 +164,10 @@ impl Generator {
         new.set_namespace(old.namespace())?;
         if self.behavior == "merge" {
             for field in ["data", "binaryData"] {
-                let entries = [&old.node, &new.node].into_iter().filter_map(|object| object.get(field)).flat_map(Node::entries);
+                let entries = [&old.node, &new.node]
+                    .into_iter()
+                    .filter_map(|object| object.get(field))
+                    .flat_map(Node::entries);
                 let strings = entries.map(|(key, value)| (key.clone(), value.text().into())).collect();
                 new.node.map_mut()?.set_strings(field, strings);
             }
@@ -175,7 +183,8 @@ impl Generator {
 /// Quotes and trailing spaces are part of a value.
 fn env_pairs(text: &str) -> Vec<(Text, Vec<u8>)> {
     let lines = text.split('\n').map(|line| line.strip_suffix('\r').unwrap_or(line).trim_start());
-    let pairs = lines.filter(|line| !line.starts_with('#')).map(|line| line.split_once('=').unwrap_or((line, "")));
+    let pairs =
+        lines.filter(|line| !line.starts_with('#')).map(|line| line.split_once('=').unwrap_or((line, "")));
     pairs.filter(|(key, _)| !key.is_empty()).map(|(key, value)| (key.into(), value.into())).collect()
 }
 
@@ -185,7 +194,8 @@ fn base64_lines(bytes: &[u8]) -> Text {
     if encoded.len() < LINE {
         return encoded.into();
     }
-    let lines = (0..encoded.len()).step_by(LINE).flat_map(|at| [&encoded[at..encoded.len().min(at + LINE)], "\n"]);
+    let lines =
+        (0..encoded.len()).step_by(LINE).flat_map(|at| [&encoded[at..encoded.len().min(at + LINE)], "\n"]);
     lines.collect::<String>().into()
 }
 
@@ -197,7 +207,8 @@ pub fn add_hash(resource: &mut Resource) -> Result<()> {
         node => Ok(node.map_or("", Node::raw_text).into()),
     };
     // Upstream means to include the name, but looks it up in a way that never finds it.
-    let mut content = tree::json!({"kind": resource.id.gvk.kind.as_str(), "name": "", "data": field("data")?});
+    let mut content =
+        tree::json!({"kind": resource.id.gvk.kind.as_str(), "name": "", "data": field("data")?});
     let optional = match resource.id.gvk.kind.as_str() {
         "Secret" => {
             content["type"] = field("type")?;
@@ -212,7 +223,8 @@ pub fn add_hash(resource: &mut Resource) -> Result<()> {
     json::write_value(&content, &mut encoded);
     // These digits are replaced so that no words appear.
     let hash = hex::encode(&Sha256::digest(&encoded)[..5]);
-    let suffix: String = hash.chars().map(|c| "013ae".find(c).map_or(c, |at| char::from(b"ghkmt"[at]))).collect();
+    let suffix: String =
+        hash.chars().map(|c| "013ae".find(c).map_or(c, |at| char::from(b"ghkmt"[at]))).collect();
     resource.remember_id();
     resource.set_name(&format!("{}-{suffix}", resource.id.name))
 }

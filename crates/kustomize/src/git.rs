@@ -26,22 +26,28 @@ pub struct Repository {
 }
 
 fn strip_prefix_of_any_case<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
-    text.split_at_checked(prefix.len()).filter(|(start, _)| start.eq_ignore_ascii_case(prefix)).map(|(_, rest)| rest)
+    text.split_at_checked(prefix.len())
+        .filter(|(start, _)| start.eq_ignore_ascii_case(prefix))
+        .map(|(_, rest)| rest)
 }
 
 /// The start of a URL up to its path, and the path.
 fn split_host(text: &str) -> Option<(String, &str)> {
     let text = strip_prefix_of_any_case(text, "git::").unwrap_or(text);
     let with_scheme = |scheme| Some((scheme, strip_prefix_of_any_case(text, scheme)?));
-    let (scheme, text) = ["ssh://", "https://", "http://", "file://"].into_iter().find_map(with_scheme).unwrap_or(("", text));
+    let (scheme, text) =
+        ["ssh://", "https://", "http://", "file://"].into_iter().find_map(with_scheme).unwrap_or(("", text));
     if scheme == "file://" {
         return Some((scheme.to_owned(), text));
     }
     let is_user = |user: &str| {
-        user.starts_with(|c: char| c.is_ascii_alphabetic()) && user.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+        user.starts_with(|c: char| c.is_ascii_alphabetic())
+            && user.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
     };
-    let (user, text) = text.split_at(text.find('@').filter(|at| is_user(&text[..*at])).map_or(0, |at| at + 1));
-    let is_github = strip_prefix_of_any_case(text, "github.com").is_some_and(|rest| rest.starts_with(['/', ':']));
+    let (user, text) =
+        text.split_at(text.find('@').filter(|at| is_user(&text[..*at])).map_or(0, |at| at + 1));
+    let is_github =
+        strip_prefix_of_any_case(text, "github.com").is_some_and(|rest| rest.starts_with(['/', ':']));
     if scheme.is_empty() && user.is_empty() && !is_github {
         return None;
     }
@@ -78,13 +84,16 @@ impl Repository {
     pub fn parse(text: &str) -> Option<Repository> {
         let (text, query) = text.split_once('?').unwrap_or((text, ""));
         let (host, path) = split_host(text)?;
-        let (path, directory) = split_repository(path, host == "file://").filter(|(path, _)| !path.is_empty())?;
+        let (path, directory) =
+            split_repository(path, host == "file://").filter(|(path, _)| !path.is_empty())?;
         let parameter = |name: &str| {
             let value = query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
-            Some(percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned()).filter(|it| !it.is_empty())
+            Some(percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().into_owned())
+                .filter(|it| !it.is_empty())
         };
         let timeout = parameter("timeout").and_then(|text| {
-            let nanoseconds = go_compat::parse_duration(&text).or_else(|_| go_compat::parse_duration(&format!("{text}s")));
+            let nanoseconds =
+                go_compat::parse_duration(&text).or_else(|_| go_compat::parse_duration(&format!("{text}s")));
             u64::try_from(nanoseconds.ok()?).ok().filter(|nanoseconds| *nanoseconds > 0)
         });
         Some(Repository {
@@ -92,12 +101,17 @@ impl Repository {
             directory: directory.trim_matches('/').to_owned(),
             reference: parameter("ref").or_else(|| parameter("version")).unwrap_or_default(),
             timeout: timeout.map_or(DEFAULT_TIMEOUT, Duration::from_nanos),
-            has_submodules: parameter("submodules").and_then(|text| go_compat::parse_bool(&text)).unwrap_or(true),
+            has_submodules: parameter("submodules")
+                .and_then(|text| go_compat::parse_bool(&text))
+                .unwrap_or(true),
         })
     }
 
     pub fn check_out(&self) -> Result<TempDir> {
-        let clone = tempfile::Builder::new().prefix("kustomize-").tempdir().within(|| "creating a temporary directory")?;
+        let clone = tempfile::Builder::new()
+            .prefix("kustomize-")
+            .tempdir()
+            .within(|| "creating a temporary directory")?;
         let reference = if self.reference.is_empty() { "HEAD" } else { &self.reference };
         // After `--`, neither the URL nor the reference can be an option.
         let commands: [&[&str]; 5] = [
@@ -116,7 +130,12 @@ impl Repository {
     fn run(&self, directory: &Path, arguments: &[&str]) -> std::io::Result<()> {
         let mut log = tempfile::tempfile()?;
         let mut command = Command::new("git");
-        command.args(arguments).current_dir(directory).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.try_clone()?);
+        command
+            .args(arguments)
+            .current_dir(directory)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(log.try_clone()?);
         // Within a git hook, these would point the commands at the user's own repository.
         for name in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_COMMON_DIR"] {
             command.env_remove(name);
@@ -131,13 +150,19 @@ impl Repository {
                 Some(status) => {
                     let mut output = Vec::new();
                     log.rewind().and_then(|()| log.take(4096).read_to_end(&mut output))?;
-                    return Err(std::io::Error::other(format!("{status}: {}", String::from_utf8_lossy(&output).trim())));
+                    return Err(std::io::Error::other(format!(
+                        "{status}: {}",
+                        String::from_utf8_lossy(&output).trim()
+                    )));
                 }
                 None => std::thread::sleep(POLL_INTERVAL),
             }
         }
         child.kill().and_then(|()| child.wait())?;
-        Err(std::io::Error::other(format!("no result after {:?}; allow more with ?timeout=120 in the URL", self.timeout)))
+        Err(std::io::Error::other(format!(
+            "no result after {:?}; allow more with ?timeout=120 in the URL",
+            self.timeout
+        )))
     }
 }
 
@@ -159,7 +184,8 @@ mod tests {
             ("../base", ""),
             ("example.test/org/repo", ""),
         ] {
-            let found = Repository::parse(text).map(|it| format!("{} {} {}", it.url, it.directory, it.reference));
+            let found =
+                Repository::parse(text).map(|it| format!("{} {} {}", it.url, it.directory, it.reference));
             assert_eq!(found.unwrap_or_default(), expected);
         }
     }

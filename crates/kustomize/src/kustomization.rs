@@ -2,6 +2,7 @@
 
 use tree::Text;
 
+use crate::Result;
 use crate::config::Config;
 use crate::field_spec::{self, FieldSpec};
 use crate::fields::{Fields, Strings};
@@ -15,7 +16,6 @@ use crate::transformers::namespace::Namespace;
 use crate::transformers::patches::Patch;
 use crate::transformers::{Replicas, Transformer, replacements};
 use crate::vars::Var;
-use crate::Result;
 
 /// With the field to use instead.
 const DEPRECATED: [(&str, &str); 6] = [
@@ -80,7 +80,9 @@ pub struct Step {
 impl Kustomization {
     pub fn load(loader: &Loader) -> Result<Kustomization> {
         let name = loader.kustomization_name()?;
-        loader.parse_settings(name, |value| Fields::strict(value, |fields| Kustomization::read(fields, name, loader)))
+        loader.parse_settings(name, |value| {
+            Fields::strict(value, |fields| Kustomization::read(fields, name, loader))
+        })
     }
 
     fn read(fields: &mut Fields, file_name: &'static str, loader: &Loader) -> Result<Kustomization> {
@@ -99,7 +101,10 @@ impl Kustomization {
             loader.host.warn(&format!("'{old}' is deprecated. Please use '{new}' instead."));
         }
         for name in ["helmCharts", "helmChartInflationGenerator"] {
-            if fields.take(name).is_some_and(|charts| charts.as_array().is_none_or(|charts| !charts.is_empty())) {
+            if fields
+                .take(name)
+                .is_some_and(|charts| charts.as_array().is_none_or(|charts| !charts.is_empty()))
+            {
                 fail!("{name}: {NO_HELM}");
             }
         }
@@ -107,10 +112,13 @@ impl Kustomization {
         fields.take("helmGlobals");
         fields.take("metadata");
         let options = fields.object("generatorOptions", GeneratorOptions::read)?.unwrap_or_default();
-        let mut generators = fields.objects("configMapGenerator", |it| Generator::read(it, "ConfigMap", &options))?;
+        let mut generators =
+            fields.objects("configMapGenerator", |it| Generator::read(it, "ConfigMap", &options))?;
         generators.extend(fields.objects("secretGenerator", |it| Generator::read(it, "Secret", &options))?);
         let mut openapi = fields.strings("openapi")?;
-        if openapi.get("version").is_some_and(|version| !version.is_empty() && (version != "v1.21.2" || openapi.contains_key("path"))) {
+        if openapi.get("version").is_some_and(|version| {
+            !version.is_empty() && (version != "v1.21.2" || openapi.contains_key("path"))
+        }) {
             fail!("openapi: it must have either a path, or the version v1.21.2");
         }
         Ok(Kustomization {
@@ -148,7 +156,10 @@ impl Labels {
         if self.includes_selectors {
             field_spec::merge(&mut self.specs, &config.common_labels)?;
         } else {
-            field_spec::merge(&mut self.specs, if self.includes_templates { &config.template_labels } else { &[] })?;
+            field_spec::merge(
+                &mut self.specs,
+                if self.includes_templates { &config.template_labels } else { &[] },
+            )?;
             field_spec::merge(&mut self.specs, &[FieldSpec::new(Gvk::default(), "metadata/labels", true)])?;
         }
         Ok(Transformer::Entries(self.pairs, self.specs))
@@ -168,7 +179,8 @@ impl Changes {
             labels: fields.objects("labels", Labels::read)?,
             common_labels: fields.strings("commonLabels")?,
             annotations: fields.strings("commonAnnotations")?,
-            json_patches: fields.objects("patchesJson6902", |fields| Patch::read_json_6902(fields, "patch"))?,
+            json_patches: fields
+                .objects("patchesJson6902", |fields| Patch::read_json_6902(fields, "patch"))?,
             replicas: fields.objects("replicas", Replicas::read)?,
             images,
             replacements: fields.objects("replacements", replacements::Entry::read)?,
@@ -189,27 +201,61 @@ impl Changes {
         fn unless(is_empty: bool, transformer: impl FnOnce() -> Transformer) -> Vec<Transformer> {
             Vec::from_iter((!is_empty).then(transformer))
         }
-        let Changes { strategic_merge_patches: merges, namespace, prefix, suffix, annotations, replacements, .. } = self;
+        let Changes {
+            strategic_merge_patches: merges,
+            namespace,
+            prefix,
+            suffix,
+            annotations,
+            replacements,
+            ..
+        } = self;
         let has_labels = !self.labels.is_empty() || !self.common_labels.is_empty();
-        let labels = self.labels.into_iter().map(|labels| labels.into_transformer(config)).collect::<Result<_>>()?;
+        let labels =
+            self.labels.into_iter().map(|labels| labels.into_transformer(config)).collect::<Result<_>>()?;
 
         let merges = unless(merges.is_empty(), || T::Patch(Patch::strategic_merge(merges)));
         add("patchesStrategicMerge", "PatchStrategicMergeTransformer", merges);
         add("patches", "PatchTransformer", self.patches.into_iter().map(T::Patch).collect());
-        let namespace = unless(namespace.is_empty(), || T::Namespace(Namespace::new(namespace), config.namespace.clone()));
+        let namespace = unless(namespace.is_empty(), || {
+            T::Namespace(Namespace::new(namespace), config.namespace.clone())
+        });
         add("namespace", "NamespaceTransformer", namespace);
-        add("namePrefix", "PrefixTransformer", unless(prefix.is_empty(), || T::Prefix(prefix, config.name_prefix.clone())));
-        add("nameSuffix", "SuffixTransformer", unless(suffix.is_empty(), || T::Suffix(suffix, config.name_suffix.clone())));
+        add(
+            "namePrefix",
+            "PrefixTransformer",
+            unless(prefix.is_empty(), || T::Prefix(prefix, config.name_prefix.clone())),
+        );
+        add(
+            "nameSuffix",
+            "SuffixTransformer",
+            unless(suffix.is_empty(), || T::Suffix(suffix, config.name_suffix.clone())),
+        );
         add("labels", "LabelTransformer", labels);
-        let common_labels = unless(!has_labels, || T::Entries(self.common_labels, config.common_labels.clone()));
+        let common_labels =
+            unless(!has_labels, || T::Entries(self.common_labels, config.common_labels.clone()));
         add("commonLabels", "LabelTransformer", common_labels);
-        let annotations = unless(annotations.is_empty(), || T::Entries(annotations, config.annotations.clone()));
+        let annotations =
+            unless(annotations.is_empty(), || T::Entries(annotations, config.annotations.clone()));
         add("commonAnnotations", "AnnotationsTransformer", annotations);
-        add("patchesJson6902", "PatchJson6902Transformer", self.json_patches.into_iter().map(T::Patch).collect());
-        let replicas = self.replicas.into_iter().map(|replicas| T::Replicas(replicas, config.replicas.clone()));
+        add(
+            "patchesJson6902",
+            "PatchJson6902Transformer",
+            self.json_patches.into_iter().map(T::Patch).collect(),
+        );
+        let replicas =
+            self.replicas.into_iter().map(|replicas| T::Replicas(replicas, config.replicas.clone()));
         add("replicas", "ReplicaCountTransformer", replicas.collect());
-        add("images", "ImageTagTransformer", self.images.into_iter().map(|image| T::Image(image, config.images.clone())).collect());
-        add("replacements", "ReplacementTransformer", unless(replacements.is_empty(), || T::Replacements(replacements)));
+        add(
+            "images",
+            "ImageTagTransformer",
+            self.images.into_iter().map(|image| T::Image(image, config.images.clone())).collect(),
+        );
+        add(
+            "replacements",
+            "ReplacementTransformer",
+            unless(replacements.is_empty(), || T::Replacements(replacements)),
+        );
         Ok(steps)
     }
 }

@@ -72,7 +72,9 @@ impl<'a> Loader<'a> {
                 (clone.path().join(&repository.directory), Some((entry.to_owned(), clone)))
             }
             None if entry.is_empty() => fail!("the path is empty"),
-            None if self.parent.is_some() && entry.starts_with('/') => fail!("a directory's path cannot be absolute"),
+            None if self.parent.is_some() && entry.starts_with('/') => {
+                fail!("a directory's path cannot be absolute")
+            }
             None => (self.root.join(entry), None),
         };
         let root = path.canonicalize().map_err(|error| Error(error.to_string()))?;

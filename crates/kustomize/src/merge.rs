@@ -41,10 +41,17 @@ pub struct Merger<'a> {
 
 impl<'a> Merger<'a> {
     /// `None` stands for a field that is absent, before or after.
-    pub fn merge(&self, old: Option<Node>, patch: Option<&Node>, schema: Option<Schema<'a>>) -> Result<Option<Node>> {
+    pub fn merge(
+        &self,
+        old: Option<Node>,
+        patch: Option<&Node>,
+        schema: Option<Schema<'a>>,
+    ) -> Result<Option<Node>> {
         let old = match (old, patch) {
             (_, Some(patch)) if patch.is_null() => return Ok(None),
-            (Some(old), None) if old.is_null() => return Ok(Some(old).filter(|null| !null.raw_text().is_empty())),
+            (Some(old), None) if old.is_null() => {
+                return Ok(Some(old).filter(|null| !null.raw_text().is_empty()));
+            }
             (Some(old), _) if !old.is_null() => old,
             (_, Some(patch)) => patch.empty_like(),
             (_, None) => return Ok(None),
@@ -58,11 +65,20 @@ impl<'a> Merger<'a> {
             }
             (Node::List(old), None | Some(Node::List(_))) => self.merge_list(old, patch, schema),
             (old @ Node::Map(_), None | Some(Node::Map(_))) => self.merge_map(old, patch, schema),
-            (old, patch) => fail!("the patch has {} in the place of {}", patch.map_or("", Node::kind_name), old.kind_name()),
+            (old, patch) => fail!(
+                "the patch has {} in the place of {}",
+                patch.map_or("", Node::kind_name),
+                old.kind_name()
+            ),
         }
     }
 
-    fn merge_map(&self, mut old: Node, patch: Option<&Node>, schema: Option<Schema<'a>>) -> Result<Option<Node>> {
+    fn merge_map(
+        &self,
+        mut old: Node,
+        patch: Option<&Node>,
+        schema: Option<Schema<'a>>,
+    ) -> Result<Option<Node>> {
         // Objects within objects have their own schema.
         let of_kind = |node: &Node| node.get("apiVersion").and_then(|_| self.schemas.of_kind(&Gvk::of(node)));
         let schema = schema.or_else(|| of_kind(&old)).or_else(|| patch.and_then(of_kind));
@@ -73,7 +89,8 @@ impl<'a> Merger<'a> {
         }
         let patched = patch.map_or(&[][..], Node::entries).iter().map(|(key, _)| key);
         let added: Vec<&Text> = patched.filter(|key| *key != DIRECTIVE && old.get(key).is_none()).collect();
-        let kept = std::mem::take(old.map_mut()?).into_entries().into_iter().map(|(key, value)| (key, Some(value)));
+        let kept =
+            std::mem::take(old.map_mut()?).into_entries().into_iter().map(|(key, value)| (key, Some(value)));
         let fields = kept.chain(added.into_iter().map(|key| (key.clone(), None)));
         let merge_field = |(key, value): (Text, Option<Node>)| {
             let schema = schema.and_then(|schema| self.schemas.field(schema, &key));
@@ -83,12 +100,18 @@ impl<'a> Merger<'a> {
         fields.filter_map(merge_field).collect::<Result<Node>>().map(Some)
     }
 
-    fn merge_list(&self, mut old: Vec<Node>, patch: Option<&Node>, schema: Option<Schema<'a>>) -> Result<Option<Node>> {
+    fn merge_list(
+        &self,
+        mut old: Vec<Node>,
+        patch: Option<&Node>,
+        schema: Option<Schema<'a>>,
+    ) -> Result<Option<Node>> {
         let Some((keys, item_schema)) = schema.and_then(|schema| self.schemas.merged_list(schema)) else {
             return Ok(Some(patch.cloned().unwrap_or(Node::List(old))));
         };
         let is_directive = |item: &&Node| item.entries().len() == 1 && item.get(DIRECTIVE).is_some();
-        let (directives, new): (Vec<&Node>, Vec<&Node>) = patch.map_or(&[][..], Node::items).iter().partition(is_directive);
+        let (directives, new): (Vec<&Node>, Vec<&Node>) =
+            patch.map_or(&[][..], Node::items).iter().partition(is_directive);
         match directives.first().map_or(Ok(Directive::Merge), |item| Directive::of(item))? {
             Directive::Delete => return Ok(None),
             Directive::Replace => old.clear(),
@@ -99,11 +122,20 @@ impl<'a> Merger<'a> {
         self.merge_items(old, &new, &keys, item_schema).map(|items| Some(Node::List(items)))
     }
 
-    fn merge_items(&self, mut old: Vec<Node>, new: &[&Node], keys: &[&str], schema: Option<Schema<'a>>) -> Result<Vec<Node>> {
+    fn merge_items(
+        &self,
+        mut old: Vec<Node>,
+        new: &[&Node],
+        keys: &[&str],
+        schema: Option<Schema<'a>>,
+    ) -> Result<Vec<Node>> {
         let all = || new.iter().copied().chain(&old).filter(|item| !item.is_empty());
-        // Upstream silently drops other items, or the whole list, for such an item.
+        // Upstream silently drops items if one of several has no key.
         if !keys[0].is_empty() && all().any(|item| keys.iter().all(|key| value_of(item, key).is_empty())) {
-            fail!("an item lacks {}, by which the list is merged", keys[0]);
+            return match Vec::from_iter(all())[..] {
+                [only] => Ok(vec![only.clone()]),
+                _ => Err(error!("an item lacks {}, by which the list is merged", keys[0])),
+            };
         }
         // A second key counts only if some item has it.
         let is_used = |key: &&str| key.is_empty() || all().any(|item| !value_of(item, key).is_empty());
@@ -116,13 +148,16 @@ impl<'a> Merger<'a> {
             let position = old.iter().position(|item| has_values(item, &keys, identity));
             let patch = new.iter().copied().find(|item| has_values(item, &keys, identity));
             let is_replaced = patch.is_some_and(|patch| Directive::of(patch) == Ok(Directive::Replace));
-            let before = position.map(|at| if is_replaced { old[at].clone() } else { std::mem::take(&mut old[at]) });
+            let before =
+                position.map(|at| if is_replaced { old[at].clone() } else { std::mem::take(&mut old[at]) });
             let result = self.merge(before, patch, schema).within(|| identity.join("/"))?;
             let Some(mut item) = result.filter(|item| !item.is_empty()) else {
                 old.retain(|item| !item.is_null() && !is_selected(item, &keys, identity));
                 continue;
             };
-            for (key, value) in keys.iter().zip(identity).filter(|(key, value)| !key.is_empty() && !value.is_empty()) {
+            for (key, value) in
+                keys.iter().zip(identity).filter(|(key, value)| !key.is_empty() && !value.is_empty())
+            {
                 item.map_mut()?.get_or_insert(key, || Node::scalar(value.clone(), Tag::None));
             }
             // `$patch: replace` has no effect on an item that exists: the loop below puts the old one back.
@@ -132,7 +167,8 @@ impl<'a> Merger<'a> {
             set_item(&mut merged, item, &keys, identity);
         }
         for item in old {
-            let own_keys: Vec<&str> = keys.iter().copied().filter(|key| key.is_empty() || item.get(key).is_some()).collect();
+            let own_keys: Vec<&str> =
+                keys.iter().copied().filter(|key| key.is_empty() || item.get(key).is_some()).collect();
             let identity: Vec<Text> = own_keys.iter().map(|key| value_of(&item, key).into()).collect();
             // With two keys, the items that were there keep their order, after the new ones.
             if keys.len() > 1 {
@@ -168,7 +204,11 @@ fn identities<'n>(items: impl Iterator<Item = &'n Node>, keys: &[&str]) -> Vec<V
 
 /// Whether the item has the values that are not empty.
 fn has_values(item: &Node, keys: &[&str], values: &[Text]) -> bool {
-    !item.is_null() && keys.iter().zip(values).all(|(key, value)| *value == value_of(item, key) || value.is_empty() && !key.is_empty())
+    !item.is_null()
+        && keys
+            .iter()
+            .zip(values)
+            .all(|(key, value)| *value == value_of(item, key) || value.is_empty() && !key.is_empty())
 }
 
 /// Like [`has_values`], but the item must also have the keys whose values are empty.

@@ -363,7 +363,9 @@ impl Map {
     pub fn set_strings(&mut self, key: &str, strings: BTreeMap<Text, Text>) {
         match strings.is_empty() {
             true => self.remove(key),
-            false => self.insert(key, strings.into_iter().map(|(key, text)| (key, Node::string(text))).collect()),
+            false => {
+                self.insert(key, strings.into_iter().map(|(key, text)| (key, Node::string(text))).collect())
+            }
         }
     }
 
@@ -385,7 +387,8 @@ impl Map {
 /// The keys must differ.
 impl<K: Into<Text>> FromIterator<(K, Node)> for Node {
     fn from_iter<I: IntoIterator<Item = (K, Node)>>(entries: I) -> Node {
-        let mut entries: Vec<(Text, Node)> = entries.into_iter().map(|(key, value)| (key.into(), value)).collect();
+        let mut entries: Vec<(Text, Node)> =
+            entries.into_iter().map(|(key, value)| (key.into(), value)).collect();
         entries.sort_by(|one, other| one.0.cmp(&other.0));
         Node::Map(Map(entries))
     }

@@ -50,7 +50,9 @@ fn or<'a>(text: &'a str, placeholder: &'a str) -> &'a str {
 
 impl Order {
     pub fn read(fields: &mut Fields) -> Result<Order> {
-        let legacy = |lists: &mut Fields| Ok(Order::Legacy { first: lists.texts("orderFirst")?, last: lists.texts("orderLast")? });
+        let legacy = |lists: &mut Fields| {
+            Ok(Order::Legacy { first: lists.texts("orderFirst")?, last: lists.texts("orderLast")? })
+        };
         match (fields.text("order")?.as_str(), fields.object("legacySortOptions", legacy)?) {
             ("legacy", order) => Ok(order.unwrap_or_default()),
             ("fifo", None) => Ok(Order::Fifo),
@@ -61,7 +63,8 @@ impl Order {
 
     pub fn key(&self, gvk: &Gvk) -> (isize, String) {
         let Order::Legacy { first, last } = self else { return Default::default() };
-        let position = |kinds: &[Text]| kinds.iter().rposition(|kind| *kind == gvk.kind).map(usize::cast_signed);
+        let position =
+            |kinds: &[Text]| kinds.iter().rposition(|kind| *kind == gvk.kind).map(usize::cast_signed);
         let early = || position(first).map(|at| at - first.len().cast_signed());
         let rank = position(last).map(|at| at + 1).or_else(early).unwrap_or(0);
         (rank, [or(&gvk.group, "~G"), or(&gvk.version, "~V"), or(&gvk.kind, "~K")].join("_"))

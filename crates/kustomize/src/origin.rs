@@ -24,7 +24,9 @@ impl Origin {
                 Origin { path: directory, repository: url, reference, plugin: Vec::new() }
             }
             None if self.path.is_empty() => Origin { path: go_compat::path::clean(entry), ..self.clone() },
-            None => Origin { path: go_compat::path::clean(&format!("{}/{entry}", self.path)), ..self.clone() },
+            None => {
+                Origin { path: go_compat::path::clean(&format!("{}/{entry}", self.path)), ..self.clone() }
+            }
         }
     }
 
@@ -37,9 +39,14 @@ impl Origin {
         let line = |key: &str, value: &str| {
             (!value.is_empty()).then(|| format!("{key}: {}", yaml::to_string(&value.into()).trim_end()))
         };
-        let (path, configured_in) = if self.plugin.is_empty() { (&*self.path, "") } else { ("", &*self.path) };
-        let fields =
-            [("path", path), ("repo", &self.repository), ("ref", &self.reference), ("configuredIn", configured_in)];
+        let (path, configured_in) =
+            if self.plugin.is_empty() { (&*self.path, "") } else { ("", &*self.path) };
+        let fields = [
+            ("path", path),
+            ("repo", &self.repository),
+            ("ref", &self.reference),
+            ("configuredIn", configured_in),
+        ];
         let mut lines: Vec<String> = fields.iter().filter_map(|(key, value)| line(key, value)).collect();
         if !self.plugin.is_empty() {
             lines.extend(["configuredBy:".to_owned(), "  apiVersion: builtin".to_owned()]);
@@ -52,7 +59,8 @@ impl Origin {
 /// Sets the annotations that `build_metadata` asks for, and removes the others.
 pub fn annotate(resource: &Resource, build_metadata: &[Text], annotations: &mut Strings) {
     let origin = resource.origin.iter().map(|origin| origin.lines().join("\n") + "\n");
-    let transformations = resource.transformations.iter().map(|it| format!("- {}\n", it.lines().join("\n  ")));
+    let transformations =
+        resource.transformations.iter().map(|it| format!("- {}\n", it.lines().join("\n  ")));
     for (option, key, text) in [
         ("originAnnotations", "config.kubernetes.io/origin", origin.collect::<String>()),
         ("transformerAnnotations", "alpha.config.kubernetes.io/transformations", transformations.collect()),

@@ -2,17 +2,18 @@
 
 use tree::{Text, json};
 
+use crate::Result;
 use crate::field_spec::FieldSpec;
 use crate::fields::Fields;
 use crate::generators::{Generator, GeneratorOptions};
 use crate::loader::Loader;
+use crate::node::Node;
 use crate::resource::Resource;
 use crate::transformers::images::Image;
 use crate::transformers::namespace::Namespace;
 use crate::transformers::patches::Patch;
 use crate::transformers::value_add::ValueAdd;
 use crate::transformers::{Replicas, Transformer, replacements};
-use crate::Result;
 
 pub const NO_HELM: &str = "Helm charts are not supported: list the output of `helm template` under resources";
 
@@ -24,16 +25,36 @@ fn refuse_external(configuration: &Resource) -> Result<()> {
     Ok(())
 }
 
+/// The ServiceAccount of an IAMPolicyGenerator, or `None` for another plugin.
+pub fn iam_service_account(configuration: &Resource) -> Result<Option<Node>> {
+    refuse_external(configuration)?;
+    let node = &configuration.node;
+    if configuration.id.gvk.kind != "IAMPolicyGenerator" {
+        return Ok(None);
+    } else if node.text_at(&["cloud"]) != "gke" {
+        fail!("cloud must be gke");
+    }
+    let [account, project] = ["name", "projectId"].map(|field| node.text_at(&["serviceAccount", field]));
+    let [name, namespace] = ["name", "namespace"].map(|field| node.text_at(&["kubernetesService", field]));
+    let email = format!("{account}@{project}.iam.gserviceaccount.com");
+    let mut metadata = json!({"name": name, "annotations": {"iam.gke.io/gcp-service-account": email}});
+    if !namespace.is_empty() {
+        metadata["namespace"] = namespace.into();
+    }
+    Ok(Some(Node::from_value(&json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata}))))
+}
+
 pub fn generator(configuration: &Resource) -> Result<Generator> {
     refuse_external(configuration)?;
     let kind = match configuration.id.gvk.kind.as_str() {
         "ConfigMapGenerator" => "ConfigMap",
         "SecretGenerator" => "Secret",
         "HelmChartInflationGenerator" => fail!("{NO_HELM}"),
-        _ => fail!("only the generators ConfigMapGenerator and SecretGenerator are supported"),
+        _ => fail!("there is no such built-in generator"),
     };
     let value = configuration.node.to_value()?;
-    let mut generator = Fields::lenient(&value, |fields| Generator::read(fields, kind, &GeneratorOptions::default()))?;
+    let mut generator =
+        Fields::lenient(&value, |fields| Generator::read(fields, kind, &GeneratorOptions::default()))?;
     if generator.name.is_empty() {
         generator.name = configuration.id.name.clone();
     }
@@ -64,18 +85,25 @@ pub fn transformer(configuration: &Resource, loader: &Loader) -> Result<Vec<Tran
                 let image = fields.object("imageTag", Image::read)?;
                 Transformer::Image(image.map_or_else(|| Fields::lenient(&json!({}), Image::read), Ok)?, specs)
             }
-            "NamespaceTransformer" => Transformer::Namespace(Namespace::read(fields, configuration.namespace().into())?, specs),
+            "NamespaceTransformer" => {
+                Transformer::Namespace(Namespace::read(fields, configuration.namespace().into())?, specs)
+            }
             "PatchTransformer" => Transformer::Patch(Patch::read(fields)?),
             "PatchJson6902Transformer" => Transformer::Patch(Patch::read_json_6902(fields, "jsonOp")?),
             "PatchStrategicMergeTransformer" => {
-                let entries: Vec<Text> = fields.texts("paths")?.into_iter().chain(fields.optional_text("patches")?).collect();
+                let entries: Vec<Text> =
+                    fields.texts("paths")?.into_iter().chain(fields.optional_text("patches")?).collect();
                 if entries.is_empty() {
                     fail!("it must have paths or patches");
                 }
                 Transformer::Patch(Patch::strategic_merge(entries))
             }
-            "ReplacementTransformer" => Transformer::Replacements(fields.objects("replacements", replacements::Entry::read)?),
-            "ReplicaCountTransformer" => Transformer::Replicas(fields.object("replica", Replicas::read)?.unwrap_or_default(), specs),
+            "ReplacementTransformer" => {
+                Transformer::Replacements(fields.objects("replacements", replacements::Entry::read)?)
+            }
+            "ReplicaCountTransformer" => {
+                Transformer::Replicas(fields.object("replica", Replicas::read)?.unwrap_or_default(), specs)
+            }
             "ValueAddTransformer" => Transformer::ValueAdd(ValueAdd::read(fields, loader)?),
             _ => fail!("there is no such built-in transformer"),
         }])

@@ -32,13 +32,18 @@ struct Referrer<'a> {
 
 pub fn update(resources: &mut [Resource], references: &[(Gvk, Vec<FieldSpec>)]) -> Result<()> {
     let namespaces: Vec<Text> = resources.iter().map(|resource| resource.namespace().into()).collect();
-    let mut nodes: Vec<Node> = resources.iter_mut().map(|resource| std::mem::take(&mut resource.node)).collect();
+    let mut nodes: Vec<Node> =
+        resources.iter_mut().map(|resource| std::mem::take(&mut resource.node)).collect();
     let mut index = Index { by_previous_name: HashMap::new(), moves: HashMap::new() };
     for (resource, namespace) in resources.iter().zip(&namespaces) {
         for name in BTreeSet::from_iter(resource.previous.iter().map(|id| id.name.as_str())) {
             index.by_previous_name.entry(name).or_default().push(Candidate { resource, namespace });
         }
-        index.moves.entry(&resource.original_id().namespace).or_default().insert((&resource.id.namespace, namespace));
+        index
+            .moves
+            .entry(&resource.original_id().namespace)
+            .or_default()
+            .insert((&resource.id.namespace, namespace));
     }
     for (resource, node) in resources.iter().zip(&mut nodes) {
         Referrer::new(&index, resource, node).update(node, references).within(|| &resource.id)?;
@@ -50,8 +55,12 @@ pub fn update(resources: &mut [Resource], references: &[(Gvk, Vec<FieldSpec>)]) 
 impl<'a> Referrer<'a> {
     fn new(index: &'a Index<'a>, resource: &'a Resource, node: &Node) -> Referrer<'a> {
         let subjects = node.get("subjects").filter(|_| resource.id.gvk.kind == "RoleBinding");
-        let accounts = subjects.map_or(&[][..], Node::items).iter().filter(|it| it.text_at(&["kind"]) == "ServiceAccount");
-        let subject_namespaces = accounts.filter_map(|it| it.get("namespace")).map(|it| it.text().into()).collect();
+        let accounts = subjects
+            .map_or(&[][..], Node::items)
+            .iter()
+            .filter(|it| it.text_at(&["kind"]) == "ServiceAccount");
+        let subject_namespaces =
+            accounts.filter_map(|it| it.get("namespace")).map(|it| it.text().into()).collect();
         let role = node.get("roleRef").and_then(|role| {
             Some(Gvk { group: role.get("apiGroup")?.text().into(), ..Gvk::new("", role.get("kind")?.text()) })
         });
@@ -109,7 +118,13 @@ impl<'a> Referrer<'a> {
         id.namespace == namespace
     }
 
-    fn find(&self, name: &str, kinds: [&Gvk; 2], namespace: Option<&str>, sets_namespace: bool) -> Result<Option<&'a Candidate<'a>>> {
+    fn find(
+        &self,
+        name: &str,
+        kinds: [&Gvk; 2],
+        namespace: Option<&str>,
+        sets_namespace: bool,
+    ) -> Result<Option<&'a Candidate<'a>>> {
         let own = self.resource;
         let fits = |Candidate { resource, namespace: written }: &&Candidate| {
             let Id { gvk, namespace: effective, .. } = &resource.id;
@@ -117,7 +132,8 @@ impl<'a> Referrer<'a> {
                 && self.can_see(effective, if gvk.kind == "ServiceAccount" { written } else { NO_NAMESPACE })
                 && namespace.is_none_or(|namespace| self.is_in(resource, namespace))
         };
-        let mut found: Vec<&Candidate> = self.index.by_previous_name.get(name).into_iter().flatten().filter(fits).collect();
+        let mut found: Vec<&Candidate> =
+            self.index.by_previous_name.get(name).into_iter().flatten().filter(fits).collect();
         // Among copies of one base, take the one that got the same prefixes and suffixes.
         for allows_none in [true, false] {
             if found.len() > 1 {
@@ -129,7 +145,8 @@ impl<'a> Referrer<'a> {
         }
         let Some(first) = found.first() else { return Ok(None) };
         let differs = |other: &&&Candidate| {
-            other.resource.id.name != first.resource.id.name || (sets_namespace && other.namespace != first.namespace)
+            other.resource.id.name != first.resource.id.name
+                || (sets_namespace && other.namespace != first.namespace)
         };
         match found.iter().find(differs) {
             Some(other) => fail!("{name} may refer to {} or to {}", first.resource.id, other.resource.id),

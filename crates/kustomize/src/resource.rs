@@ -50,7 +50,9 @@ impl Gvk {
 
     pub fn selects(&self, other: &Gvk) -> bool {
         let fits = |own: &Text, other: &Text| own.is_empty() || own == other;
-        fits(&self.kind, &other.kind) && fits(&self.group, &other.group) && fits(&self.version, &other.version)
+        fits(&self.kind, &other.kind)
+            && fits(&self.group, &other.group)
+            && fits(&self.version, &other.version)
     }
 }
 
@@ -128,7 +130,11 @@ impl Resource {
     }
 
     /// Runs `change`, names the object in its error, and refreshes it.
-    pub fn change(&mut self, schemas: &Schemas, change: impl FnOnce(&mut Resource) -> Result<()>) -> Result<()> {
+    pub fn change(
+        &mut self,
+        schemas: &Schemas,
+        change: impl FnOnce(&mut Resource) -> Result<()>,
+    ) -> Result<()> {
         change(self).within(|| &self.id)?;
         self.refresh(schemas);
         Ok(())
@@ -216,7 +222,9 @@ pub fn find(resources: &[Resource], id: &Id) -> Result<Option<usize>> {
     let has_id = |at: &usize| resources[*at].ids().any(|own| own.name == id.name && own == id);
     let mut found = (0..resources.len()).filter(has_id);
     match (found.next(), found.next()) {
-        (Some(one), Some(other)) => fail!("{id} matches both {} and {}", resources[one].id, resources[other].id),
+        (Some(one), Some(other)) => {
+            fail!("{id} matches both {} and {}", resources[one].id, resources[other].id)
+        }
         (one, _) => Ok(one),
     }
 }

@@ -42,8 +42,11 @@ const POD_SPEC: Field = Object(&[
 ]);
 const TEMPLATE: (&str, Field) = ("template", Object(&[METADATA, ("spec", POD_SPEC)]));
 const WORKLOAD: Type = &[METADATA, ("spec", Object(&[TEMPLATE])), STATUS];
-const POD: Type =
-    &[METADATA, ("spec", POD_SPEC), ("status", Object(&[("conditions", BY_TYPE), ("podIPs", List(&["ip"], &[]))]))];
+const POD: Type = &[
+    METADATA,
+    ("spec", POD_SPEC),
+    ("status", Object(&[("conditions", BY_TYPE), ("podIPs", List(&["ip"], &[]))])),
+];
 const NODE: Type = &[
     METADATA,
     ("spec", Object(&[("podCIDRs", List(&[""], &[]))])),
@@ -57,9 +60,17 @@ const BETA: &[&str] = &["v1beta1"];
 const BOTH: &[&str] = &["v1", "v1beta1"];
 
 /// Group, versions, kinds, and whether they are cluster-scoped.
-const KINDS: &[(&str, &[&str], &[&str], bool, Type)] = &[
+type Kinds = (&'static str, &'static [&'static str], &'static [&'static str], bool, Type);
+
+const KINDS: &[Kinds] = &[
     ("", V1, &["ConfigMap", "Secret", "Endpoints", "Event", "LimitRange", "ResourceQuota"], false, OTHER),
-    ("", V1, &["Service"], false, &[METADATA, ("spec", Object(&[("ports", List(&["port", "protocol"], &[]))])), STATUS]),
+    (
+        "",
+        V1,
+        &["Service"],
+        false,
+        &[METADATA, ("spec", Object(&[("ports", List(&["port", "protocol"], &[]))])), STATUS],
+    ),
     ("", V1, &["ServiceAccount"], false, &[METADATA, ("secrets", BY_NAME)]),
     ("", V1, &["Pod"], false, POD),
     ("", V1, &["PodTemplate"], false, &[METADATA, TEMPLATE]),
@@ -133,25 +144,32 @@ impl Schemas {
             let part = |name| value[name].as_str().unwrap_or_default().into();
             Gvk { group: part("group"), version: part("version"), kind: part("kind") }
         };
-        let mut schemas = Schemas { definitions: document["definitions"].clone(), hides_built_in, ..Schemas::default() };
+        let mut schemas =
+            Schemas { definitions: document["definitions"].clone(), hides_built_in, ..Schemas::default() };
         for (_, definition) in document["definitions"].as_object().into_iter().flatten() {
             let kinds = definition[GVK].as_array().into_iter().flatten();
             schemas.kinds.extend(kinds.map(|kind| (gvk(kind), definition.clone())));
         }
         for (path, item) in document["paths"].as_object().into_iter().flatten() {
             if let Some(kind) = item["get"].get(GVK) {
-                *schemas.is_namespaced.entry(gvk(kind)).or_default() |= path.contains("namespaces/{namespace}");
+                *schemas.is_namespaced.entry(gvk(kind)).or_default() |=
+                    path.contains("namespaces/{namespace}");
             }
         }
         schemas
     }
 
     pub fn is_cluster_scoped(&self, gvk: &Gvk) -> bool {
-        built_in(gvk).map_or_else(|| self.is_namespaced.get(gvk) == Some(&false), |(is_cluster_scoped, _)| is_cluster_scoped)
+        built_in(gvk).map_or_else(
+            || self.is_namespaced.get(gvk) == Some(&false),
+            |(is_cluster_scoped, _)| is_cluster_scoped,
+        )
     }
 
     pub fn of_kind(&self, gvk: &Gvk) -> Option<Schema<'_>> {
-        let built_in = || built_in(gvk).filter(|_| !self.hides_built_in).map(|(_, fields)| Schema::BuiltIn(Object(fields)));
+        let built_in = || {
+            built_in(gvk).filter(|_| !self.hides_built_in).map(|(_, fields)| Schema::BuiltIn(Object(fields)))
+        };
         self.kinds.get(gvk).map(Schema::Custom).or_else(built_in)
     }
 
@@ -161,17 +179,24 @@ impl Schemas {
                 fields.iter().find(|(own, _)| *own == name).map(|(_, field)| Schema::BuiltIn(*field))
             }
             Schema::BuiltIn(List(..)) => None,
-            Schema::Custom(schema) => self.resolve(schema["properties"].get(name).unwrap_or(&schema["additionalProperties"])),
+            Schema::Custom(schema) => {
+                self.resolve(schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]))
+            }
         }
     }
 
     /// The keys and the schema of the items, if the list is merged.
     pub fn merged_list<'a>(&'a self, schema: Schema<'a>) -> Option<(Vec<&'a str>, Option<Schema<'a>>)> {
         match schema {
-            Schema::BuiltIn(List(keys, fields)) => Some((keys.to_vec(), Some(Schema::BuiltIn(Object(fields))))),
+            Schema::BuiltIn(List(keys, fields)) => {
+                Some((keys.to_vec(), Some(Schema::BuiltIn(Object(fields)))))
+            }
             Schema::BuiltIn(Object(_)) => None,
             Schema::Custom(schema) => {
-                schema["x-kubernetes-patch-strategy"].as_str()?.split(',').find(|strategy| *strategy == "merge")?;
+                schema["x-kubernetes-patch-strategy"]
+                    .as_str()?
+                    .split(',')
+                    .find(|strategy| *strategy == "merge")?;
                 let keys = schema["x-kubernetes-list-map-keys"].as_array().into_iter().flatten();
                 let mut keys: Vec<&str> = keys.filter_map(Value::as_str).collect();
                 if keys.is_empty() {
@@ -194,7 +219,9 @@ impl Schemas {
                 (None, _) if self.hides_built_in => return None,
                 (None, "io.k8s.api.core.v1.PodTemplateSpec") => return Some(Schema::BuiltIn(TEMPLATE.1)),
                 (None, "io.k8s.api.core.v1.PodSpec") => return Some(Schema::BuiltIn(POD_SPEC)),
-                (None, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta") => return Some(Schema::BuiltIn(METADATA.1)),
+                (None, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta") => {
+                    return Some(Schema::BuiltIn(METADATA.1));
+                }
                 (None, _) => return None,
             };
         }

@@ -29,7 +29,8 @@ impl Pattern {
     pub fn matches(&self, text: &str) -> bool {
         match self {
             Pattern::Simple(own) => {
-                own.len() == text.len() && own.bytes().zip(text.bytes()).all(|(own, byte)| own == byte || own == b'.')
+                own.len() == text.len()
+                    && own.bytes().zip(text.bytes()).all(|(own, byte)| own == byte || own == b'.')
             }
             Pattern::Regex(regex) => regex.is_match(text),
         }
@@ -77,7 +78,8 @@ impl Selector {
 
     pub fn matches_metadata(&self, resource: &Resource) -> bool {
         let value = |field, key: &str| resource.node.at(&["metadata", field, key]).map(Node::raw_text);
-        self.labels.matches(|key| value("labels", key)) && self.annotations.matches(|key| value("annotations", key))
+        self.labels.matches(|key| value("labels", key))
+            && self.annotations.matches(|key| value("annotations", key))
     }
 
     /// For patches: the original or the current name and namespace.
@@ -99,7 +101,9 @@ impl Selector {
 
     /// As an entry of `reject`, where the identity and the metadata each suffice.
     pub fn rejects(&self, resource: &Resource) -> bool {
-        let has_id = [&self.group, &self.version, &self.kind, &self.name, &self.namespace].iter().any(|it| it.is_some());
+        let has_id = [&self.group, &self.version, &self.kind, &self.name, &self.namespace]
+            .iter()
+            .any(|it| it.is_some());
         let has_metadata = !self.labels.is_everything() || !self.annotations.is_everything();
         (has_id && self.matches_any_id(resource)) || (has_metadata && self.matches_metadata(resource))
     }

@@ -30,23 +30,29 @@ fn local_output(root: &TempDir) -> String {
 
 /// The name and the files of each case.
 fn cases() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
-    let file = |text: &'static str| text.split_once('\n').map(|(name, text)| (name, format!("{}\n", text.trim_end())));
-    let case = |text: &'static str| (text.lines().next().unwrap(), text.split("\n-- ").skip(1).filter_map(file).collect());
+    let file = |text: &'static str| {
+        text.split_once('\n').map(|(name, text)| (name, format!("{}\n", text.trim_end())))
+    };
+    let case = |text: &'static str| {
+        (text.lines().next().unwrap(), text.split("\n-- ").skip(1).filter_map(file).collect())
+    };
     include_str!("../cases/builds.txt").split("\n== ").skip(1).map(case).collect()
 }
 
 #[test]
 fn the_output_is_upstreams_however_the_files_were_saved() {
     let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    let encodings: [&dyn Fn(&str) -> Vec<u8>; 3] = [&|text| text.into(), &|text| windows(text).into(), &|text| {
-        windows(text).encode_utf16().flat_map(u16::to_le_bytes).collect()
-    }];
+    let encodings: [&dyn Fn(&str) -> Vec<u8>; 3] =
+        [&|text| text.into(), &|text| windows(text).into(), &|text| {
+            windows(text).encode_utf16().flat_map(u16::to_le_bytes).collect()
+        }];
     assert!(!cases().is_empty());
     for (name, files) in cases() {
         let expected = &files.iter().find(|(path, _)| *path == "expected").expect(name).1;
         for encode in encodings {
             // A generator takes the bytes of its `files` as they are.
-            let saved = |path: &str, text: &str| if path.ends_with(".txt") { text.into() } else { encode(text) };
+            let saved =
+                |path: &str, text: &str| if path.ends_with(".txt") { text.into() } else { encode(text) };
             let root = folder(files.iter().map(|(path, text)| (path, saved(path, text))));
             assert_eq!(local_output(&root), *expected, "{name}");
         }
@@ -56,7 +62,8 @@ fn the_output_is_upstreams_however_the_files_were_saved() {
 #[test]
 fn errors_name_the_place_and_the_cause() {
     let plugin = "{apiVersion: example.test/v1, kind: Sops, metadata: {name: secrets}}";
-    let pod = "{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {priority: 1, containers: [{name: a}]}}";
+    let pod =
+        "{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {priority: 1, containers: [{name: a}]}}";
     for (kustomization, expected) in [
         ("", "kustomization.yaml: it is empty"),
         ("resource: [map.yaml]", "unknown field \"resource\""),
@@ -71,9 +78,18 @@ fn errors_name_the_place_and_the_cause() {
         ("components: [../other]", "it is not a Component"),
         ("resources: [https://example.test/a/b]", "remote resources are not supported here"),
         ("helmCharts: [{name: a}]", "helmCharts: Helm charts are not supported"),
-        ("generators: [plugin.yaml]", "Sops secrets (example.test/v1, namespace default): external plugins are not"),
-        ("transformers: [plugin.yaml]", "Sops secrets (example.test/v1, namespace default): external plugins are not"),
-        ("secretGenerator: [{name: a, literals: [a=1, a=2]}]", "generating the Secret a: it repeats the key a"),
+        (
+            "generators: [plugin.yaml]",
+            "Sops secrets (example.test/v1, namespace default): external plugins are not",
+        ),
+        (
+            "transformers: [plugin.yaml]",
+            "Sops secrets (example.test/v1, namespace default): external plugins are not",
+        ),
+        (
+            "secretGenerator: [{name: a, literals: [a=1, a=2]}]",
+            "generating the Secret a: it repeats the key a",
+        ),
         ("secretGenerator: [{name: a, behavior: merge}]", "cannot merge or replace"),
         ("patches: [{path: map.yaml}]", "patches: map.yaml: the patch has no target"),
         ("replicas: [{name: a, count: 1}]", "is named a"),
@@ -104,7 +120,11 @@ fn errors_name_the_place_and_the_cause() {
 #[test]
 fn options_lift_the_restriction_and_keep_the_order() {
     let namespace = "{apiVersion: v1, kind: Namespace, metadata: {name: b}}";
-    let root = folder([("app/Kustomization", "resources: [../a.yaml, b.yaml]"), ("a.yaml", MAP), ("app/b.yaml", namespace)]);
+    let root = folder([
+        ("app/Kustomization", "resources: [../a.yaml, b.yaml]"),
+        ("a.yaml", MAP),
+        ("app/b.yaml", namespace),
+    ]);
     let options = Options { allows_files_outside_root: true, keeps_order: true, ..Options::default() };
     let objects = build(root.path().join("app").to_str().unwrap(), &options, &LocalFiles).unwrap();
     assert_eq!(file_names(&objects).unwrap(), ["v1_configmap_a.yaml", "v1_namespace_b.yaml"]);
@@ -115,7 +135,8 @@ fn options_lift_the_restriction_and_keep_the_order() {
 #[test]
 fn small_files_cannot_describe_an_endless_build() {
     let levels = |count: usize, entries: &str| {
-        let level = |at: usize| (format!("{at}/kustomization.yaml"), entries.replace('N', &format!("../{}", at + 1)));
+        let level =
+            |at: usize| (format!("{at}/kustomization.yaml"), entries.replace('N', &format!("../{}", at + 1)));
         let last = (format!("{count}/kustomization.yaml"), "resources: []".to_owned());
         let top = ("kustomization.yaml".to_owned(), "resources: ['0']".to_owned());
         local_output(&folder((0..count).map(level).chain([last, top])))
@@ -152,9 +173,13 @@ fn remote_resources_are_downloaded_or_cloned() {
         ("base/kustomization.yaml", "{namePrefix: git-, resources: ['https://example.test/map.yaml']}"),
         ("escape/kustomization.yaml", "resources: [../..]"),
     ]);
-    let script = "git init -qb v1 && git add . && git -c user.name=a -c user.email=a@example.test commit -qm a";
+    let script =
+        "git init -qb v1 && git add . && git -c user.name=a -c user.email=a@example.test commit -qm a";
     let mut git = Command::new("sh");
-    git.args(["-c", script]).current_dir(repository.path()).env_clear().envs(std::env::var("PATH").map(|it| ("PATH", it)));
+    git.args(["-c", script])
+        .current_dir(repository.path())
+        .env_clear()
+        .envs(std::env::var("PATH").map(|it| ("PATH", it)));
     assert!(git.status().unwrap().success());
     for (suffix, expected) in [
         ("//base?ref=v1&submodules=false", "name: git-a\n"),
@@ -163,7 +188,10 @@ fn remote_resources_are_downloaded_or_cloned() {
         ("//escape?submodules=false", "must be within that repository"),
         ("//..?submodules=false", "must be within that repository"),
     ] {
-        let root = folder([("kustomization.yaml", format!("resources: ['file://{}{suffix}']", repository.path().display()))]);
+        let root = folder([(
+            "kustomization.yaml",
+            format!("resources: ['file://{}{suffix}']", repository.path().display()),
+        )]);
         let found = output(root.path(), &Options::default(), &Remote);
         assert!(found.contains(expected), "{suffix}: {found}");
     }

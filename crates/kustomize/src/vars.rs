@@ -31,7 +31,8 @@ impl Var {
             };
             Ok(Id { gvk, name: fields.text("name")?, namespace: fields.text("namespace")? })
         })?;
-        let field_path = fields.object("fieldref", |fields| fields.text("fieldPath"))?.filter(|path| !path.is_empty());
+        let field_path =
+            fields.object("fieldref", |fields| fields.text("fieldPath"))?.filter(|path| !path.is_empty());
         Ok(Var {
             name: fields.text("name")?,
             source: source.unwrap_or_default(),
@@ -42,7 +43,9 @@ impl Var {
     /// Marks the source, which may be renamed before the var is expanded.
     pub fn bind(&self, resources: &mut [Resource]) -> Result<()> {
         let Id { gvk, name, namespace } = &self.source;
-        let is_source = |id: &Id| id.name == *name && id.gvk == *gvk && (namespace.is_empty() || id.namespace == *namespace);
+        let is_source = |id: &Id| {
+            id.name == *name && id.gvk == *gvk && (namespace.is_empty() || id.namespace == *namespace)
+        };
         let mut sources = resources.iter_mut().filter(|resource| resource.ids().any(is_source));
         match (sources.next(), sources.next()) {
             (Some(one), Some(other)) => fail!("var {} matches both {} and {}", self.name, one.id, other.id),
@@ -55,7 +58,9 @@ impl Var {
     /// `None` for a list or a map, which is not expanded.
     fn value(&self, resources: &[Resource]) -> Result<Option<Scalar>> {
         let source = resources.iter().find(|resource| resource.var_names.contains(&self.name));
-        let source = source.ok_or_else(|| error!("there is no {} {} of that apiVersion", self.source.gvk.kind, self.source.name))?;
+        let source = source.ok_or_else(|| {
+            error!("there is no {} {} of that apiVersion", self.source.gvk.kind, self.source.name)
+        })?;
         // Vars also allow `ports[0]`.
         let with_index = |segment: &Text| -> Vec<Text> {
             let parts = segment.strip_suffix(']').and_then(|rest| rest.rsplit_once('['));
@@ -67,23 +72,32 @@ impl Var {
         let path: Vec<Text> = field_path::split(&self.field_path)?.iter().flat_map(with_index).collect();
         Ok(match field_path::lookup(&source.node, &path)? {
             None => fail!("{} has no field {}", source.id, self.field_path),
-            Some(node @ Node::Scalar(Scalar { tag: tag @ (Tag::Bool | Tag::Number), is_quoted: false, .. })) => {
-                Some(Scalar::new(node.to_value()?.to_string(), *tag))
+            Some(
+                node @ Node::Scalar(Scalar { tag: tag @ (Tag::Bool | Tag::Number), is_quoted: false, .. }),
+            ) => Some(Scalar::new(node.to_value()?.to_string(), *tag)),
+            Some(Node::Scalar(Scalar { text, tag: tag @ (Tag::Bool | Tag::Number), .. })) => {
+                Some(Scalar::new(text.clone(), *tag))
             }
-            Some(Node::Scalar(Scalar { text, tag: tag @ (Tag::Bool | Tag::Number), .. })) => Some(Scalar::new(text.clone(), *tag)),
             Some(Node::Scalar(scalar)) => Some(Scalar::new(scalar.text.clone(), Tag::String)),
             Some(_) => None,
         })
     }
 }
 
-pub fn expand_all(vars: &BTreeMap<Text, Var>, resources: &mut [Resource], specs: &[FieldSpec], loader: &Loader) -> Result<()> {
+pub fn expand_all(
+    vars: &BTreeMap<Text, Var>,
+    resources: &mut [Resource],
+    specs: &[FieldSpec],
+    loader: &Loader,
+) -> Result<()> {
     if vars.is_empty() {
         return Ok(());
     }
     let mut values = BTreeMap::new();
     for (name, var) in vars {
-        values.extend(var.value(resources).within(|| format!("var {name}"))?.map(|value| (name.as_str(), value)));
+        values.extend(
+            var.value(resources).within(|| format!("var {name}"))?.map(|value| (name.as_str(), value)),
+        );
     }
     let mut unused: BTreeSet<&str> = vars.keys().map(Text::as_str).collect();
     let mut lookup = |name: &str| {

@@ -27,7 +27,8 @@ pub fn is_kustomization(path: &Path) -> bool {
 /// Whether a kustomization may read this file: it is in the folder of one, or below.
 pub fn may_read(file: &Path) -> bool {
     let is_editors = file.file_name().is_some_and(|name| name.as_encoded_bytes().ends_with(b".swp"));
-    let has_kustomization = |folder: &Path| kustomize::FILE_NAMES.iter().any(|name| folder.join(name).is_file());
+    let has_kustomization =
+        |folder: &Path| kustomize::FILE_NAMES.iter().any(|name| folder.join(name).is_file());
     !is_editors && file.ancestors().skip(1).any(has_kustomization)
 }
 
@@ -41,11 +42,18 @@ pub fn select(root: &Path, listing: &mut Listing) {
     // Skipping an overlay must not apply its base.
     let in_skipped = |(name, _): (&String, _)| {
         let folder = root.join(name);
-        self::outermost(&folder, &folder::list(&folder, &mut |_| ())).into_keys().map(move |inner| folder.join(inner))
+        self::outermost(&folder, &folder::list(&folder, &mut |_| ()))
+            .into_keys()
+            .map(move |inner| folder.join(inner))
     };
-    let users: Vec<PathBuf> = skipped.flat_map(in_skipped).chain(outermost.keys().map(|name| root.join(name))).collect();
+    let users: Vec<PathBuf> =
+        skipped.flat_map(in_skipped).chain(outermost.keys().map(|name| root.join(name))).collect();
     listing.retain(|name, _| {
-        Path::new(name).ancestors().skip(1).find_map(|folder| outermost.get(folder)).is_none_or(|file| file == name)
+        Path::new(name)
+            .ancestors()
+            .skip(1)
+            .find_map(|folder| outermost.get(folder))
+            .is_none_or(|file| file == name)
     });
     let (mut bases, mut unclear) = (BTreeSet::new(), None);
     for user in &users {
@@ -61,7 +69,8 @@ pub fn select(root: &Path, listing: &mut Listing) {
         } else if let (Some(user), Some(found @ Ok(_))) = (unclear, listing.get_mut(file))
             && kustomize::directories_in_use(&folder).is_ok()
         {
-            let message = format!("it may be a base of the kustomization in {}, which has an error", user.display());
+            let message =
+                format!("it may be a base of the kustomization in {}, which has an error", user.display());
             *found = Err(Entry::BuildFailure(message));
         }
     }
@@ -71,7 +80,9 @@ pub fn select(root: &Path, listing: &mut Listing) {
 fn outermost(root: &Path, listing: &Listing) -> BTreeMap<PathBuf, String> {
     let mut found = BTreeMap::new();
     for name in listing.keys().filter(|name| is_kustomization(&root.join(name))) {
-        found.entry(Path::new(name).parent().unwrap_or(Path::new("")).to_owned()).or_insert_with(|| name.clone());
+        found
+            .entry(Path::new(name).parent().unwrap_or(Path::new("")).to_owned())
+            .or_insert_with(|| name.clone());
     }
     let is_outermost = |folder: &Path| !folder.ancestors().skip(1).any(|above| found.contains_key(above));
     found.clone().into_iter().filter(|(folder, _)| is_outermost(folder)).collect()
@@ -88,7 +99,8 @@ impl kustomize::Host for Inputs<'_> {
         let (bytes, modified) = folder::read_bytes(path)?;
         self.last_modified.replace_with(|last| modified.max(*last));
         // As after a failed `generate > file`, which must not delete the objects.
-        if bytes.trim_ascii().is_empty() && path.extension().is_some_and(|own| own == "yaml" || own == "yml") {
+        if bytes.trim_ascii().is_empty() && path.extension().is_some_and(|own| own == "yaml" || own == "yml")
+        {
             return Err(io::Error::other("it is empty; if it is meant to be, put a comment into it"));
         }
         Ok(bytes)
@@ -102,7 +114,10 @@ pub fn build(file: &Path, watch: &mut dyn FnMut(&Path)) -> io::Result<(Vec<u8>, 
     let objects = kustomize::build(&folder, &Default::default(), &inputs).map_err(io::Error::other)?;
     let text = if objects.is_empty() { "# No objects\n".to_owned() } else { kustomize::to_yaml(&objects) };
     if text.len() as u64 > folder::MAX_FILE_SIZE {
-        return Err(io::Error::other(format!("its output is larger than {} MiB", folder::MAX_FILE_SIZE >> 20)));
+        return Err(io::Error::other(format!(
+            "its output is larger than {} MiB",
+            folder::MAX_FILE_SIZE >> 20
+        )));
     }
     Ok((text.into_bytes(), inputs.last_modified.into_inner()))
 }
@@ -126,7 +141,9 @@ mod tests {
 
     fn summary(entries: folder::Entries) -> String {
         let line = |(name, entry): (String, Entry)| match entry {
-            Entry::Objects { objects, .. } => format!("{name}={}", String::from_iter(objects.iter().map(|it| &*it.name))),
+            Entry::Objects { objects, .. } => {
+                format!("{name}={}", String::from_iter(objects.iter().map(|it| &*it.name)))
+            }
             other => format!("{name}={}", format!("{other:?}").split([' ', '(']).next().unwrap()),
         };
         entries.into_iter().map(line).collect::<Vec<_>>().join(" ")
@@ -135,11 +152,21 @@ mod tests {
     #[test]
     fn a_folder_is_one_manifest_and_a_base_is_none() {
         let both_fail = "base/kustomization.yaml=BuildFailure prod/Kustomization=BuildFailure";
-        let flux = "{apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {name: flux}}";
+        let flux =
+            "{apiVersion: kustomize.toolkit.fluxcd.io/v1, kind: Kustomization, metadata: {name: flux}}";
         for (files, expected) in [
-            (&[("plain.yaml", MAP), ("prod/unused.yaml", MAP)][..], "plain.yaml=map prod/Kustomization=prod-map"),
-            (&[("kustomization.yaml", "resources: [prod]"), ("plain.yaml", MAP)], "kustomization.yaml=prod-map"),
-            (&[("flux/kustomization.yaml", flux)], "flux/kustomization.yaml=flux prod/Kustomization=prod-map"),
+            (
+                &[("plain.yaml", MAP), ("prod/unused.yaml", MAP)][..],
+                "plain.yaml=map prod/Kustomization=prod-map",
+            ),
+            (
+                &[("kustomization.yaml", "resources: [prod]"), ("plain.yaml", MAP)],
+                "kustomization.yaml=prod-map",
+            ),
+            (
+                &[("flux/kustomization.yaml", flux)],
+                "flux/kustomization.yaml=flux prod/Kustomization=prod-map",
+            ),
             (&[("prod.skip", "")], "prod=Skipped"),
             (&[("prod/Kustomization.skip", ""), ("prod/patch.yaml", MAP)], "prod/Kustomization=Skipped"),
             (&[("prod/Kustomization", "")], both_fail),

@@ -109,7 +109,10 @@ impl Controller {
         }
         let mut report = Report::default();
         // Report syntax errors now, since applying may take long.
-        for (path, entry) in entries.iter().filter(|(_, entry)| matches!(entry, Entry::Invalid { .. } | Entry::BuildFailure(_))) {
+        for (path, entry) in entries
+            .iter()
+            .filter(|(_, entry)| matches!(entry, Entry::Invalid { .. } | Entry::BuildFailure(_)))
+        {
             report.problem(&folder.path, path, Some(entry)).iter().for_each(|problem| reporter.add(problem));
         }
         if (!entries.is_empty() || !applier.record.is_empty())

@@ -72,8 +72,12 @@ impl Report {
 
     /// Whether another pass may succeed even if no file changes.
     pub fn needs_retry(&self, entries: &Entries) -> bool {
-        let is_unread =
-            |entry: &Entry| matches!(entry, Entry::Unreadable(_) | Entry::Unlistable(_) | Entry::Unmounted | Entry::BuildFailure(_));
+        let is_unread = |entry: &Entry| {
+            matches!(
+                entry,
+                Entry::Unreadable(_) | Entry::Unlistable(_) | Entry::Unmounted | Entry::BuildFailure(_)
+            )
+        };
         !self.failures.is_empty() || entries.values().any(is_unread)
     }
 

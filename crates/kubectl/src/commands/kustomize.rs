@@ -54,12 +54,17 @@ fn run(_: &Context, args: &Args) -> Result<()> {
         value => Err(error!("illegal flag value --{flag} {value}; legal values: [{off} {on}]")),
     };
     let options = Options {
-        allows_files_outside_root: choice("load-restrictor", ["LoadRestrictionsRootOnly", "LoadRestrictionsNone"])?,
+        allows_files_outside_root: choice(
+            "load-restrictor",
+            ["LoadRestrictionsRootOnly", "LoadRestrictionsNone"],
+        )?,
         keeps_order: choice("reorder", ["legacy", "none"])?,
         adds_managed_by_label: args.bool("enable-managedby-label"),
     };
     let objects = build_kustomization(target, &options)?;
-    let write = |path: &Path, text: String| std::fs::write(path, text).map_err(|error| path_error("open", path, &error));
+    let write = |path: &Path, text: String| {
+        std::fs::write(path, text).map_err(|error| path_error("open", path, &error))
+    };
     match Path::new(args.string("output")) {
         path if path.as_os_str().is_empty() => output::write(kustomize::to_yaml(&objects).as_bytes()),
         directory if directory.is_dir() => {

@@ -2,10 +2,10 @@
 
 use apimachinery::codec::yaml;
 use apimachinery::version::{GIT_VERSION, MINOR};
-use tree::{Value, json};
+use tree::Value;
 
 use crate::cli::{Args, Command, Flag};
-use crate::object::{ValueExt as _, parse_json, to_json};
+use crate::object::{ValueExt as _, parse_json};
 use crate::output::{escape_terminal, warn};
 use crate::printer::indent_json_by;
 use crate::rest::{PLATFORM, Request, decode};
@@ -82,7 +82,7 @@ mod tests {
         let own: u32 = MINOR.parse().unwrap();
         for (minor, expected) in [(own - 2, true), (own - 1, false), (own + 1, false), (own + 2, true)] {
             assert_eq!(
-                skew_warning(&json!({"gitVersion": format!("v1.{minor}.0+k3s1")})).is_some(),
+                skew_warning(&tree::json!({"gitVersion": format!("v1.{minor}.0+k3s1")})).is_some(),
                 expected,
                 "{minor}"
             );

@@ -36,8 +36,12 @@ fn in_pods(kinds: &[&str], paths: &[&str]) -> Vec<FieldSpec> {
             _ => "spec/template/spec/",
         };
         for path in paths {
-            let (lists, rest) = path.strip_prefix('*').map_or((&[""][..], *path), |rest| (&["containers", "initContainers"], rest));
-            specs.extend(lists.iter().map(|list| FieldSpec::new(gvk.clone(), &[prefix, list, rest].concat(), false)));
+            let (lists, rest) = path
+                .strip_prefix('*')
+                .map_or((&[""][..], *path), |rest| (&["containers", "initContainers"], rest));
+            specs.extend(
+                lists.iter().map(|list| FieldSpec::new(gvk.clone(), &[prefix, list, rest].concat(), false)),
+            );
         }
     }
     specs
@@ -46,7 +50,8 @@ fn in_pods(kinds: &[&str], paths: &[&str]) -> Vec<FieldSpec> {
 /// `field` is `labels` or `annotations`.
 fn metadata(field: &str, stateful_set: &str) -> Vec<FieldSpec> {
     let at = |prefix: &str, kinds: &[&str]| specs(kinds, &[&format!("{prefix}metadata/{field}")], CREATE);
-    let workloads = ["/v1/ReplicationController", "Deployment", "ReplicaSet", "DaemonSet", stateful_set, "batch/Job"];
+    let workloads =
+        ["/v1/ReplicationController", "Deployment", "ReplicaSet", "DaemonSet", stateful_set, "batch/Job"];
     [
         at("", &[""]),
         at("spec/template/", &workloads),
@@ -64,11 +69,18 @@ fn selectors() -> Vec<FieldSpec> {
         "affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution/labelSelector/matchLabels",
         "topologySpreadConstraints/labelSelector/matchLabels",
     ];
-    let peers =
-        ["spec/podSelector/matchLabels", "spec/ingress/from/podSelector/matchLabels", "spec/egress/to/podSelector/matchLabels"];
+    let peers = [
+        "spec/podSelector/matchLabels",
+        "spec/ingress/from/podSelector/matchLabels",
+        "spec/egress/to/podSelector/matchLabels",
+    ];
     [
         specs(&["/v1/Service", "/v1/ReplicationController"], &["spec/selector"], CREATE),
-        specs(&["Deployment", "ReplicaSet", "DaemonSet", "apps/StatefulSet"], &["spec/selector/matchLabels"], CREATE),
+        specs(
+            &["Deployment", "ReplicaSet", "DaemonSet", "apps/StatefulSet"],
+            &["spec/selector/matchLabels"],
+            CREATE,
+        ),
         in_pods(&["apps/Deployment", "apps/StatefulSet"], &scheduling),
         fields(&["batch/Job", "policy/PodDisruptionBudget"], &["spec/selector/matchLabels"]),
         fields(&["batch/CronJob"], &["spec/jobTemplate/spec/selector/matchLabels"]),
@@ -109,7 +121,10 @@ fn config_map_references() -> Vec<FieldSpec> {
         in_pods(&WITH_CONFIGURATION, &paths),
         fields(&["Node"], &["spec/configSource/configMap"]),
         fields(&["Role", "ClusterRole"], &["rules/resourceNames"]),
-        fields(&["Ingress"], &[r"metadata/annotations/nginx.ingress.kubernetes.io\/fastcgi-params-configmap"]),
+        fields(
+            &["Ingress"],
+            &[r"metadata/annotations/nginx.ingress.kubernetes.io\/fastcgi-params-configmap"],
+        ),
     ]
     .concat()
 }
@@ -128,8 +143,12 @@ fn secret_references() -> Vec<FieldSpec> {
         r"metadata/annotations/nginx.ingress.kubernetes.io\/auth-secret",
         r"metadata/annotations/nginx.ingress.kubernetes.io\/auth-tls-secret",
     ];
-    let parameters =
-        ["parameters/secretName", "parameters/adminSecretName", "parameters/userSecretName", "parameters/secretRef"];
+    let parameters = [
+        "parameters/secretName",
+        "parameters/adminSecretName",
+        "parameters/userSecretName",
+        "parameters/secretRef",
+    ];
     [
         in_pods(&WITH_CONFIGURATION, &paths),
         fields(&["Ingress"], &in_ingress),
@@ -160,12 +179,16 @@ fn service_references() -> Vec<FieldSpec> {
 }
 
 fn name_references() -> Vec<(Gvk, Vec<FieldSpec>)> {
-    let workloads = ["Pod", "StatefulSet", "Deployment", "ReplicationController", "CronJob", "Job", "DaemonSet"];
+    let workloads =
+        ["Pod", "StatefulSet", "Deployment", "ReplicationController", "CronJob", "Job", "DaemonSet"];
     let [role, cluster_role, binding, cluster_binding] =
         &["Role", "ClusterRole", "RoleBinding", "ClusterRoleBinding"].map(|kind| format!("{RBAC}/{kind}"));
-    let accounts = [fields(&[binding, cluster_binding], &["subjects"]), in_pods(&workloads, &["serviceAccountName"])];
-    let volumes =
-        [fields(&["PersistentVolumeClaim"], &["spec/volumeName"]), fields(&["ClusterRole"], &["rules/resourceNames"])];
+    let accounts =
+        [fields(&[binding, cluster_binding], &["subjects"]), in_pods(&workloads, &["serviceAccountName"])];
+    let volumes = [
+        fields(&["PersistentVolumeClaim"], &["spec/volumeName"]),
+        fields(&["ClusterRole"], &["rules/resourceNames"]),
+    ];
     let classes = [
         fields(&["PersistentVolume", "PersistentVolumeClaim"], &["spec/storageClassName"]),
         fields(&["StatefulSet"], &["spec/volumeClaimTemplates/spec/storageClassName"]),
@@ -214,7 +237,11 @@ pub fn config() -> Config {
         annotations: metadata("annotations", "StatefulSet"),
         vars: vars(),
         images: images.collect(),
-        replicas: specs(&["Deployment", "ReplicationController", "ReplicaSet", "StatefulSet"], &["spec/replicas"], CREATE),
+        replicas: specs(
+            &["Deployment", "ReplicationController", "ReplicaSet", "StatefulSet"],
+            &["spec/replicas"],
+            CREATE,
+        ),
         name_references: name_references(),
     }
 }

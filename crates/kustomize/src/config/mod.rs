@@ -5,11 +5,11 @@ mod defaults;
 
 use std::sync::{Arc, LazyLock};
 
+use crate::Result;
 use crate::field_spec::{self, FieldSpec};
 use crate::fields::Fields;
 use crate::order::Order;
 use crate::resource::Gvk;
-use crate::Result;
 
 #[derive(Clone, Debug, Default)]
 pub struct Config {
@@ -54,7 +54,8 @@ impl Config {
         for (name, specs) in config.lists() {
             *specs = fields.objects(name, FieldSpec::read)?;
         }
-        let reference = |fields: &mut Fields| Ok((Gvk::read(fields)?, fields.objects("fieldSpecs", FieldSpec::read)?));
+        let reference =
+            |fields: &mut Fields| Ok((Gvk::read(fields)?, fields.objects("fieldSpecs", FieldSpec::read)?));
         config.name_references = fields.objects("nameReference", reference)?;
         Ok(config.sorted())
     }
@@ -82,13 +83,15 @@ impl Config {
         Ok(self.sorted())
     }
 
-    /// Like [`Config::merge`], for configurations that both include the defaults.
-    pub fn merge_shared(own: &mut Arc<Config>, other: Arc<Config>) -> Result<()> {
-        if Arc::ptr_eq(own, &DEFAULT) {
-            *own = other;
-        } else if !Arc::ptr_eq(&other, &DEFAULT) {
-            *own = Arc::new(Config::clone(own).merge(Arc::unwrap_or_clone(other))?);
-        }
+    /// Like [`Config::merge`], but free while there are only the defaults.
+    pub fn merge_shared(own: &mut Option<Arc<Config>>, other: Arc<Config>) -> Result<()> {
+        let merged = match own.take() {
+            old if old.iter().chain([&other]).all(|config| Arc::ptr_eq(config, &DEFAULT)) => other,
+            old => Arc::new(
+                old.map(Arc::unwrap_or_clone).unwrap_or_default().merge(Arc::unwrap_or_clone(other))?,
+            ),
+        };
+        *own = Some(merged);
         Ok(())
     }
 }

@@ -8,7 +8,13 @@ use crate::budget::Budget;
 use crate::node::{Node, Scalar};
 use crate::{Result, documents, field_path};
 
-pub fn replace(field: &mut Scalar, path: &[Text], value: &Node, initial: Option<&Node>, budget: &Budget) -> Result<()> {
+pub fn replace(
+    field: &mut Scalar,
+    path: &[Text],
+    value: &Node,
+    initial: Option<&Node>,
+    budget: &Budget,
+) -> Result<()> {
     let mut document = parse(&field.text, budget)?;
     let mut old_texts = Vec::new();
     field_path::visit_targets(&mut document, path, initial, &mut |target, rest| {
@@ -25,7 +31,11 @@ pub fn replace(field: &mut Scalar, path: &[Text], value: &Node, initial: Option<
     let result = document.to_value()?;
     let text = if field.text.trim_start().starts_with(['{', '[']) {
         let mut encoded = Vec::new();
-        write_json(&result, (field.text.contains('\n') && field.text.contains("  ")).then_some(0), &mut encoded);
+        write_json(
+            &result,
+            (field.text.contains('\n') && field.text.contains("  ")).then_some(0),
+            &mut encoded,
+        );
         String::from_utf8_lossy(&encoded).into_owned()
     } else {
         let edited = edit(&field.text, &old_texts, value.raw_text(), &result, budget)?;
@@ -45,16 +55,25 @@ fn parse(text: &str, budget: &Budget) -> Result<Node> {
 
 /// Changes the old values in the text itself, which keeps comments and the order of keys. `None` if no such edit
 /// gives the `expected` value.
-fn edit(text: &str, old_texts: &[Text], new: &str, expected: &Value, budget: &Budget) -> Result<Option<String>> {
+fn edit(
+    text: &str,
+    old_texts: &[Text],
+    new: &str,
+    expected: &Value,
+    budget: &Budget,
+) -> Result<Option<String>> {
     let mut text = text.to_owned();
     let distance = |text: &str| Some(differences(&parse(text, budget).ok()?.to_value().ok()?, expected));
     let Some(mut remaining) = distance(&text) else { return Ok(None) };
     let spellings = [new.to_owned(), yaml::to_string(&new.into()).trim_end().to_owned()];
     for old in old_texts.iter().filter(|old| !old.is_empty()) {
         let places = text.match_indices(old.as_str()).map(|(at, _)| (&text[..at], &text[at + old.len()..]));
-        let edits = places.flat_map(|(before, after)| spellings.iter().map(move |new| [before, new, after].concat()));
+        let edits =
+            places.flat_map(|(before, after)| spellings.iter().map(move |new| [before, new, after].concat()));
         let mut edits = edits.take_while(|edited| budget.spend(edited.len()).is_ok());
-        if let Some(better) = edits.find_map(|edited| Some((distance(&edited).filter(|it| *it < remaining)?, edited))) {
+        if let Some(better) =
+            edits.find_map(|edited| Some((distance(&edited).filter(|it| *it < remaining)?, edited)))
+        {
             (remaining, text) = better;
         }
     }

@@ -48,8 +48,13 @@ impl Image {
             Node::List(items) => items.iter_mut().try_for_each(|item| self.update_containers(item, budget)),
             Node::Map(map) => map.iter_mut().try_for_each(|(key, value)| {
                 self.update_containers(value, budget)?;
-                let ("containers" | "initContainers", Node::List(containers)) = (key.as_str(), value) else { return Ok(()) };
-                containers.iter_mut().filter_map(|it| it.get_mut("image")).try_for_each(|image| self.update(image, budget))
+                let ("containers" | "initContainers", Node::List(containers)) = (key.as_str(), value) else {
+                    return Ok(());
+                };
+                containers
+                    .iter_mut()
+                    .filter_map(|it| it.get_mut("image"))
+                    .try_for_each(|image| self.update(image, budget))
             }),
         }
     }
@@ -57,7 +62,8 @@ impl Image {
     /// The name may be followed by a tag and a digest, or include them.
     fn matches(&self, image: &str) -> bool {
         let without = |text, marker| {
-            let is_tag = |tag: &str| tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.{}-".contains(&byte));
+            let is_tag =
+                |tag: &str| tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.{}-".contains(&byte));
             str::rsplit_once(text, marker).filter(|(_, tag)| is_tag(tag)).map_or(text, |(name, _)| name)
         };
         let tagged = without(image, "@sha256:");
@@ -77,7 +83,8 @@ impl Image {
             new => new,
         };
         let mut image = if self.new_name.is_empty() { name } else { &self.new_name }.to_owned();
-        for (separator, part) in [(":", tag), ("@", digest)].into_iter().filter(|(_, part)| !part.is_empty()) {
+        for (separator, part) in [(":", tag), ("@", digest)].into_iter().filter(|(_, part)| !part.is_empty())
+        {
             image.extend([separator, part]);
         }
         budget.spend(image.len())?;

@@ -48,21 +48,35 @@ impl Transformer {
         match self {
             Transformer::Patch(patch) => patch.apply(resources, environment),
             Transformer::Namespace(namespace, specs) => namespace.apply(resources, specs, environment),
-            Transformer::Prefix(prefix, specs) => change_all(&|resource| add_affixes(resource, prefix, "", specs, loader)),
-            Transformer::Suffix(suffix, specs) => change_all(&|resource| add_affixes(resource, "", suffix, specs, loader)),
-            Transformer::Entries(entries, specs) => change_all(&|resource| add_entries(resource, entries, specs, loader)),
+            Transformer::Prefix(prefix, specs) => {
+                change_all(&|resource| add_affixes(resource, prefix, "", specs, loader))
+            }
+            Transformer::Suffix(suffix, specs) => {
+                change_all(&|resource| add_affixes(resource, "", suffix, specs, loader))
+            }
+            Transformer::Entries(entries, specs) => {
+                change_all(&|resource| add_entries(resource, entries, specs, loader))
+            }
             Transformer::Replicas(replicas, specs) => replicas.apply(resources, specs, schemas),
-            Transformer::Image(image, specs) => change_all(&|resource| image.apply(resource, specs, loader.budget)),
+            Transformer::Image(image, specs) => {
+                change_all(&|resource| image.apply(resource, specs, loader.budget))
+            }
             Transformer::Replacements(entries) => replacements::apply(entries, resources, environment),
             Transformer::ValueAdd(value_add) => value_add.apply(resources, environment),
-            Transformer::Hash => {
-                change_all(&|resource| if resource.needs_hash { generators::add_hash(resource) } else { Ok(()) })
-            }
+            Transformer::Hash => change_all(&|resource| {
+                if resource.needs_hash { generators::add_hash(resource) } else { Ok(()) }
+            }),
         }
     }
 }
 
-fn add_affixes(resource: &mut Resource, prefix: &str, suffix: &str, specs: &[FieldSpec], loader: &Loader) -> Result<()> {
+fn add_affixes(
+    resource: &mut Resource,
+    prefix: &str,
+    suffix: &str,
+    specs: &[FieldSpec],
+    loader: &Loader,
+) -> Result<()> {
     let gvk = resource.original_id().gvk.clone();
     let has_fixed_name = matches!(
         (gvk.group.as_str(), gvk.kind.as_str()),
@@ -86,7 +100,12 @@ fn add_affixes(resource: &mut Resource, prefix: &str, suffix: &str, specs: &[Fie
     Ok(())
 }
 
-pub fn add_entries(resource: &mut Resource, entries: &Strings, specs: &[FieldSpec], loader: &Loader) -> Result<()> {
+pub fn add_entries(
+    resource: &mut Resource,
+    entries: &Strings,
+    specs: &[FieldSpec],
+    loader: &Loader,
+) -> Result<()> {
     let Resource { id, node, links, needs_sync, .. } = resource;
     for (key, value) in entries {
         let (entry, mut added) = (Scalar::string(value.clone()).linked(*links + 1), 0);
@@ -118,12 +137,17 @@ impl Replicas {
 
     fn apply(&self, resources: &mut [Resource], specs: &[FieldSpec], schemas: &Schemas) -> Result<()> {
         let (initial, mut is_found) = (Node::scalar("", Tag::Number), false);
-        let mut set = |field: &mut Node| field.scalar_mut().map(|scalar| scalar.set(self.count.to_string(), Tag::Number));
+        let mut set = |field: &mut Node| {
+            field.scalar_mut().map(|scalar| scalar.set(self.count.to_string(), Tag::Number))
+        };
         for spec in specs {
-            let is_target = |resource: &&mut Resource| resource.ids().any(|id| id.name == self.name && spec.gvk.selects(&id.gvk));
+            let is_target = |resource: &&mut Resource| {
+                resource.ids().any(|id| id.name == self.name && spec.gvk.selects(&id.gvk))
+            };
             for resource in resources.iter_mut().filter(is_target) {
                 is_found = true;
-                resource.change(schemas, |it| spec.visit(&it.id.gvk, &mut it.node, Some(&initial), &mut set))?;
+                resource
+                    .change(schemas, |it| spec.visit(&it.id.gvk, &mut it.node, Some(&initial), &mut set))?;
             }
         }
         if !is_found {

@@ -32,7 +32,12 @@ impl Namespace {
         }
     }
 
-    pub fn apply(&self, resources: &mut [Resource], specs: &[FieldSpec], environment: Environment) -> Result<()> {
+    pub fn apply(
+        &self,
+        resources: &mut [Resource],
+        specs: &[FieldSpec],
+        environment: Environment,
+    ) -> Result<()> {
         if self.name.is_empty() {
             return Ok(());
         }
@@ -65,7 +70,10 @@ impl Namespace {
             _ => true,
         };
         let initial = Node::scalar("", Tag::String);
-        specs.iter().filter(applies).try_for_each(|spec| spec.visit(&id.gvk, node, Some(&initial), &mut |field| self.set(field)))
+        specs
+            .iter()
+            .filter(applies)
+            .try_for_each(|spec| spec.visit(&id.gvk, node, Some(&initial), &mut |field| self.set(field)))
     }
 
     fn set(&self, field: &mut Node) -> Result<()> {

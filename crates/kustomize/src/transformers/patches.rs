@@ -10,7 +10,7 @@ use crate::merge::Merger;
 use crate::node::{Node, Scalar, Tag};
 use crate::resource::{self, Resource};
 use crate::selector::Selector;
-use crate::{Context as _, Error, Result, documents};
+use crate::{Error, Result, documents};
 
 #[derive(Debug, Default)]
 pub struct Patch {
@@ -36,7 +36,8 @@ enum PatchField {
 impl Patch {
     /// `inline_field` is the name of the field with the patch's text.
     fn read_as(fields: &mut Fields, inline_field: &str, field: PatchField) -> Result<Patch> {
-        let options = fields.object("options", |it| Ok((it.flag("allowNameChange")?, it.flag("allowKindChange")?)))?;
+        let options =
+            fields.object("options", |it| Ok((it.flag("allowNameChange")?, it.flag("allowKindChange")?)))?;
         let (allows_name_change, allows_kind_change) = options.unwrap_or_default();
         let (path, inline) = (fields.text("path")?, fields.text(inline_field)?);
         let inline = if field == PatchField::Patches { inline.trim().into() } else { inline };
@@ -67,7 +68,8 @@ impl Patch {
         let mut apply = |text: &str| self.apply_text(text, resources, environment);
         if self.field == PatchField::StrategicMerge {
             for entry in &self.entries {
-                let is_inline = entry.contains('\n') || entry.trim_start().starts_with('{') || entry.is_empty();
+                let is_inline =
+                    entry.contains('\n') || entry.trim_start().starts_with('{') || entry.is_empty();
                 if is_inline { apply(entry)? } else { environment.loader.parse(entry, &mut apply)? }
             }
         } else if self.path.is_empty() {
@@ -75,7 +77,9 @@ impl Patch {
         } else {
             environment.loader.parse(&self.path, apply)?;
         }
-        resource::refuse_duplicates(resources.iter().filter(|_| self.allows_name_change || self.allows_kind_change))
+        resource::refuse_duplicates(
+            resources.iter().filter(|_| self.allows_name_change || self.allows_kind_change),
+        )
     }
 
     fn apply_text(&self, text: &str, resources: &mut Vec<Resource>, environment: Environment) -> Result<()> {
@@ -105,7 +109,12 @@ impl Patch {
         Ok(())
     }
 
-    fn merge_all(&self, patches: Vec<Node>, resources: &mut Vec<Resource>, environment: Environment) -> Result<()> {
+    fn merge_all(
+        &self,
+        patches: Vec<Node>,
+        resources: &mut Vec<Resource>,
+        environment: Environment,
+    ) -> Result<()> {
         if self.target.is_some() && patches.len() > 1 {
             fail!("with a target, there can be only one strategic merge patch");
         }
@@ -117,10 +126,14 @@ impl Patch {
             }
             let targets: Vec<usize> = match &self.target {
                 Some(target) => (0..resources.len()).filter(|at| target.selects(&resources[*at])).collect(),
-                None => vec![resource::find(resources, &patch.id)?.ok_or_else(|| no_target(&patch, resources))?],
+                None => {
+                    vec![resource::find(resources, &patch.id)?.ok_or_else(|| no_target(&patch, resources))?]
+                }
             };
             for at in targets {
-                resources[at].change(environment.schemas, |resource| self.merge(&mut patch.node, resource, environment))?;
+                resources[at].change(environment.schemas, |resource| {
+                    self.merge(&mut patch.node, resource, environment)
+                })?;
             }
             resources.retain(|resource| !resource.node.is_empty());
         }
@@ -138,7 +151,11 @@ impl Patch {
             None => patch.map_mut()?.remove("apiVersion"),
         }
         let namespace = Text::new(resource.namespace());
-        let merged = Merger { schemas, budget: loader.budget }.merge(Some(std::mem::take(&mut resource.node)), Some(patch), None)?;
+        let merged = Merger { schemas, budget: loader.budget }.merge(
+            Some(std::mem::take(&mut resource.node)),
+            Some(patch),
+            None,
+        )?;
         let Some(merged) = merged else { return Ok(()) };
         resource.node = merged;
         if !self.allows_kind_change {

@@ -52,7 +52,11 @@ impl FieldOptions {
         let options = fields.object("options", |fields| {
             // Upstream accepts it, and does nothing with it.
             fields.text("encoding")?;
-            Ok(FieldOptions { delimiter: fields.text("delimiter")?, index: fields.integer("index")?, creates: fields.flag("create")? })
+            Ok(FieldOptions {
+                delimiter: fields.text("delimiter")?,
+                index: fields.integer("index")?,
+                creates: fields.flag("create")?,
+            })
         });
         Ok(options?.unwrap_or_default())
     }
@@ -62,7 +66,9 @@ impl Entry {
     pub fn read(fields: &mut Fields) -> Result<Entry> {
         match fields.text("path")? {
             path if path.is_empty() => Ok(Entry::Inline(Box::new(Replacement::read(fields)?))),
-            _ if fields.has("source") || fields.has("targets") => fail!("it has both a path and a replacement"),
+            _ if fields.has("source") || fields.has("targets") => {
+                fail!("it has both a path and a replacement")
+            }
             path => Ok(Entry::File(path)),
         }
     }
@@ -71,11 +77,17 @@ impl Entry {
 pub fn apply(entries: &[Entry], resources: &mut [Resource], environment: Environment) -> Result<()> {
     for (index, entry) in entries.iter().enumerate() {
         match entry {
-            Entry::Inline(replacement) => replacement.apply(resources, environment).within(|| format!("entry {index}"))?,
+            Entry::Inline(replacement) => {
+                replacement.apply(resources, environment).within(|| format!("entry {index}"))?
+            }
             Entry::File(name) => environment.loader.parse_settings(name, |value| {
                 let items = value.as_array().map_or(std::slice::from_ref(value), |items| items.as_slice());
-                let mut apply = |item: &Value| Fields::lenient(item, Replacement::read)?.apply(resources, environment);
-                items.iter().enumerate().try_for_each(|(index, item)| apply(item).within(|| format!("entry {index}")))
+                let mut apply =
+                    |item: &Value| Fields::lenient(item, Replacement::read)?.apply(resources, environment);
+                items
+                    .iter()
+                    .enumerate()
+                    .try_for_each(|(index, item)| apply(item).within(|| format!("entry {index}")))
             })?,
         }
     }
@@ -85,16 +97,26 @@ pub fn apply(entries: &[Entry], resources: &mut [Resource], environment: Environ
 impl Replacement {
     fn read(fields: &mut Fields) -> Result<Replacement> {
         let field = fields.object("source", |fields| {
-            let id = Id { gvk: Gvk::read(fields)?, name: fields.text("name")?, namespace: fields.text("namespace")? };
+            let id = Id {
+                gvk: Gvk::read(fields)?,
+                name: fields.text("name")?,
+                namespace: fields.text("namespace")?,
+            };
             let path = fields.optional_text("fieldPath")?.filter(|path| !path.is_empty());
             Ok(Source::Field(id, path.unwrap_or_else(|| DEFAULT_PATH.into()), FieldOptions::read(fields)?))
         })?;
         let source = field.xor(fields.optional_text("sourceValue")?.map(Source::Value));
         let targets = fields.objects("targets", |fields| {
-            let select = fields.object("select", Selector::read)?.ok_or_else(|| error!("it must have select"))?;
+            let select =
+                fields.object("select", Selector::read)?.ok_or_else(|| error!("it must have select"))?;
             let mut paths = fields.texts("fieldPaths")?;
             paths.extend(paths.is_empty().then(|| DEFAULT_PATH.into()));
-            Ok(Target { select, reject: fields.objects("reject", Selector::read)?, paths, options: FieldOptions::read(fields)? })
+            Ok(Target {
+                select,
+                reject: fields.objects("reject", Selector::read)?,
+                paths,
+                options: FieldOptions::read(fields)?,
+            })
         })?;
         match source {
             Some(source) if !targets.is_empty() => Ok(Replacement { source, targets }),
@@ -107,7 +129,8 @@ impl Replacement {
         for target in &self.targets {
             for resource in resources.iter_mut().filter(|resource| target.selects(resource)) {
                 for path in &target.paths {
-                    let set = |it: &mut Resource| target.set(&mut it.node, path, &value, environment.loader.budget);
+                    let set =
+                        |it: &mut Resource| target.set(&mut it.node, path, &value, environment.loader.budget);
                     resource.change(environment.schemas, |resource| set(resource).within(|| path))?;
                 }
             }
@@ -124,23 +147,31 @@ impl Source {
         };
         let fits = |own: &str, other: &str| own.is_empty() || own == other;
         let is_source = |resource: &&Resource| {
-            let namespace = Some(resource.namespace()).filter(|namespace| !namespace.is_empty()).unwrap_or("default");
+            let namespace =
+                Some(resource.namespace()).filter(|namespace| !namespace.is_empty()).unwrap_or("default");
             let previous = resource.previous.iter().map(|id| (id, id.namespace.as_str()));
             previous.chain([(&resource.id, namespace)]).any(|(id, namespace)| {
-                fits(&selector.name, &id.name) && selector.gvk.selects(&id.gvk) && fits(&selector.namespace, namespace)
+                fits(&selector.name, &id.name)
+                    && selector.gvk.selects(&id.gvk)
+                    && fits(&selector.namespace, namespace)
             })
         };
         let mut sources = resources.iter().filter(is_source);
         let source = match (sources.next(), sources.next()) {
             (Some(source), None) => source,
             (Some(one), Some(other)) => fail!("it matches both {} and {}", one.id, other.id),
-            (None, _) => fail!("it matches no object (kind {:?}, name {:?})", selector.gvk.kind, selector.name),
+            (None, _) => {
+                fail!("it matches no object (kind {:?}, name {:?})", selector.gvk.kind, selector.name)
+            }
         };
-        let field = field_path::lookup(&source.node, &field_path::split(path)?)?.filter(|field| !field.is_empty());
+        let field =
+            field_path::lookup(&source.node, &field_path::split(path)?)?.filter(|field| !field.is_empty());
         let mut value = field.ok_or_else(|| error!("{} has no field {path}", source.id))?.unlinked_copy();
         if !options.delimiter.is_empty() {
             let scalar = value.scalar_mut().within(|| "with a delimiter")?;
-            let part = usize::try_from(options.index).ok().and_then(|at| scalar.text.split(options.delimiter.as_str()).nth(at));
+            let part = usize::try_from(options.index)
+                .ok()
+                .and_then(|at| scalar.text.split(options.delimiter.as_str()).nth(at));
             scalar.text = part.ok_or_else(|| error!("{path} has no part at index {}", options.index))?.into();
         }
         Ok(value)
@@ -169,7 +200,10 @@ impl Target {
             }
         })?;
         if !is_found {
-            fail!("the target has no such field{}", if initial.is_some() { "" } else { "; options.create adds it" });
+            fail!(
+                "the target has no such field{}",
+                if initial.is_some() { "" } else { "; options.create adds it" }
+            );
         }
         Ok(())
     }

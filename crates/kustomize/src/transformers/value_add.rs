@@ -32,7 +32,10 @@ fn read_targets(fields: &mut Fields) -> Result<Vec<Target>> {
         if path.iter().any(Text::is_empty) || path.len() > 64 {
             fail!("fieldPath must have 1 to 64 names");
         }
-        let position = fields.integer("filePathPosition")?.try_into().map_err(|_| error!("filePathPosition is negative"))?;
+        let position = fields
+            .integer("filePathPosition")?
+            .try_into()
+            .map_err(|_| error!("filePathPosition is negative"))?;
         Ok(Target { selector: fields.object("selector", Selector::read)?, path, position })
     })
 }
@@ -55,7 +58,8 @@ impl ValueAdd {
 
     pub fn apply(&self, resources: &mut [Resource], environment: Environment) -> Result<()> {
         for target in &self.targets {
-            let is_selected = |resource: &&mut Resource| target.selector.as_ref().is_none_or(|it| it.selects(resource));
+            let is_selected =
+                |resource: &&mut Resource| target.selector.as_ref().is_none_or(|it| it.selects(resource));
             for resource in resources.iter_mut().filter(is_selected) {
                 environment.loader.budget.spend(self.value.len())?;
                 resource.change(environment.schemas, |resource| self.add(resource, target))?;
@@ -68,18 +72,23 @@ impl ValueAdd {
         if target.path == ["metadata", "namespace"] {
             return Namespace::new(self.value.clone()).move_object(resource, &[]);
         }
-        field_path::visit_targets(&mut resource.node, &target.path, Some(&Node::scalar("", Tag::None)), &mut |field, rest| {
-            if !rest.is_empty() {
-                fail!("expected a map before {}, found a scalar", rest[0]);
-            }
-            let mut text = self.value.to_string();
-            if target.position > 0 {
-                let old = field.text();
-                let mut parts: Vec<&str> = old.split('/').filter(|part| !part.is_empty()).collect();
-                parts.insert(parts.len().min(target.position - 1), &self.value);
-                text = format!("{}{}", if old.starts_with('/') { "/" } else { "" }, parts.join("/"));
-            }
-            field.scalar_mut().map(|scalar| scalar.set(text, Tag::None))
-        })
+        field_path::visit_targets(
+            &mut resource.node,
+            &target.path,
+            Some(&Node::scalar("", Tag::None)),
+            &mut |field, rest| {
+                if !rest.is_empty() {
+                    fail!("expected a map before {}, found a scalar", rest[0]);
+                }
+                let mut text = self.value.to_string();
+                if target.position > 0 {
+                    let old = field.text();
+                    let mut parts: Vec<&str> = old.split('/').filter(|part| !part.is_empty()).collect();
+                    parts.insert(parts.len().min(target.position - 1), &self.value);
+                    text = format!("{}{}", if old.starts_with('/') { "/" } else { "" }, parts.join("/"));
+                }
+                field.scalar_mut().map(|scalar| scalar.set(text, Tag::None))
+            },
+        )
     }
 }
