@@ -182,7 +182,8 @@ impl Generator {
 
 /// Quotes and trailing spaces are part of a value.
 fn env_pairs(text: &str) -> Vec<(Text, Vec<u8>)> {
-    let lines = text.split('\n').map(|line| line.strip_suffix('\r').unwrap_or(line).trim_start());
+    let line_end = if text.contains('\n') { '\n' } else { '\r' };
+    let lines = text.split(line_end).map(|line| line.strip_suffix('\r').unwrap_or(line).trim_start());
     let pairs =
         lines.filter(|line| !line.starts_with('#')).map(|line| line.split_once('=').unwrap_or((line, "")));
     pairs.filter(|(key, _)| !key.is_empty()).map(|(key, value)| (key.into(), value.into())).collect()

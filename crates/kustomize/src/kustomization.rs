@@ -1,8 +1,8 @@
 //! The file `kustomization.yaml`.
 
+use apimachinery::codec::yaml::{self, Scalars};
 use tree::Text;
 
-use crate::Result;
 use crate::config::Config;
 use crate::field_spec::{self, FieldSpec};
 use crate::fields::{Fields, Strings};
@@ -16,6 +16,7 @@ use crate::transformers::namespace::Namespace;
 use crate::transformers::patches::Patch;
 use crate::transformers::{Replicas, Transformer, replacements};
 use crate::vars::Var;
+use crate::{Error, Result, documents};
 
 /// With the field to use instead.
 const DEPRECATED: [(&str, &str); 6] = [
@@ -80,8 +81,12 @@ pub struct Step {
 impl Kustomization {
     pub fn load(loader: &Loader) -> Result<Kustomization> {
         let name = loader.kustomization_name()?;
-        loader.parse_settings(name, |value| {
-            Fields::strict(value, |fields| Kustomization::read(fields, name, loader))
+        loader.parse(name, |text| {
+            // Upstream ignores all that follows a line with too little indentation, and so loses objects.
+            yaml::documents(text, Scalars::Resolved).map_err(|error| Error(error.to_string()))?;
+            let value = documents::settings(text)?;
+            loader.budget.spend(documents::size(&value))?;
+            Fields::strict(&value, |fields| Kustomization::read(fields, name, loader))
         })
     }
 

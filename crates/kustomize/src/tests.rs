@@ -60,12 +60,20 @@ fn the_output_is_upstreams_however_the_files_were_saved() {
 }
 
 #[test]
+fn lines_of_an_env_file_may_end_in_a_carriage_return() {
+    let kustomization = "configMapGenerator: [{name: a, envs: [a.env]}]";
+    let root = folder([("kustomization.yaml", kustomization), ("a.env", "# both\rA=x\rB=z\r")]);
+    assert!(local_output(&root).contains("data:\n  A: x\n  B: z\n"));
+}
+
+#[test]
 fn errors_name_the_place_and_the_cause() {
     let plugin = "{apiVersion: example.test/v1, kind: Sops, metadata: {name: secrets}}";
     let pod =
         "{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {priority: 1, containers: [{name: a}]}}";
     for (kustomization, expected) in [
         ("", "kustomization.yaml: it is empty"),
+        (" namePrefix: a\nresources: [map.yaml]", "line 2, column 1"),
         ("resource: [map.yaml]", "unknown field \"resource\""),
         ("images: [{name: a, newTag: 1.10}]", "images[0]: newTag: expected a string: put it in quotes"),
         ("resources: [missing.yaml]", "missing.yaml: No such file"),
@@ -151,7 +159,7 @@ fn small_files_cannot_describe_an_endless_build() {
         let kustomization = format!("{{resources: [map.yaml], replacements: [{}]}}", replacement.repeat(250));
         local_output(&folder([("kustomization.yaml", &*kustomization), ("map.yaml", MAP)]))
     };
-    assert!(doubling("data.x", "{delimiter: '-------', index: -1}").contains("more than"));
+    assert!(doubling("data.x", "{delimiter: '-------', index: -1}").ends_with("larger than 16 MiB"));
     assert!(doubling("data.copy", "{create: true}").ends_with("levels deep"));
 }
 

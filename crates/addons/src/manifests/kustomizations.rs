@@ -21,7 +21,7 @@ pub fn is_kustomization(path: &Path) -> bool {
         let text = components::text::decode(&folder::read_bytes(path).ok()?.0).ok()?;
         Some(parse::objects(&text, false).ok()?.first()?.group != "kustomize.config.k8s.io")
     };
-    has_file_name(path) && has_plain_objects() != Some(true)
+    has_file_name(path) && path.symlink_metadata().is_ok() && has_plain_objects() != Some(true)
 }
 
 /// Whether a kustomization may read this file: it is in the folder of one, or below.
@@ -62,9 +62,13 @@ pub fn select(root: &Path, listing: &mut Listing) {
             Err(_) => unclear = Some(user),
         }
     }
-    for (folder, file) in &outermost {
-        let folder = root.join(folder);
-        if folder.canonicalize().is_ok_and(|folder| bases.contains(&folder)) {
+    for (name, file) in &outermost {
+        let folder = root.join(name);
+        if matches!(listing.get(file), Some(Err(Entry::Skipped))) {
+            // The objects may have come from the folder's files, before it had a kustomization.
+            listing.remove(file);
+            listing.insert(name.to_string_lossy().into_owned(), Err(Entry::Skipped));
+        } else if folder.canonicalize().is_ok_and(|folder| bases.contains(&folder)) {
             listing.remove(file);
         } else if let (Some(user), Some(found @ Ok(_))) = (unclear, listing.get_mut(file))
             && kustomize::directories_in_use(&folder).is_ok()
@@ -168,7 +172,7 @@ mod tests {
                 "flux/kustomization.yaml=flux prod/Kustomization=prod-map",
             ),
             (&[("prod.skip", "")], "prod=Skipped"),
-            (&[("prod/Kustomization.skip", ""), ("prod/patch.yaml", MAP)], "prod/Kustomization=Skipped"),
+            (&[("prod/Kustomization.skip", ""), ("prod/patch.yaml", MAP)], "prod=Skipped"),
             (&[("prod/Kustomization", "")], both_fail),
             (&[("prod/Kustomization", "resources: [../bsae]")], both_fail),
             (&[("base/map.yaml", "")], "prod/Kustomization=BuildFailure"),

@@ -72,7 +72,7 @@ impl FolderWatch {
         (self.has_changed, self.error) = (false, None);
         let before = std::mem::take(&mut self.paths);
         let entries = scan(&self.root, &mut |path| match self.inotify.add_watch(path, mask) {
-            Ok(descriptor) => drop(self.paths.entry(descriptor).or_insert_with(|| path.to_owned())),
+            Ok(descriptor) => _ = self.paths.entry(descriptor).or_insert_with(|| path.to_owned()),
             // The scan reports it.
             Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => {}
             Err(error) => self.error = Some(error),

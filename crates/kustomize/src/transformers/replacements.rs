@@ -11,6 +11,8 @@ use crate::resource::{Gvk, Id, Resource};
 use crate::selector::Selector;
 use crate::{Context as _, Result, field_path};
 
+/// A replacement can double a field. The API server takes no object near this size.
+const MAX_VALUE_BYTES: usize = 16 << 20;
 const DEFAULT_PATH: &str = "metadata.name";
 
 #[derive(Debug)]
@@ -126,6 +128,9 @@ impl Replacement {
 
     fn apply(&self, resources: &mut [Resource], environment: Environment) -> Result<()> {
         let value = self.source.value(resources).within(|| "source")?;
+        if value.size() > MAX_VALUE_BYTES {
+            fail!("the source is larger than {} MiB", MAX_VALUE_BYTES >> 20);
+        }
         for target in &self.targets {
             for resource in resources.iter_mut().filter(|resource| target.selects(resource)) {
                 for path in &target.paths {
