@@ -141,16 +141,23 @@ impl<'a> Merger<'a> {
         let is_used = |key: &&str| key.is_empty() || all().any(|item| !value_of(item, key).is_empty());
         let keys: Vec<&str> = keys.iter().copied().filter(is_used).collect();
         let identities = identities(all(), &keys);
+        // A new list is merged with itself, which keeps a port without a protocol beside the same with one.
+        let is_new = old.is_empty();
+        if is_new {
+            old = new.iter().map(|item| without_directive(item)).collect();
+        }
         old.retain(|item| !item.is_empty());
 
         let mut merged: Vec<Node> = Vec::new();
         for identity in &identities {
             let position = old.iter().position(|item| has_values(item, &keys, identity));
             let patch = new.iter().copied().find(|item| has_values(item, &keys, identity));
-            let is_replaced = patch.is_some_and(|patch| Directive::of(patch) == Ok(Directive::Replace));
+            let is_replaced =
+                !is_new && patch.is_some_and(|patch| Directive::of(patch) == Ok(Directive::Replace));
             let before =
                 position.map(|at| if is_replaced { old[at].clone() } else { std::mem::take(&mut old[at]) });
-            let result = self.merge(before, patch, schema).within(|| identity.join("/"))?;
+            let result =
+                self.merge(before.filter(|_| !is_new), patch, schema).within(|| identity.join("/"))?;
             let Some(mut item) = result.filter(|item| !item.is_empty()) else {
                 old.retain(|item| !item.is_null() && !is_selected(item, &keys, identity));
                 continue;
@@ -178,6 +185,14 @@ impl<'a> Merger<'a> {
         }
         Ok(merged)
     }
+}
+
+fn without_directive(item: &Node) -> Node {
+    let mut item = item.clone();
+    if let Node::Map(map) = &mut item {
+        map.remove(DIRECTIVE);
+    }
+    item
 }
 
 fn value_of<'n>(item: &'n Node, key: &str) -> &'n str {
