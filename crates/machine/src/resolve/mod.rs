@@ -497,7 +497,8 @@ mod tests {
             if arguments::find(&arguments::command::<join_options::JoinOptions>("join"), key).is_some() {
                 continue;
             }
-            if ["debug", "detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key) {
+            if ["debug", "detach", "reset", "v"].contains(&key) || crate::settings::s3_secrets::is_secret(key)
+            {
                 continue;
             }
             assert!(saved_settings::values(&settings, key).is_some(), "{key} is not in the golden sample");
