@@ -11,7 +11,7 @@ use crate::settings::{Role, Settings};
 #[derive(Clone, Debug)]
 pub struct MonitoringConfig {
     pub components: Vec<Component>,
-    /// That of the primary family first.
+    /// That of the primary family first. With `--bind-address`, only that one.
     pub node_ips: Vec<IpAddr>,
     /// Whether the pod network is the built-in one.
     pub has_bridge: bool,
@@ -24,7 +24,8 @@ impl MonitoringConfig {
         let (is_server, options) = (settings.role() == Role::Server, &settings.control_plane);
         let runs = |component: &Component| match component {
             Component::Etcd => is_server && settings.etcd.is_none(),
-            Component::ControllerManager | Component::Scheduler => is_server,
+            Component::ControllerManager => is_server,
+            Component::Scheduler => is_server && options.k3s.disable_scheduler != Some(true),
             Component::Dns => settings.is_enabled(Feature::Dns),
             Component::Proxy => settings.is_enabled(Feature::KubeProxy),
         };
@@ -43,11 +44,31 @@ impl MonitoringConfig {
             };
             Some((*component, own.or((settings.node.supervisor_metrics == Some(true)).then_some(node_ip))?))
         });
+        let is_allowed = |ip: &IpAddr| *ip == node_ip || settings.node.k3s.single_bind_address().is_none();
         MonitoringConfig {
             always_open: always_open.collect(),
             components,
-            node_ips: settings.node_ips().iter().collect(),
+            node_ips: settings.node_ips().iter().filter(is_allowed).collect(),
             has_bridge: settings.has_own_pod_network(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_keep_to_the_bind_address_and_to_the_components_that_run() {
+        let mut settings = crate::settings::example();
+        settings.secondary_address = Some("2001:db8::1".parse().unwrap());
+        let config = MonitoringConfig::of(&settings);
+        assert!(config.node_ips.len() == 2 && config.components.contains(&Component::Scheduler));
+
+        settings.node.k3s.bind_address = Some(settings.advertise_address);
+        settings.control_plane.k3s.disable_scheduler = Some(true);
+        let config = MonitoringConfig::of(&settings);
+        assert_eq!(config.node_ips, [settings.advertise_address]);
+        assert!(!config.components.contains(&Component::Scheduler));
     }
 }
