@@ -56,7 +56,9 @@ pub fn install(own: Flags) -> Result<ExitCode> {
         None => {
             let requested = resolve::resolve(&directory, directory.settings()?.as_ref(), &flags)?;
             preflight::check_machine(&requested)?;
-            machine::cgroups::check_new_node(&directory)?;
+            if requested.runs_pods() {
+                machine::cgroups::check_new_node(&directory)?;
+            }
             machine::data_dir::missing_data::check(&directory, &requested)?;
         }
     }
