@@ -18,8 +18,9 @@ use tokio::sync::oneshot;
 use crate::json::{self, decode_fields};
 use crate::layer::LayerDigests;
 use crate::layer::tar::{Kind, TarReader, components, shown};
-use crate::manifest::{ConfigFile, Descriptor, Document, MAX_DOCUMENT_BYTES, MAX_NESTING, Platform};
+use crate::manifest::{ConfigFile, Descriptor, Document, MAX_DOCUMENT_BYTES, MAX_NESTING, Manifest, Platform};
 use crate::pull::PARALLEL_LAYERS;
+use crate::store::Lease;
 use crate::{Digest, Error, Limits, Reference, Result, Store, files, reference};
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -92,24 +93,50 @@ impl Store {
             .into_iter()
             .map(move |(diff_id, (extent, blob))| (LayerDigests { blob, diff_id }, reader(extent)))
             .collect();
-        let unpack = |(digests, reader): (LayerDigests, ExtentReader)| {
-            let lease = &lease;
-            async move {
-                let claim = self.claim_layer(lease, digests.diff_id).await;
-                let created = linux::run_blocking(move || claim.create(Box::new(reader), digests)).await;
-                created.map_err(|error| error.context(format!("layer {}", digests.diff_id)))
-            }
-        };
-        futures::stream::iter(layers)
-            .map(unpack)
-            .buffer_unordered(PARALLEL_LAYERS)
-            .try_collect::<()>()
-            .await?;
+        self.unpack(layers, &lease).await?;
         for image in images {
             self.commit(image.file, image.size, image.names, lease.clone()).await?;
         }
         Ok(names)
     }
+
+    pub(crate) async fn unpack(
+        &self,
+        layers: Vec<(LayerDigests, impl Read + Send + 'static)>,
+        lease: &Arc<Lease>,
+    ) -> Result<()> {
+        let unpack = |(digests, reader): (LayerDigests, _)| async move {
+            let claim = self.claim_layer(lease, digests.diff_id).await;
+            let created = linux::run_blocking(move || claim.create(Box::new(reader), digests)).await;
+            created.map_err(|error| error.context(format!("layer {}", digests.diff_id)))
+        };
+        futures::stream::iter(layers).map(unpack).buffer_unordered(PARALLEL_LAYERS).try_collect().await
+    }
+}
+
+/// Follows indexes to the image of this platform. Returns its manifest, its configuration and its size.
+pub(crate) fn resolve(
+    top: &Descriptor,
+    mut read: impl FnMut(&Descriptor) -> Result<Vec<u8>>,
+) -> Result<(Manifest, ConfigFile, u64)> {
+    let (mut entry, mut size) = (top.clone(), 0_u64);
+    for _ in 0..MAX_NESTING {
+        let document = Document::parse(&read(&entry)?)?;
+        size += entry.size;
+        let manifest = match document {
+            Document::Index(entries) => {
+                entry = Platform::host().select(&entries)?.clone();
+                continue;
+            }
+            Document::Manifest(manifest) => manifest,
+        };
+        manifest.check_media_types()?;
+        let file = ConfigFile::parse(read(&manifest.config)?, manifest.layers.len())?;
+        size += manifest.config.size;
+        let size = manifest.layers.iter().fold(size, |sum, layer| sum.saturating_add(layer.size));
+        return Ok((manifest, file, size));
+    }
+    Err(Error::Limit(format!("its indexes are nested more than {MAX_NESTING} deep")))
 }
 
 /// Reads an archive as an import does, up to its layers. `scratch` is a directory for the temporary file.
@@ -260,25 +287,10 @@ impl Archive {
     }
 
     fn oci_image(&self, top: &Descriptor) -> Result<ArchivedImage> {
-        let (mut entry, mut size) = (top.clone(), 0);
-        for _ in 0..MAX_NESTING {
-            let document = Document::parse(&self.blob(&entry)?)?;
-            size += entry.size;
-            let manifest = match document {
-                Document::Index(entries) => {
-                    entry = Platform::host().select(&entries)?.clone();
-                    continue;
-                }
-                Document::Manifest(manifest) => manifest,
-            };
-            manifest.check_media_types()?;
-            let file = ConfigFile::parse(self.blob(&manifest.config)?, manifest.layers.len())?;
-            let locate = |layer: &Descriptor| Ok((self.find(&blob_name(layer))?, Some(layer.digest)));
-            let layers = manifest.layers.iter().map(locate).collect::<Result<Vec<_>>>()?;
-            size += manifest.config.size + layers.iter().map(|(extent, _)| extent.size).sum::<u64>();
-            return Ok(ArchivedImage { file, layers, names: Vec::new(), size });
-        }
-        Err(Error::Limit(format!("its indexes are nested more than {MAX_NESTING} deep")))
+        let (manifest, file, size) = resolve(top, |document| self.blob(document))?;
+        let locate = |layer: &Descriptor| Ok((self.find(&blob_name(layer))?, Some(layer.digest)));
+        let layers = manifest.layers.iter().map(locate).collect::<Result<Vec<_>>>()?;
+        Ok(ArchivedImage { file, layers, names: Vec::new(), size })
     }
 }
 

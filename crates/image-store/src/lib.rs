@@ -13,6 +13,7 @@
 //! - Unpacking opens one path component at a time, and never lets the kernel follow a link.
 //! - Removing an image or a root file system needs no free space.
 
+mod blob_directory;
 mod catalog;
 mod digest;
 mod files;
@@ -36,6 +37,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use blob_directory::BlobImage;
 pub use cri::containerd::Credentials;
 pub use digest::Digest;
 pub use image::{Image, ImageConfig};

@@ -227,7 +227,7 @@ fn is_same_ca(own: &str, bundle: &str) -> bool {
 /// A restored store continues above every revision that a client can have seen, or that client's watches would miss
 /// changes. A fixed distance from the snapshot is not enough: a second restore would repeat the revisions of the first.
 /// The clock is what two restores have in common, also on two machines. `now` is in Unix milliseconds.
-fn revisions_to_skip(snapshot_revision: i64, now: i64) -> i64 {
+pub fn revisions_to_skip(snapshot_revision: i64, now: i64) -> i64 {
     let by_clock = (now - REVISION_EPOCH) * REVISIONS_PER_MILLISECOND;
     let is_clock_set = by_clock > snapshot_revision.max(SKIP_REVISIONS);
     if is_clock_set { by_clock - snapshot_revision } else { SKIP_REVISIONS }

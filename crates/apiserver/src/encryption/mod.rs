@@ -195,12 +195,12 @@ impl Encryption {
     }
 
     /// Encrypts bytes that are kept outside the store, as a value at `key` would be.
-    pub(crate) fn seal(&self, key: &[u8], plain: Bytes) -> Result<Bytes, String> {
+    pub fn seal(&self, key: &[u8], plain: Bytes) -> Result<Bytes, String> {
         self.lens.write(key, plain)
     }
 
     /// The reverse of [`Encryption::seal`]. A failure has no effect on health or admission.
-    pub(crate) async fn open(&self, key: &[u8], sealed: &Bytes) -> Result<Bytes, String> {
+    pub async fn open(&self, key: &[u8], sealed: &Bytes) -> Result<Bytes, String> {
         self.decrypt(key, sealed).await.map(|opened| opened.plain)
     }
 

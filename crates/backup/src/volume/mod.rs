@@ -4,6 +4,7 @@
 //! it at any time. Each name is resolved in a directory that is held open, without following a link or opening a
 //! device.
 
+pub mod copy;
 pub mod cursor;
 pub mod destination;
 pub mod entry;

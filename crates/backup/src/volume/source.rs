@@ -38,6 +38,24 @@ impl SourceFile {
         read_padded(&self.0, buffer, offset)
     }
 
+    /// Fills an empty file, by a reflink where that works. Holes stay holes.
+    pub fn copy_to(&self, mut target: &File) -> io::Result<()> {
+        let (mut source, mut end) = (&self.0, 0);
+        if rustix::fs::ioctl_ficlone(target, source).is_ok() {
+            return Ok(());
+        }
+        loop {
+            let start = match rustix::fs::seek(source, rustix::fs::SeekFrom::Data(end)) {
+                Err(rustix::io::Errno::NXIO) => return target.set_len(source.metadata()?.len()),
+                start => start?,
+            };
+            end = rustix::fs::seek(source, rustix::fs::SeekFrom::Hole(start))?;
+            source.seek(SeekFrom::Start(start))?;
+            target.seek(SeekFrom::Start(start))?;
+            io::copy(&mut source.take(end - start), &mut target)?;
+        }
+    }
+
     pub fn has_changed_since(&self, time: Timestamp) -> io::Result<bool> {
         let found = self.0.metadata()?;
         Ok(is_later(timestamp(found.ctime(), found.ctime_nsec() as i32), time))

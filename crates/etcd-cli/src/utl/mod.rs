@@ -32,6 +32,12 @@ struct Failure {
     code: u8,
 }
 
+/// The requests in the WAL of upstream's data directory that follow the entry `applied`, for
+/// [`etcd::replay_upstream_requests`].
+pub fn unapplied_requests(directory: &std::path::Path, applied: u64) -> Result<Vec<Vec<u8>>, String> {
+    upstream::unapplied(directory, applied).map_err(|failure| failure.text)
+}
+
 /// Upstream's exit codes.
 const ERROR: u8 = 1;
 const BAD_FEATURE: u8 = 4;

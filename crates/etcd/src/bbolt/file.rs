@@ -108,9 +108,13 @@ impl Database {
         seen
     }
 
+    pub(crate) fn root(&self) -> Bucket {
+        Bucket::Pages(self.meta.root)
+    }
+
     /// The buckets, in the order of their names.
     pub(crate) fn buckets(&self, seen: &mut VisitedPages) -> Result<Vec<(Bytes, Bucket)>, Error> {
-        self.entries(&Bucket::Pages(self.meta.root), seen)?
+        self.entries(&self.root(), seen)?
             .map(|entry| match entry? {
                 Entry { key, value: Value::Bucket(bucket) } => Ok((key, bucket)),
                 _ => Err(damaged(self.meta.root, "the root bucket has an entry that is not a bucket")),

@@ -12,6 +12,7 @@
 
 mod contents;
 mod file;
+mod nested;
 mod page;
 mod rewrite;
 pub(crate) mod schema;
@@ -24,6 +25,7 @@ mod write;
 use std::io;
 
 pub use contents::{Contents, Meta, Restore};
+pub use nested::find_values;
 pub use rewrite::{defragment, set_storage_version};
 pub use snapshot::Snapshot;
 pub use status::{Checksum, HashKv, Status, checksum, hash_kv, status};

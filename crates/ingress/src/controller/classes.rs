@@ -27,7 +27,7 @@ const ALIASES: &str = "corten.dev/class-aliases";
 const DEFAULT_ALIASES: [&str; 2] = ["nginx", "traefik"];
 const MARKED_NAMESPACE: &str = "kube-system";
 /// The cluster's mark: the names that our class gets when it is created, in the same form.
-const AVAILABLE_ALIASES: &str = "corten.dev/available-ingress-classes";
+pub const AVAILABLE_ALIASES: &str = "corten.dev/available-ingress-classes";
 
 fn names(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|name| !name.is_empty())

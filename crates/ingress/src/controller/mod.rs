@@ -33,7 +33,7 @@ use crate::model::{ListenPort, PortProtocol, TransportPort, UpdateSink};
 use crate::translate::gateway::{self, objects::Objects};
 use crate::translate::{self, Changes, Ingress, Lookup, Planner, Warning};
 use classes::Classes;
-pub use classes::mark_new_cluster;
+pub use classes::{AVAILABLE_ALIASES, mark_new_cluster};
 pub use diverted_ports::DivertedPorts;
 use events::Events;
 use name_resolver::NameResolver;
