@@ -134,6 +134,11 @@ impl Objects {
         self.entries.len()
     }
 
+    /// Their size in a store.
+    pub fn bytes(&self) -> u64 {
+        self.entries.values().map(|entry| (entry.stored.key.len() + entry.stored.value.len()) as u64).sum()
+    }
+
     /// Null if there is none.
     pub fn get(&self, key: &str) -> &Value {
         static NONE: Value = Value::Null;

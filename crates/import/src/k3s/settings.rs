@@ -1,0 +1,87 @@
+//! Turns k3s's settings into Corten's, which has the same keys. What is left to do are k3s's other defaults, and the
+//! keys that an import itself uses up. Pure.
+
+use machine::settings::{K3sKey, k3s_key, k3s_value};
+
+use super::add_ons::PACKAGED;
+use crate::config::Config;
+use crate::report::Report;
+
+/// They say where k3s's data is, or were meant for one start.
+const USED_UP: [&str; 10] = [
+    "cluster-init",
+    "cluster-reset",
+    "cluster-reset-restore-path",
+    "data-dir",
+    "datastore-cafile",
+    "datastore-certfile",
+    "datastore-endpoint",
+    "datastore-keyfile",
+    "server",
+    "with-node-id",
+];
+
+/// Corten refuses these, but no workload and no protection depends on them.
+const HARMLESS: [&str; 7] =
+    ["enable-pprof", "etcd-arg", "etcd-snapshot-name", "helm-controller-arg", "log", "vmodule", "write-kubeconfig-name"];
+
+/// `k3s agent` skips all other keys of its file.
+const OF_AGENTS: &str = "airgap-extra-registry alsologtostderr apiserver-lb-policy bind-address container-runtime-endpoint \
+    debug default-runtime disable-apiserver-lb disable-default-registry-endpoint docker enable-pprof flannel-cni-conf \
+    flannel-conf flannel-iface image-credential-provider-bin-dir image-credential-provider-config \
+    image-service-endpoint kube-proxy-arg kubelet-arg lb-server-port log node-external-dns node-external-ip \
+    node-internal-dns node-ip node-label node-name node-taint nonroot-devices pause-image prefer-bundled-bin \
+    private-registry protect-kernel-defaults resolv-conf rootless selinux snapshotter token token-file v vmodule \
+    vpn-auth vpn-auth-file";
+
+/// Drops the keys that k3s has ignored, and refuses those that Corten lacks unless they are in `without`.
+pub fn sort_out(config: &mut Config, is_server: bool, without: &[String], report: &mut Report) {
+    for key in USED_UP {
+        config.take(key);
+    }
+    let is_ignored = |key: &str| match is_server {
+        true => k3s_key(key) == K3sKey::Unknown,
+        false => !OF_AGENTS.split(' ').any(|own| own == key),
+    };
+    let ignored = Vec::from_iter(config.items.extract_if(.., |item| is_ignored(&item.key)).map(|item| item.key));
+    report.differs_for("k3s has ignored these keys, and they are dropped", ignored);
+    // Any other name is that of a user's manifest, which k3s has deleted.
+    let is_feature = |name: &str| name == "servicelb" || PACKAGED.iter().any(|(own, _)| *own == name && name != "rolebindings");
+    config.items.retain(|item| item.key != "disable" || is_feature(&item.value));
+
+    let mut reported = std::collections::BTreeSet::new();
+    for item in &mut config.items {
+        let K3sKey::Refused(advice) = k3s_value(&item.key, &item.value) else { continue };
+        let key = &item.key;
+        item.is_left_out = true;
+        if without.contains(key) || !reported.insert(key.clone()) {
+            continue;
+        }
+        match HARMLESS.contains(&key.as_str()) {
+            true => report.differs(format!("the setting {key} is left out: {advice}")),
+            false => report.refuse(format!("{key} is not supported: {advice}. To import without it, give --without {key}")),
+        }
+    }
+}
+
+/// What a server of k3s does without being told, and Corten's does not.
+pub fn add_server_defaults(config: &mut Config) {
+    const API_SERVER: &str = "kube-apiserver-arg";
+    if ["anonymous-auth", "authentication-config"].iter().all(|flag| config.argument(API_SERVER, flag).is_none()) {
+        config.set("anonymous-auth", "false");
+    }
+    if config.argument(API_SERVER, "api-audiences").is_none() {
+        let domain = config.get("cluster-domain").unwrap_or("cluster.local");
+        config.add(API_SERVER, format!("api-audiences=https://kubernetes.default.svc.{domain},k3s"));
+    }
+}
+
+/// k3s takes its default CIDRs from the family of the node IP.
+pub fn add_cidrs(config: &mut Config, api_server_ip: &str) {
+    let (pods, services) = match api_server_ip.contains(':') {
+        true => ("fd00:42::/56", "fd00:43::/112"),
+        false => ("10.42.0.0/16", "10.43.0.0/16"),
+    };
+    config.set_default("cluster-cidr", pods);
+    config.set_default("service-cidr", services);
+}
