@@ -6,6 +6,7 @@ mod cluster;
 mod dashboard;
 pub mod etcd;
 mod history;
+mod import;
 mod kubectl;
 mod nodes;
 mod proxy;
@@ -69,7 +70,7 @@ fn program_or_build(benchmark: &str, words: &[String]) -> Result<PathBuf> {
     }
 }
 
-/// Runs the named benchmarks, or all; after `backup`, `dashboard`, `etcd`, `kubectl`, `kubelet`, `proxy`, `runtime`,
+/// Runs the named benchmarks, or all; after `backup`, `dashboard`, `etcd`, `import`, `kubectl`, `kubelet`, `proxy`, `runtime`,
 /// `servers` or `traffic`, that module's. `--no-build` uses the programs in `target/release` as they are, and
 /// `--dist` uses the one that [`crate::dist`] has built.
 pub fn run(words: &[String]) -> Result<()> {
@@ -77,6 +78,7 @@ pub fn run(words: &[String]) -> Result<()> {
         [first, rest @ ..] if first == "backup" => return backup::run(rest),
         [first, rest @ ..] if first == "dashboard" => return dashboard::run(rest),
         [first, rest @ ..] if first == "etcd" => return etcd::run(rest),
+        [first, rest @ ..] if first == "import" => return import::run(rest),
         [first, rest @ ..] if first == "kubectl" => return kubectl::run(rest),
         [first, rest @ ..] if first == "kubelet" => return nodes::kubelet::run(rest),
         [first, rest @ ..] if first == "proxy" => return proxy::run(rest),

@@ -37,6 +37,7 @@ cargo xtask bench [--no-build] [--dist] [MEASURE...] benchmark startup, requests
 cargo xtask bench backup [--program FILE]                benchmark backups and restores beside restic
 cargo xtask bench dashboard [--program FILE]             benchmark the dashboard in a browser
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    benchmark Corten's etcd against upstream's
+cargo xtask bench import [--program FILE]                benchmark the import of a k3s beside a restart
 cargo xtask bench kubectl [--program FILE]               benchmark kubectl beside upstream's
 cargo xtask bench kubelet [--upstream DIR] [--small]     benchmark the kubelet: CSI volumes, and the cost of probed pods
 cargo xtask bench runtime [--upstream DIR --etcd FILE]   benchmark the built-in runtime beside containerd

@@ -63,9 +63,17 @@ pub const TESTS: &[Package] = &[
     package("e2fsprogs", &["mkfs.ext4"], "disks for the tests of images and volumes"),
     package("pebble", &["pebble", "pebble-challtestsrv"], "an ACME server for the Ingress's tests"),
     package("openssl", &["openssl"], "keys and certificates for kubectl's tests"),
+    package("sqlite3", &["sqlite3"], "writes kine's table for the test of an import"),
     package("bind9-dnsutils", &["dig"], "queries the cluster's DNS"),
     package("dbus-daemon", &["dbus-daemon"], "a private bus for the test of node shutdown"),
     package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
+];
+
+/// For the data directory of a k3s.
+pub const IMPORT: &[Package] = &[
+    package("etcd-server", &["etcd"], "upstream's API server stores the objects in it"),
+    package("openssl", &["openssl"], "k3s's CAs"),
+    package("sqlite3", &["sqlite3"], "writes kine's table"),
 ];
 
 /// For the machines of the life test.

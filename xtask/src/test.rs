@@ -99,7 +99,7 @@ fn run_tests(args: &[String], skip_list: &Path) -> Result<()> {
         .inspect_err(|error| println!("    {error:#}. The comparison of kubectl will be skipped"))
         .ok();
     let upstream = upstream.as_ref().map(|program| ("CORTEN_UPSTREAM_KUBECTL", program));
-    let kubeadm = if full.is_empty() { None } else { step("upstream's kubeadm", packages::install_kubeadm)? };
+    let kubeadm = step("upstream's programs", packages::install_kubeadm)?;
     let kubeadm = kubeadm.map(|file| ("CORTEN_TEST_KUBEADM", file));
     step("tests", || {
         execute(

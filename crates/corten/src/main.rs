@@ -101,6 +101,9 @@ enum Command {
     /// Save, list and restore snapshots of the cluster's state
     #[command(subcommand)]
     Snapshot(commands::snapshot::Command),
+    /// Take over this machine's k3s or kubeadm, with its objects, keys, volumes and images
+    #[command(subcommand)]
+    Import(commands::import::Source),
     /// Import, pull, list and remove images
     #[command(subcommand)]
     Image(commands::image::Command),
@@ -225,6 +228,7 @@ fn run(words: Vec<std::ffi::OsString>) -> anyhow::Result<ExitCode> {
         Command::Backup(command) => commands::backup::run(command),
         Command::Volume(command) => commands::volume::run(command),
         Command::Snapshot(command) => commands::snapshot::run(command),
+        Command::Import(source) => commands::import::run(source),
         Command::Image(command) => commands::image::run(command),
         Command::Kubectl(flags) => Ok(commands::kubectl::run(flags.arguments)),
         Command::Kubeadm(command) => commands::kubeadm::run(command),

@@ -66,7 +66,7 @@ impl Plan {
                 write_store(directory, objects).context("writing the store")?;
                 settings
             }
-            Role::Joining(joiner) => joiner.join(directory, flags)?,
+            Role::Joining(joiner) => joiner.join(directory, &flags)?,
         };
         if images.count() > 0 {
             println!("copying the images");

@@ -128,7 +128,7 @@ impl Plan {
         draft.report.differs_for("these files are replaced, and kept as NAME.before-import", conflicts);
         let resolve = |flags| match &self.survey.role {
             Role::FirstServer(_) => resolve::resolve(&draft.directory, None, &flags),
-            Role::Joining(joiner) => joiner.settings(&draft.directory, flags),
+            Role::Joining(joiner) => resolve::resolve(&draft.directory, None, &joiner.without_cluster(flags)),
         };
         let checked = validation::with_flags(draft, resolve);
         let checked = checked.map_err(|error| anyhow::anyhow!("{error}\n--without KEY leaves a setting out"));

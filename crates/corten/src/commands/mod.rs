@@ -15,6 +15,7 @@ pub mod etcdutl;
 mod first_join;
 pub mod history;
 pub mod image;
+pub mod import;
 pub mod install;
 pub mod join;
 pub mod kubeadm;

@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Service", &["install", "uninstall"]),
     ("Trust", &["user", "certificate"]),
     ("Machines", &["token", "join", "node", "upgrade", "rollout", "recover"]),
-    ("Data", &["backup", "volume", "snapshot", "image"]),
+    ("Data", &["backup", "volume", "snapshot", "image", "import"]),
     ("Tools", &["kubectl", "kubeadm", "etcdctl", "etcdutl"]),
     (
         "Standalone components",

@@ -26,6 +26,7 @@ mod history;
 mod host;
 mod host_faults;
 mod images;
+mod import;
 mod ingress;
 mod ipv6;
 mod isolated_machine;

@@ -122,7 +122,7 @@ impl K3s<'_> {
             key: certificate.with_extension("key"),
             certificate,
         };
-        Ok(Role::Joining(Box::new(Joiner::new(self.draft, &url, files, is_server, self.is_running)?)))
+        Ok(Role::Joining(Box::new(Joiner::new((&mut self.draft.config, &mut self.draft.report), &url, files, is_server, self.is_running)?)))
     }
 
     fn datastore(&self) -> Result<PathBuf> {

@@ -42,7 +42,7 @@ pub fn survey(draft: &mut Draft, options: &Options) -> Result<Survey> {
         None => {
             let url = options.server.as_deref().unwrap_or(text(&kubeconfig["clusters"][0]["cluster"]["server"]));
             let files = NodeFiles { ca: Path::new(CONFIG_DIR).join("pki/ca.crt"), key: certificate.clone(), certificate };
-            Role::Joining(Box::new(Joiner::new(draft, url, files, is_server, is_running)?))
+            Role::Joining(Box::new(Joiner::new((&mut draft.config, &mut draft.report), url, files, is_server, is_running)?))
         }
     };
 
