@@ -45,6 +45,7 @@ pub fn install(own: Flags) -> Result<ExitCode> {
         "this machine runs neither systemd nor OpenRC, so no service can be installed; use corten up --detach",
     )?;
     let directory = flags.which.directory()?;
+    import::refuse_unfinished(&directory)?;
     if !is_join {
         machine::service::refuse_missing_disk(&directory)?;
     }

@@ -33,6 +33,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
     let directory = flags.which.directory()?;
+    import::refuse_unfinished(&directory)?;
     machine::service::refuse_missing_disk(&directory)?;
     let must_join = first_join::check(&directory, &flags)?;
     check_requirements(&directory, &flags)?;

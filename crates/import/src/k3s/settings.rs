@@ -1,6 +1,7 @@
 //! Turns k3s's settings into Corten's, which has the same keys. What is left to do are k3s's other defaults, and the
 //! keys that an import itself uses up. Pure.
 
+use machine::resolve::{arguments, up_flags};
 use machine::settings::{K3sKey, k3s_key, k3s_value};
 
 use super::add_ons::PACKAGED;
@@ -39,8 +40,9 @@ pub fn sort_out(config: &mut Config, is_server: bool, without: &[String], report
     for key in USED_UP {
         config.take(key);
     }
+    let up = arguments::command::<up_flags::Flags>("up");
     let is_ignored = |key: &str| match is_server {
-        true => k3s_key(key) == K3sKey::Unknown,
+        true => k3s_key(key) == K3sKey::Unknown && up.get_arguments().all(|flag| flag.get_long() != Some(key)),
         false => !OF_AGENTS.split(' ').any(|own| own == key),
     };
     let ignored = Vec::from_iter(config.items.extract_if(.., |item| is_ignored(&item.key)).map(|item| item.key));

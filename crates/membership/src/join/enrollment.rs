@@ -47,7 +47,13 @@ fn connect(server: &VerifiedServer, credentials: Access) -> Result<Client> {
     Ok(Client::new(Arc::new(HttpTransport::new(access)?), "corten-join"))
 }
 
-fn connect_with_token(server: &VerifiedServer, token: &JoinToken) -> Result<Client> {
+pub fn connect_as(server: &VerifiedServer, node: &CertKeyPair) -> Result<Client> {
+    let inline = |pem: &str| Some(Secret::Inline(pem.into()));
+    let (client_certificate, client_key) = (inline(&node.certificate), inline(&node.key));
+    connect(server, Access { client_certificate, client_key, ..Access::default() })
+}
+
+pub fn connect_with_token(server: &VerifiedServer, token: &JoinToken) -> Result<Client> {
     connect(server, Access { token: Some(Secret::Inline(token.bearer().into_bytes())), ..Access::default() })
 }
 
@@ -70,10 +76,10 @@ pub async fn node_settings(server: &VerifiedServer, token: &JoinToken) -> Result
     })?)
 }
 
-/// Requests the node's client certificate with the token, and then its serving certificate as the node.
+/// Requests the node's client certificate with `first_client`, and then its serving certificate as the node.
 pub async fn certificates(
     server: &VerifiedServer,
-    token: &JoinToken,
+    first_client: impl FnOnce(&VerifiedServer) -> Result<Client>,
     directory: &Directory,
     node: &JoinedNode,
 ) -> Result<[CertKeyPair; 2]> {
@@ -82,10 +88,8 @@ pub async fn certificates(
         let pair = certificate.request(&client, &key, &CancellationToken::new()).await;
         pair.with_context(|| format!("joining as node {} at {}", node.name, node.address))
     };
-    let own = request(Purpose::Client, connect_with_token(server, token)?, node_key(directory)?).await?;
-    let inline = |pem: &str| Some(Secret::Inline(pem.into()));
-    let (client_certificate, client_key) = (inline(&own.certificate), inline(&own.key));
-    let client = connect(server, Access { client_certificate, client_key, ..Access::default() })?;
+    let own = request(Purpose::Client, first_client(server)?, node_key(directory)?).await?;
+    let client = connect_as(server, &own)?;
     address_conflicts::check_join(&client, node).await?;
     let purpose = Purpose::Serving(node.name.clone(), node.address.iter().collect());
     let serving = request(purpose, client, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?).await?;

@@ -1,6 +1,7 @@
 //! The joining machine's side: gets its credentials for a token, and saves them.
 
 mod enrollment;
+mod former_node;
 mod server;
 
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ use machine::certificates::worker::{self, own_certificates};
 use machine::data_dir::known_servers::KnownServers;
 use machine::data_dir::node_conf::{self, JoinedNode, NodeConf};
 use machine::ip::node_ips;
+use machine::node_settings::NodeSettings;
 use machine::preflight::{self, require_root};
 use machine::resolve::join_options::NO_TOKEN;
 use machine::resolve::joining::Joining;
@@ -28,6 +30,7 @@ use pki::plan::parse_certificate;
 use crate::chosen_token;
 pub use crate::discovery::server_url;
 use crate::discovery::{self, Unavailable, VerifiedServer};
+pub use former_node::FormerNode;
 use server::ServerMembership;
 
 /// What a join saves in the data directory.
@@ -154,6 +157,19 @@ fn as_worker(
             shared.with_context(|| Unavailable(format!("{url} is not ready for this machine")))?
         }
     };
+    let connect = |server: &VerifiedServer| enrollment::connect_with_token(server, &token);
+    enroll(flags, directory, kept, (server, shared), connect).map(Some)
+}
+
+/// Gets a worker's settings and certificates. `connect` gives a client that may ask for its client certificate.
+fn enroll(
+    flags: &Flags,
+    directory: &Directory,
+    kept: Option<Settings>,
+    (server, shared): (VerifiedServer, NodeSettings),
+    connect: impl FnOnce(&VerifiedServer) -> Result<client::Client>,
+) -> Result<WorkerMembership> {
+    let url = &server.url;
     node_address::refuse_second_node(directory, shared.ranges)?;
     let name = flags.node_name.as_deref().or(kept.as_ref().map(|kept| kept.node_name.as_str()));
     let kept_address = kept.as_ref().filter(|kept| !node_address::is_missing(kept)).map(Settings::node_ips);
@@ -193,9 +209,9 @@ fn as_worker(
     // Before the cluster gives the name away.
     preflight::check_machine(&settings)?;
     let [client, serving_certificate] =
-        enrollment::block_on(enrollment::certificates(&server, &token, directory, &node))?;
+        enrollment::block_on(enrollment::certificates(&server, connect, directory, &node))?;
     let node_conf = node_conf::render(url, &node, &server.ca, &client);
-    Ok(Some(WorkerMembership { node_conf, authority: server.ca, serving_certificate, kept, settings }))
+    Ok(WorkerMembership { node_conf, authority: server.ca, serving_certificate, kept, settings })
 }
 
 /// Whether `--node-name` and `--node-ip` agree with this node.
