@@ -7,9 +7,9 @@ use anyhow::{Context, Result, anyhow};
 use components::datastore;
 use components::world::World;
 use etcd::disk::{Disk, RealDisk};
+use machine::Directory;
 use machine::data_dir::pid_file;
 use machine::resolve::{self, up_flags};
-use machine::Directory;
 
 use crate::draft::Role;
 use crate::journal::{Journal, Transfer};
@@ -30,11 +30,18 @@ fn remove(path: &Path) -> Result<()> {
 
 fn write_store(directory: &Directory, objects: Objects) -> Result<()> {
     let world = World::real();
-    let skipped = membership::restore::revisions_to_skip(objects.revision, world.clock.now().as_millisecond());
+    let skipped =
+        membership::restore::revisions_to_skip(objects.revision, world.clock.now().as_millisecond());
     let revision = objects.revision + skipped;
     datastore::make_directory(&directory.store())?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(directory.store()));
-    Ok(etcd::populate(&disk, datastore::new_id(&world), revision, objects.into_keys(revision)?, LEASE_SECONDS)?)
+    Ok(etcd::populate(
+        &disk,
+        datastore::new_id(&world),
+        revision,
+        objects.into_keys(revision)?,
+        LEASE_SECONDS,
+    )?)
 }
 
 impl Plan {
@@ -46,7 +53,8 @@ impl Plan {
         let _claim = pid_file::claim(&directory.pid_file())?
             .map_err(|pid| anyhow!("process {pid} uses {}", directory.root.display()))?;
         self.journal.write(&directory)?;
-        self.write().map_err(|error| anyhow!("{error:#}\n(nothing is lost: the same command goes on from here)"))?;
+        self.write()
+            .map_err(|error| anyhow!("{error:#}\n(nothing is lost: the same command goes on from here)"))?;
         Journal::remove(&directory)
     }
 
@@ -72,12 +80,12 @@ impl Plan {
             println!("copying the images");
             draft.runtime.block_on(images.copy(directory, &settings))?;
         }
-        let mut transfer = |wanted: Transfer| {
-            volumes.iter().filter(|(_, transfer)| *transfer == wanted).try_for_each(|(volume, _)| {
-                let verb = if wanted == Transfer::Move { "moving" } else { "copying" };
+        let mut transfer = |requested: Transfer| {
+            volumes.iter().filter(|(_, transfer)| *transfer == requested).try_for_each(|(volume, _)| {
+                let verb = if requested == Transfer::Move { "moving" } else { "copying" };
                 let doing = format!("{verb} the volume of {}", volume.claim);
                 println!("{doing}");
-                volume.transfer(directory, &mut journal, wanted).context(doing)
+                volume.transfer(directory, &mut journal, requested).context(doing)
             })
         };
         transfer(Transfer::Copy)?;

@@ -31,9 +31,12 @@ pub fn check_version(objects: &Objects, of_server: &str, report: &mut Report) ->
                 "the cluster runs Kubernetes v1.{old}, and this Corten is v1.{own}: it would lose the fields that it \
                  does not know. Use a newer Corten; nothing was changed"
             );
-            report.differs(format!("Kubernetes goes from v1.{old} to v1.{own}, and APIs that were removed in between are gone"));
+            report.differs(format!(
+                "Kubernetes goes from v1.{old} to v1.{own}, and APIs that were removed in between are gone"
+            ));
         }
-        None => report.differs(format!("Kubernetes is v1.{own}; the old version is not known, and must not be newer")),
+        None => report
+            .differs(format!("Kubernetes is v1.{own}; the old version is not known, and must not be newer")),
     }
     Ok(())
 }
@@ -62,12 +65,20 @@ fn internal_addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
 /// A flag of the old cluster that was not found would show here.
 fn check_cidrs(objects: &Objects, draft: &mut Draft) {
     let cidrs = |key: &str| draft.config.get(key)?.parse::<Cidrs>().ok();
-    let of_nodes = objects.below("minions/").filter_map(|node| text(&node["spec"]["podCIDR"]).parse::<Range>().ok());
+    let of_nodes =
+        objects.below("minions/").filter_map(|node| text(&node["spec"]["podCIDR"]).parse::<Range>().ok());
     let of_api = text(&objects.get("services/specs/default/kubernetes")["spec"]["clusterIP"]).parse().ok();
-    for (key, used) in [("cluster-cidr", Vec::from_iter(of_nodes.map(|range| range.address))), ("service-cidr", Vec::from_iter(of_api))] {
+    for (key, used) in [
+        ("cluster-cidr", Vec::from_iter(of_nodes.map(|range| range.address))),
+        ("service-cidr", Vec::from_iter(of_api)),
+    ] {
         let Some(cidrs) = cidrs(key) else { continue };
-        if let Some(address) = used.iter().find(|address| !cidrs.iter().any(|range| range.contains(**address))) {
-            draft.report.refuse(format!("the cluster uses {address}, which is not in {key} {cidrs}: set that in its configuration"));
+        if let Some(address) =
+            used.iter().find(|address| !cidrs.iter().any(|range| range.contains(**address)))
+        {
+            draft.report.refuse(format!(
+                "the cluster uses {address}, which is not in {key} {cidrs}: set that in its configuration"
+            ));
         }
     }
 }
@@ -92,7 +103,9 @@ fn check_other_nodes(objects: &Objects, source: &str, is_running: bool, draft: &
     let port = draft.config.get("https-listen-port").and_then(|port| port.parse().ok()).unwrap_or(6443);
     let others = Vec::from_iter(objects.below("minions/").filter(|node| name(node) != own));
     for server in others.iter().filter(|node| is_server(node) && !is_running) {
-        let Some(address) = internal_addresses(server).find(|it| linux::tcp::is_foreign(*it)) else { continue };
+        let Some(address) = internal_addresses(server).find(|it| linux::tcp::is_foreign(*it)) else {
+            continue;
+        };
         let address = SocketAddr::new(address, port);
         if TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok() {
             draft.report.refuse(format!(
@@ -102,19 +115,31 @@ fn check_other_nodes(objects: &Objects, source: &str, is_running: bool, draft: &
         }
     }
     let this = objects.get(&format!("minions/{own}"));
-    let url = internal_addresses(this).next().map_or("URL".to_owned(), |it| format!("https://{}", SocketAddr::new(it, port)));
-    let text = format!("these nodes are NotReady until you run `corten import {source} --server {url}` on each");
+    let url = internal_addresses(this)
+        .next()
+        .map_or("URL".to_owned(), |it| format!("https://{}", SocketAddr::new(it, port)));
+    let text =
+        format!("these nodes are NotReady until you run `corten import {source} --server {url}` on each");
     draft.report.differs_for(&text, others.iter().map(|node| name(node)));
 }
 
 fn note_host_paths(objects: &Objects, draft: &mut Draft) {
-    let is_lost = |path: &Value| draft.files.is_doomed(text(path).as_ref()) || Path::new(text(path)).starts_with("/run/k3s");
-    let mounts_lost = |pod: &&Value| items(&pod["spec"]["volumes"]).any(|volume| is_lost(&volume["hostPath"]["path"]));
+    let is_lost = |path: &Value| {
+        draft.files.is_doomed(text(path).as_ref()) || Path::new(text(path)).starts_with("/run/k3s")
+    };
+    let mounts_lost =
+        |pod: &&Value| items(&pod["spec"]["volumes"]).any(|volume| is_lost(&volume["hostPath"]["path"]));
     let pods = Vec::from_iter(objects.below("pods/").filter(mounts_lost).map(full_name));
-    let is_stored = |volume: &&Value| ["local", "hostPath"].iter().any(|kind| is_lost(&volume["spec"][*kind]["path"]));
+    let is_stored =
+        |volume: &&Value| ["local", "hostPath"].iter().any(|kind| is_lost(&volume["spec"][*kind]["path"]));
     let volumes = Vec::from_iter(objects.below("persistentvolumes/").filter(is_stored).map(name));
-    draft.report.differs_for("these pods mount files or sockets of the old distribution, which will be gone", pods);
-    draft.report.differs_for("these volumes are not copied, and uninstalling the old distribution DELETES their files", volumes);
+    draft
+        .report
+        .differs_for("these pods mount files or sockets of the old distribution, which will be gone", pods);
+    draft.report.differs_for(
+        "these volumes are not copied, and uninstalling the old distribution DELETES their files",
+        volumes,
+    );
 }
 
 /// Call it after the source's own edits.
@@ -137,7 +162,9 @@ mod tests {
     fn a_newer_version_is_refused_and_an_older_one_is_noted() {
         let own = apimachinery::version::UPSTREAM;
         let check = |of_node: &str, of_server: &str| {
-            let objects = Objects::of_yaml(&format!("minions/a: {{status: {{nodeInfo: {{kubeletVersion: '{of_node}'}}}}}}"));
+            let objects = Objects::of_yaml(&format!(
+                "minions/a: {{status: {{nodeInfo: {{kubeletVersion: '{of_node}'}}}}}}"
+            ));
             let mut report = Report::default();
             check_version(&objects, of_server, &mut report).map(|()| report.differences.concat())
         };

@@ -29,7 +29,10 @@ pub struct Config {
 
 impl Config {
     pub fn values<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> {
-        self.items.iter().filter(move |item| item.key == key && !item.is_left_out).map(|item| item.value.as_str())
+        self.items
+            .iter()
+            .filter(move |item| item.key == key && !item.is_left_out)
+            .map(|item| item.value.as_str())
     }
 
     /// The last value, unless that is empty.
@@ -73,7 +76,11 @@ impl Config {
 
     /// The value of a flag among a component's arguments.
     pub fn argument(&self, key: &str, flag: &str) -> Option<&str> {
-        self.values(key).map(split).filter(|(name, _)| name == flag).last().map(|(_, value)| value.unwrap_or("true"))
+        self.values(key)
+            .map(split)
+            .filter(|(name, _)| name == flag)
+            .last()
+            .map(|(_, value)| value.unwrap_or("true"))
     }
 
     pub fn take_argument(&mut self, key: &str, flag: &str) -> Option<String> {

@@ -48,7 +48,11 @@ pub struct Survey {
 impl Draft {
     pub fn new(directory: Directory) -> Result<Draft> {
         Ok(Draft {
-            config_dir: if directory.is_default() { "/etc/corten".into() } else { directory.root.join("config") },
+            config_dir: if directory.is_default() {
+                "/etc/corten".into()
+            } else {
+                directory.root.join("config")
+            },
             directory,
             config: Config::default(),
             files: Files::default(),
@@ -58,7 +62,12 @@ impl Draft {
     }
 
     /// Returns whether the old distribution or a pod still runs, which only a dry run allows.
-    pub fn check_stopped(&mut self, is_own: impl Fn(&Process) -> bool, remedy: &str, is_dry_run: bool) -> Result<bool> {
+    pub fn check_stopped(
+        &mut self,
+        is_own: impl Fn(&Process) -> bool,
+        remedy: &str,
+        is_dry_run: bool,
+    ) -> Result<bool> {
         let Some(process) = host::processes().into_iter().find(|it| it.is_in_pod || is_own(it)) else {
             return Ok(false);
         };

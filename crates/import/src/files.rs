@@ -47,9 +47,14 @@ impl Files {
         let mut result = String::new();
         for piece in text.split_inclusive(is_separator) {
             let word = piece.trim_end_matches(is_separator);
-            let copy = self.doomed.iter().find_map(|(old, new)| Some(new.join(Path::new(word).strip_prefix(old).ok()?)));
+            let copy = self
+                .doomed
+                .iter()
+                .find_map(|(old, new)| Some(new.join(Path::new(word).strip_prefix(old).ok()?)));
             let is_plain = !word.split('/').any(|part| part == "..");
-            match copy.filter(|_| is_plain && (Path::new(word).is_file() || (has_folders && Path::new(word).is_dir()))) {
+            match copy.filter(|_| {
+                is_plain && (Path::new(word).is_file() || (has_folders && Path::new(word).is_dir()))
+            }) {
                 Some(copy) => {
                     if self.named.insert(copy.clone()) {
                         self.copy_below(Path::new(word), &copy, true, 0)?;
@@ -84,7 +89,12 @@ impl Files {
             }
         } else if found.is_file() {
             self.bytes += found.len();
-            ensure!(self.bytes <= MAX_BYTES, "with {}, the files to copy exceed {} MiB", from.display(), MAX_BYTES >> 20);
+            ensure!(
+                self.bytes <= MAX_BYTES,
+                "with {}, the files to copy exceed {} MiB",
+                from.display(),
+                MAX_BYTES >> 20
+            );
             let mut bytes = fs::read(from).with_context(reading)?;
             if let Some(text) = components::text::decode(&bytes).ok().filter(|_| relocates) {
                 let relocated = self.relocate(&text, false)?;
@@ -99,7 +109,8 @@ impl Files {
 
     /// The paths at which there is something else now.
     pub fn conflicts(&self) -> impl Iterator<Item = &PathBuf> {
-        let differs = |path: &Path, content: &Content| path.symlink_metadata().is_ok() && !content.is_at(path);
+        let differs =
+            |path: &Path, content: &Content| path.symlink_metadata().is_ok() && !content.is_at(path);
         self.list.iter().filter(move |(path, content)| differs(path, content)).map(|(path, _)| path)
     }
 
@@ -157,13 +168,18 @@ mod tests {
     fn named_files_are_copied_with_those_that_they_name_and_nothing_is_overwritten() {
         let temporary = tempfile::tempdir().unwrap();
         let (old, new) = (temporary.path().join("k3s"), temporary.path().join("corten"));
-        let registries = |folder: &Path| format!("# in {}/\r\nca_file: \"{}/ca.pem\"", old.display(), folder.display());
-        let utf16 = Vec::from_iter(format!("\u{feff}{}", registries(&old)).encode_utf16().flat_map(u16::to_le_bytes));
-        for (path, bytes) in [(old.join("r.yaml"), &utf16[..]), (old.join("ca.pem"), b"ca"), (new.join("ca.pem"), b"mine")] {
+        let registries =
+            |folder: &Path| format!("# in {}/\r\nca_file: \"{}/ca.pem\"", old.display(), folder.display());
+        let utf16 =
+            Vec::from_iter(format!("\u{feff}{}", registries(&old)).encode_utf16().flat_map(u16::to_le_bytes));
+        for (path, bytes) in
+            [(old.join("r.yaml"), &utf16[..]), (old.join("ca.pem"), b"ca"), (new.join("ca.pem"), b"mine")]
+        {
             Content::File(bytes.into(), 0o600).write(&path).unwrap();
         }
         let mut files = Files { doomed: vec![(old.clone(), new.clone())], ..Files::default() };
-        let setting = |folder: &Path| format!("a={}/r.yaml,b={1}/none,c={1}2/r.yaml", folder.display(), old.display());
+        let setting =
+            |folder: &Path| format!("a={}/r.yaml,b={1}/none,c={1}2/r.yaml", folder.display(), old.display());
         assert_eq!(files.relocate(&setting(&old), true).unwrap(), setting(&new));
         assert_eq!(Vec::from_iter(files.conflicts()), [&new.join("ca.pem")]);
 

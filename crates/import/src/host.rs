@@ -67,7 +67,8 @@ pub type Variables = std::collections::BTreeMap<String, String>;
 
 /// The assignments in a line, with a shell's quotes.
 pub fn parse_variables(line: &str) -> impl Iterator<Item = (String, String)> {
-    let assignment = |word: String| word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let assignment =
+        |word: String| word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
     shlex::Shlex::new(line).filter_map(assignment)
 }
 
@@ -92,7 +93,7 @@ pub fn disable(service: &str) -> Result<()> {
                 levels.into_iter().any(|level| level.path().join(service).is_symlink())
             };
             // It fails for one that is disabled already.
-            linux::program::command("rc-update").args(["--all", "delete", service]).output()?;
+            linux::program::command("rc-update").into_std().args(["--all", "delete", service]).output()?;
             if is_enabled() {
                 bail!("rc-update --all delete {service} has failed");
             }
@@ -105,7 +106,9 @@ pub fn disable(service: &str) -> Result<()> {
 /// Whether CSI drivers or device plugins have used the old kubelet's directory. Their manifests name that path, so it
 /// must make way for Corten's.
 pub fn has_drivers(kubelet: &Path) -> bool {
-    let names = |folder: &str| kubelet.join(folder).read_dir().into_iter().flatten().flatten().map(|it| it.file_name());
+    let names = |folder: &str| {
+        kubelet.join(folder).read_dir().into_iter().flatten().flatten().map(|it| it.file_name())
+    };
     let is_plugin = |name: &std::ffi::OsString| !name.as_encoded_bytes().starts_with(b"kubelet");
     ["plugins", "plugins_registry", "device-plugins"].into_iter().flat_map(names).any(|name| is_plugin(&name))
 }

@@ -29,7 +29,8 @@ fn normalize(name: &str) -> Option<String> {
 fn list(root: &Path) -> Result<BTreeMap<(Digest, String), Vec<String>>> {
     let file = etcd::disk::read_only(&root.join(METADATA))?;
     let field = |name: &str| {
-        let values = etcd::bbolt::find_values(file.clone(), &["v1", "k8s.io", "images", "*", "target", name])?;
+        let values =
+            etcd::bbolt::find_values(file.clone(), &["v1", "k8s.io", "images", "*", "target", name])?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         anyhow::Ok(BTreeMap::from_iter(values.iter().map(|(image, value)| (text(image), text(value)))))
     };
@@ -37,7 +38,10 @@ fn list(root: &Path) -> Result<BTreeMap<(Digest, String), Vec<String>>> {
     for (name, digest) in field("digest")? {
         // containerd also lists each image under its ID.
         if let Some(normal) = normalize(&name).filter(|_| name.parse::<Digest>().is_err()) {
-            images.entry((digest.parse()?, media_types.remove(&name).unwrap_or_default())).or_default().push(normal);
+            images
+                .entry((digest.parse()?, media_types.remove(&name).unwrap_or_default()))
+                .or_default()
+                .push(normal);
         }
     }
     Ok(images)
@@ -47,7 +51,10 @@ impl Images {
     /// Finds the images below containerd's `root`, except the `obsolete` ones.
     pub fn find(root: &Path, obsolete: &BTreeSet<String>, report: &mut Report) -> Images {
         let listed = list(root).unwrap_or_else(|error| {
-            report.differs(format!("all images are pulled again: reading {}: {error:#}", root.join(METADATA).display()));
+            report.differs(format!(
+                "all images are pulled again: reading {}: {error:#}",
+                root.join(METADATA).display()
+            ));
             BTreeMap::new()
         });
         let obsolete = BTreeSet::from_iter(obsolete.iter().filter_map(|name| normalize(name)));
@@ -72,7 +79,8 @@ impl Images {
     /// An estimate.
     pub fn unpacked_bytes(&self) -> u64 {
         let layers = self.0.iter().flat_map(|(image, _)| &image.layers);
-        let size = |media_type: &str, size: u64| if media_type.ends_with("tar") { size } else { size * EXPANSION };
+        let size =
+            |media_type: &str, size: u64| if media_type.ends_with("tar") { size } else { size * EXPANSION };
         BTreeMap::from_iter(layers.map(|it| (it.digest, size(&it.media_type, it.size)))).values().sum()
     }
 
@@ -82,12 +90,15 @@ impl Images {
             return self.write_archive(&path).with_context(|| format!("writing {}", path.display()));
         }
         let mut config = builtin::base_config(directory, settings).images;
-        config.snapshotter = builtin::snapshotter(settings.node.snapshotter.as_deref()).unwrap_or(config.snapshotter);
+        config.snapshotter =
+            builtin::snapshotter(settings.node.snapshotter.as_deref()).unwrap_or(config.snapshotter);
         let store = image_store::Store::open(config).await?;
         for (image, names) in self.0 {
             let name = names[0].clone();
             match store.import_blobs(image, names).await {
-                Err(error @ image_store::Error::Content(_)) => println!("{name} is damaged, and is pulled again: {error}"),
+                Err(error @ image_store::Error::Content(_)) => {
+                    println!("{name} is damaged, and is pulled again: {error}")
+                }
                 copied => copied.with_context(|| format!("copying the image {name}"))?,
             }
         }

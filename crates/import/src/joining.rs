@@ -54,8 +54,12 @@ impl Joiner {
         let credentials = CertKeyPair { certificate: read(&files.certificate)?, key: read(&files.key)? };
         match joiner.connect(&url, &read(&files.ca)?, credentials, config) {
             Ok(()) => {}
-            Err(_) if is_running => report.step("copy this node's volumes, which the imported server will list"),
-            Err(error) => report.refuse(format!("import the first server first, or name it with --server: {error:#}")),
+            Err(_) if is_running => {
+                report.step("copy this node's volumes, which the imported server will list")
+            }
+            Err(error) => {
+                report.refuse(format!("import the first server first, or name it with --server: {error:#}"))
+            }
         }
         Ok(joiner)
     }
@@ -65,7 +69,11 @@ impl Joiner {
         let (volumes, dns) = node.ask(async |client| {
             let volumes = client.dynamic(&Gvr::new("", "v1", "persistentvolumes"));
             let volumes = volumes.list("", &ListParams::default()).await.context("listing the volumes")?;
-            Ok((volumes.items, client::optional(client.get::<Service>("kube-system", "kube-dns").await)?))
+            let dns = match client.get::<Service>("kube-system", "kube-dns").await {
+                Err(error) if error.is_not_found() => None,
+                found => Some(found?),
+            };
+            Ok((volumes.items, dns))
         })?;
         // The first server has kept the old DNS, which every node must leave its address to.
         if !self.is_server && dns.and_then(|service| service.spec?.selector).is_some() {
@@ -83,7 +91,10 @@ impl Joiner {
     pub fn without_cluster(&self, mut flags: Flags) -> Flags {
         (flags.join.server, flags.join.control_plane) = (None, None);
         match self.node.as_ref().map(FormerNode::ranges) {
-            Some(ranges) => (flags.cluster_cidr, flags.service_cluster_ip_range) = (Some(ranges.pods), Some(ranges.services)),
+            Some(ranges) => {
+                (flags.cluster_cidr, flags.service_cluster_ip_range) =
+                    (Some(ranges.pods), Some(ranges.services))
+            }
             None => flags.node_ip = None,
         }
         flags

@@ -42,7 +42,8 @@ impl Journal {
         if text.is_empty() {
             return Ok(None);
         }
-        let journal: Journal = serde_json::from_str(&text).with_context(|| format!("{} is damaged", path.display()))?;
+        let journal: Journal =
+            serde_json::from_str(&text).with_context(|| format!("{} is damaged", path.display()))?;
         ensure!(journal.format == FORMAT, "{} was written by a newer version of Corten", path.display());
         Ok(Some(journal))
     }
@@ -81,7 +82,8 @@ mod tests {
     use super::*;
 
     /// As the first release with this file stores it.
-    const GOLDEN: &str = r#"{"format":1,"source":"k3s","volumes":{"/d/volumes/a":"copy","/d/volumes/b":"move"}}"#;
+    const GOLDEN: &str =
+        r#"{"format":1,"source":"k3s","volumes":{"/d/volumes/a":"copy","/d/volumes/b":"move"}}"#;
 
     #[test]
     fn an_unfinished_import_keeps_the_cluster_from_starting() {
@@ -91,7 +93,9 @@ mod tests {
         let journal: Journal = serde_json::from_str(GOLDEN).unwrap();
         journal.write(&directory).unwrap();
         assert_eq!(std::fs::read_to_string(path(&directory)).unwrap(), GOLDEN);
-        assert!(refuse_unfinished(&directory).unwrap_err().to_string().contains("corten import k3s --data-dir"));
+        assert!(
+            refuse_unfinished(&directory).unwrap_err().to_string().contains("corten import k3s --data-dir")
+        );
         Journal::remove(&directory).unwrap();
         refuse_unfinished(&directory).unwrap();
     }

@@ -26,7 +26,8 @@ pub struct Keys {
 
 /// The PEM blocks whose label ends with `label`.
 fn blocks(text: &str, label: &str) -> Vec<String> {
-    let is_wanted = |block: &&str| block.lines().next().is_some_and(|line| line.ends_with(&format!("{label}-----")));
+    let is_wanted =
+        |block: &&str| block.lines().next().is_some_and(|line| line.ends_with(&format!("{label}-----")));
     text.split("-----BEGIN ").skip(1).filter(is_wanted).map(|block| format!("-----BEGIN {block}")).collect()
 }
 
@@ -35,7 +36,9 @@ impl Keys {
     /// and its rotation drops them.
     fn files(&self) -> Result<[(&'static str, String); 6]> {
         for (name, pair) in [("the CA", &self.ca), ("the front proxy's CA", &self.front_proxy_ca)] {
-            Identity::new(pair).and_then(|_| signing_key(&pair.key)).with_context(|| format!("reading {name}"))?;
+            Identity::new(pair)
+                .and_then(|_| signing_key(&pair.key))
+                .with_context(|| format!("reading {name}"))?;
         }
         let mut trusted = split(&self.ca.certificate).concat();
         for certificate in split(&self.client_cas) {
@@ -64,9 +67,15 @@ impl Keys {
 
     pub fn add_to(&self, draft: &mut Draft) -> Result<()> {
         for (name, text) in self.files()? {
-            draft.files.add(draft.directory.pki().join(name), text, if name.ends_with(".key") { 0o600 } else { 0o644 });
+            draft.files.add(
+                draft.directory.pki().join(name),
+                text,
+                if name.ends_with(".key") { 0o600 } else { 0o644 },
+            );
         }
-        draft.report.step("keep the CAs and the service account key, so that kubeconfigs and tokens stay valid");
+        draft
+            .report
+            .step("keep the CAs and the service account key, so that kubeconfigs and tokens stay valid");
         Ok(())
     }
 }
@@ -95,8 +104,12 @@ mod tests {
     #[test]
     fn both_cas_are_trusted_and_old_token_keys_verify_without_being_published() {
         let now = components::world::World::real().clock.now();
-        let [server, client, proxy, root] = ["a", "b", "c", "d"].map(|name| CertificateAuthority::new(name, None, now).unwrap().pair);
-        let chain = |pair: &CertKeyPair| CertKeyPair { certificate: [&*pair.certificate, &root.certificate].concat(), ..pair.clone() };
+        let [server, client, proxy, root] =
+            ["a", "b", "c", "d"].map(|name| CertificateAuthority::new(name, None, now).unwrap().pair);
+        let chain = |pair: &CertKeyPair| CertKeyPair {
+            certificate: [&*pair.certificate, &root.certificate].concat(),
+            ..pair.clone()
+        };
         let [new, old] = [(); 2].map(|()| service_account_key().unwrap());
         let keys = Keys {
             ca: chain(&server),

@@ -97,7 +97,8 @@ fn decode(plain: &[u8]) -> Result<Value> {
 
 async fn start_encryption(configuration: &str) -> Result<Arc<Encryption>> {
     let (empty, _) = etcd::Store::open(etcd::Config::default(), Arc::new(SimDisk::new()))?;
-    let config = encryption::Config { text: Some(configuration.to_owned()), reread: None, prefix: ROOT.into() };
+    let config =
+        encryption::Config { text: Some(configuration.to_owned()), reread: None, prefix: ROOT.into() };
     let World { clock, entropy } = World::real();
     let started = Encryption::start(config, &empty, clock, entropy).await;
     started.map_err(anyhow::Error::msg).context("reading the encryption configuration")
@@ -112,8 +113,13 @@ impl Objects {
         };
         let mut entries = BTreeMap::new();
         for stored in contents.keys {
-            let Some(key) = str::from_utf8(&stored.key).ok().and_then(|key| key.strip_prefix(ROOT)) else { continue };
-            if NOT_OBJECTS.iter().any(|other| key == *other || (other.ends_with('/') && key.starts_with(other))) {
+            let Some(key) = str::from_utf8(&stored.key).ok().and_then(|key| key.strip_prefix(ROOT)) else {
+                continue;
+            };
+            if NOT_OBJECTS
+                .iter()
+                .any(|other| key == *other || (other.ends_with('/') && key.starts_with(other)))
+            {
                 continue;
             }
             let plain = match (encryption::is_unreadable(&stored.value), &encryption) {
@@ -192,7 +198,8 @@ impl Objects {
 
     fn keys_where(&self, is_unwanted: impl Fn(&str, &Value) -> bool) -> Vec<String> {
         let holds_data = |key: &str| key.starts_with("persistentvolume") || key.starts_with("namespaces/");
-        let unwanted = self.entries.iter().filter(|(key, entry)| !holds_data(key) && is_unwanted(key, &entry.object));
+        let unwanted =
+            self.entries.iter().filter(|(key, entry)| !holds_data(key) && is_unwanted(key, &entry.object));
         unwanted.map(|(key, _)| key.clone()).collect()
     }
 
@@ -254,15 +261,21 @@ mod tests {
             {"aescbc": {"keys": [{"name": "aescbckey", "secret": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}]}}]}]}"#;
 
     async fn read(key: &'static str, value: Bytes, keys: Option<&str>) -> Result<Objects> {
-        let pairs = [("/registry/namespaces/kube-system", "{}".into()), ("/registry/health", "?".into()), (key, value)];
-        let stored = |(key, value): (&'static str, Bytes)| KeyValue { key: key.into(), value, ..Default::default() };
+        let pairs = [
+            ("/registry/namespaces/kube-system", "{}".into()),
+            ("/registry/health", "?".into()),
+            (key, value),
+        ];
+        let stored =
+            |(key, value): (&'static str, Bytes)| KeyValue { key: key.into(), value, ..Default::default() };
         Objects::read(Contents { keys: pairs.map(stored).into(), revision: 7 }, keys).await
     }
 
     #[tokio::test]
     async fn an_edited_object_is_encrypted_again_and_an_unreadable_one_is_refused() {
         const KEY: &str = "/registry/secrets/a/b";
-        let sealed = start_encryption(KEYS).await.unwrap().seal(KEY.as_bytes(), r#"{"type": "a"}"#.into()).unwrap();
+        let sealed =
+            start_encryption(KEYS).await.unwrap().seal(KEY.as_bytes(), r#"{"type": "a"}"#.into()).unwrap();
         let mut objects = read(KEY, sealed.clone(), Some(KEYS)).await.unwrap();
         objects.edit("secrets/", |secret| secret["type"] = "b".into());
         let edited = objects.into_keys(9).unwrap().pop().unwrap();

@@ -58,7 +58,8 @@ impl Plan {
             Source::Kubeadm { .. } => (kubeadm::survey(&mut draft, options)?, Transfer::Copy),
         };
         let (source, volumes, images) = (source.name(), Vec::new(), Images::default());
-        let mut plan = Plan { source, draft, survey, journal, volumes, images, sets_kubelet_dir_aside: false };
+        let mut plan =
+            Plan { source, draft, survey, journal, volumes, images, sets_kubelet_dir_aside: false };
         let mut needs = Needs::default();
         plan.add_volumes(transfer, &mut needs)?;
         plan.add_images(&mut needs)?;
@@ -82,7 +83,11 @@ impl Plan {
             match volume.work(&self.journal, transfer) {
                 Ok(Work::Copy(bytes)) => {
                     needs.add_copy(&volume.from, &path, bytes)?;
-                    report.step(format!("copy the volume of {claim} ({}) to {}", mebibytes(bytes), path.display()));
+                    report.step(format!(
+                        "copy the volume of {claim} ({}) to {}",
+                        mebibytes(bytes),
+                        path.display()
+                    ));
                 }
                 Ok(Work::Move) => report.step(format!("move the volume of {claim} to {}", path.display())),
                 Ok(Work::Done | Work::Missing) => continue,
@@ -123,7 +128,9 @@ impl Plan {
             }
         }
         validation::add_config_file(draft, self.source)?;
-        draft.report.step(format!("write the settings to {}", draft.config_dir.join(validation::FILE).display()));
+        draft
+            .report
+            .step(format!("write the settings to {}", draft.config_dir.join(validation::FILE).display()));
         let conflicts = Vec::from_iter(draft.files.conflicts().map(|path| path.display().to_string()));
         draft.report.differs_for("these files are replaced, and kept as NAME.before-import", conflicts);
         let resolve = |flags| match &self.survey.role {
@@ -133,7 +140,8 @@ impl Plan {
         let checked = validation::with_flags(draft, resolve);
         let checked = checked.map_err(|error| anyhow::anyhow!("{error}\n--without KEY leaves a setting out"));
         let check_machine = |settings: Settings| {
-            preflight::check_machine(&settings).and_then(|()| machine::cgroups::check_new_node(&draft.directory))
+            preflight::check_machine(&settings)
+                .and_then(|()| machine::cgroups::check_new_node(&draft.directory))
         };
         if let Err(error) = checked.and_then(check_machine) {
             draft.report.refuse(format!("{error:#}"));
@@ -150,8 +158,11 @@ impl Plan {
             let shown = kubelet.display();
             self.sets_kubelet_dir_aside = kubelet.is_symlink() || !linux::mount::is_mount_point(kubelet)?;
             match self.sets_kubelet_dir_aside {
-                true => report.step(format!("rename {shown} to {shown}.before-import: drivers need that path")),
-                false => report.refuse(format!("{shown} is a mount, and drivers need that path for Corten: unmount it")),
+                true => {
+                    report.step(format!("rename {shown} to {shown}.before-import: drivers need that path"))
+                }
+                false => report
+                    .refuse(format!("{shown} is a mount, and drivers need that path for Corten: unmount it")),
             }
         }
         report.step("start Corten");

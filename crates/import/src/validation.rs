@@ -25,7 +25,9 @@ pub fn add_config_file(draft: &mut Draft, source: &str) -> Result<()> {
         item.value = draft.files.relocate(&item.value, true)?;
     }
     // The file that has made it the default is replaced.
-    if draft.directory.is_default() && draft.directory.root != Path::new(machine::settings::config_file::DEFAULT_DATA_DIR) {
+    if draft.directory.is_default()
+        && draft.directory.root != Path::new(machine::settings::config_file::DEFAULT_DATA_DIR)
+    {
         draft.config.set("data-dir", draft.directory.root.to_string_lossy());
     }
     draft.files.add(draft.config_dir.join(FILE), draft.config.render(source), 0o600);
@@ -37,7 +39,12 @@ pub fn arguments(draft: &Draft, config_dir: &Path) -> Vec<OsString> {
     if draft.directory.is_default() && config_dir == draft.config_dir {
         return Vec::new();
     }
-    vec!["--data-dir".into(), draft.directory.root.clone().into(), "--config".into(), config_dir.join(FILE).into()]
+    vec![
+        "--data-dir".into(),
+        draft.directory.root.clone().into(),
+        "--config".into(),
+        config_dir.join(FILE).into(),
+    ]
 }
 
 /// Runs `check` on the flags of a temporary copy of the new configuration, with the user's drop-ins.
@@ -49,8 +56,10 @@ pub fn with_flags<T>(draft: &Draft, check: impl FnOnce(Flags) -> Result<T>) -> R
         let Some(path) = in_copy(path) else { continue };
         match content {
             Content::File(bytes, mode) if let Ok(text) = str::from_utf8(bytes) => {
-                let named = draft.files.named.iter().filter_map(|path| Some((path.to_str()?, in_copy(path)?)));
-                let text = named.fold(text.to_owned(), |text, (from, to)| text.replace(from, &to.to_string_lossy()));
+                let named =
+                    draft.files.named.iter().filter_map(|path| Some((path.to_str()?, in_copy(path)?)));
+                let text =
+                    named.fold(text.to_owned(), |text, (from, to)| text.replace(from, &to.to_string_lossy()));
                 Content::File(text.into_bytes(), *mode).write(&path)?;
             }
             _ => content.write(&path)?,
@@ -59,5 +68,7 @@ pub fn with_flags<T>(draft: &Draft, check: impl FnOnce(Flags) -> Result<T>) -> R
     let drop_ins = format!("{FILE}.d");
     Content::Link(real.join(&drop_ins)).write(&copy.join(drop_ins))?;
     let checked = Flags::parse(&arguments(draft, copy)).and_then(check);
-    checked.map_err(|error| anyhow!(format!("{error:#}").replace(&*copy.to_string_lossy(), &real.to_string_lossy())))
+    checked.map_err(|error| {
+        anyhow!(format!("{error:#}").replace(&*copy.to_string_lossy(), &real.to_string_lossy()))
+    })
 }

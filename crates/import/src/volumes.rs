@@ -33,10 +33,13 @@ pub struct Volume {
 /// The one node to which a PersistentVolume is tied.
 pub fn node_of(volume: &Value) -> Option<&str> {
     let terms = &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"];
-    let mut all = items(terms).flat_map(|term| items(&term["matchExpressions"]).chain(items(&term["matchFields"])));
+    let mut all =
+        items(terms).flat_map(|term| items(&term["matchExpressions"]).chain(items(&term["matchFields"])));
     let only = all.next().filter(|_| all.next().is_none())?;
     let names_node = ["kubernetes.io/hostname", "metadata.name"].contains(&text(&only["key"]));
-    only["values"][0].as_str().filter(|_| names_node && only["operator"] == "In" && only["values"][1].is_null())
+    only["values"][0]
+        .as_str()
+        .filter(|_| names_node && only["operator"] == "In" && only["values"][1].is_null())
 }
 
 fn has_entries(path: &Path) -> bool {
@@ -95,10 +98,15 @@ impl Volume {
             return Ok(Work::Done);
         }
         if earlier != Some(&Transfer::Copy) && has_entries(&path) {
-            bail!("the volume of {claim} has data in {} already: move that away, if {from} is the newer", path.display());
+            bail!(
+                "the volume of {claim} has data in {} already: move that away, if {from} is the newer",
+                path.display()
+            );
         }
         if !has_source && (self.is_bound || has_entries(&path)) {
-            bail!("the volume of {claim} is missing: mount its disk, put its files into {from}, or create that directory");
+            bail!(
+                "the volume of {claim} is missing: mount its disk, put its files into {from}, or create that directory"
+            );
         }
         if !has_source {
             return Ok(Work::Missing);
@@ -117,7 +125,8 @@ impl Volume {
     }
 
     pub fn transfer(&self, directory: &Directory, journal: &mut Journal, transfer: Transfer) -> Result<()> {
-        let (locations, path, drafts) = (Locations::new(&directory.root), self.path(), self.parent.join(DRAFTS));
+        let (locations, path, drafts) =
+            (Locations::new(&directory.root), self.path(), self.parent.join(DRAFTS));
         locations.prepare(&self.parent)?;
         // The old cluster may have run since.
         if journal.volumes.get(&path) == Some(&Transfer::Copy) {
@@ -130,7 +139,8 @@ impl Volume {
         let source = if transfer == Transfer::Move { self.from.clone() } else { self.copy_into(&drafts)? };
         // This records where it is. The source replaces the empty directory.
         locations.create(&self.name, &self.parent)?;
-        linux::file::rename_durably(&source, &path).with_context(|| format!("moving {}", source.display()))?;
+        linux::file::rename_durably(&source, &path)
+            .with_context(|| format!("moving {}", source.display()))?;
         let _ = fs::remove_dir(drafts);
         Ok(())
     }
@@ -139,7 +149,8 @@ impl Volume {
         let draft = drafts.join(&self.name);
         directory::make(drafts, &self.name)?;
         // After a failure, the old cluster may need the space.
-        backup::copy_volume(&self.from, &draft).inspect_err(|_| drop(directory::remove(drafts, &self.name)))?;
+        backup::copy_volume(&self.from, &draft)
+            .inspect_err(|_| drop(directory::remove(drafts, &self.name)))?;
         Ok(draft)
     }
 }
@@ -155,7 +166,16 @@ mod tests {
         directory.create().unwrap();
         fs::create_dir_all(from.join("sub")).unwrap();
         fs::write(from.join("sub/file"), "first").unwrap();
-        (directory, Volume { name: "pvc-1".into(), claim: "a/b".into(), is_bound: true, from, parent: root.join(parent) })
+        (
+            directory,
+            Volume {
+                name: "pvc-1".into(),
+                claim: "a/b".into(),
+                is_bound: true,
+                from,
+                parent: root.join(parent),
+            },
+        )
     }
 
     #[test]
@@ -175,11 +195,21 @@ mod tests {
             }
             let found = |name: &str| volume.path().join(name).symlink_metadata().unwrap();
             assert_eq!((found("").mode() & 0o7777, found("twin").nlink()), (0o2750, 2));
-            assert!(found("link").is_symlink() && found("sparse").len() == (1 << 30) + 3 && found("sparse").blocks() < 1000);
+            assert!(
+                found("link").is_symlink()
+                    && found("sparse").len() == (1 << 30) + 3
+                    && found("sparse").blocks() < 1000
+            );
             let location = Locations::new(&directory.root).locate("pvc-1", "".as_ref()).unwrap();
             assert_eq!(location, kubelet::local_path::Location::Own(volume.parent.clone()));
             // Without the journal, it may be anyone's.
-            assert!(volume.work(&Journal::new("k3s"), Transfer::Copy).unwrap_err().to_string().contains("has data"));
+            assert!(
+                volume
+                    .work(&Journal::new("k3s"), Transfer::Copy)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("has data")
+            );
         }
     }
 

@@ -44,7 +44,8 @@ done
 "#;
 
 fn median_seconds(printed: &str, name: &str) -> Result<f64> {
-    let mut all: Vec<f64> = printed.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok()).collect();
+    let mut all: Vec<f64> =
+        printed.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok()).collect();
     ensure!(all.len() == ROUNDS, "expected {ROUNDS} times for {name}: {printed}");
     all.sort_by(f64::total_cmp);
     Ok(all[ROUNDS / 2] / 1e9)
@@ -53,10 +54,12 @@ fn median_seconds(printed: &str, name: &str) -> Result<f64> {
 pub fn run(words: &[String]) -> Result<()> {
     let program = std::path::absolute(super::program_or_build("import", words)?)?;
     step("packages", || packages::install(&[packages::BUILTIN_RUNTIME, packages::IMPORT]))?;
-    let kubeadm = step("upstream's programs", packages::install_kubeadm)?.context("it needs upstream's kube-apiserver")?;
+    let kubeadm = step("upstream's programs", packages::install_kubeadm)?
+        .context("it needs upstream's kube-apiserver")?;
     let home = tempfile::tempdir()?;
     let script = [MACHINE, K3S, MEASURE].concat();
-    let mut machine = command("unshare", &["-mnupf", "--kill-child", "--mount-proc", "bash", "-ec", &script, "bench"]);
+    let mut machine =
+        command("unshare", &["-mnupf", "--kill-child", "--mount-proc", "bash", "-ec", &script, "bench"]);
     machine.arg(program).arg(Path::new(&kubeadm).with_file_name("kube-apiserver")).arg(ROUNDS.to_string());
     let printed = step("imports and restarts", || output(machine.current_dir(home.path())))?;
     let (import, restart) = (median_seconds(&printed, "import")?, median_seconds(&printed, "restart")?);

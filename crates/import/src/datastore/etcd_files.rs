@@ -21,12 +21,16 @@ pub fn read_directory(path: &Path) -> Result<Contents> {
         etcd::restore(&*memory, etcd::Backup::of_directory(&RealDisk::new(path))?)?;
         return newest_keys(memory);
     }
-    let database = bbolt::Contents::open(read_only(&path.join("member/snap/db")).context("opening member/snap/db")?)?;
-    let later = etcd_cli::utl::unapplied_requests(path, database.meta().consistent_index).map_err(anyhow::Error::msg)?;
+    let database =
+        bbolt::Contents::open(read_only(&path.join("member/snap/db")).context("opening member/snap/db")?)?;
+    let later = etcd_cli::utl::unapplied_requests(path, database.meta().consistent_index)
+        .map_err(anyhow::Error::msg)?;
     let memory = restore(&database)?;
     if !later.is_empty() {
         let replayed = etcd::replay_upstream_requests(&later, memory.clone());
-        replayed.context("replaying the last writes in its WAL; start and stop it once more, or give --snapshot")?;
+        replayed.context(
+            "replaying the last writes in its WAL; start and stop it once more, or give --snapshot",
+        )?;
     }
     newest_keys(memory)
 }
@@ -78,7 +82,15 @@ mod tests {
     fn a_snapshot_is_read_plain_or_zipped_and_a_damaged_one_is_refused() {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
         let (key, value) = ("/registry/a".into(), "some value".into());
-        let kv = KeyValue { key, value, create_revision: 3, mod_revision: 5, version: 2, lease: 9, ..Default::default() };
+        let kv = KeyValue {
+            key,
+            value,
+            create_revision: 3,
+            mod_revision: 5,
+            version: 2,
+            lease: 9,
+            ..Default::default()
+        };
         etcd::populate(&disk, 1, 8, [kv], 60).unwrap();
         let (store, _writer) = Store::open(etcd::Config::default(), disk).unwrap();
         assert_eq!(store.leases(), [9]);

@@ -26,7 +26,8 @@ pub fn read(path: &Path, is_in_use: bool) -> Result<Contents> {
         match &start[..] {
             b"SQLite format 3\0" => sqlite::read(path, is_in_use),
             [b'P', b'K', 3, 4, ..] => etcd_files::read_zipped_snapshot(path),
-            _ => etcd_files::read_snapshot(path).context("it is not a SQLite database, nor a whole etcd snapshot"),
+            _ => etcd_files::read_snapshot(path)
+                .context("it is not a SQLite database, nor a whole etcd snapshot"),
         }
     };
     read().with_context(|| format!("reading {}", path.display()))

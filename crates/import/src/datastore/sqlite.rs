@@ -23,7 +23,8 @@ fn open(path: &Path, is_in_use: bool) -> Result<Connection> {
         (true, false) => "vfs=unix-none",
         (false, _) => "immutable=1",
     };
-    let escaped: String = path.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
+    let escaped: String =
+        path.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
     let database = Connection::open_with_flags(format!("file:{escaped}?{parameters}"), flags)?;
     database.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
@@ -38,8 +39,8 @@ pub fn read(path: &Path, is_in_use: bool) -> Result<Contents> {
     let verdict: String = database.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
     ensure!(verdict == "ok", "the database is damaged: {}", verdict.replace('\n', " "));
 
-    let mut query =
-        database.prepare("SELECT id, name, deleted, create_revision, lease, value FROM kine ORDER BY id DESC")?;
+    let mut query = database
+        .prepare("SELECT id, name, deleted, create_revision, lease, value FROM kine ORDER BY id DESC")?;
     let (mut rows, mut seen) = (query.query([])?, HashSet::new());
     let mut contents = Contents { keys: Vec::new(), revision: 0 };
     while let Some(row) = rows.next()? {
@@ -94,7 +95,11 @@ mod tests {
     }
 
     fn files(folder: &Path) -> BTreeMap<std::path::PathBuf, Vec<u8>> {
-        fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).map(|it| (it.clone(), fs::read(it).unwrap())).collect()
+        fs::read_dir(folder)
+            .unwrap()
+            .map(|it| it.unwrap().path())
+            .map(|it| (it.clone(), fs::read(it).unwrap()))
+            .collect()
     }
 
     #[test]
@@ -113,7 +118,10 @@ mod tests {
                 let (key, value) = (kv.key.escape_ascii(), kv.value.escape_ascii());
                 format!("{key} {value} {} {} {}", kv.create_revision, kv.mod_revision, kv.lease)
             };
-            assert_eq!((contents.revision, Vec::from_iter(contents.keys.iter().map(line))), (revision, expected.map(String::from).into()));
+            assert_eq!(
+                (contents.revision, Vec::from_iter(contents.keys.iter().map(line))),
+                (revision, expected.map(String::from).into())
+            );
             assert!(files(folder.path()) == before, "without {lost}");
         }
     }

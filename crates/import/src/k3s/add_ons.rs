@@ -10,7 +10,9 @@ use tree::Value;
 
 use super::{local_path, traefik};
 use crate::config::Config;
-use crate::objects::{Objects, annotation, fields, full_name, items, label, name, remove_field, remove_items, text};
+use crate::objects::{
+    Objects, annotation, fields, full_name, items, label, name, remove_field, remove_items, text,
+};
 use crate::report::Report;
 
 /// The manifests that k3s writes at each start, by the name that `disable` has for them.
@@ -81,7 +83,8 @@ impl Editor<'_> {
         if self.gives_way("local-storage", None) {
             let is_class = |key: &str| key.starts_with("storageclasses/");
             self.replace("local-path-provisioner", |key, object| {
-                (add_on_of(object) == "local-storage" && !is_class(key)) || key.starts_with("pods/kube-system/helper-pod-")
+                (add_on_of(object) == "local-storage" && !is_class(key))
+                    || key.starts_with("pods/kube-system/helper-pod-")
             });
             local_path::adopt(self.objects, self.report, volume_path);
         }
@@ -103,7 +106,8 @@ impl Editor<'_> {
         let has_flannel = self.config.get("flannel-backend") != Some("none");
         self.objects.edit("minions/", |node| clean_node(node, has_flannel));
         let plans = self.objects.below("upgrade.cattle.io/plans/").map(full_name);
-        self.report.differs_for("these upgrade Plans look for k3s; delete them, and use corten upgrade", plans);
+        self.report
+            .differs_for("these upgrade Plans look for k3s; delete them, and use corten upgrade", plans);
     }
 
     /// Whether the built-in feature takes the place of this add-on.
@@ -125,9 +129,12 @@ impl Editor<'_> {
     }
 
     fn dns(&mut self) {
-        let custom = tree::from_value::<ConfigMap>(self.objects.get("configmaps/kube-system/coredns-custom").clone());
+        let custom =
+            tree::from_value::<ConfigMap>(self.objects.get("configmaps/kube-system/coredns-custom").clone());
         let domain = self.config.get("cluster-domain").unwrap_or("cluster.local");
-        let warnings = custom.map(|map| CustomConfig::parse(&custom_files(&map), domain, &[]).warnings).unwrap_or_default();
+        let warnings = custom
+            .map(|map| CustomConfig::parse(&custom_files(&map), domain, &[]).warnings)
+            .unwrap_or_default();
         if self.gives_way("coredns", warnings.first().map(|why| format!("coredns-custom needs it ({why})"))) {
             self.replace("CoreDNS", |_, object| add_on_of(object) == "coredns");
         }
@@ -136,17 +143,20 @@ impl Editor<'_> {
     /// The built-in load balancer leaves a Service alone that has another's finalizer or addresses.
     fn load_balancer(&mut self) {
         let namespace = self.config.get("servicelb-namespace").unwrap_or("kube-system");
-        let (account, service_label) = (format!("serviceaccounts/{namespace}/svclb"), format!("{SERVICE_LB}svcname"));
+        let (account, service_label) =
+            (format!("serviceaccounts/{namespace}/svclb"), format!("{SERVICE_LB}svcname"));
         self.replace("ServiceLB", |key, object| key == account || !label(object, &service_label).is_empty());
         self.objects.edit("services/specs/", |service| {
             if service["spec"]["loadBalancerClass"].is_null() {
                 remove_items(service, "/metadata/finalizers", |finalizer| {
-                    *finalizer == "service.kubernetes.io/load-balancer-cleanup" || text(finalizer).starts_with(SERVICE_LB)
+                    *finalizer == "service.kubernetes.io/load-balancer-cleanup"
+                        || text(finalizer).starts_with(SERVICE_LB)
                 });
                 remove_field(service, "/status/loadBalancer", "ingress");
             }
         });
-        let is_chosen = |object: &&Value| fields(&object["metadata"]["labels"]).any(|(key, _)| key.contains(SERVICE_LB));
+        let is_chosen =
+            |object: &&Value| fields(&object["metadata"]["labels"]).any(|(key, _)| key.contains(SERVICE_LB));
         let text = "LoadBalancer Services get the addresses of all nodes; ServiceLB's labels have no effect on these";
         self.report.differs_for(text, self.objects.below("minions/").filter(is_chosen).map(name));
     }
@@ -155,8 +165,10 @@ impl Editor<'_> {
 /// Nothing would remove k3s's finalizers, or keep its annotations true.
 fn clean_node(node: &mut Value, has_flannel: bool) {
     let is_stale = |key: &str| {
-        let prefixes = ["k3s.io/", "etcd.k3s.cattle.io/", "p2p.k3s.cattle.io/", "alpha.kubernetes.io/provided-node-ip"];
-        prefixes.iter().any(|prefix| key.starts_with(prefix)) || (has_flannel && key.starts_with("flannel.alpha.coreos.com/"))
+        let prefixes =
+            ["k3s.io/", "etcd.k3s.cattle.io/", "p2p.k3s.cattle.io/", "alpha.kubernetes.io/provided-node-ip"];
+        prefixes.iter().any(|prefix| key.starts_with(prefix))
+            || (has_flannel && key.starts_with("flannel.alpha.coreos.com/"))
     };
     if let Some(annotations) = node.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
         annotations.retain(|key, _| !is_stale(key));
@@ -165,7 +177,11 @@ fn clean_node(node: &mut Value, has_flannel: bool) {
         ["wrangler.cattle.io/node", "wrangler.cattle.io/managed-etcd-controller"].contains(&text(finalizer))
     });
     remove_items(node, "/status/conditions", |condition| condition["type"] == "EtcdIsVoter");
-    if items(&node["spec"]["taints"]).next().is_some() && text(&node["spec"]["providerID"]).starts_with("k3s://") {
-        remove_items(node, "/spec/taints", |taint| taint["key"] == "node.cloudprovider.kubernetes.io/uninitialized");
+    if items(&node["spec"]["taints"]).next().is_some()
+        && text(&node["spec"]["providerID"]).starts_with("k3s://")
+    {
+        remove_items(node, "/spec/taints", |taint| {
+            taint["key"] == "node.cloudprovider.kubernetes.io/uninitialized"
+        });
     }
 }

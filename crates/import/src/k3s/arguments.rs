@@ -61,7 +61,11 @@ fn long_name(key: &str) -> &str {
 fn put(config: &mut Config, key: &str, value: &str) {
     let key = long_name(key);
     if ["disable", "tls-san"].contains(&key) {
-        value.split(',').map(str::trim).filter(|item| !item.is_empty()).for_each(|item| config.add(key, item));
+        value
+            .split(',')
+            .map(str::trim)
+            .filter(|item| !item.is_empty())
+            .for_each(|item| config.add(key, item));
     } else if LISTS.contains(&key) || key.ends_with("-arg") {
         config.add(key, value);
     } else {
@@ -70,10 +74,15 @@ fn put(config: &mut Config, key: &str, value: &str) {
 }
 
 fn of_variables(variables: &Variables) -> Config {
-    let regular = WITH_VARIABLE.split(' ').map(|key| (format!("K3S_{}", key.to_uppercase().replace('-', "_")), key));
+    let regular =
+        WITH_VARIABLE.split(' ').map(|key| (format!("K3S_{}", key.to_uppercase().replace('-', "_")), key));
     let mut config = Config::default();
     for (name, key) in regular.chain(ODD_VARIABLES.map(|(name, key)| (name.to_owned(), key))) {
-        variables.get(&name).filter(|value| !value.is_empty()).into_iter().for_each(|value| config.set(key, value));
+        variables
+            .get(&name)
+            .filter(|value| !value.is_empty())
+            .into_iter()
+            .for_each(|value| config.set(key, value));
     }
     config
 }
@@ -92,7 +101,10 @@ pub fn merge(words: &[String], variables: &Variables, default_file: &Path) -> Re
             Value::List(values) => values.iter().for_each(|value| put(&mut config, &entry.key, value)),
         }
     }
-    flags.into_iter().filter(|(key, _)| *key != "config").for_each(|(key, value)| put(&mut config, key, value));
+    flags
+        .into_iter()
+        .filter(|(key, _)| *key != "config")
+        .for_each(|(key, value)| put(&mut config, key, value));
     for key in ["cluster-cidr", "cluster-dns", "node-external-ip", "node-ip", "service-cidr"] {
         let joined = Vec::from_iter(config.values(key)).join(",").replace(' ', "");
         config.take(key);
@@ -128,15 +140,24 @@ mod tests {
         for save in saves {
             let temporary = tempfile::tempdir().unwrap();
             let file = temporary.path().join("config.yaml");
-            for (path, text) in [(file.clone(), main), (file.with_added_extension("d").join("a.yml"), "tls-san+: b\nnode-label: b=2")] {
+            for (path, text) in [
+                (file.clone(), main),
+                (file.with_added_extension("d").join("a.yml"), "tls-san+: b\nnode-label: b=2"),
+            ] {
                 Content::File(save(text), 0o600).write(&path).unwrap();
             }
             let words = "server --tls-san c -t flag --debug --kubelet-arg --max-pods=5 --selinux=false";
             let words = Vec::from_iter(words.split(' ').map(str::to_owned));
             let variables = [("K3S_NODE_NAME", "variable"), ("K3S_URL", "https://a"), ("K3S_OTHER", "a")];
-            let mut config = merge(&words, &variables.map(|(name, value)| (name.into(), value.into())).into(), &file).unwrap();
-            add_recorded(&mut config, r#"["server","--node-name","old","--agent-token","********","--docker"]"#);
-            let mut found = Vec::from_iter(config.items.iter().map(|item| format!("{}={}", item.key, item.value)));
+            let mut config =
+                merge(&words, &variables.map(|(name, value)| (name.into(), value.into())).into(), &file)
+                    .unwrap();
+            add_recorded(
+                &mut config,
+                r#"["server","--node-name","old","--agent-token","********","--docker"]"#,
+            );
+            let mut found =
+                Vec::from_iter(config.items.iter().map(|item| format!("{}={}", item.key, item.value)));
             found.sort();
             let expected = "debug=true disable=servicelb disable=traefik docker=true kubelet-arg=--max-pods=5 \
                 node-ip=192.0.2.1,fd00::1 node-label=b=2 node-name=file selinux=false server=https://a tls-san=a \

@@ -46,18 +46,24 @@ fn decrypt(stored: &[u8], password: &str) -> Option<serde_json::Value> {
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA1, ITERATIONS, salt.as_bytes(), password.as_bytes(), &mut key);
     let (nonce, sealed) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
     let cipher = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).ok()?);
-    serde_json::from_slice(cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed).ok()?).ok()
+    serde_json::from_slice(
+        cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed).ok()?,
+    )
+    .ok()
 }
 
 impl Bootstrap {
     /// What the datastore lacks, or none of the `tokens` decrypts, is read from the files in `server`.
     pub fn read(stored: &[KeyValue], tokens: &[String], server: &Path) -> Result<Bootstrap> {
         let sealed = stored.iter().filter(|kv| kv.key.starts_with(b"/bootstrap/"));
-        let opened = sealed.flat_map(|kv| tokens.iter().filter_map(|token| decrypt(&kv.value, password(token)))).next();
+        let opened = sealed
+            .flat_map(|kv| tokens.iter().filter_map(|token| decrypt(&kv.value, password(token))))
+            .next();
         let mut files = HashMap::new();
         for (name, path) in FILES.map(|(name, path)| (name, server.join(path))) {
             // Early releases have the content without the time.
-            let encoded = opened.as_ref().and_then(|all| all[name]["Content"].as_str().or(all[name].as_str()));
+            let encoded =
+                opened.as_ref().and_then(|all| all[name]["Content"].as_str().or(all[name].as_str()));
             if let Some(bytes) = encoded.and_then(|text| BASE64_STANDARD.decode(text).ok()) {
                 files.insert(name, components::text::decode(&bytes)?);
             } else if path.exists() {
@@ -71,13 +77,19 @@ impl Bootstrap {
         let file = |name: &str| {
             self.files.get(name).cloned().with_context(|| {
                 let token = server.join("token");
-                format!("k3s's {name} is in neither its files nor its datastore: put the cluster's token into {}", token.display())
+                format!(
+                    "k3s's {name} is in neither its files nor its datastore: put the cluster's token into {}",
+                    token.display()
+                )
             })
         };
         Ok(Keys {
             ca: CertKeyPair { certificate: file("ServerCA")?, key: file("ServerCAKey")? },
             client_cas: file("ClientCA")?,
-            front_proxy_ca: CertKeyPair { certificate: file("RequestHeaderCA")?, key: file("RequestHeaderCAKey")? },
+            front_proxy_ca: CertKeyPair {
+                certificate: file("RequestHeaderCA")?,
+                key: file("RequestHeaderCAKey")?,
+            },
             service_account_keys: file("ServiceKey")?,
             service_account_public_keys: file("ServiceKey")?,
         })
@@ -108,14 +120,18 @@ mod tests {
         let server = tempfile::tempdir().unwrap();
         std::fs::create_dir(server.path().join("cred")).unwrap();
         std::fs::write(server.path().join("cred/passwd"), "file,server,server,k3s:server\n").unwrap();
-        let stored = [KeyValue { key: "/bootstrap/2bb80d537b1d".into(), value: SEALED.into(), ..Default::default() }];
+        let stored =
+            [KeyValue { key: "/bootstrap/2bb80d537b1d".into(), value: SEALED.into(), ..Default::default() }];
         for (token, of_server, of_node) in [
             ("K10abc::server:secret\n", "secret", Some("a,\"b")),
             ("secret", "secret", Some("a,\"b")),
             ("wrong", "file", None),
         ] {
             let read = Bootstrap::read(&stored, &[token.to_owned()], server.path()).unwrap();
-            assert_eq!((&*read.password_of("server").unwrap(), read.password_of("node").as_deref()), (of_server, of_node));
+            assert_eq!(
+                (&*read.password_of("server").unwrap(), read.password_of("node").as_deref()),
+                (of_server, of_node)
+            );
             assert!(read.keys(server.path()).is_err());
         }
     }

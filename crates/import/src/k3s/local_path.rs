@@ -1,6 +1,8 @@
 //! Hands the classes, claims and volumes of Rancher's provisioner to Corten's. Pure.
 
-use kinds::volume_binding::{BETA_STORAGE_PROVISIONER, PROVISIONED_BY, PROVISIONER_FINALIZER, STORAGE_PROVISIONER};
+use kinds::volume_binding::{
+    BETA_STORAGE_PROVISIONER, PROVISIONED_BY, PROVISIONER_FINALIZER, STORAGE_PROVISIONER,
+};
 use kubelet::local_path::{PROVISIONER, unsupported_in_class};
 use tree::{Value, json};
 
@@ -14,7 +16,8 @@ fn adopt_volume(volume: &mut Value, new_path: impl Fn(&str, &str) -> String) -> 
     let spec = &volume["spec"];
     let old = spec["local"]["path"].as_str().or(spec["hostPath"]["path"].as_str())?.to_owned();
     let here = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node_of(volume)?]});
-    volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}});
+    volume["spec"]["nodeAffinity"] =
+        json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}});
     volume["spec"]["local"] = json!({"path": new_path(name(volume), &old)});
     remove_field(volume, "/spec", "hostPath");
     volume["metadata"]["annotations"][PROVISIONED_BY] = PROVISIONER.into();
@@ -28,8 +31,11 @@ pub fn adopt(objects: &mut Objects, report: &mut Report, new_path: impl Fn(&str,
     objects.edit("storageclasses/", |class| {
         if class["provisioner"] == RANCHER {
             class["provisioner"] = PROVISIONER.into();
-            let ignored = tree::from_value(class.clone()).map(|class| unsupported_in_class(&class)).unwrap_or_default();
-            ignored.iter().for_each(|why| report.differs(format!("in the StorageClass {}, {why}", name(class))));
+            let ignored =
+                tree::from_value(class.clone()).map(|class| unsupported_in_class(&class)).unwrap_or_default();
+            ignored
+                .iter()
+                .for_each(|why| report.differs(format!("in the StorageClass {}, {why}", name(class))));
         }
     });
     objects.edit("persistentvolumeclaims/", |claim| {
@@ -49,6 +55,12 @@ pub fn adopt(objects: &mut Objects, report: &mut Report, new_path: impl Fn(&str,
             }
         }
     });
-    report.differs_for("these volumes were of the type hostPath and become local, so a pod's fsGroup applies", host_paths);
-    report.differs_for("these volumes belong to no single node, and nothing deletes them with their claims", left);
+    report.differs_for(
+        "these volumes were of the type hostPath and become local, so a pod's fsGroup applies",
+        host_paths,
+    );
+    report.differs_for(
+        "these volumes belong to no single node, and nothing deletes them with their claims",
+        left,
+    );
 }

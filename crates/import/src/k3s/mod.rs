@@ -48,12 +48,19 @@ struct K3s<'a> {
     storage: Option<&'a Path>,
 }
 
-pub fn survey(draft: &mut Draft, options: &Options, from: Option<&Path>, storage: Option<&Path>) -> Result<Survey> {
+pub fn survey(
+    draft: &mut Draft,
+    options: &Options,
+    from: Option<&Path>,
+    storage: Option<&Path>,
+) -> Result<Survey> {
     let services = service::find("/".as_ref())?;
     let none = service::Service::default();
     let service = services.first().unwrap_or(&none);
-    draft.config = arguments::merge(&service.words, &service.variables, &Path::new(CONFIG_DIR).join("config.yaml"))?;
-    let data = std::path::absolute(from.unwrap_or(draft.config.get("data-dir").unwrap_or(DATA_DIR).as_ref()))?;
+    draft.config =
+        arguments::merge(&service.words, &service.variables, &Path::new(CONFIG_DIR).join("config.yaml"))?;
+    let data =
+        std::path::absolute(from.unwrap_or(draft.config.get("data-dir").unwrap_or(DATA_DIR).as_ref()))?;
     ensure!(
         data.join("server").is_dir() || data.join("agent").is_dir(),
         "{} is not the data directory of a k3s: --from names another",
@@ -66,26 +73,42 @@ pub fn survey(draft: &mut Draft, options: &Options, from: Option<&Path>, storage
         draft.directory.root.display()
     );
     let copies = draft.config_dir.join("k3s");
-    draft.files.doomed = vec![(CONFIG_DIR.into(), draft.config_dir.clone()), (data.clone(), copies.clone()), (real.clone(), copies)];
+    draft.files.doomed = vec![
+        (CONFIG_DIR.into(), draft.config_dir.clone()),
+        (data.clone(), copies.clone()),
+        (real.clone(), copies),
+    ];
 
     let is_own = |process: &Process| {
         let runs_node = process.words.get(1).is_some_and(|word| word == "server" || word == "agent");
-        (process.is("k3s") && runs_node) || (process.program.starts_with(real.join("data")) && !process.is("kubectl"))
+        (process.is("k3s") && runs_node)
+            || (process.program.starts_with(real.join("data")) && !process.is("kubectl"))
     };
-    let is_running = draft.check_stopped(is_own, "k3s-killall.sh stops k3s and its containers", options.dry_run)?;
-    let is_server = service.words.first().map_or(data.join("server/tls").exists() || data.join("server/db").exists(), |word| word == "server");
+    let is_running =
+        draft.check_stopped(is_own, "k3s-killall.sh stops k3s and its containers", options.dry_run)?;
+    let is_server = service
+        .words
+        .first()
+        .map_or(data.join("server/tls").exists() || data.join("server/db").exists(), |word| word == "server");
     let mut k3s = K3s { draft, options, data, is_running, has_service: !services.is_empty(), storage };
     let role = k3s.role(is_server || options.snapshot.is_some())?;
     k3s.add_node_files()?;
 
     let K3s { draft, data, .. } = k3s;
-    let has_containerd = draft.config.get("container-runtime-endpoint").is_none() && !draft.config.is_true("disable-agent");
+    let has_containerd =
+        draft.config.get("container-runtime-endpoint").is_none() && !draft.config.is_true("disable-agent");
     if draft.config.get("container-runtime-endpoint").is_some() {
-        draft.report.differs("k3s's stopped pods keep theirs from starting again: remove them with crictl rmp --all");
+        draft
+            .report
+            .differs("k3s's stopped pods keep theirs from starting again: remove them with crictl rmp --all");
     }
-    let is_proxy = |name: &str| ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].contains(&name.to_uppercase().as_str());
+    let is_proxy =
+        |name: &str| ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].contains(&name.to_uppercase().as_str());
     // Those for containerd alone come first, and so yield to the others.
-    let proxies = service.variables.iter().map(|(name, value)| (name.trim_start_matches("CONTAINERD_").to_owned(), value.clone()));
+    let proxies = service
+        .variables
+        .iter()
+        .map(|(name, value)| (name.trim_start_matches("CONTAINERD_").to_owned(), value.clone()));
     Ok(Survey {
         role,
         containerd: Some(data.join("agent/containerd")).filter(|root| has_containerd && root.exists()),
@@ -122,16 +145,25 @@ impl K3s<'_> {
             key: certificate.with_extension("key"),
             certificate,
         };
-        Ok(Role::Joining(Box::new(Joiner::new((&mut self.draft.config, &mut self.draft.report), &url, files, is_server, self.is_running)?)))
+        Ok(Role::Joining(Box::new(Joiner::new(
+            (&mut self.draft.config, &mut self.draft.report),
+            &url,
+            files,
+            is_server,
+            self.is_running,
+        )?)))
     }
 
     fn datastore(&self) -> Result<PathBuf> {
         let config = &self.draft.config;
-        let external = config.get("datastore-endpoint").or(config.argument("kube-apiserver-arg", "etcd-servers"));
+        let external =
+            config.get("datastore-endpoint").or(config.argument("kube-apiserver-arg", "etcd-servers"));
         let (etcd, sqlite) = (self.data.join("server/db/etcd"), self.data.join("server/db/state.db"));
         match (&self.options.snapshot, external.map(|url| url.strip_prefix("sqlite://"))) {
             (Some(file), _) => Ok(file.clone()),
-            (None, Some(Some(path))) if !path.is_empty() => Ok(self.data.join("server").join(path.split('?').next().unwrap_or(path))),
+            (None, Some(Some(path))) if !path.is_empty() => {
+                Ok(self.data.join("server").join(path.split('?').next().unwrap_or(path)))
+            }
             // Not quoted: the URL may have a password.
             (None, Some(None)) => bail!(
                 "k3s has an external datastore. For etcd, give --snapshot with a snapshot of it; MySQL and PostgreSQL \
@@ -160,7 +192,8 @@ impl K3s<'_> {
         let of_user = own_file.map(|file| components::text::read(file.as_ref())).transpose()?;
         let encryption = of_user.as_deref().or(bootstrap.encryption_config());
         let objects = self.draft.runtime.block_on(Objects::read(contents, encryption));
-        let mut objects = objects.with_context(|| format!("reading {}; nothing was changed", path.display()))?;
+        let mut objects =
+            objects.with_context(|| format!("reading {}; nothing was changed", path.display()))?;
 
         let draft = &mut *self.draft;
         cluster::check_version(&objects, "", &mut draft.report)?;
@@ -185,22 +218,32 @@ impl K3s<'_> {
 
     fn edit_objects(&mut self, objects: &mut Objects) {
         let (draft, server) = (&mut *self.draft, self.data.join("server"));
-        settings::add_cidrs(&mut draft.config, text(&objects.get("services/specs/default/kubernetes")["spec"]["clusterIP"]));
+        settings::add_cidrs(
+            &mut draft.config,
+            text(&objects.get("services/specs/default/kubernetes")["spec"]["clusterIP"]),
+        );
         // Its listener adds the names that clients ask for. Addresses in that list may be from long ago.
         let asked = fields(&objects.get("secrets/kube-system/k3s-serving")["metadata"]["annotations"]);
-        let asked = asked.filter(|(key, _)| key.starts_with("listener.cattle.io/cn-")).map(|(_, name)| text(name));
+        let asked =
+            asked.filter(|(key, _)| key.starts_with("listener.cattle.io/cn-")).map(|(_, name)| text(name));
         let mut names = keys::names_in(&server.join("tls/serving-kube-apiserver.crt"));
         names.extend(asked.filter(|name| name.parse::<std::net::IpAddr>().is_err()).map(str::to_owned));
         cluster::add_server_names(names, objects, draft);
 
         let is_skipped = |file: &str| {
             let path = server.join("manifests").join(file);
-            [path.with_added_extension("skip"), path.join("metrics-server-deployment.yaml.skip")].iter().any(|it| it.exists())
+            [path.with_added_extension("skip"), path.join("metrics-server-deployment.yaml.skip")]
+                .iter()
+                .any(|it| it.exists())
         };
         let skipped = PACKAGED.iter().filter(|(_, file)| is_skipped(file)).map(|(name, _)| *name).collect();
         let (mut config, mut report) = (draft.config.clone(), std::mem::take(&mut draft.report));
         Editor { objects, config: &mut config, report: &mut report, skipped }.run(|name, old| {
-            draft.volume_parent(Path::new(old).parent().unwrap_or("/".as_ref())).join(name).display().to_string()
+            draft
+                .volume_parent(Path::new(old).parent().unwrap_or("/".as_ref()))
+                .join(name)
+                .display()
+                .to_string()
         });
         (draft.config, draft.report) = (config, report);
         cluster::prepare(objects, "k3s", self.is_running, draft);
@@ -216,7 +259,11 @@ impl K3s<'_> {
             }
         }
         if let Some(storage) = self.storage.map(std::path::absolute).transpose()? {
-            ensure!(!files.is_doomed(&storage), "uninstalling k3s would delete {}: give another directory", storage.display());
+            ensure!(
+                !files.is_doomed(&storage),
+                "uninstalling k3s would delete {}: give another directory",
+                storage.display()
+            );
             config.set("default-local-storage-path", storage.to_string_lossy());
         }
         if is_server {
@@ -238,18 +285,21 @@ impl K3s<'_> {
         let (of_servers, of_agents) = (bootstrap.password_of("server"), bootstrap.password_of("node"));
         let of_agents = of_agents.filter(|password| Some(password) != of_servers.as_ref());
         for (key, password) in [("token", of_servers), ("agent-token", of_agents)] {
-            if let Some(password) = password.filter(|_| self.draft.config.get(&format!("{key}-file")).is_none()) {
+            if let Some(password) =
+                password.filter(|_| self.draft.config.get(&format!("{key}-file")).is_none())
+            {
                 self.draft.config.set(key, password);
             }
         }
     }
 
     fn add_server_files(&mut self) -> Result<()> {
-        let (Draft { files, directory, report, .. }, manifests) = (&mut *self.draft, self.data.join("server/manifests"));
+        let (Draft { files, directory, report, .. }, manifests) =
+            (&mut *self.draft, self.data.join("server/manifests"));
         let before = files.list.len();
         for path in entries(&manifests)? {
             let name = path.strip_prefix(&manifests)?;
-            if !PACKAGED.iter().any(|(_, file)| name == *file || name == format!("{file}.skip")) {
+            if !PACKAGED.iter().any(|(_, file)| name == *file || *name == format!("{file}.skip")) {
                 files.copy(&path, &directory.manifests().join(name))?;
             }
         }
@@ -267,7 +317,8 @@ impl K3s<'_> {
         if registries.exists() {
             config.set_default("private-registry", registries.to_string_lossy());
         }
-        let (providers, programs) = (format!("{CREDENTIAL_PROVIDERS}/config.yaml"), format!("{CREDENTIAL_PROVIDERS}/bin"));
+        let (providers, programs) =
+            (format!("{CREDENTIAL_PROVIDERS}/config.yaml"), format!("{CREDENTIAL_PROVIDERS}/bin"));
         if Path::new(&providers).exists() && Path::new(&programs).exists() {
             config.set_default("image-credential-provider-config", providers);
             config.set_default("image-credential-provider-bin-dir", programs);
@@ -282,8 +333,11 @@ impl K3s<'_> {
         let text = "these kubelet drop-ins are not read; name a folder with them in kubelet-arg config-dir";
         report.differs_for(text, drop_ins.iter().map(|path| path.display()));
         let mut templates = entries(&self.data.join("agent/etc/containerd"))?;
-        templates.retain(|path| path.extension().is_some_and(|it| it == "tmpl") || path.to_string_lossy().ends_with(".toml.d"));
-        let text = "these changes of containerd's configuration are not read; runtime-handler adds an OCI runtime";
+        templates.retain(|path| {
+            path.extension().is_some_and(|it| it == "tmpl") || path.to_string_lossy().ends_with(".toml.d")
+        });
+        let text =
+            "these changes of containerd's configuration are not read; runtime-handler adds an OCI runtime";
         report.differs_for(text, templates.iter().map(|path| path.display()));
         Ok(())
     }

@@ -28,7 +28,7 @@ fn expand(text: &str, variables: &Variables) -> String {
         result += before;
         let end = after.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(after.len());
         let starts_word = result.chars().next_back().is_none_or(char::is_whitespace);
-        let bare = Some(after.split_at(end)).filter(|_| starts_word && end > 0);
+        let bare = (starts_word && end > 0).then(|| after.split_at(end));
         let named = after.strip_prefix('{').and_then(|inner| inner.split_once('}')).or(bare);
         result += named.map_or("$", |(name, _)| variables.get(name).map_or("", String::as_str));
         rest = named.map_or(after, |(_, rest)| rest);
@@ -38,7 +38,8 @@ fn expand(text: &str, variables: &Variables) -> String {
 
 /// The arguments in a command line, if it runs a server or an agent.
 fn arguments(line: &str, variables: &Variables) -> Result<Vec<String>> {
-    let words = shlex::split(&expand(line, variables)).context("a quote in its command line is not closed")?;
+    let words =
+        shlex::split(&expand(line, variables)).context("a quote in its command line is not closed")?;
     let own = words.into_iter().skip_while(|word| word != "server" && word != "agent");
     Ok(own.take_while(|word| !word.starts_with('>')).collect())
 }
@@ -56,7 +57,10 @@ fn read_unit(root: &Path, file: &Path, name: &str) -> Result<Service> {
         let text = components::text::read(path)?;
         let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
         for line in Vec::from_iter(lines).join("\n").replace("\\\n", " ").lines() {
-            let line = line.trim_end_matches('\\').replace("%%", "\0").replace("%N", name.trim_end_matches(".service"));
+            let line = line
+                .trim_end_matches('\\')
+                .replace("%%", "\0")
+                .replace("%N", name.trim_end_matches(".service"));
             match line.replace('\0', "%").split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
                 Some(("ExecStart", value)) => value.clone_into(&mut command),
                 Some(("Environment", value)) => variables.extend(crate::host::parse_variables(value)),
@@ -87,7 +91,10 @@ pub fn find(root: &Path) -> Result<Vec<Service>> {
     let mut services = BTreeMap::new();
     for folder in UNIT_FOLDERS.into_iter().chain(["etc/init.d"]) {
         for file in entries(&root.join(folder))?.iter().filter(|file| file.is_file()) {
-            let Some(name) = file.file_name().and_then(|it| it.to_str()).filter(|it| it.starts_with("k3s")) else { continue };
+            let Some(name) = file.file_name().and_then(|it| it.to_str()).filter(|it| it.starts_with("k3s"))
+            else {
+                continue;
+            };
             let service = match (folder, name.ends_with(".service")) {
                 ("etc/init.d", _) => read_script(root, file, name),
                 (_, true) => read_unit(root, file, name),
@@ -125,7 +132,8 @@ mod tests {
         let variables = "# It's a comment\nK3S_TOKEN='a b'\nexport MORE=\"--debug -v 2\"\n";
         let replaced = "[Service]\nEnvironment=\"K3S_TOKEN=a b\" A=b\nExecStart=\n\
             ExecStart=k3s server --node-label \"a=b c\" --debug -v 2";
-        let saves: [fn(&str) -> String; 2] = [str::to_owned, |text| format!("\u{feff}{}", text.replace('\n', "\r\n"))];
+        let saves: [fn(&str) -> String; 2] =
+            [str::to_owned, |text| format!("\u{feff}{}", text.replace('\n', "\r\n"))];
         for files in [
             [("etc/systemd/system/k3s.service", unit), ("etc/systemd/system/k3s.service.env", variables)],
             [("usr/lib/systemd/system/k3s.service", unit), ("etc/default/k3s", variables)],
@@ -134,11 +142,21 @@ mod tests {
         ] {
             for save in saves {
                 let [service] = &services(&files, save)[..] else { panic!("{files:?}") };
-                assert_eq!(service.words, ["server", "--node-label", "a=b c", "--debug", "-v", "2"], "{files:?}");
+                assert_eq!(
+                    service.words,
+                    ["server", "--node-label", "a=b c", "--debug", "-v", "2"],
+                    "{files:?}"
+                );
                 assert_eq!(service.variables["K3S_TOKEN"], "a b");
             }
         }
-        assert_eq!(services(&[("etc/systemd/system/k3s-backup.service", "ExecStart=k3s etcd-snapshot save")], saves[0]), []);
+        assert_eq!(
+            services(
+                &[("etc/systemd/system/k3s-backup.service", "ExecStart=k3s etcd-snapshot save")],
+                saves[0]
+            ),
+            []
+        );
     }
 
     proptest::proptest! {

@@ -23,8 +23,15 @@ const USED_UP: [&str; 10] = [
 ];
 
 /// Corten refuses these, but no workload and no protection depends on them.
-const HARMLESS: [&str; 7] =
-    ["enable-pprof", "etcd-arg", "etcd-snapshot-name", "helm-controller-arg", "log", "vmodule", "write-kubeconfig-name"];
+const HARMLESS: [&str; 7] = [
+    "enable-pprof",
+    "etcd-arg",
+    "etcd-snapshot-name",
+    "helm-controller-arg",
+    "log",
+    "vmodule",
+    "write-kubeconfig-name",
+];
 
 /// `k3s agent` skips all other keys of its file.
 const OF_AGENTS: &str = "airgap-extra-registry alsologtostderr apiserver-lb-policy bind-address container-runtime-endpoint \
@@ -42,13 +49,18 @@ pub fn sort_out(config: &mut Config, is_server: bool, without: &[String], report
     }
     let up = arguments::command::<up_flags::Flags>("up");
     let is_ignored = |key: &str| match is_server {
-        true => k3s_key(key) == K3sKey::Unknown && up.get_arguments().all(|flag| flag.get_long() != Some(key)),
+        true => {
+            k3s_key(key) == K3sKey::Unknown && up.get_arguments().all(|flag| flag.get_long() != Some(key))
+        }
         false => !OF_AGENTS.split(' ').any(|own| own == key),
     };
-    let ignored = Vec::from_iter(config.items.extract_if(.., |item| is_ignored(&item.key)).map(|item| item.key));
+    let ignored =
+        Vec::from_iter(config.items.extract_if(.., |item| is_ignored(&item.key)).map(|item| item.key));
     report.differs_for("k3s has ignored these keys, and they are dropped", ignored);
     // Any other name is that of a user's manifest, which k3s has deleted.
-    let is_feature = |name: &str| name == "servicelb" || PACKAGED.iter().any(|(own, _)| *own == name && name != "rolebindings");
+    let is_feature = |name: &str| {
+        name == "servicelb" || PACKAGED.iter().any(|(own, _)| *own == name && name != "rolebindings")
+    };
     config.items.retain(|item| item.key != "disable" || is_feature(&item.value));
 
     let mut reported = std::collections::BTreeSet::new();
@@ -61,7 +73,9 @@ pub fn sort_out(config: &mut Config, is_server: bool, without: &[String], report
         }
         match HARMLESS.contains(&key.as_str()) {
             true => report.differs(format!("the setting {key} is left out: {advice}")),
-            false => report.refuse(format!("{key} is not supported: {advice}. To import without it, give --without {key}")),
+            false => report.refuse(format!(
+                "{key} is not supported: {advice}. To import without it, give --without {key}"
+            )),
         }
     }
 }
@@ -69,7 +83,10 @@ pub fn sort_out(config: &mut Config, is_server: bool, without: &[String], report
 /// What a server of k3s does without being told, and Corten's does not.
 pub fn add_server_defaults(config: &mut Config) {
     const API_SERVER: &str = "kube-apiserver-arg";
-    if ["anonymous-auth", "authentication-config"].iter().all(|flag| config.argument(API_SERVER, flag).is_none()) {
+    if ["anonymous-auth", "authentication-config"]
+        .iter()
+        .all(|flag| config.argument(API_SERVER, flag).is_none())
+    {
         config.set("anonymous-auth", "false");
     }
     if config.argument(API_SERVER, "api-audiences").is_none() {

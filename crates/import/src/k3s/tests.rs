@@ -40,12 +40,18 @@ services/specs/a/web: {metadata: {finalizers: [service.kubernetes.io/load-balanc
 fn edit(more: &str, disabled: &[&str], skipped: &[&'static str]) -> (Objects, Config) {
     let owner = "objectset.rio.cattle.io/owner";
     let yaml = format!("{CLUSTER}{more}")
-        .replace("ADDON", &format!("{owner}-gvk: 'k3s.cattle.io/v1, Kind=Addon', {owner}-namespace: kube-system, {owner}-name:"))
+        .replace(
+            "ADDON",
+            &format!(
+                "{owner}-gvk: 'k3s.cattle.io/v1, Kind=Addon', {owner}-namespace: kube-system, {owner}-name:"
+            ),
+        )
         .replace("RELEASE", "meta.helm.sh/release-namespace: kube-system, meta.helm.sh/release-name:");
     let (mut objects, mut config) = (Objects::of_yaml(&yaml), Config::default());
     disabled.iter().for_each(|name| config.add("disable", *name));
     let (report, skipped) = (&mut Report::default(), skipped.iter().copied().collect());
-    Editor { objects: &mut objects, config: &mut config, report, skipped }.run(|name, _| format!("/new/{name}"));
+    Editor { objects: &mut objects, config: &mut config, report, skipped }
+        .run(|name, _| format!("/new/{name}"));
     (objects, config)
 }
 
@@ -60,9 +66,15 @@ fn the_add_ons_give_way_and_the_users_objects_stay() {
     let node = tree::json!({"name": "a", "finalizers": ["mine"], "annotations": {"mine": "a"}});
     assert_eq!(objects.get("minions/a")["metadata"], node);
     let has_status = |key: &str| !objects.get(key)["status"]["loadBalancer"]["ingress"].is_null();
-    assert_eq!(["ingress/a/web", "ingress/c/web", "services/specs/a/web"].map(has_status), [false, true, false]);
+    assert_eq!(
+        ["ingress/a/web", "ingress/c/web", "services/specs/a/web"].map(has_status),
+        [false, true, false]
+    );
     assert!(objects.get("services/specs/a/web")["metadata"]["finalizers"][0].is_null());
-    assert_eq!(annotation(objects.get("namespaces/kube-system"), ingress::controller::AVAILABLE_ALIASES), "traefik");
+    assert_eq!(
+        annotation(objects.get("namespaces/kube-system"), ingress::controller::AVAILABLE_ALIASES),
+        "traefik"
+    );
 
     let volume = objects.get("persistentvolumes/pvc-1");
     assert!(volume["spec"]["local"]["path"] == "/new/pvc-1" && volume["spec"]["hostPath"].is_null());
@@ -100,10 +112,15 @@ fn every_refused_key_is_reported_and_only_harmless_ones_are_left_out_unasked() {
         let (mut config, mut report) = (Config::default(), Report::default());
         let pairs = "docker=true selinux=true rootless=false vpn-auth=secret log=/a typo=1 data-dir=/a disable=mine \
             disable=traefik node-label=a";
-        pairs.split(' ').filter_map(|pair| pair.split_once('=')).for_each(|(key, value)| config.add(key, value));
+        pairs
+            .split(' ')
+            .filter_map(|pair| pair.split_once('='))
+            .for_each(|(key, value)| config.add(key, value));
         settings::sort_out(&mut config, is_server, &["selinux".to_owned()], &mut report);
         assert!(!format!("{report:?}").contains("secret"));
-        let kept = Vec::from_iter(config.items.iter().filter(|item| !item.is_left_out).map(|item| item.value.as_str()));
+        let kept = Vec::from_iter(
+            config.items.iter().filter(|item| !item.is_left_out).map(|item| item.value.as_str()),
+        );
         let refused = Vec::from_iter(report.obstacles.iter().filter_map(|text| text.split(' ').next()));
         (kept.join(" "), refused.join(" "))
     };

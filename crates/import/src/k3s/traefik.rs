@@ -34,7 +34,10 @@ pub fn reason_to_stay(objects: &Objects) -> Option<String> {
         }
     }
     let is_traefiks = |gateway: &&Value| {
-        let class = format!("gateway.networking.k8s.io/gatewayclasses/{}", text(&gateway["spec"]["gatewayClassName"]));
+        let class = format!(
+            "gateway.networking.k8s.io/gatewayclasses/{}",
+            text(&gateway["spec"]["gatewayClassName"])
+        );
         text(&objects.get(&class)["spec"]["controllerName"]).starts_with("traefik.io/")
     };
     if let Some(gateway) = objects.below("gateway.networking.k8s.io/gateways/").find(is_traefiks) {
@@ -46,7 +49,8 @@ pub fn reason_to_stay(objects: &Objects) -> Option<String> {
 
 /// Its release of CRDs also has those of Gateway API, which stay.
 pub fn is_part(key: &str, object: &Value) -> bool {
-    let is_record = key.starts_with("secrets/kube-system/sh.helm.release.v1.") && RELEASES.contains(&label(object, "name"));
+    let is_record = key.starts_with("secrets/kube-system/sh.helm.release.v1.")
+        && RELEASES.contains(&label(object, "name"));
     match key.starts_with(CRDS) {
         true => is_installed_by(object, &RELEASES) && GROUPS.contains(&text(&object["spec"]["group"])),
         false => is_record || is_of_chart(key, object, &RELEASES) || is_installed_by(object, &["traefik"]),
@@ -55,7 +59,9 @@ pub fn is_part(key: &str, object: &Value) -> bool {
 
 fn is_served(ingress: &Value, has_other_default: bool) -> bool {
     let class = ingress["metadata"]["annotations"]["kubernetes.io/ingress.class"].as_str();
-    class.or(ingress["spec"]["ingressClassName"].as_str()).map_or(!has_other_default, |class| class == "traefik")
+    class
+        .or(ingress["spec"]["ingressClassName"].as_str())
+        .map_or(!has_other_default, |class| class == "traefik")
 }
 
 /// Makes the built-in Ingress serve what Traefik has served.
@@ -65,9 +71,11 @@ pub fn hand_over(objects: &mut Objects, config: &mut Config, report: &mut Report
             namespace["metadata"]["annotations"][AVAILABLE_ALIASES] = "traefik".into();
         }
     });
-    let is_default = |class: &Value| annotation(class, "ingressclass.kubernetes.io/is-default-class") == "true";
+    let is_default =
+        |class: &Value| annotation(class, "ingressclass.kubernetes.io/is-default-class") == "true";
     let has_other_default = objects.below("ingressclasses/").any(is_default);
-    let (mut namespaces, mut with_tls, mut annotated) = (BTreeMap::<_, BTreeSet<_>>::new(), Vec::new(), Vec::new());
+    let (mut namespaces, mut with_tls, mut annotated) =
+        (BTreeMap::<_, BTreeSet<_>>::new(), Vec::new(), Vec::new());
     objects.edit("ingress/", |ingress| {
         if !is_served(ingress, has_other_default) {
             return;
@@ -75,7 +83,10 @@ pub fn hand_over(objects: &mut Objects, config: &mut Config, report: &mut Report
         // An Ingress with another controller's status is left to that.
         remove_field(ingress, "/status/loadBalancer", "ingress");
         for host in items(&ingress["spec"]["rules"]).filter_map(|rule| rule["host"].as_str()) {
-            namespaces.entry(host.to_owned()).or_default().insert(text(&ingress["metadata"]["namespace"]).to_owned());
+            namespaces
+                .entry(host.to_owned())
+                .or_default()
+                .insert(text(&ingress["metadata"]["namespace"]).to_owned());
         }
         with_tls.extend(items(&ingress["spec"]["tls"]).next().map(|_| full_name(ingress)));
         let is_ignored = |key: &str| {
@@ -89,5 +100,8 @@ pub fn hand_over(objects: &mut Objects, config: &mut Config, report: &mut Report
         config.add("ingress-shared-hosts", host);
     }
     report.differs_for("HTTP is redirected to HTTPS for the TLS hosts of these Ingresses", with_tls);
-    report.differs_for("these Ingresses have annotations of Traefik that are not supported; see their events", annotated);
+    report.differs_for(
+        "these Ingresses have annotations of Traefik that are not supported; see their events",
+        annotated,
+    );
 }

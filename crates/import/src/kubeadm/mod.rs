@@ -22,13 +22,20 @@ use crate::{cluster, datastore};
 use static_pod::{StaticPod, read_yaml};
 
 const CONFIG_DIR: &str = "/etc/kubernetes";
-const STOP: &str = "stop it with `systemctl stop kubelet; crictl stop $(crictl ps -q); crictl stopp $(crictl pods -q)`";
+const STOP: &str =
+    "stop it with `systemctl stop kubelet; crictl stop $(crictl ps -q); crictl stopp $(crictl pods -q)`";
 
 pub fn survey(draft: &mut Draft, options: &Options) -> Result<Survey> {
     let kubeconfig = read_yaml(&Path::new(CONFIG_DIR).join("kubelet.conf"))?;
-    ensure!(!kubeconfig.is_null(), "kubeadm has not set this machine up: {CONFIG_DIR}/kubelet.conf is missing");
+    ensure!(
+        !kubeconfig.is_null(),
+        "kubeadm has not set this machine up: {CONFIG_DIR}/kubelet.conf is missing"
+    );
     draft.files.doomed = vec![(CONFIG_DIR.into(), draft.config_dir.join("kubeadm"))];
-    let is_kubelet = |process: &Process| process.is("kubelet") || (process.is("corten") && process.words.get(1).is_some_and(|it| it == "kubelet"));
+    let is_kubelet = |process: &Process| {
+        process.is("kubelet")
+            || (process.is("corten") && process.words.get(1).is_some_and(|it| it == "kubelet"))
+    };
     let is_running = draft.check_stopped(is_kubelet, STOP, options.dry_run)?;
 
     let certificate = Path::new(KUBELET_DIR).join("pki/kubelet-client-current.pem");
@@ -40,20 +47,39 @@ pub fn survey(draft: &mut Draft, options: &Options) -> Result<Survey> {
     let role = match keys.filter(|_| options.server.is_none()) {
         Some(keys) => Role::FirstServer(first_server(draft, options, (&api_server, &keys), is_running)?),
         None => {
-            let url = options.server.as_deref().unwrap_or(text(&kubeconfig["clusters"][0]["cluster"]["server"]));
-            let files = NodeFiles { ca: Path::new(CONFIG_DIR).join("pki/ca.crt"), key: certificate.clone(), certificate };
-            Role::Joining(Box::new(Joiner::new((&mut draft.config, &mut draft.report), url, files, is_server, is_running)?))
+            let url =
+                options.server.as_deref().unwrap_or(text(&kubeconfig["clusters"][0]["cluster"]["server"]));
+            let files = NodeFiles {
+                ca: Path::new(CONFIG_DIR).join("pki/ca.crt"),
+                key: certificate.clone(),
+                certificate,
+            };
+            Role::Joining(Box::new(Joiner::new(
+                (&mut draft.config, &mut draft.report),
+                url,
+                files,
+                is_server,
+                is_running,
+            )?))
         }
     };
 
     let mirrors = Path::new("/etc/containerd/certs.d");
     for registry in entries(mirrors)? {
-        draft.files.copy(&registry, &draft.directory.containerd().join("certs.d").join(registry.strip_prefix(mirrors)?))?;
+        draft.files.copy(
+            &registry,
+            &draft.directory.containerd().join("certs.d").join(registry.strip_prefix(mirrors)?),
+        )?;
     }
-    draft.report.differs("pods run in Corten's runtime; of containerd's configuration, only certs.d is copied");
+    draft
+        .report
+        .differs("pods run in Corten's runtime; of containerd's configuration, only certs.d is copied");
     let configured = read("/etc/containerd/config.toml".as_ref()).unwrap_or_default();
-    let root = configured.lines().find_map(|line| Some(line.strip_prefix("root")?.split_once('=')?.1.trim().trim_matches(['"', '\''])));
-    let has_unit = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"].map(|it| Path::new(it).join("kubelet.service"));
+    let root = configured.lines().find_map(|line| {
+        Some(line.strip_prefix("root")?.split_once('=')?.1.trim().trim_matches(['"', '\'']))
+    });
+    let has_unit = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"]
+        .map(|it| Path::new(it).join("kubelet.service"));
     let service = match Manager::detect() {
         Some(Manager::Systemd) => has_unit.iter().any(|unit| unit.exists()).then_some("kubelet.service"),
         _ => Path::new("/etc/init.d/kubelet").exists().then_some("kubelet"),
@@ -70,7 +96,9 @@ pub fn survey(draft: &mut Draft, options: &Options) -> Result<Survey> {
 
 fn add_kubelet(draft: &mut Draft, is_server: bool) -> Result<()> {
     let mut variables = host::Variables::new();
-    for file in [&format!("{KUBELET_DIR}/kubeadm-flags.env"), "/etc/default/kubelet", "/etc/sysconfig/kubelet"] {
+    for file in
+        [&format!("{KUBELET_DIR}/kubeadm-flags.env"), "/etc/default/kubelet", "/etc/sysconfig/kubelet"]
+    {
         variables.extend(host::read_variables(file.as_ref())?);
     }
     let lines = ["KUBELET_KUBEADM_ARGS", "KUBELET_EXTRA_ARGS"].iter().filter_map(|name| variables.get(*name));
@@ -102,17 +130,22 @@ fn add_kubelet(draft: &mut Draft, is_server: bool) -> Result<()> {
 }
 
 fn add_control_plane(draft: &mut Draft, api_server: &StaticPod) -> Result<Keys> {
-    let (controllers, scheduler) = (StaticPod::read("kube-controller-manager")?, StaticPod::read("kube-scheduler")?);
+    let (controllers, scheduler) =
+        (StaticPod::read("kube-controller-manager")?, StaticPod::read("kube-scheduler")?);
     settings::add_control_plane(&mut draft.config, [api_server, &controllers, &scheduler]);
     draft.config.set("pod-network", "none");
-    let path = |pod: &StaticPod, flag: &str| pod.flag(flag).map(PathBuf::from).with_context(|| format!("the control plane has no --{flag}"));
+    let path = |pod: &StaticPod, flag: &str| {
+        pod.flag(flag).map(PathBuf::from).with_context(|| format!("the control plane has no --{flag}"))
+    };
     let pair = |certificate: PathBuf| {
-        let key = read(&certificate.with_extension("key")).context("Corten issues its own certificates, and needs the CA's key")?;
+        let key = read(&certificate.with_extension("key"))
+            .context("Corten issues its own certificates, and needs the CA's key")?;
         anyhow::Ok(CertKeyPair { certificate: read(&certificate)?, key })
     };
     let verifying = api_server.flags().into_iter().filter(|(name, _)| name == "service-account-key-file");
     let keys = Keys {
-        ca: pair(Path::new(CONFIG_DIR).join("pki/ca.crt")).or_else(|error| pair(path(&controllers, "cluster-signing-cert-file").map_err(|_| error)?))?,
+        ca: pair(Path::new(CONFIG_DIR).join("pki/ca.crt"))
+            .or_else(|error| pair(path(&controllers, "cluster-signing-cert-file").map_err(|_| error)?))?,
         client_cas: read(&path(api_server, "client-ca-file")?)?,
         front_proxy_ca: pair(path(api_server, "requestheader-client-ca-file")?)?,
         service_account_keys: read(&path(api_server, "service-account-signing-key-file")?)?,
@@ -125,14 +158,26 @@ fn add_control_plane(draft: &mut Draft, api_server: &StaticPod) -> Result<Keys> 
     Ok(keys)
 }
 
-fn first_server(draft: &mut Draft, options: &Options, (api_server, keys): (&StaticPod, &Keys), is_running: bool) -> Result<Objects> {
+fn first_server(
+    draft: &mut Draft,
+    options: &Options,
+    (api_server, keys): (&StaticPod, &Keys),
+    is_running: bool,
+) -> Result<Objects> {
     let local = StaticPod::read("etcd")?.flag("data-dir").map(PathBuf::from);
-    let path = options.snapshot.clone().or(local).context("the cluster has an external etcd: give --snapshot with a snapshot of it")?;
+    let path = options
+        .snapshot
+        .clone()
+        .or(local)
+        .context("the cluster has an external etcd: give --snapshot with a snapshot of it")?;
     let contents = datastore::read(&path, is_running)?;
     let is_foreign = |key: &[u8]| !key.starts_with(b"/registry/") && key != b"compact_rev_key";
     let foreign = contents.keys.iter().filter(|kv| is_foreign(&kv.key));
-    let first_parts = Vec::from_iter(foreign.filter_map(|kv| Some(kv.key.split(|byte| *byte == b'/').find(|part| !part.is_empty())?.escape_ascii().to_string())));
-    let encryption = draft.config.get("encryption-provider-config").map(|file| read(file.as_ref())).transpose()?;
+    let first_parts = Vec::from_iter(foreign.filter_map(|kv| {
+        Some(kv.key.split(|byte| *byte == b'/').find(|part| !part.is_empty())?.escape_ascii().to_string())
+    }));
+    let encryption =
+        draft.config.get("encryption-provider-config").map(|file| read(file.as_ref())).transpose()?;
     let objects = draft.runtime.block_on(Objects::read(contents, encryption.as_deref()));
     let mut objects = objects.with_context(|| format!("reading {}; nothing was changed", path.display()))?;
 
@@ -142,9 +187,12 @@ fn first_server(draft: &mut Draft, options: &Options, (api_server, keys): (&Stat
     draft.report.differs_for("other programs' keys in etcd are not imported", first_parts);
     keys.add_to(draft)?;
     if draft.config.get("cluster-cidr").is_none() {
-        draft.report.differs("the pod CIDR is not known, so Services may hide the addresses of pods that call them");
+        draft
+            .report
+            .differs("the pod CIDR is not known, so Services may hide the addresses of pods that call them");
     }
-    let names = api_server.flag("tls-cert-file").map(|file| keys::names_in(file.as_ref())).unwrap_or_default();
+    let names =
+        api_server.flag("tls-cert-file").map(|file| keys::names_in(file.as_ref())).unwrap_or_default();
     cluster::add_server_names(names, &objects, draft);
     add_ons::replace(&mut objects, &mut draft.config, &mut draft.report);
     cluster::prepare(&mut objects, "kubeadm", is_running, draft);

@@ -29,7 +29,9 @@ const KUBELET_WIRING: &str = "cgroup-driver container-runtime container-runtime-
     healthzBindAddress healthzPort logging rotateCertificates serverTLSBootstrap staticPodPath";
 
 fn is_among(patterns: &str, name: &str) -> bool {
-    patterns.split(' ').any(|pattern| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start)))
+    patterns
+        .split(' ')
+        .any(|pattern| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start)))
 }
 
 pub fn add_control_plane(config: &mut Config, [api_server, controllers, scheduler]: [&StaticPod; 3]) {
@@ -44,9 +46,11 @@ pub fn add_control_plane(config: &mut Config, [api_server, controllers, schedule
     }
     let domain = config.get("cluster-domain").unwrap_or("cluster.local");
     let issuer = format!("service-account-issuer=https://kubernetes.default.svc.{domain}");
-    for (key, pod) in
-        [("kube-apiserver-arg", api_server), ("kube-controller-manager-arg", controllers), ("kube-scheduler-arg", scheduler)]
-    {
+    for (key, pod) in [
+        ("kube-apiserver-arg", api_server),
+        ("kube-controller-manager-arg", controllers),
+        ("kube-scheduler-arg", scheduler),
+    ] {
         let flags = pod.flags();
         // Of several issuers, the first one signs.
         let is_only_issuer = flags.iter().filter(|(name, _)| name == "service-account-issuer").count() == 1;
@@ -72,9 +76,14 @@ pub fn add_kubelet_flags(config: &mut Config, flags: &[(&str, &str)]) {
 pub fn own_kubelet_config(file: &Value) -> Option<Value> {
     let is_own = |(name, value): &(&str, &Value)| match *name {
         // kubeadm takes the tenth address of the Service CIDR, as Corten does. Another is that of a node's cache.
-        "clusterDNS" => text(&value[0]).starts_with("169.254.") || !(text(&value[0]).ends_with(".10") || text(&value[0]).ends_with(":a")),
+        "clusterDNS" => {
+            text(&value[0]).starts_with("169.254.")
+                || !(text(&value[0]).ends_with(".10") || text(&value[0]).ends_with(":a"))
+        }
         "resolvConf" => **value != "/run/systemd/resolve/resolv.conf",
-        _ => !is_among(KUBELET_WIRING, name) && **value != "0s" && **value != "" && **value != tree::json!({}),
+        _ => {
+            !is_among(KUBELET_WIRING, name) && **value != "0s" && **value != "" && **value != tree::json!({})
+        }
     };
     let own: tree::Map = fields(file).filter(is_own).map(|(name, value)| (name, value.clone())).collect();
     own.keys().any(|name| !["apiVersion", "kind"].contains(&name.as_str())).then(|| Value::Object(own))
@@ -100,12 +109,18 @@ mod tests {
         ));
         let mut config = Config::default();
         add_control_plane(&mut config, [&api_server, &StaticPod(Value::Null), &StaticPod(Value::Null)]);
-        add_kubelet_flags(&mut config, &[("node-ip", "192.0.2.1"), ("cgroup-driver", "systemd"), ("max-pods", "5")]);
+        add_kubelet_flags(
+            &mut config,
+            &[("node-ip", "192.0.2.1"), ("cgroup-driver", "systemd"), ("max-pods", "5")],
+        );
         let expected = "443 audit-policy-file=/srv/policy.yaml profiling=false 192.0.2.1 max-pods=5";
         assert_eq!(Vec::from_iter(config.items.iter().map(|item| item.value.as_str())).join(" "), expected);
 
         let plain = "kind: K\nclusterDNS: [10.96.0.10]\nsyncFrequency: 0s\nmemorySwap: {}\nrotateCertificates: true\n";
         assert_eq!(own_kubelet_config(&yaml(plain)), None);
-        assert_eq!(own_kubelet_config(&yaml(&format!("{plain}maxPods: 5"))), Some(yaml("{kind: K, maxPods: 5}")));
+        assert_eq!(
+            own_kubelet_config(&yaml(&format!("{plain}maxPods: 5"))),
+            Some(yaml("{kind: K, maxPods: 5}"))
+        );
     }
 }

@@ -33,13 +33,19 @@ impl StaticPod {
     }
 
     pub fn image_tag(&self) -> &str {
-        text(&self.container()["image"]).split('@').next().and_then(|name| name.rsplit(':').next()).unwrap_or_default()
+        text(&self.container()["image"])
+            .split('@')
+            .next()
+            .and_then(|name| name.rsplit(':').next())
+            .unwrap_or_default()
     }
 
     /// The machine's path for one in the container.
     fn on_host(&self, value: &str) -> Option<PathBuf> {
-        let mounts = items(&self.container()["volumeMounts"]).filter(|it| Path::new(value).starts_with(text(&it["mountPath"])));
-        let mount = mounts.max_by_key(|it| text(&it["mountPath"]).len()).filter(|_| value.starts_with('/'))?;
+        let mounts = items(&self.container()["volumeMounts"])
+            .filter(|it| Path::new(value).starts_with(text(&it["mountPath"])));
+        let mount =
+            mounts.max_by_key(|it| text(&it["mountPath"]).len()).filter(|_| value.starts_with('/'))?;
         let volume = items(&self.0["spec"]["volumes"]).find(|volume| volume["name"] == mount["name"])?;
         let rest = Path::new(value).strip_prefix(text(&mount["mountPath"])).ok()?;
         Some(Path::new(volume["hostPath"]["path"].as_str()?).iter().chain(rest).collect())
@@ -48,7 +54,8 @@ impl StaticPod {
     /// Its flags, with the machine's paths.
     pub fn flags(&self) -> Vec<(String, String)> {
         let words = items(&self.container()["command"]).chain(items(&self.container()["args"])).map(text);
-        let on_host = |value: &str| self.on_host(value).map_or(value.to_owned(), |path| path.display().to_string());
+        let on_host =
+            |value: &str| self.on_host(value).map_or(value.to_owned(), |path| path.display().to_string());
         let words = Vec::from_iter(words.map(str::to_owned));
         host::flags(&words).into_iter().map(|(name, value)| (name.to_owned(), on_host(value))).collect()
     }

@@ -11,8 +11,7 @@ const ADDON: &str = "objectset.rio.cattle.io/owner-gvk: 'k3s.cattle.io/v1, Kind=
 const HELM: &str = "meta.helm.sh/release-namespace: kube-system, meta.helm.sh/release-name:";
 
 /// Each file of a directory with its owner, mode, time and content.
-const DESCRIBE: &str =
-    "describe() { (cd $1; find . -printf '%p %y %U %m %T@ %l\\n' | sort; find . -type f -exec md5sum {} + | sort); }";
+const DESCRIBE: &str = "describe() { (cd $1; find . -printf '%p %y %U %m %T@ %l\\n' | sort; find . -type f -exec md5sum {} + | sort); }";
 const CHECKSUM: &str = "{ describe /var/lib/rancher; describe /etc/rancher; } | md5sum";
 
 /// As an editor on Windows saves it.
@@ -38,7 +37,8 @@ fn start_k3s(switch: &Switch, upstream: &str, nodes: u8) -> IsolatedMachine {
     prerequisites::require_programs(&["etcd", "openssl", "sqlite3"]);
     let machine = switch.boot(1);
     let objects = include_str!("objects.yaml").replace("@ADDON", ADDON).replace("@HELM", HELM);
-    let of_nodes = (1..=nodes).map(|number| format!("---\n{}", include_str!("node.yaml").replace("@N", &number.to_string())));
+    let of_nodes = (1..=nodes)
+        .map(|number| format!("---\n{}", include_str!("node.yaml").replace("@N", &number.to_string())));
     fs::write(machine.path("objects.yaml"), objects + &String::from_iter(of_nodes)).unwrap();
     fs::write(machine.path("k3s.sh"), include_str!("k3s.sh")).unwrap();
     fs::write(machine.path("config.yaml"), CONFIG).unwrap();
@@ -65,7 +65,8 @@ fn start_k3s(switch: &Switch, upstream: &str, nodes: u8) -> IsolatedMachine {
 /// A further machine of that k3s.
 fn add_machine(switch: &Switch, first: &IsolatedMachine, number: u8, role: &str) -> IsolatedMachine {
     let machine = switch.boot(number);
-    let (data, of_server) = (machine.path("own/var/lib/rancher/k3s"), if role == "server" { "tls cred token" } else { "" });
+    let (data, of_server) =
+        (machine.path("own/var/lib/rancher/k3s"), if role == "server" { "tls cred token" } else { "" });
     let data = data.display();
     first
         .sh(&format!(
@@ -99,35 +100,53 @@ fn a_k3s_server_and_its_agent_are_imported_whole() {
     server.sh(running).ok().has(&["k3s-killall.sh", "refused"]);
     server.sh("corten import k3s").fails().has(&["selinux is not supported", "--without selinux"]);
     let import = "corten import k3s --without selinux";
-    let damaged = format!("head -c 50000 /var/lib/rancher/k3s/server/db/state.db > cut.db; {import} --snapshot cut.db");
+    let damaged =
+        format!("head -c 50000 /var/lib/rancher/k3s/server/db/state.db > cut.db; {import} --snapshot cut.db");
     server.sh(&damaged).fails().has(&["cut.db", "malformed"]);
-    server.sh(&format!("{import} --dry-run")).ok().has(&["default/data-1", "remove Traefik", "from v1.34", "node-2"]);
+    server.sh(&format!("{import} --dry-run")).ok().has(&[
+        "default/data-1",
+        "remove Traefik",
+        "from v1.34",
+        "node-2",
+    ]);
     agent.sh("corten import k3s").fails().has(&["import the first server"]);
     for machine in [&server, &agent] {
         machine.sh("ls -d /var/lib/corten /etc/corten/* || true").is("").unwrap();
     }
 
     step("an import that is cut off keeps the cluster from starting, and can be repeated");
-    let systemd = "mkdir -p /run/systemd/system; printf '#!/bin/sh\\necho $* > called; kill -9 $PPID' > bin/systemctl";
-    server.sh(&format!("{systemd}; chmod +x bin/systemctl; {import} || rm -r /run/systemd; cat called")).ok().has(&["disable -- k3s.service"]);
+    let systemd =
+        "mkdir -p /run/systemd/system; printf '#!/bin/sh\\necho $* > called; kill -9 $PPID' > bin/systemctl";
+    server
+        .sh(&format!("{systemd}; chmod +x bin/systemctl; {import} || rm -r /run/systemd; cat called"))
+        .ok()
+        .has(&["disable -- k3s.service"]);
     server.sh("corten up --detach").fails().has(&["did not finish"]);
     server.sh(import).ok().has(&["node node-1 is Ready"]);
     server.sh(import).fails().has(&["holds a cluster already"]);
 
     step("the old kubeconfig and token work, and find every object");
-    assert_objects_stay(&server, &before, &["Lease kube-system/apiserver-", "IPAddress /10.43.0.10 ", "EndpointSlice default/kubernetes"]);
+    assert_objects_stay(
+        &server,
+        &before,
+        &["Lease kube-system/apiserver-", "IPAddress /10.43.0.10 ", "EndpointSlice default/kubernetes"],
+    );
     assert_eq!(objects(&server, "gone"), [""; 0]);
     let curl = "curl -sS --cacert /var/lib/rancher/k3s/server/tls/server-ca.crt --connect-to ::127.0.0.1: https://old.example:6443/api";
     server.sh(&format!("{curl} -H \"Authorization: Bearer $(cat token)\"")).ok().has(&["APIVersions"]);
     server.sh(curl).ok().has(&["Unauthorized"]);
-    server.sh("corten etcdctl get /registry/secrets/default/password").ok().has(&["k8s:enc:aescbc:v1:aescbckey"]);
+    server.sh("corten etcdctl --endpoints unix:///var/lib/corten/etcd.sock get /registry/secrets/default/password").ok().has(&["k8s:enc:aescbc:v1:aescbckey"]);
 
     step("the volume is whole, and the pod serves it through the built-in add-ons");
-    let volumes = format!("{DESCRIBE}; describe /var/lib/rancher/k3s/storage/pvc-* > old; describe /var/lib/corten/volumes/pvc-1 | diff old -");
+    let volumes = format!(
+        "{DESCRIBE}; describe /var/lib/rancher/k3s/storage/pvc-* > old; describe /var/lib/corten/volumes/pvc-1 | diff old -"
+    );
     server.sh(&volumes).ok();
     until_volume_is_read(&server, 1);
     for port in [80, 8080] {
-        eventually("it is served", || server.sh(&format!("curl -fsS -m 2 http://192.168.77.1:{port}/")).is("stored on 1"));
+        eventually("it is served", || {
+            server.sh(&format!("curl -fsS -m 2 http://192.168.77.1:{port}/")).is("stored on 1")
+        });
     }
     sh(&server, "kubectl exec web-1 -- curl -fsS web:8080").is("stored on 1").unwrap();
     sh(&server, "kubectl get configmap/from-manifest; kubectl get nodes -l from=unit").ok().has(&["node-1"]);
@@ -146,7 +165,10 @@ fn a_k3s_server_and_its_agent_are_imported_whole() {
 
 #[test]
 fn a_k3s_with_embedded_etcd_gets_its_servers_back_and_replaces_its_ca() {
-    let Some((upstream, switch)) = upstream().filter(|_| prerequisites::is_full_run()).zip(Switch::new()) else { return };
+    let Some((upstream, switch)) = upstream().filter(|_| prerequisites::is_full_run()).zip(Switch::new())
+    else {
+        return;
+    };
     let first = start_k3s(&switch, &upstream, 2);
     let second = add_machine(&switch, &first, 2, "server");
     let before = objects(&first, "!gone");
@@ -165,9 +187,15 @@ fn a_k3s_with_embedded_etcd_gets_its_servers_back_and_replaces_its_ca() {
 
     step("both servers are imported, the second one with containerd");
     first.sh(import).ok().has(&["server/db/etcd"]);
-    assert_objects_stay(&first, &before, &["Lease kube-system/apiserver-", "IPAddress /10.43.0.10 ", "EndpointSlice default/kubernetes"]);
+    assert_objects_stay(
+        &first,
+        &before,
+        &["Lease kube-system/apiserver-", "IPAddress /10.43.0.10 ", "EndpointSlice default/kubernetes"],
+    );
     sh(&first, "kubectl get configmap last").ok();
-    second.sh("mkdir -p /etc/corten/config.yaml.d; echo runtime: containerd > /etc/corten/config.yaml.d/a.yaml").ok();
+    second
+        .sh("mkdir -p /etc/corten/config.yaml.d; echo runtime: containerd > /etc/corten/config.yaml.d/a.yaml")
+        .ok();
     second.sh("corten import k3s").ok();
     [1, 2].into_iter().for_each(|number| until_volume_is_read(&first, number));
     fs::copy(first.path("old.conf"), second.path("old.conf")).unwrap();
@@ -176,11 +204,15 @@ fn a_k3s_with_embedded_etcd_gets_its_servers_back_and_replaces_its_ca() {
     step("a new machine joins with k3s's token, and a backup is made");
     let third = switch.boot(3);
     let token = first.sh("cat /var/lib/rancher/k3s/server/token").ok().out;
-    third.sh(&format!("ip route flush root 10.244.0.0/16; corten up --detach --server 192.168.77.1 --token {token}")).ok();
+    third
+        .sh(&format!(
+            "ip route flush root 10.244.0.0/16; corten up --detach --server 192.168.77.1 --token {token}"
+        ))
+        .ok();
     first.sh("CORTEN_BACKUP_PASSWORD=password corten backup create --repository $PWD/backups").ok();
 
     step("a new CA ends both of k3s's");
-    first.sh("corten certificate rotate --ca --yes").ok();
+    first.sh("corten certificate rotate --ca --grace-period 0").ok();
     sh(&first, "kubectl get nodes").fails().has(&["logged in"]);
     first.sh("grep -c BEGIN /var/lib/corten/pki/ca.crt").is("1").unwrap();
     first.sh("KUBECONFIG= corten kubectl exec web-2 -- true").ok();

@@ -75,6 +75,7 @@ start_k3s() {
         kill -0 $! || { tail etcd.log apiserver.log; exit 1; }
         sleep 0.3
     done
+    corten kubectl --kubeconfig old.conf create configmap -n kube-system kube-root-ca.crt --from-file ca.crt=$TLS/server-ca.crt >&2
 }
 
 # Each key gets an outdated row, and each ConfigMap a deleted twin. Only the WAL has the rows that count.

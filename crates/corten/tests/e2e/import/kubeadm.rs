@@ -32,8 +32,11 @@ maxPods: 77
 failSwapOn: false
 ";
 
-const ENCRYPTION: &str = "{apiVersion: apiserver.config.k8s.io/v1, kind: EncryptionConfiguration, resources: [{resources: \
-    [secrets, nodes], providers: [{aesgcm: {keys: [{name: a, secret: MDEyMzQ1Njc4OWFiY2RlZg==}]}}]}]}";
+const ENCRYPTION: &str = "
+apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources: [{resources: [secrets, nodes], providers: [{aesgcm: {keys: [{name: a, secret: MDEyMzQ1Njc4OWFiY2RlZg==}]}}]}]
+";
 
 const APPLICATION: &str = "
 {apiVersion: v1, kind: Secret, metadata: {name: password}, stringData: {password: hunter2}}
@@ -61,28 +64,43 @@ const STOP: &str = "kill $(cat loop.pid); kill $(pidof kubelet)
     while pidof kubelet || grep -q /kubepods /proc/[0-9]*/cgroup; do sleep 0.1; done";
 
 fn prepare(machine: &IsolatedMachine, upstream: &str, programs: &[&str]) {
-    let mut images = Vec::from_iter(["3.10.1", "3.10.2"].map(|tag| oci::pause(&format!("registry.k8s.io/pause:{tag}")).unwrap()));
+    let mut images = Vec::from_iter(
+        ["3.10.1", "3.10.2"].map(|tag| oci::pause(&format!("registry.k8s.io/pause:{tag}")).unwrap()),
+    );
     for name in programs {
         let (program, tag) = match *name {
             "etcd" => (find("etcd").unwrap(), "3.4.23-0"),
             _ => (Path::new(upstream).join(name), "v1.34.3"),
         };
         let image = oci::Image::new(&format!("registry.k8s.io/{name}:{tag}"));
+        // Upstream's programs need the dynamic loader, although ldd does not list it for them.
+        let image = image.program(&find("true").unwrap(), "/bin/true").unwrap();
         images.push(image.program(&program, &format!("/bin/{name}")).unwrap().env("PATH", "/bin"));
     }
     fs::write(machine.path("images.tar"), oci::archive::bundle(&images)).unwrap();
     busybox_archive(IMAGE, &machine.path("busybox.tar"));
-    machine.sh("for file in images.tar busybox.tar; do ctr -n k8s.io images import $file; rm $file; done").ok();
-    machine.sh(&format!("ln -sf {upstream}/kubeadm {upstream}/kubelet bin; {KUBELET_SERVICE} echo $! > loop.pid")).ok();
+    machine
+        .sh("for file in images.tar busybox.tar; do ctr -n k8s.io images import $file; rm $file; done")
+        .ok();
+    machine
+        .sh(&format!(
+            "ln -sf {upstream}/kubeadm {upstream}/kubelet bin; {KUBELET_SERVICE} echo $! > loop.pid"
+        ))
+        .ok();
 }
 
 #[test]
 fn a_control_plane_and_a_node_of_upstreams_kubeadm_are_imported() {
-    let Some((upstream, switch)) = upstream().filter(|_| prerequisites::is_full_run()).zip(Switch::new()) else { return };
+    let Some((upstream, switch)) = upstream().filter(|_| prerequisites::is_full_run()).zip(Switch::new())
+    else {
+        return;
+    };
     let [server, node] = [1, 2].map(|number| switch.boot(number));
     prepare(&server, &upstream, &["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"]);
     prepare(&node, &upstream, &[]);
-    for (name, text) in [("config.yaml", CONFIG), ("encryption.yaml", ENCRYPTION), ("application.yaml", APPLICATION)] {
+    for (name, text) in
+        [("config.yaml", CONFIG), ("encryption.yaml", ENCRYPTION), ("application.yaml", APPLICATION)]
+    {
         fs::write(server.path(name), text).unwrap();
     }
 
@@ -109,7 +127,15 @@ fn a_control_plane_and_a_node_of_upstreams_kubeadm_are_imported() {
     for machine in [&server, &node] {
         machine.sh("corten import kubeadm").ok().has(&["is Ready"]);
     }
-    let may_go = ["kube-proxy", "coredns", "kube-dns", "Lease kube-", "IPAddress /10.96.0.10 ", "kubeadm:node-proxier", "EndpointSlice default/kubernetes"];
+    let may_go = [
+        "kube-proxy",
+        "coredns",
+        "kube-dns",
+        "Lease kube-",
+        "IPAddress /10.96.0.10 ",
+        "kubeadm:node-proxier",
+        "EndpointSlice default/kubernetes",
+    ];
     assert_objects_stay(&server, &before, &may_go);
     server.sh("iptables-save | grep KUBE-SEP").fails();
 

@@ -24,9 +24,11 @@ fn upstream() -> Option<String> {
 
 /// One line for each object that the selector matches, of every kind.
 fn objects(machine: &IsolatedMachine, selector: &str) -> Vec<String> {
-    let line = r#"{range .items[*]}{.kind} {.metadata.namespace}/{.metadata.name} {.metadata.uid}{"\n"}{end}"#;
+    let line =
+        r#"{range .items[*]}{.kind} {.metadata.namespace}/{.metadata.name} {.metadata.uid}{"\n"}{end}"#;
     let kinds = "$(kubectl api-resources --verbs=list,create -o name | paste -s -d,)";
-    let listed = sh(machine, &format!("kubectl get -A {kinds} -l '{selector}' -o jsonpath='{line}'")).ok().out;
+    let listed =
+        sh(machine, &format!("kubectl get -A {kinds} -l '{selector}' -o jsonpath='{line}'")).ok().out;
     listed.lines().map(str::to_owned).collect()
 }
 
