@@ -1,7 +1,9 @@
 //! etcd's data directories and snapshots. Each is first restored into a store in memory.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::os::fd::AsRawFd as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -13,13 +15,42 @@ use super::Contents;
 
 /// Eight times the largest database that etcd advises.
 const MAX_SNAPSHOT_BYTES: u64 = 64 << 30;
+/// How often a dry run tries to copy a running etcd's database between two of its writes.
+const COPY_ATTEMPTS: usize = 30;
+/// The start of a database, with its two meta pages. Each commit changes one of them.
+const META_BYTES: u64 = 128 << 10;
 
-pub fn read_directory(path: &Path) -> Result<Contents> {
+fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// etcd reuses the pages that a commit has freed, so only a copy without a commit in its course is whole.
+fn copy_between_writes(database: &Path) -> Result<File> {
+    let start = || {
+        let mut bytes = Vec::new();
+        File::open(database)?.take(META_BYTES).read_to_end(&mut bytes).map(|_| bytes)
+    };
+    for _ in 0..COPY_ATTEMPTS {
+        let (before, mut copy) = (start()?, tempfile::tempfile()?);
+        let copied = std::io::copy(&mut File::open(database)?, &mut copy);
+        copied.with_context(|| format!("copying it to {}", std::env::temp_dir().display()))?;
+        if start()? == before {
+            return Ok(copy);
+        }
+    }
+    bail!("etcd changes it faster than it can be copied: give --snapshot with a snapshot of it")
+}
+
+pub fn read_directory(path: &Path, is_in_use: bool) -> Result<Contents> {
     // `corten kubeadm` runs Corten's own etcd.
     if path.join("meta").exists() {
         let memory = Arc::new(SimDisk::new());
         etcd::restore(&*memory, etcd::Backup::of_directory(&RealDisk::new(path))?)?;
         return newest_keys(memory);
+    }
+    if is_in_use {
+        let copy = copy_between_writes(&path.join("member/snap/db"))?;
+        return newest_keys(restore(&bbolt::Contents::open(read_only(&path_of(&copy))?)?)?);
     }
     let database =
         bbolt::Contents::open(read_only(&path.join("member/snap/db")).context("opening member/snap/db")?)?;
@@ -45,13 +76,13 @@ pub fn read_snapshot(path: &Path) -> Result<Contents> {
 
 /// As k3s writes it with `etcd-snapshot-compress`.
 pub fn read_zipped_snapshot(path: &Path) -> Result<Contents> {
-    let mut archive = zip::ZipArchive::new(std::fs::File::open(path)?)?;
+    let mut archive = zip::ZipArchive::new(File::open(path)?)?;
     ensure!(archive.len() == 1, "it has {} files, and a snapshot is one", archive.len());
     let (zipped, mut plain) = (archive.by_index(0)?, tempfile::tempfile()?);
     ensure!(zipped.size() <= MAX_SNAPSHOT_BYTES, "it unpacks to more than {} GiB", MAX_SNAPSHOT_BYTES >> 30);
-    let unpacked = std::io::copy(&mut std::io::Read::take(zipped, MAX_SNAPSHOT_BYTES), &mut plain);
+    let unpacked = std::io::copy(&mut zipped.take(MAX_SNAPSHOT_BYTES), &mut plain);
     unpacked.with_context(|| format!("unpacking it in {}", std::env::temp_dir().display()))?;
-    read_snapshot(Path::new(&format!("/proc/self/fd/{}", plain.as_raw_fd())))
+    read_snapshot(&path_of(&plain))
 }
 
 fn restore(database: &bbolt::Contents) -> Result<Arc<dyn Disk>> {

@@ -19,7 +19,7 @@ pub struct Contents {
 pub fn read(path: &Path, is_in_use: bool) -> Result<Contents> {
     let read = || {
         if path.is_dir() {
-            return etcd_files::read_directory(path);
+            return etcd_files::read_directory(path, is_in_use);
         }
         let mut start = Vec::new();
         std::fs::File::open(path)?.take(16).read_to_end(&mut start)?;

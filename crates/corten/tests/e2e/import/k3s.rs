@@ -24,7 +24,9 @@ fn add_node_files(machine: &IsolatedMachine, number: u8, arguments: &str) {
     busybox_archive(IMAGE, &machine.path("busybox.tar"));
     let script = format!(
         r#"ip route flush root 10.244.0.0/16; K3S=/var/lib/rancher/k3s; mkdir -p $K3S/agent /etc/systemd/system
-        ctr -n k8s.io images import --no-unpack busybox.tar; cp -a /var/lib/containerd $K3S/agent
+        ctr -n k8s.io images import --no-unpack busybox.tar
+        # Its garbage collector may delete a file meanwhile.
+        cp -a /var/lib/containerd $K3S/agent || cp -a /var/lib/containerd $K3S/agent
         printf '[Service]\nExecStart=/usr/local/bin/k3s \\\n    %s \\\n\n' "{arguments}" > /etc/systemd/system/k3s.service
         mkdir -p $K3S/storage/pvc-{number}_default_data-{number}; cd $K3S/storage/pvc-*
         echo stored on {number} > index.html; mkdir -m 700 'a b'; chown 999 'a b'; ln -s /etc link; truncate -s 9M hole"#
