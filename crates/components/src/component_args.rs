@@ -161,8 +161,7 @@ impl Component {
         })
     }
 
-    /// Why a flag is rejected, if it is one that `up` manages.
-    pub fn refusal(&self, flag: &str) -> Option<&'static str> {
+    fn refusal(&self, flag: &str) -> Option<&'static str> {
         let fits = |pattern: &&str| match pattern.split_once('*') {
             Some((start, end)) => flag.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
             None => flag == *pattern,

@@ -53,14 +53,21 @@ impl Plan {
         let _claim = pid_file::claim(&directory.pid_file())?
             .map_err(|pid| anyhow!("process {pid} uses {}", directory.root.display()))?;
         self.journal.write(&directory)?;
+        let sets_kubelet_dir_aside = self.sets_kubelet_dir_aside;
         self.write()
             .map_err(|error| anyhow!("{error:#}\n(nothing is lost: the same command goes on from here)"))?;
-        Journal::remove(&directory)
+        Journal::remove(&directory)?;
+        // Only now: a repeated import would read it.
+        if sets_kubelet_dir_aside {
+            files::set_aside(host::KUBELET_DIR.as_ref())
+                .context("the import is done, and corten up starts it")?;
+        }
+        Ok(())
     }
 
     fn write(self) -> Result<()> {
         let arguments = self.arguments();
-        let Plan { draft, survey, mut journal, volumes, images, sets_kubelet_dir_aside, .. } = self;
+        let Plan { draft, survey, mut journal, volumes, images, .. } = self;
         let directory = &draft.directory;
         // What an earlier attempt has left. The store's directory may be a mount.
         let stored = machine::data_dir::kept::entries(&directory.store())?;
@@ -94,9 +101,6 @@ impl Plan {
         transfer(Transfer::Move)?;
         if survey.has_proxy_rules {
             remove_proxy_rules()?;
-        }
-        if sets_kubelet_dir_aside {
-            files::set_aside(host::KUBELET_DIR.as_ref())?;
         }
         Ok(())
     }

@@ -65,14 +65,15 @@ impl Journal {
 pub fn refuse_unfinished(directory: &Directory) -> Result<()> {
     // The preflight check explains a lack of permissions.
     if path(directory).exists()
-        && let Some(Journal { source, .. }) = Journal::read(directory)?
+        && let Some(Journal { source, volumes, .. }) = Journal::read(directory)?
     {
         let flag = directory.as_flag();
-        bail!(
-            "the import into {} did not finish: run corten import {source}{flag} again, or give it up with corten \
-             down --purge{flag}",
-            directory.root.display()
-        );
+        let otherwise = match volumes.values().any(|transfer| *transfer == Transfer::Move) {
+            true => "; it has the only copy of the volumes that it has moved".to_owned(),
+            false => format!(", or give it up with corten down --purge{flag}"),
+        };
+        let root = directory.root.display();
+        bail!("the import into {root} did not finish: run corten import {source}{flag} again{otherwise}");
     }
     Ok(())
 }
@@ -96,6 +97,7 @@ mod tests {
         assert!(
             refuse_unfinished(&directory).unwrap_err().to_string().contains("corten import k3s --data-dir")
         );
+        assert!(!refuse_unfinished(&directory).unwrap_err().to_string().contains("--purge"));
         Journal::remove(&directory).unwrap();
         refuse_unfinished(&directory).unwrap();
     }

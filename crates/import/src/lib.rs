@@ -7,8 +7,8 @@
 //! **Invariants**
 //!
 //! - Whatever can be refused is refused before the first write.
-//! - The old files do not change, except for the volumes of `--move-volumes` and the kubelet's folder of a node with
-//!   drivers. Both are renamed last.
+//! - The old files do not change, except for the volumes of `--move-volumes` and the kubelet's folder.
+//!   Both are renamed last.
 //! - Until an import has finished, nothing starts in its data directory, and it can be repeated.
 
 mod apply;

@@ -154,15 +154,17 @@ impl Plan {
         for service in &self.survey.services {
             report.step(format!("disable the service {service}"));
         }
-        if self.draft.directory.is_default() && host::has_drivers(kubelet) {
+        // Corten leaves that path, and /var/log/pods, to a kubelet whose files it finds there.
+        if self.draft.directory.is_default() && !machine::data_dir::kept::entries(kubelet)?.is_empty() {
             let shown = kubelet.display();
-            self.sets_kubelet_dir_aside = kubelet.is_symlink() || !linux::mount::is_mount_point(kubelet)?;
-            match self.sets_kubelet_dir_aside {
-                true => {
-                    report.step(format!("rename {shown} to {shown}.before-import: drivers need that path"))
-                }
-                false => report
-                    .refuse(format!("{shown} is a mount, and drivers need that path for Corten: unmount it")),
+            if kubelet.is_symlink() || !linux::mount::is_mount_point(kubelet)? {
+                self.sets_kubelet_dir_aside = true;
+                report.step(format!("rename {shown} to {shown}.before-import"));
+            } else if host::has_drivers(kubelet) {
+                report
+                    .refuse(format!("{shown} is a mount, and drivers need that path for Corten: unmount it"));
+            } else {
+                report.differs(format!("while {shown} is a mount, container logs are not in /var/log/pods"));
             }
         }
         report.step("start Corten");

@@ -23,7 +23,7 @@ const CONFIG: &str = "\u{feff}write-kubeconfig-mode: \"0644\"\r\nsecrets-encrypt
 fn add_node_files(machine: &IsolatedMachine, number: u8, arguments: &str) {
     busybox_archive(IMAGE, &machine.path("busybox.tar"));
     let script = format!(
-        r#"ip route flush root 10.244.0.0/16; K3S=/var/lib/rancher/k3s; mkdir -p $K3S/agent /etc/systemd/system
+        r#"ip route flush root 10.244.0.0/16; K3S=/var/lib/rancher/k3s; mkdir -p $K3S/agent /etc/systemd/system /var/lib/kubelet/pods/old
         ctr -n k8s.io images import --no-unpack busybox.tar
         # Its garbage collector may delete a file meanwhile.
         cp -a /var/lib/containerd $K3S/agent || cp -a /var/lib/containerd $K3S/agent
@@ -153,6 +153,8 @@ fn a_k3s_server_and_its_agent_are_imported_whole() {
     sh(&server, "kubectl exec web-1 -- curl -fsS web:8080").is("stored on 1").unwrap();
     sh(&server, "kubectl get configmap/from-manifest; kubectl get nodes -l from=unit").ok().has(&["node-1"]);
     sh(&server, "kubectl get configmap/packaged").fails();
+
+    server.sh("ls -d /var/log/pods/default_web-1_* /var/lib/kubelet.before-import/pods/old; test -L /var/lib/kubelet").ok();
 
     step("the agent follows");
     agent.sh("corten import k3s --move-volumes; ls /var/lib/rancher/k3s/storage > left; ! test -s left").ok();
