@@ -27,6 +27,7 @@ mod new_address;
 pub mod node;
 pub mod pod_network;
 mod purge;
+mod re_exec;
 pub mod recover;
 pub mod reference;
 pub mod rollout;

@@ -24,6 +24,8 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use tokio_util::sync::CancellationToken;
 
+use super::re_exec;
+
 /// Set in the environment of a program on trial.
 const GUARDED: &str = "CORTEN_GUARDED";
 /// The exit code with which a program on trial hands over to the installed one.
@@ -90,7 +92,7 @@ impl<'a> Run<'a> {
         if is_guarded() {
             std::process::exit(HAND_OVER);
         }
-        Err(up(&own_program(), &self.arguments).exec()).context("restarting")
+        Err(re_exec::run(&up(&own_program(), &self.arguments))).context("restarting")
     }
 }
 
@@ -118,7 +120,7 @@ pub fn guard(directory: &Directory, arguments: &[String]) -> Result<Option<ExitC
     };
     // It has no effect if the program has ended the trial itself.
     Trial::fail(directory, &failure)?;
-    Err(up(&program.installed_path, arguments).exec()).context("starting the installed program")
+    Err(re_exec::run(&up(&program.installed_path, arguments))).context("starting the installed program")
 }
 
 /// Returns why the program no longer runs, or `None` if it was stopped in order.

@@ -1,7 +1,6 @@
 //! `corten up`: runs a cluster, or a joined node, in this process.
 
 use std::io::Write;
-use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use membership::replication::Restart;
 use supervisor::progress::Progress;
 use tokio_util::sync::CancellationToken;
 
-use super::{detach, first_join, trial};
+use super::{detach, first_join, re_exec, trial};
 
 /// The longest that a cluster which cannot become Ready delays the start of others.
 const START_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -207,10 +206,6 @@ fn usage(directory: &Directory, settings: &Settings) -> String {
 /// certificates, the endpoints and the Node all contain.
 fn start_again(moved: bool) -> std::io::Error {
     logging::flush();
-    let mut args = std::env::args_os();
-    std::process::Command::new(own_program())
-        .arg0(args.next().unwrap_or_default())
-        .args(args)
-        .envs(moved.then_some((MOVED, "1")))
-        .exec()
+    let mut command = std::process::Command::new(own_program());
+    re_exec::run(command.args(std::env::args_os().skip(1)).envs(moved.then_some((MOVED, "1"))))
 }
