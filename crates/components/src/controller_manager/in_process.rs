@@ -102,10 +102,16 @@ mod tests {
 
     #[test]
     fn no_flag_is_ignored() {
-        assert_no_flag_is_ignored::<Flags>(&COMPONENT, &["feature-gates=HPAScaleToZero=true"], |arguments| {
-            let mut options = options();
-            options.arguments = arguments;
-            Ok(format!("{:?}", config(&options)?))
-        });
+        assert_no_flag_is_ignored::<Flags>(
+            &COMPONENT,
+            &["feature-gates=HPAScaleToZero=true", "bind-address=0.0.0.0"],
+            |arguments| {
+                let mut options = options();
+                options.arguments = arguments;
+                // The machine's metrics ports read it.
+                let address = crate::component_args::last_value(&options.arguments, "bind-address");
+                Ok(format!("{:?} {address:?}", config(&options)?))
+            },
+        );
     }
 }

@@ -50,11 +50,17 @@ mod tests {
         let text = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n\
                     profiles: [{schedulerName: mine}]\n";
         std::fs::write(&file, text).unwrap();
-        let samples = [&format!("config={}", file.path().display()), "feature-gates=HPAScaleToZero=true"];
+        let samples = [
+            &format!("config={}", file.path().display()),
+            "feature-gates=HPAScaleToZero=true",
+            "bind-address=0.0.0.0",
+        ];
         assert_no_flag_is_ignored::<Flags>(&COMPONENT, &samples, |arguments| {
             let mut options = options();
             options.arguments = arguments;
-            Ok(format!("{:?}", config(&options)?))
+            // The machine's metrics ports read it.
+            let address = crate::component_args::last_value(&options.arguments, "bind-address");
+            Ok(format!("{:?} {address:?}", config(&options)?))
         });
     }
 }
