@@ -163,7 +163,8 @@ fn authority_params(common_name: &str, now: Timestamp) -> Result<CertificatePara
     Ok(params)
 }
 
-fn new_key() -> Result<KeyPair> {
+/// P-256, which every client supports. rcgen's default is another curve.
+pub fn new_key() -> Result<KeyPair> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generating a key")
 }
 

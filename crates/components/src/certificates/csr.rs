@@ -16,7 +16,7 @@ use apimachinery::clock::Backoff;
 use client::{Access, Client, EventType, Informer, ListParams, Recorder, Secret};
 use jiff::{SignedDuration, Timestamp};
 use pki::file::write_file;
-use pki::issue::{BACKDATE_SECONDS, CertKeyPair};
+use pki::issue::{BACKDATE_SECONDS, CertKeyPair, new_key};
 use pki::plan::{CertificateInfo, parse_certificate};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use tasks::Tasks;
@@ -216,7 +216,7 @@ impl NodeCertificate {
 
     /// Creates one CSR, waits for its certificate and stores that.
     pub async fn renew(&self, client: &Client, shutdown: &CancellationToken) -> Result<()> {
-        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generating a key")?;
+        let key = new_key()?;
         self.keep(&self.request(client, &key, shutdown).await?)
     }
 

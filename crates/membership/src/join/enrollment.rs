@@ -14,7 +14,7 @@ use machine::certificates::API_SERVER_NAME;
 use machine::data_dir::node_conf::JoinedNode;
 use machine::node_settings::{NODE_SETTINGS, NodeSettings};
 use pki::file::write_file;
-use pki::issue::CertKeyPair;
+use pki::issue::{CertKeyPair, new_key};
 use rcgen::KeyPair;
 use tokio_util::sync::CancellationToken;
 
@@ -92,7 +92,7 @@ pub async fn certificates(
     let client = connect_as(server, &own)?;
     address_conflicts::check_join(&client, node).await?;
     let purpose = Purpose::Serving(node.name.clone(), node.address.iter().collect());
-    let serving = request(purpose, client, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?).await?;
+    let serving = request(purpose, client, new_key()?).await?;
     Ok([own, serving])
 }
 
@@ -105,7 +105,7 @@ fn node_key(directory: &Directory) -> Result<KeyPair> {
             format!("{} is damaged: remove it, and delete this node's Node if it has one", file.display())
         });
     }
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generating a key")?;
+    let key = new_key()?;
     directory.create()?;
     write_file(&file, key.serialize_pem().as_bytes(), 0o600)?;
     Ok(key)
