@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use apimachinery::names::{is_dns1123_label, is_dns1123_subdomain};
 use ingress::data_plane::FrontProxies;
 use ingress::model::TransportPort::{self, Tcp, Udp};
@@ -16,41 +16,48 @@ use rustls::pki_types::pem::PemObject as _;
 
 use crate::ip::dual_stack::family_name;
 use crate::settings::Settings;
+use crate::settings::error_list::ErrorList;
 
 /// Finds the errors in the settings that [`start`] reads.
 pub(crate) fn validate(settings: &Settings) -> Result<()> {
-    if let Some(vip) = settings.control_plane.vip {
-        let in_cluster = settings.ranges.networks().iter().any(|range| range.contains(&IpAddr::V4(vip)));
-        ensure!(
-            settings.ranges.is_primarily_ipv4(),
-            "--vip is not supported if the cluster's first CIDR is IPv6"
-        );
-        let is_special =
-            vip.is_loopback() || vip.is_unspecified() || vip.is_multicast() || vip.is_broadcast();
-        ensure!(
-            !in_cluster && !is_special && settings.advertise_address != vip,
-            "--vip {vip}: give a free address on the servers' network, which no node, pod or Service has"
-        );
+    let mut errors = ErrorList::default();
+    errors.keep(check_vip(settings));
+    errors.keep(check_pool(settings));
+    errors.keep(ports(settings));
+    errors.keep(front_proxies(settings));
+    errors.keep(translation(settings));
+    errors.keep(acme_config(settings));
+    for host in
+        settings.control_plane.ingress_shared_hosts.iter().filter(|host| !["", "*"].contains(&host.as_str()))
+    {
+        if !is_dns1123_subdomain(host.strip_prefix("*.").unwrap_or(host)).is_empty() {
+            errors.push(anyhow!(
+                "--ingress-shared-hosts {host:?}: give a host as Ingresses spell it, or * for all"
+            ));
+        }
     }
+    errors.finish()
+}
+
+fn check_vip(settings: &Settings) -> Result<()> {
+    let Some(vip) = settings.control_plane.vip else { return Ok(()) };
+    let in_cluster = settings.ranges.networks().iter().any(|range| range.contains(&IpAddr::V4(vip)));
+    ensure!(settings.ranges.is_primarily_ipv4(), "--vip is not supported if the cluster's first CIDR is IPv6");
+    let is_special = vip.is_loopback() || vip.is_unspecified() || vip.is_multicast() || vip.is_broadcast();
+    ensure!(
+        !in_cluster && !is_special && settings.advertise_address != vip,
+        "--vip {vip}: give a free address on the servers' network, which no node, pod or Service has"
+    );
+    Ok(())
+}
+
+fn check_pool(settings: &Settings) -> Result<()> {
     let pool = pool(settings)?;
     for is_ipv4 in [true, false] {
         let family = family_name(is_ipv4);
         ensure!(
             !pool.has_family(is_ipv4) || settings.ranges.services.of_family(is_ipv4).is_some(),
             "--load-balancer-pool has {family} addresses, and the cluster has no {family} CIDR"
-        );
-    }
-    ports(settings)?;
-    front_proxies(settings)?;
-    translation(settings)?;
-    acme_config(settings)?;
-    for host in
-        settings.control_plane.ingress_shared_hosts.iter().filter(|host| !["", "*"].contains(&host.as_str()))
-    {
-        let errors = is_dns1123_subdomain(host.strip_prefix("*.").unwrap_or(host));
-        ensure!(
-            errors.is_empty(),
-            "--ingress-shared-hosts {host:?}: give a host as Ingresses spell it, or * for all"
         );
     }
     Ok(())
@@ -117,18 +124,20 @@ pub fn translation(settings: &Settings) -> Result<translate::Config> {
 }
 
 pub fn front_proxies(settings: &Settings) -> Result<FrontProxies> {
-    let cidrs = |flag: &str, values: &[String]| -> Result<Vec<IpNet>> {
+    let mut errors = ErrorList::default();
+    let mut cidrs = |flag: &str, values: &[String]| -> Vec<IpNet> {
         let cidr = |text: &String| {
             let cidr = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-            cidr.map_err(|_| anyhow!("{flag} {text:?}: give a CIDR or an IP address"))
+            errors.keep(cidr.map_err(|_| anyhow!("{flag} {text:?}: give a CIDR or an IP address")))
         };
-        values.iter().filter(|text| !text.is_empty()).map(cidr).collect()
+        values.iter().filter(|text| !text.is_empty()).filter_map(cidr).collect()
     };
     let options = &settings.control_plane;
-    Ok(FrontProxies {
-        forwarded_headers: cidrs("--ingress-trusted-proxies", &options.ingress_trusted_proxies)?,
-        proxy_protocol: cidrs("--ingress-proxy-protocol", &options.ingress_proxy_protocol)?,
-    })
+    let proxies = FrontProxies {
+        forwarded_headers: cidrs("--ingress-trusted-proxies", &options.ingress_trusted_proxies),
+        proxy_protocol: cidrs("--ingress-proxy-protocol", &options.ingress_proxy_protocol),
+    };
+    errors.finish().map(|()| proxies)
 }
 
 pub fn acme_config(settings: &Settings) -> Result<Option<acme::Config>> {
@@ -140,19 +149,21 @@ pub fn acme_config(settings: &Settings) -> Result<Option<acme::Config>> {
         );
         return Ok(None);
     };
+    let mut errors = ErrorList::default();
     let is_plain = |part: &str| {
         !part.is_empty() && part.bytes().all(|it| it.is_ascii_graphic() && !b"@,?<>".contains(&it))
     };
     if !email.split_once('@').is_some_and(|(user, domain)| is_plain(user) && is_plain(domain)) {
-        bail!("--acme-email {email:?}: give one address, such as admin@example.org");
+        errors.push(anyhow!("--acme-email {email:?}: give one address, such as admin@example.org"));
     }
     let server = options.acme_server.clone().unwrap_or_else(|| acme::LETS_ENCRYPT.to_owned());
     if !server.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https")) {
-        bail!("--acme-server {server:?}: give the https:// URL of an ACME directory");
+        errors.push(anyhow!("--acme-server {server:?}: give the https:// URL of an ACME directory"));
     }
     if let Some(file) = &options.acme_ca_file {
-        CertificateDer::from_pem_file(file)
-            .with_context(|| format!("--acme-ca-file: reading a certificate from {}", file.display()))?;
+        let reading = || format!("--acme-ca-file: reading a certificate from {}", file.display());
+        errors.keep(CertificateDer::from_pem_file(file).with_context(reading));
     }
+    errors.finish()?;
     Ok(Some(acme::Config { email, server, ca_file: options.acme_ca_file.clone() }))
 }

@@ -3,12 +3,13 @@
 use std::ffi::OsString;
 
 use anyhow::Result;
-use clap::{Args, Command, FromArgMatches as _};
+use clap::{ArgMatches, Args, Command, FromArgMatches as _};
 use components::flags::eviction::EvictionFlags;
 
 use super::arguments::{self, Setting, Source, Sources};
 use super::data_dir_flag::DataDirFlag;
 use super::join_options::JoinOptions;
+use super::other_errors;
 use super::up_flags::{self, RuntimeFlags, SETTINGS_HELP, StartFlags};
 use crate::ip::dual_stack::NodeIps;
 use crate::settings::Role;
@@ -17,7 +18,7 @@ use crate::settings::tokens::Token;
 
 pub const ABOUT: &str = "Join this machine to a cluster, also again after it was removed";
 
-#[derive(Args, Default)]
+#[derive(Args, Clone, Default)]
 pub struct Flags {
     #[command(flatten)]
     pub which: DataDirFlag,
@@ -59,25 +60,25 @@ fn server_command(join: &Command) -> Command {
 impl Flags {
     /// Parses the arguments after `join`, and the configuration file.
     pub fn parse(words: &[OsString]) -> Result<Flags> {
-        let parse = |command: Command, is_server: bool| {
-            let (matches, sources) = arguments::parse(command.about(ABOUT).after_help(SETTINGS_HELP), words)?;
-            let for_server = is_server.then(|| up_flags::Flags::from_arg_matches(&matches)).transpose()?;
-            anyhow::Ok(Flags {
-                sources,
-                for_server: for_server.map(Box::new),
-                ..Flags::from_arg_matches(&matches)?
-            })
-        };
+        let parse =
+            |command: Command| arguments::parse_partly(command.about(ABOUT).after_help(SETTINGS_HELP), words);
         let join = arguments::command::<Flags>("corten join");
         // The role may be in the file. Without it, the help is a worker's.
         let is_typed_server = words.iter().any(|word| word == "--control-plane");
-        let mut flags = match parse(server_command(&join), true) {
-            Ok(flags) if flags.join.role() == Role::Server => flags,
-            Err(error) if is_typed_server || !error.is::<clap::Error>() => return Err(error),
-            _ => parse(join, false)?,
+        let is_server = |matches: &ArgMatches| {
+            JoinOptions::from_arg_matches(matches).is_ok_and(|options| options.role() == Role::Server)
         };
-        flags.join.complete(&mut flags.sources, &flags.which.directory()?)?;
-        Ok(flags)
+        let (matches, sources, mut errors) = match parse(server_command(&join)) {
+            Ok(parsed) if is_server(&parsed.0) => parsed,
+            Err(error) if is_typed_server || !error.is::<clap::Error>() => return Err(error),
+            _ => parse(join)?,
+        };
+        let for_server = is_server(&matches).then(|| up_flags::Flags::from_arg_matches(&matches)).transpose()?;
+        let mut flags =
+            Flags { sources, for_server: for_server.map(Box::new), ..Flags::from_arg_matches(&matches)? };
+        let directory = flags.which.directory();
+        errors.keep(directory.and_then(|directory| flags.join.complete(&mut flags.sources, &directory)));
+        other_errors::after_parsing(errors, &flags.clone().for_machine()).map(|()| flags)
     }
 
     /// Whether this is the command that `corten token create` prints. Its server runs, so a failure is not waited out.
@@ -177,6 +178,22 @@ mod tests {
                 .and_then(|flags| check_store(&flags).and(check_agreement(&flags, &example())));
             let error = format!("{:#}", result.unwrap_err());
             assert!(error.contains(expect), "{error}");
+        }
+    }
+
+    #[test]
+    fn all_errors_of_a_file_come_together_for_a_worker_and_a_server() {
+        let temporary = tempfile::tempdir().unwrap();
+        let file = "docker: true\ntls-san: a/b\nnode-taint: [a]\ncluster-init: true\nnode-ip: 192.0.2.1,2001:db8::1";
+        for (line, of_tls_san) in
+            [("", "c.yaml:2: tls-san is a setting of servers"), ("--control-plane", "--tls-san \"a/b\"")]
+        {
+            let error = format!("{:#}", parse(temporary.path(), file, line).unwrap_err());
+            for expected in
+                ["has 4 errors", "c.yaml:1: docker", of_tls_san, "--node-taint \"a\"", "c.yaml:4: cluster-init"]
+            {
+                assert!(error.contains(expected), "{expected} is not in {error}");
+            }
         }
     }
 }

@@ -3,15 +3,16 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use clap::builder::FalseyValueParser;
 
 use super::arguments::{self, Source, Sources};
-use super::join_flags;
 use super::joining::with_place;
 use super::up_flags::Flags;
+use super::{join_flags, other_errors};
 use crate::data_dir::Directory;
+use crate::settings::error_list::ErrorList;
 use crate::settings::s3_secrets::Secret;
 use crate::settings::tokens::{AGENT_TOKEN_VARIABLE, MAX_BYTES, TOKEN_VARIABLE, Token, Tokens};
 use crate::settings::{Role, Settings};
@@ -138,38 +139,46 @@ impl JoinOptions {
 /// # Errors
 /// If a new machine's settings do not say clearly whether it creates a cluster or joins one.
 pub fn must_join(directory: &Directory, flags: &Flags) -> Result<bool> {
-    let options = &flags.join;
     if !directory.is_new() {
         return Ok(false);
     }
-    if let Some((key, error)) = options.unread_files.first() {
-        bail!("{}: {error}", with_place(flags, key));
+    let (options, mut errors) = (&flags.join, ErrorList::default());
+    for (key, error) in &options.unread_files {
+        errors.push(anyhow!("{}: {error}", with_place(flags, key)));
     }
-    if options.server.is_none() {
-        ensure!(
-            !directory.is_joining(),
+    let token = errors.keep(options.own_token().with_context(|| with_place(flags, "token")));
+    let (lacks_token, is_generated) =
+        (matches!(token, Some(None)) && errors.is_empty(), matches!(token, Some(Some(Token::Generated(_)))));
+    if options.server.is_some() {
+        if options.cluster_init == Some(true) {
+            errors.push(anyhow!(
+                "{} creates a cluster, and {} joins one: remove one of them; a further server has server and \
+                 control-plane",
+                with_place(flags, "cluster-init"),
+                with_place(flags, "server")
+            ));
+        }
+        if lacks_token {
+            errors.push(anyhow!(NO_TOKEN));
+        }
+        if options.role() != Role::Server {
+            errors.keep(refuse_settings_of_servers(flags));
+        }
+    } else if directory.is_joining() {
+        errors.push(anyhow!(
             "this machine has begun to join a cluster: give the same server again. To create a cluster instead, run \
              corten down --purge{} first",
             directory.as_flag()
-        );
-        let is_generated = matches!(options.own_token()?, Some(Token::Generated(_)));
-        ensure!(
-            options.role() != Role::Witness && !is_generated,
+        ));
+    } else if options.role() == Role::Witness || is_generated {
+        errors.push(anyhow!(
             "a witness, and a token of corten token create, need the URL of a server: give --server"
-        );
-        return Ok(false);
+        ));
     }
-    ensure!(
-        options.cluster_init != Some(true),
-        "{} creates a cluster, and {} joins one: remove one of them; a further server has server and control-plane",
-        with_place(flags, "cluster-init"),
-        with_place(flags, "server")
-    );
-    ensure!(options.own_token()?.is_some(), "{NO_TOKEN}");
-    if options.role() != Role::Server {
-        refuse_settings_of_servers(flags)?;
+    if !errors.is_empty() {
+        errors.keep(other_errors::without_joining(directory, flags));
     }
-    Ok(true)
+    errors.finish().map(|()| options.server.is_some())
 }
 
 pub const NO_TOKEN: &str = "joining needs a token: give the servers' token with --token or --token-file, or run the \

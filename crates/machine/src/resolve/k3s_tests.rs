@@ -303,6 +303,23 @@ fn all_errors_of_a_file_and_its_drop_ins_come_together() {
 }
 
 #[test]
+fn the_errors_of_the_ingress_of_s3_and_of_a_join_come_together() {
+    let file = "vip: 127.0.0.1\nload-balancer-pool: a\ningress-http-port: 443\ningress-trusted-proxies: [a, b]\n\
+                ingress-shared-hosts: [a/b, c/d]\nacme-email: a\nacme-server: a\netcd-s3: true\n\
+                etcd-s3-bucket: a/b\netcd-s3-region: a/b\netcd-s3-endpoint: a/b\netcd-s3-folder: ..\n\
+                etcd-s3-access-key: a\netcd-s3-secret-key: a\netcd-s3-timeout: 0s\netcd-s3-endpoint-ca: none";
+    // The second one keeps the settings from being put together.
+    for (more, count) in [("", 15), ("cluster-dns: 192.0.2.1", 16)] {
+        let error = Machine::new().error(&format!("{file}\n{more}"), &[]);
+        assert!(error.starts_with(&format!("the configuration has {count} errors:")), "{error}");
+    }
+
+    let flags = Machine::new().parse("server: a\ncluster-init: true\ntls-san: b\nnode-taint: [a]", &[]).unwrap();
+    let error = super::join_options::must_join(&flags.which.directory().unwrap(), &flags).unwrap_err();
+    assert!(error.to_string().starts_with("the configuration has 4 errors:"), "{error}");
+}
+
+#[test]
 fn a_template_may_write_the_default_of_every_key() {
     let machine = Machine::new();
     let file = "docker: false\nselinux: False\nrootless: ''\nadvertise-port: 0\netcd-arg: []\nlog: ''\nnode-ip: ''\n\

@@ -11,8 +11,9 @@ use components::flags::eviction::EvictionFlags;
 
 use super::arguments::{self, Sources};
 use super::data_dir_flag::DataDirFlag;
-use super::join_options::{JoinOptions, must_join};
+use super::join_options::JoinOptions;
 use super::joining::Joining;
+use super::other_errors;
 use crate::ip::dual_stack::NodeIps;
 use crate::ip::ranges::Cidrs;
 use crate::settings::config_file::boolean;
@@ -161,15 +162,7 @@ impl Flags {
         let mut flags = Flags { sources, ..Flags::from_arg_matches(&matches)? };
         let directory = flags.which.directory();
         errors.keep(directory.and_then(|directory| flags.join.complete(&mut flags.sources, &directory)));
-        // So that the other keys' errors do not wait for the next round.
-        if !errors.is_empty()
-            && let Ok(directory) = flags.which.directory()
-            && let Ok(kept) = directory.settings()
-        {
-            errors.keep(must_join(&directory, &flags));
-            errors.keep(super::resolve(&directory, kept.as_ref(), &flags));
-        }
-        errors.finish().map(|()| flags)
+        other_errors::after_parsing(errors, &flags).map(|()| flags)
     }
 
     /// Whether this start has `--disable-agent`, before its settings are resolved.

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 use s3::S3Target;
 use serde::{Deserialize, Serialize};
 
+use super::error_list::ErrorList;
 use super::s3_secrets::{S3Secrets, Secret};
 use super::saved_settings;
 
@@ -113,56 +114,25 @@ impl S3Options {
     /// # Errors
     /// If the options are incomplete or contradict each other.
     pub fn target(&self) -> Result<Option<S3Target>> {
-        let name = match (self.etcd_s3, &self.etcd_s3_bucket) {
+        match (self.etcd_s3, &self.etcd_s3_bucket) {
             (Some(false), _) | (None, None) => return Ok(None),
             (None, Some(_)) => {
                 bail!("--etcd-s3-bucket needs --etcd-s3, or --etcd-s3=false to leave it unused")
             }
-            (Some(true), None) => bail!("--etcd-s3 needs --etcd-s3-bucket"),
-            (Some(true), Some(name)) => name.clone(),
-        };
-        let is_plain = |text: &str| text.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it));
-        ensure!(
-            is_plain(&name) && name.starts_with(char::is_alphanumeric),
-            "--etcd-s3-bucket {name}: give only the bucket's name; a folder goes into --etcd-s3-folder"
-        );
-        let region = self.etcd_s3_region.as_deref().unwrap_or(DEFAULT_REGION).to_owned();
-        ensure!(is_plain(&region), "--etcd-s3-region {region}: expected a name such as eu-west-1");
-        let (scheme, host) = self.endpoint(&region)?;
-        let style = match self.etcd_s3_bucket_lookup_type.unwrap_or(BucketLookup::Auto) {
-            BucketLookup::Dns => UrlStyle::VirtualHost,
-            // AWS's wildcard certificate covers one label.
-            BucketLookup::Auto if host.ends_with(".amazonaws.com") && !name.contains('.') => {
-                UrlStyle::VirtualHost
-            }
-            BucketLookup::Auto | BucketLookup::Path => UrlStyle::Path,
-        };
-        let url = format!("{scheme}://{host}").parse();
-        let url = url.with_context(|| format!("--etcd-s3-endpoint {host}: expected HOST or HOST:PORT"))?;
-        let bucket = Bucket::new(url, style, name, region).with_context(|| {
-            format!("the bucket cannot be a subdomain of {host}: use --etcd-s3-bucket-lookup-type=path")
-        })?;
-        let folder = self.etcd_s3_folder.as_deref().unwrap_or_default();
-        let segments = folder.split('/').filter(|segment| !segment.is_empty());
-        ensure!(
-            segments.clone().all(|segment| segment != "." && segment != ".."),
-            "--etcd-s3-folder {folder}: . and .. are not supported"
-        );
-        let (Some(key), Some(secret)) = (&self.etcd_s3_access_key, &self.secrets.etcd_s3_secret_key) else {
-            bail!(
-                "--etcd-s3 needs --etcd-s3-access-key and --etcd-s3-secret-key, or AWS_ACCESS_KEY_ID and \
-                 AWS_SECRET_ACCESS_KEY; instance roles are not supported"
-            );
-        };
-        let timeout = self.etcd_s3_timeout.unwrap_or(DEFAULT_TIMEOUT);
-        ensure!(!timeout.is_zero(), "--etcd-s3-timeout must be more than 0");
-        Ok(Some(S3Target {
+            (Some(true), _) => {}
+        }
+        let mut errors = ErrorList::default();
+        let (bucket, prefix) = (errors.keep(self.bucket()), errors.keep(self.prefix()));
+        let (credentials, timeout) =
+            (errors.keep(self.credentials()), self.etcd_s3_timeout.unwrap_or(DEFAULT_TIMEOUT));
+        if timeout.is_zero() {
+            errors.push(anyhow!("--etcd-s3-timeout must be more than 0"));
+        }
+        errors.finish()?;
+        Ok(bucket.zip(prefix).zip(credentials).map(|((bucket, prefix), credentials)| S3Target {
             bucket,
-            credentials: match &self.secrets.etcd_s3_session_token {
-                Some(token) => Credentials::new_with_token(key, secret.expose(), token.expose()),
-                None => Credentials::new(key, secret.expose()),
-            },
-            prefix: segments.map(|segment| format!("{segment}/")).collect(),
+            credentials,
+            prefix,
             ca_file: self.etcd_s3_endpoint_ca.clone(),
             skip_verify: self.etcd_s3_skip_ssl_verify == Some(true),
             timeout,
@@ -171,12 +141,75 @@ impl S3Options {
 
     /// Checks what can be checked without the server.
     pub(crate) fn validate(&self) -> Result<()> {
-        if let Some(file) = self.target()?.and_then(|target| target.ca_file) {
-            let text = components::text::read(&file).context("--etcd-s3-endpoint-ca")?;
-            let has_certificate = text.contains("-----BEGIN CERTIFICATE-----");
-            ensure!(has_certificate, "--etcd-s3-endpoint-ca {}: it has no PEM certificate", file.display());
+        let mut errors = ErrorList::default();
+        errors.keep(self.target());
+        if let Some(file) = self.etcd_s3_endpoint_ca.as_ref().filter(|_| self.is_on())
+            && let Some(text) = errors.keep(components::text::read(file).context("--etcd-s3-endpoint-ca"))
+            && !text.contains("-----BEGIN CERTIFICATE-----")
+        {
+            errors.push(anyhow!("--etcd-s3-endpoint-ca {}: it has no PEM certificate", file.display()));
         }
-        Ok(())
+        errors.finish()
+    }
+
+    fn bucket(&self) -> Result<Bucket> {
+        let mut errors = ErrorList::default();
+        let is_plain = |text: &str| text.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it));
+        let name = self.etcd_s3_bucket.as_deref().unwrap_or_default();
+        if name.is_empty() {
+            errors.push(anyhow!("--etcd-s3 needs --etcd-s3-bucket"));
+        } else if !is_plain(name) || !name.starts_with(char::is_alphanumeric) {
+            errors.push(anyhow!(
+                "--etcd-s3-bucket {name}: give only the bucket's name; a folder goes into --etcd-s3-folder"
+            ));
+        }
+        let mut region = self.etcd_s3_region.as_deref().unwrap_or(DEFAULT_REGION);
+        if !is_plain(region) {
+            errors.push(anyhow!("--etcd-s3-region {region}: expected a name such as eu-west-1"));
+            region = DEFAULT_REGION;
+        }
+        let endpoint = self.endpoint(region).and_then(|(scheme, host)| {
+            let url = format!("{scheme}://{host}").parse();
+            Ok((url.with_context(|| format!("--etcd-s3-endpoint {host}: expected HOST or HOST:PORT"))?, host))
+        });
+        let (url, host) = match endpoint {
+            Ok(endpoint) => errors.finish().map(|()| endpoint)?,
+            Err(error) => return Err(errors.ending_with(error)),
+        };
+        let style = match self.etcd_s3_bucket_lookup_type.unwrap_or(BucketLookup::Auto) {
+            BucketLookup::Dns => UrlStyle::VirtualHost,
+            // AWS's wildcard certificate covers one label.
+            BucketLookup::Auto if host.ends_with(".amazonaws.com") && !name.contains('.') => {
+                UrlStyle::VirtualHost
+            }
+            BucketLookup::Auto | BucketLookup::Path => UrlStyle::Path,
+        };
+        Bucket::new(url, style, name.to_owned(), region.to_owned()).with_context(|| {
+            format!("the bucket cannot be a subdomain of {host}: use --etcd-s3-bucket-lookup-type=path")
+        })
+    }
+
+    fn prefix(&self) -> Result<String> {
+        let folder = self.etcd_s3_folder.as_deref().unwrap_or_default();
+        let segments = folder.split('/').filter(|segment| !segment.is_empty());
+        ensure!(
+            segments.clone().all(|segment| segment != "." && segment != ".."),
+            "--etcd-s3-folder {folder}: . and .. are not supported"
+        );
+        Ok(segments.map(|segment| format!("{segment}/")).collect())
+    }
+
+    fn credentials(&self) -> Result<Credentials> {
+        let (Some(key), Some(secret)) = (&self.etcd_s3_access_key, &self.secrets.etcd_s3_secret_key) else {
+            bail!(
+                "--etcd-s3 needs --etcd-s3-access-key and --etcd-s3-secret-key, or AWS_ACCESS_KEY_ID and \
+                 AWS_SECRET_ACCESS_KEY; instance roles are not supported"
+            );
+        };
+        Ok(match &self.secrets.etcd_s3_session_token {
+            Some(token) => Credentials::new_with_token(key, secret.expose(), token.expose()),
+            None => Credentials::new(key, secret.expose()),
+        })
     }
 
     /// The scheme, and the host with its port.
