@@ -77,16 +77,11 @@ pub fn command<F: Args>(name: &'static str) -> Command {
     k3s_flags::with_aliases(F::augment_args(Command::new(name).max_term_width(100)))
 }
 
-/// Parses the arguments after the command's name, on top of the configuration file that applies to them.
+/// Parses the arguments after the command's name, on top of the configuration file that applies to them. Leaves out
+/// the entries that have an error, and returns those errors too.
 ///
 /// # Errors
-/// A [`clap::Error`] for the command line and for `--help`; else all errors of the file and its drop-ins.
-pub fn parse(command: Command, words: &[OsString]) -> Result<(ArgMatches, Sources)> {
-    let (matches, sources, errors) = parse_partly(command, words)?;
-    errors.finish().map(|()| (matches, sources))
-}
-
-/// Leaves out the entries that have an error, and returns those errors too.
+/// A [`clap::Error`] for the command line and for `--help`.
 pub(super) fn parse_partly(command: Command, words: &[OsString]) -> Result<(ArgMatches, Sources, ErrorList)> {
     let command = k3s_flags::with_hidden_flags(command).no_binary_name(true);
     let typed = without_requirements(&command).try_get_matches_from(words)?;
