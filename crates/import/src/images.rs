@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use image_store::{BlobImage, Digest, Reference};
+use kubelet::config::Verification;
 use machine::container_runtime::builtin;
 use machine::settings::options::ContainerRuntime;
 use machine::{Directory, Settings};
@@ -19,23 +20,44 @@ const BLOBS: &str = "io.containerd.content.v1.content/blobs/sha256";
 const EXPANSION: u64 = 3;
 
 #[derive(Default)]
-pub struct Images(Vec<(BlobImage, Vec<String>)>);
+pub struct Images {
+    all: Vec<(BlobImage, Vec<String>)>,
+    /// The names that containerd keeps from garbage collection, such as those from k3s's `images` folder.
+    pinned: BTreeSet<String>,
+}
+
+fn tags(names: &[String]) -> impl Iterator<Item = &String> {
+    names.iter().filter(|name| !name.contains('@'))
+}
+
+/// Whether a kubelet has pulled it under all of its tags. Only such a pull adds the repository with the digest.
+fn is_pulled(names: &[String], pinned: &BTreeSet<String>) -> bool {
+    let repositories = BTreeSet::from_iter(names.iter().filter_map(|name| Some(name.split_once('@')?.0)));
+    names.iter().all(|name| !pinned.contains(name))
+        && tags(names).all(|tag| tag.rsplit_once(':').is_some_and(|(name, _)| repositories.contains(name)))
+}
+
+/// k3s's images are mirrors, so the user may have the same one under its usual name.
+fn is_obsolete(names: &[String], obsolete: &BTreeSet<String>) -> bool {
+    names.iter().any(|name| obsolete.contains(name)) && tags(names).all(|tag| obsolete.contains(tag))
+}
 
 fn normalize(name: &str) -> Option<String> {
     name.parse::<Reference>().ok().map(|reference| reference.to_string())
 }
 
-/// The names of each image of Kubernetes, by the digest and the media type of its index or manifest.
-fn list(root: &Path) -> Result<BTreeMap<(Digest, String), Vec<String>>> {
+/// One field of each image of Kubernetes, by the image's name.
+fn field(root: &Path, bucket: &str, name: &str) -> Result<BTreeMap<String, String>> {
     let file = etcd::disk::read_only(&root.join(METADATA))?;
-    let field = |name: &str| {
-        let values =
-            etcd::bbolt::find_values(file.clone(), &["v1", "k8s.io", "images", "*", "target", name])?;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        anyhow::Ok(BTreeMap::from_iter(values.iter().map(|(image, value)| (text(image), text(value)))))
-    };
-    let (mut media_types, mut images) = (field("mediatype")?, BTreeMap::<_, Vec<_>>::new());
-    for (name, digest) in field("digest")? {
+    let values = etcd::bbolt::find_values(file, &["v1", "k8s.io", "images", "*", bucket, name])?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Ok(values.iter().map(|(image, value)| (text(image), text(value))).collect())
+}
+
+/// The names of each image, by the digest and the media type of its index or manifest.
+fn list(root: &Path) -> Result<BTreeMap<(Digest, String), Vec<String>>> {
+    let (mut media_types, mut images) = (field(root, "target", "mediatype")?, BTreeMap::<_, Vec<_>>::new());
+    for (name, digest) in field(root, "target", "digest")? {
         // containerd also lists each image under its ID.
         if let Some(normal) = normalize(&name).filter(|_| name.parse::<Digest>().is_err()) {
             images
@@ -50,17 +72,18 @@ fn list(root: &Path) -> Result<BTreeMap<(Digest, String), Vec<String>>> {
 impl Images {
     /// Finds the images below containerd's `root`, except the `obsolete` ones.
     pub fn find(root: &Path, obsolete: &BTreeSet<String>, report: &mut Report) -> Images {
-        let listed = list(root).unwrap_or_else(|error| {
+        let read = || anyhow::Ok((list(root)?, field(root, "labels", "io.cri-containerd.pinned")?));
+        let (listed, pinned) = read().unwrap_or_else(|error| {
             report.differs(format!(
                 "all images are pulled again: reading {}: {error:#}",
                 root.join(METADATA).display()
             ));
-            BTreeMap::new()
+            Default::default()
         });
         let obsolete = BTreeSet::from_iter(obsolete.iter().filter_map(|name| normalize(name)));
         let (mut images, mut incomplete) = (Vec::new(), Vec::new());
         for ((digest, media_type), names) in listed {
-            if names.iter().any(|name| obsolete.contains(name)) {
+            if is_obsolete(&names, &obsolete) {
                 continue;
             }
             match BlobImage::read(&root.join(BLOBS), &media_type, digest) {
@@ -69,16 +92,16 @@ impl Images {
             }
         }
         report.differs_for("containerd lacks parts of these images, so they are pulled again", incomplete);
-        Images(images)
+        Images { all: images, pinned: pinned.keys().filter_map(|name| normalize(name)).collect() }
     }
 
     pub fn count(&self) -> usize {
-        self.0.len()
+        self.all.len()
     }
 
     /// An estimate.
     pub fn unpacked_bytes(&self) -> u64 {
-        let layers = self.0.iter().flat_map(|(image, _)| &image.layers);
+        let layers = self.all.iter().flat_map(|(image, _)| &image.layers);
         let size =
             |media_type: &str, size: u64| if media_type.ends_with("tar") { size } else { size * EXPANSION };
         BTreeMap::from_iter(layers.map(|it| (it.digest, size(&it.media_type, it.size)))).values().sum()
@@ -93,13 +116,21 @@ impl Images {
         config.snapshotter =
             builtin::snapshotter(settings.node.snapshotter.as_deref()).unwrap_or(config.snapshotter);
         let store = image_store::Store::open(config).await?;
-        for (image, names) in self.0 {
-            let name = names[0].clone();
-            match store.import_blobs(image, names).await {
-                Err(error @ image_store::Error::Content(_)) => {
-                    println!("{name} is damaged, and is pulled again: {error}")
+        // The record of a pull lets any pod use the image. A stricter policy must ask the registry.
+        let policy = machine::configs::kubelet::requested(directory, settings, &mut Vec::new())?.image_verification;
+        let trusts_preloaded = matches!(policy, Verification::NeverVerify | Verification::NeverVerifyPreloadedImages);
+        for (image, names) in self.all {
+            let (name, id) = (&names[0], image.documents.last().copied());
+            match store.import_blobs(image, names.clone()).await {
+                Err(error @ (image_store::Error::Content(_) | image_store::Error::Limit(_))) => {
+                    println!("{name} cannot be copied, and is pulled again: {error}");
+                    continue;
                 }
                 copied => copied.with_context(|| format!("copying the image {name}"))?,
+            }
+            if let Some(id) = id.filter(|_| trusts_preloaded && is_pulled(&names, &self.pinned)) {
+                kubelet::note_earlier_pull(&directory.kubelet(), &id.to_string(), tags(&names).cloned())
+                    .with_context(|| format!("recording the image {name}"))?;
             }
         }
         Ok(())
@@ -110,7 +141,7 @@ impl Images {
         let draft = linux::file::Draft::create(path, 0o600)?;
         let mut archive = tar::Builder::new(std::io::BufWriter::new(draft.file()));
         let (mut written, mut index) = (BTreeSet::new(), Vec::new());
-        for (image, names) in &self.0 {
+        for (image, names) in &self.all {
             let blobs = image.documents.iter().copied().chain(image.layers.iter().map(|layer| layer.digest));
             for blob in blobs.filter(|blob| written.insert(*blob)) {
                 archive.append_path_with_name(image.path_of(blob), format!("blobs/sha256/{}", blob.hex()))?;
@@ -131,5 +162,28 @@ impl Images {
         }
         archive.into_inner()?.flush()?;
         Ok(draft.commit(path)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pulled_image_may_be_collected_and_only_an_add_ons_is_left_behind() {
+        let (pinned, obsolete) = (["r/air:1".to_owned()].into(), ["r/mirror:1".to_owned()].into());
+        for (names, pulled, left_behind) in [
+            ("r:5000/a:1 r:5000/a@sha256:0", true, false),
+            ("r/a@sha256:0", true, false),
+            ("r/built:1", false, false),
+            ("r/a:1 r/a@sha256:0 r/tagged:1", false, false),
+            ("r/air:1 r/air@sha256:0", false, false),
+            ("r/mirror:1 r/mirror@sha256:0", true, true),
+            ("r/mirror:1 r/mirror@sha256:0 r/a:1 r/a@sha256:0", true, false),
+        ] {
+            let names = Vec::from_iter(names.split(' ').map(str::to_owned));
+            let found = (is_pulled(&names, &pinned), is_obsolete(&names, &obsolete));
+            assert_eq!(found, (pulled, left_behind), "{names:?}");
+        }
     }
 }

@@ -52,7 +52,7 @@ pub use cm::cgroups::CgroupTree;
 pub use cm::runtime_cgroup_driver;
 pub use config::Config;
 pub use images::credentials::of_node as node_credentials;
-pub use images::origins::note_import;
+pub use images::origins::{note_earlier_pull, note_import};
 pub use kubelet::{Error, Kubelet, Sandboxes, TokenRenewal};
 pub use network_hooks::{MetricsSources, NetworkGate};
 pub use probe::pause_file as probe_pause_file;

@@ -55,6 +55,18 @@ pub fn note_import(root_dir: &Path, names: &[String]) -> io::Result<()> {
     add(&root_dir.join(IMPORTED), names)
 }
 
+/// Records for the kubelet of `root_dir` that another kubelet has pulled an image under these tags. Any pod may use it,
+/// and it can be garbage-collected.
+///
+/// # Errors
+/// If the record cannot be written.
+pub fn note_earlier_pull(root_dir: &Path, id: &str, tags: impl IntoIterator<Item = String>) -> io::Result<()> {
+    let mut record = Record::read(root_dir, id)?.unwrap_or_default();
+    record.tags.extend(tags);
+    record.admit(None);
+    record.write(root_dir, id)
+}
+
 fn record(root_dir: &Path, id: &str) -> PathBuf {
     root_dir.join(PULLED).join(id.replace('/', "_"))
 }
@@ -248,6 +260,10 @@ mod tests {
         note_import(root, &["web:2".to_owned()]).expect("noted");
         note_import(root, &["other:1".to_owned()]).expect("noted");
         assert!(!may_go("2", &["web:1", "web:2"]));
+
+        // Pulled by the kubelet of a cluster that was imported.
+        note_earlier_pull(root, "sha256:4", ["db:1".to_owned()]).expect("noted");
+        assert!(may_go("4", &["db:1"]) && !may_go("4", &["db:1", "mine:1"]));
 
         // Pulled by digest. After it is removed by hand and reappears, it no longer counts as pulled.
         pull(&[], image("3", &[]));
