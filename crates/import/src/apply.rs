@@ -15,7 +15,7 @@ use crate::draft::Role;
 use crate::journal::{Journal, Transfer};
 use crate::objects::Objects;
 use crate::plan::Plan;
-use crate::{files, host};
+use crate::{files, host, old_kubelet};
 
 /// Upstream's default for events, which are nearly all that expires.
 const LEASE_SECONDS: i64 = 3600;
@@ -66,13 +66,17 @@ impl Plan {
     }
 
     fn write(self) -> Result<()> {
-        let arguments = self.arguments();
-        let Plan { draft, survey, mut journal, volumes, images, .. } = self;
+        let (arguments, description) = (self.arguments(), self.describe());
+        let Plan { draft, survey, mut journal, volumes, images, old_kubelet, .. } = self;
         let directory = &draft.directory;
         // What an earlier attempt has left. The store's directory may be a mount.
         let stored = machine::data_dir::kept::entries(&directory.store())?;
         stored.iter().chain([&directory.settings_path()]).try_for_each(|path| remove(path))?;
+        // With its usual mode, and not that of a folder of keys.
+        std::fs::create_dir_all(directory.kubelet()).context("creating the kubelet's directory")?;
         draft.files.write()?;
+        // For the day when the user uninstalls the old distribution.
+        files::Content::File(format!("{description}\n").into(), 0o600).write(&directory.logs().join("import.log"))?;
         let flags = up_flags::Flags::parse(&arguments)?;
         let settings = match survey.role {
             Role::FirstServer(objects) => {
@@ -98,6 +102,9 @@ impl Plan {
         transfer(Transfer::Copy)?;
         // Before anything is renamed, so that no boot starts it without its volumes.
         survey.services.iter().try_for_each(|service| host::disable(service))?;
+        if let Some(root) = &old_kubelet {
+            components::mounts::unmount_or_detach(&old_kubelet::volume_mounts(root)?)?;
+        }
         transfer(Transfer::Move)?;
         if survey.has_proxy_rules {
             remove_proxy_rules()?;

@@ -6,11 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use machine::configs::certificates::subject_alternative_names;
 use machine::ip::ranges::{Cidrs, Range};
 use tree::Value;
 
 use crate::draft::Draft;
 use crate::objects::{Objects, full_name, items, name, text};
+use crate::old_kubelet;
 use crate::report::Report;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -94,7 +96,11 @@ pub fn add_server_names(names: Vec<String>, objects: &Objects, draft: &mut Draft
         known.extend(internal_addresses(node).map(|address| address.to_string()));
         known.extend(addresses(node).chain([name(node)]).filter(|_| name(node) != own).map(str::to_owned));
     }
-    names.into_iter().filter(|name| !known.contains(name)).for_each(|name| draft.config.add("tls-san", name));
+    // Any client may have made k3s add a name.
+    let is_valid = |name: &String| subject_alternative_names(std::slice::from_ref(name)).is_ok();
+    for name in names.into_iter().filter(|name| !known.contains(name) && is_valid(name)) {
+        draft.config.add("tls-san", name);
+    }
 }
 
 /// If another server still runs, the cluster would go on there as a second one.
@@ -125,7 +131,8 @@ fn check_other_nodes(objects: &Objects, source: &str, is_running: bool, draft: &
 
 fn note_host_paths(objects: &Objects, draft: &mut Draft) {
     let is_lost = |path: &Value| {
-        draft.files.is_doomed(text(path).as_ref()) || Path::new(text(path)).starts_with("/run/k3s")
+        let path = Path::new(text(path));
+        (draft.files.is_doomed(path) && !old_kubelet::is_standard(path)) || path.starts_with("/run/k3s")
     };
     let mounts_lost =
         |pod: &&Value| items(&pod["spec"]["volumes"]).any(|volume| is_lost(&volume["hostPath"]["path"]));
@@ -174,5 +181,17 @@ mod tests {
         for (of_node, of_server) in [("v1.99.0+k3s1", ""), (own, "v1.100.1")] {
             assert!(check(of_node, of_server).unwrap_err().to_string().contains("Use a newer Corten"));
         }
+    }
+
+    #[test]
+    fn the_valid_names_of_this_server_stay_in_its_certificate() {
+        let temporary = tempfile::tempdir().unwrap();
+        let mut draft = Draft::new(machine::Directory::new(temporary.path()).unwrap()).unwrap();
+        let objects = Objects::of_yaml(
+            "minions/b: {metadata: {name: b}, status: {addresses: [{type: InternalIP, address: 192.0.2.2}]}}",
+        );
+        let names = ["api.test", "198.51.100.7", "192.0.2.2", "b", "localhost", "a..b", "a:6443", "1.2.3"];
+        add_server_names(names.map(str::to_owned).into(), &objects, &mut draft);
+        assert_eq!(Vec::from_iter(draft.config.values("tls-san")), names[..2]);
     }
 }

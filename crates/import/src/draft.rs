@@ -47,15 +47,15 @@ pub struct Survey {
 
 impl Draft {
     pub fn new(directory: Directory) -> Result<Draft> {
+        let config_dir: PathBuf =
+            if directory.is_default() { "/etc/corten".into() } else { directory.root.join("config") };
+        let mut files = Files::default();
+        files.doomed.push((host::KUBELET_DIR.into(), config_dir.join("kubelet")));
         Ok(Draft {
-            config_dir: if directory.is_default() {
-                "/etc/corten".into()
-            } else {
-                directory.root.join("config")
-            },
+            config_dir,
             directory,
             config: Config::default(),
-            files: Files::default(),
+            files,
             report: Report::default(),
             runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
         })
@@ -79,6 +79,7 @@ impl Draft {
 
     /// Where a volume goes that is in the directory `old`. One that the user has put on another disk stays there.
     pub fn volume_parent(&self, old: &std::path::Path) -> PathBuf {
+        let old = &crate::files::resolve(old);
         match self.config.get("default-local-storage-path") {
             Some(chosen) if self.files.is_doomed(old) => chosen.into(),
             None if self.files.is_doomed(old) => self.directory.volumes(),

@@ -12,7 +12,7 @@ use machine::data_dir::kept::entries;
 /// For all files together, which are held in memory.
 const MAX_BYTES: u64 = 512 << 20;
 /// Links are followed, and may form a loop.
-const MAX_DEPTH: usize = 16;
+pub const MAX_DEPTH: usize = 16;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Content {
@@ -31,13 +31,23 @@ pub struct Files {
     bytes: u64,
 }
 
+/// An absolute path without its links. It need not exist.
+pub fn resolve(path: &Path) -> PathBuf {
+    let resolve_at = |above: &Path| {
+        Some(above.canonicalize().ok()?.iter().chain(path.strip_prefix(above).ok()?).collect::<PathBuf>())
+    };
+    path.ancestors().filter(|above| above.is_absolute()).find_map(resolve_at).unwrap_or_else(|| path.to_owned())
+}
+
 impl Files {
     pub fn add(&mut self, path: PathBuf, bytes: impl Into<Vec<u8>>, mode: u32) {
         self.list.insert(path, Content::File(bytes.into(), mode));
     }
 
+    /// Also if a link leads there.
     pub fn is_doomed(&self, path: &Path) -> bool {
-        self.doomed.iter().any(|(old, _)| path.starts_with(old))
+        let real = resolve(path);
+        self.doomed.iter().any(|(old, _)| path.starts_with(old) || real.starts_with(old))
     }
 
     /// Replaces the paths of doomed files in a text with those of copies. With `has_folders`, also those of folders:
@@ -189,5 +199,16 @@ mod tests {
         let read = |path: &PathBuf| fs::read_to_string(path).unwrap().replace('\r', "");
         let expected = ["ca", "mine", &registries(&new).replace('\r', "")];
         assert_eq!(Vec::from_iter(entries(&new).unwrap().iter().map(read)), expected);
+    }
+
+    #[test]
+    fn a_path_is_doomed_also_through_a_link() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path().canonicalize().unwrap();
+        fs::create_dir(root.join("k3s")).unwrap();
+        std::os::unix::fs::symlink("k3s", root.join("link")).unwrap();
+        let files = Files { doomed: vec![(root.join("k3s"), root.join("new"))], ..Files::default() };
+        let found = ["k3s/a", "link/not/yet", "k3s2/a"].map(|path| files.is_doomed(&root.join(path)));
+        assert_eq!(found, [true, true, false]);
     }
 }

@@ -25,6 +25,7 @@ mod k3s;
 mod keys;
 mod kubeadm;
 mod objects;
+mod old_kubelet;
 mod options;
 mod plan;
 mod report;

@@ -157,6 +157,11 @@ impl Objects {
         from.take_while(move |(key, _)| key.starts_with(prefix)).map(|(_, entry)| &entry.object)
     }
 
+    /// All objects, with their keys.
+    pub fn entries(&self) -> impl Iterator<Item = (&str, &Value)> {
+        self.entries.iter().map(|(key, entry)| (key.as_str(), &entry.object))
+    }
+
     pub fn edit(&mut self, prefix: &str, mut change: impl FnMut(&mut Value)) {
         let from = self.entries.range_mut::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         for (_, entry) in from.take_while(|(key, _)| key.starts_with(prefix)) {

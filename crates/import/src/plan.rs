@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
 use machine::{Directory, Settings, preflight, resolve};
@@ -13,8 +13,8 @@ use crate::journal::{Journal, Transfer};
 use crate::options::Source;
 use crate::report::{bullets, mebibytes};
 use crate::space::Needs;
-use crate::volumes::{Volume, Work};
-use crate::{host, k3s, kubeadm, validation};
+use crate::volumes::{Volume, Work, leftovers};
+use crate::{files, host, k3s, kubeadm, old_kubelet, validation};
 
 pub struct Plan {
     pub(crate) source: &'static str,
@@ -23,6 +23,7 @@ pub struct Plan {
     pub(crate) journal: Journal,
     pub(crate) volumes: Vec<(Volume, Transfer)>,
     pub(crate) images: Images,
+    pub(crate) old_kubelet: Option<PathBuf>,
     pub(crate) sets_kubelet_dir_aside: bool,
 }
 
@@ -57,9 +58,10 @@ impl Plan {
             ),
             Source::Kubeadm { .. } => (kubeadm::survey(&mut draft, options)?, Transfer::Copy),
         };
+        let old_kubelet = old_kubelet::take_over(&mut draft)?;
         let (source, volumes, images) = (source.name(), Vec::new(), Images::default());
         let mut plan =
-            Plan { source, draft, survey, journal, volumes, images, sets_kubelet_dir_aside: false };
+            Plan { source, draft, survey, journal, volumes, images, old_kubelet, sets_kubelet_dir_aside: false };
         let mut needs = Needs::default();
         plan.add_volumes(transfer, &mut needs)?;
         plan.add_images(&mut needs)?;
@@ -96,11 +98,11 @@ impl Plan {
             self.volumes.push((volume, transfer));
         }
         let is_unknown = matches!(&self.survey.role, Role::Joining(joiner) if !joiner.has_reached_server());
-        if let Some(storage) = self.survey.storage.as_deref().filter(|_| !is_unknown) {
-            let all = machine::data_dir::kept::entries(storage)?;
-            let is_left = |path: &&std::path::PathBuf| !sources.iter().any(|source| source.starts_with(path));
+        // A link to another disk goes without what is there.
+        let storage = self.survey.storage.as_deref().map(files::resolve);
+        if let Some(storage) = storage.filter(|path| !is_unknown && self.draft.files.is_doomed(path)) {
             let text = "these directories are not copied, and uninstalling k3s DELETES them";
-            report.differs_for(text, all.iter().filter(is_left).map(|path| path.display()));
+            report.differs_for(text, leftovers(&storage, &sources)?.iter().map(|path| path.display()));
         }
         Ok(())
     }

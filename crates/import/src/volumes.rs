@@ -1,4 +1,4 @@
-//! Brings the directories of a node's `local-path` volumes to where Corten's provisioner keeps them.
+//! Brings the directories of a node's volumes to where Corten keeps them.
 //!
 //! **Invariant.** Only a copy that an unfinished import has made is ever deleted.
 
@@ -7,7 +7,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use kubelet::local_path::{Locations, directory};
+use kinds::volume_binding::PROVISIONED_BY;
+use kubelet::local_path::{Locations, PROVISIONER, directory};
 use machine::Directory;
 use tree::Value;
 
@@ -24,6 +25,7 @@ pub struct Volume {
     name: String,
     /// `NAMESPACE/NAME`.
     pub claim: String,
+    /// Whether a claim has its data on this node.
     pub is_bound: bool,
     pub from: PathBuf,
     /// The directory that takes it.
@@ -40,6 +42,31 @@ pub fn node_of(volume: &Value) -> Option<&str> {
     only["values"][0]
         .as_str()
         .filter(|_| names_node && only["operator"] == "In" && only["values"][1].is_null())
+}
+
+/// The field of a PersistentVolume's spec that has its path, if it has one.
+pub fn source_of(volume: &Value) -> &'static str {
+    if volume["spec"]["local"].is_null() { "hostPath" } else { "local" }
+}
+
+pub fn path_of(volume: &Value) -> &Path {
+    text(&volume["spec"][source_of(volume)]["path"]).as_ref()
+}
+
+/// What is in `folder`, and belongs to none of the `volumes`.
+pub fn leftovers(folder: &Path, volumes: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let mut left = Vec::new();
+    for path in machine::data_dir::kept::entries(folder)? {
+        if volumes.iter().any(|volume| path.starts_with(volume)) {
+            continue;
+        }
+        // A class's `pathPattern` makes folders of volumes.
+        match volumes.iter().any(|volume| volume.starts_with(&path)) {
+            true => left.extend(leftovers(&path, volumes)?),
+            false => left.push(path),
+        }
+    }
+    Ok(left)
 }
 
 fn has_entries(path: &Path) -> bool {
@@ -75,12 +102,15 @@ impl Volume {
     /// From an imported PersistentVolume. `parent_for` chooses its place from the directory that has it now.
     pub fn of(volume: &Value, node: &str, parent_for: impl Fn(&Path) -> PathBuf) -> Option<Volume> {
         let from = Path::new(annotation(volume, FORMER_PATH));
-        let old_parent = from.parent().filter(|_| from.is_absolute() && node_of(volume) == Some(node))?;
+        let is_here = node_of(volume).is_none_or(|own| own == node);
+        let old_parent = from.parent().filter(|_| from.is_absolute() && is_here)?;
+        // Only the provisioner's own volumes are found by their names.
+        let is_adopted = annotation(volume, PROVISIONED_BY) == PROVISIONER;
         Some(Volume {
             name: name(volume).to_owned(),
             claim: full_name(&tree::json!({"metadata": volume["spec"]["claimRef"].clone()})),
-            is_bound: volume["status"]["phase"] == "Bound",
-            parent: parent_for(&old_parent.canonicalize().unwrap_or_else(|_| old_parent.to_owned())),
+            is_bound: volume["status"]["phase"] == "Bound" && node_of(volume).is_some(),
+            parent: if is_adopted { parent_for(old_parent) } else { path_of(volume).parent()?.to_owned() },
             from: from.canonicalize().unwrap_or_else(|_| from.to_owned()),
         })
     }
@@ -117,7 +147,8 @@ impl Volume {
         if crate::space::mount_of(&self.from)? != crate::space::mount_of(&self.parent)? {
             bail!(
                 "the volume of {claim} cannot be moved to {}, which is on another mount: give \
-                 --default-local-storage-path with a new directory beside {from}, or omit --move-volumes",
+                 --default-local-storage-path with a directory on the mount of {from} and outside k3s's data directory, \
+                 or omit --move-volumes",
                 self.parent.display()
             );
         }
@@ -226,5 +257,13 @@ mod tests {
         // k3s has run, and has created an empty one.
         fs::create_dir(&volume.from).unwrap();
         assert!(volume.work(&journal, Transfer::Copy).unwrap_err().to_string().contains("has data"));
+    }
+
+    #[test]
+    fn a_directory_without_a_volume_is_found_at_any_depth() {
+        let root = tempfile::tempdir().unwrap();
+        let [used, nested, lost, other] = ["a", "ns/b", "ns/c", "d"].map(|name| root.path().join(name));
+        [&used, &nested, &lost, &other].iter().for_each(|path| fs::create_dir_all(path.join("sub")).unwrap());
+        assert_eq!(leftovers(root.path(), &[used, nested]).unwrap(), [other, lost]);
     }
 }

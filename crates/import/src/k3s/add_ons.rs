@@ -8,7 +8,8 @@ use api::core::v1::ConfigMap;
 use network::dns::{CustomConfig, custom_files};
 use tree::Value;
 
-use super::{local_path, traefik};
+use super::local_path::{self, Places};
+use super::traefik;
 use crate::config::Config;
 use crate::objects::{
     Objects, annotation, fields, full_name, items, label, name, remove_field, remove_items, text,
@@ -61,7 +62,7 @@ pub fn applied_from<'a>(object: &'a Value, kind: &str) -> &'a str {
     if is_its { owner("objectset.rio.cattle.io/owner-name") } else { "" }
 }
 
-fn add_on_of(object: &Value) -> &str {
+pub fn add_on_of(object: &Value) -> &str {
     applied_from(object, "Kind=Addon")
 }
 
@@ -74,20 +75,22 @@ pub struct Editor<'a> {
 }
 
 impl Editor<'_> {
-    /// `volume_path` gives a volume's new path for its name and its old one.
-    pub fn run(mut self, volume_path: impl Fn(&str, &str) -> String) {
+    pub fn run(mut self, places: &Places) {
         self.dns();
         if self.gives_way("metrics-server", None) {
             self.replace("metrics-server", |_, object| METRICS_SERVER.contains(&add_on_of(object)));
         }
-        if self.gives_way("local-storage", None) {
+        let adopts_volumes = self.gives_way("local-storage", None);
+        if adopts_volumes {
             let is_class = |key: &str| key.starts_with("storageclasses/");
             self.replace("local-path-provisioner", |key, object| {
                 (add_on_of(object) == "local-storage" && !is_class(key))
                     || key.starts_with("pods/kube-system/helper-pod-")
             });
-            local_path::adopt(self.objects, self.report, volume_path);
+            local_path::adopt_classes(self.objects, self.report, places);
         }
+        local_path::relocate_volumes(self.objects, self.report, places, adopts_volumes);
+        local_path::check_provisioners(self.objects, self.report, places);
         if self.gives_way("traefik", traefik::reason_to_stay(self.objects)) {
             self.replace("Traefik", traefik::is_part);
             traefik::hand_over(self.objects, self.config, self.report);

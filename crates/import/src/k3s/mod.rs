@@ -11,7 +11,9 @@
 mod add_ons;
 mod arguments;
 mod bootstrap;
+mod kubelet_config;
 mod local_path;
+mod manifests;
 mod service;
 mod settings;
 #[cfg(test)]
@@ -29,9 +31,11 @@ use crate::host::Process;
 use crate::joining::{Joiner, NodeFiles};
 use crate::objects::{Objects, annotation, fields, text};
 use crate::options::Options;
-use crate::{cluster, datastore, keys};
+use crate::{cluster, datastore, files, keys, old_kubelet};
 use add_ons::{Editor, PACKAGED};
 use bootstrap::Bootstrap;
+use local_path::Places;
+use manifests::Manifests;
 
 const CONFIG_DIR: &str = "/etc/rancher/k3s";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
@@ -67,17 +71,19 @@ pub fn survey(
         data.display()
     );
     let real = data.canonicalize()?;
-    ensure!(
-        !draft.directory.root.starts_with(&data) && !draft.directory.root.starts_with(&real),
-        "uninstalling k3s would delete {}: give another --data-dir",
-        draft.directory.root.display()
-    );
     let copies = draft.config_dir.join("k3s");
-    draft.files.doomed = vec![
+    draft.files.doomed.extend([
         (CONFIG_DIR.into(), draft.config_dir.clone()),
         (data.clone(), copies.clone()),
         (real.clone(), copies),
-    ];
+    ]);
+    for path in [draft.directory.root.clone(), draft.directory.volumes(), draft.directory.store()] {
+        ensure!(
+            !draft.files.is_doomed(&path),
+            "uninstalling k3s would delete {}: give another --data-dir",
+            path.display()
+        );
+    }
 
     let is_own = |process: &Process| {
         let runs_node = process.words.get(1).is_some_and(|word| word == "server" || word == "agent");
@@ -113,7 +119,8 @@ pub fn survey(
         role,
         containerd: Some(data.join("agent/containerd")).filter(|root| has_containerd && root.exists()),
         storage: Some(data.join("storage")),
-        has_proxy_rules: false,
+        // k3s-killall.sh removes only the rules of iptables.
+        has_proxy_rules: matches!(draft.config.argument("kube-proxy-arg", "proxy-mode"), Some("nftables" | "ipvs")),
         proxies: proxies.filter(|(name, _)| is_proxy(name)).collect(),
         services: services.iter().map(|service| service.name.clone()).collect(),
     })
@@ -161,6 +168,8 @@ impl K3s<'_> {
         let (etcd, sqlite) = (self.data.join("server/db/etcd"), self.data.join("server/db/state.db"));
         match (&self.options.snapshot, external.map(|url| url.strip_prefix("sqlite://"))) {
             (Some(file), _) => Ok(file.clone()),
+            // As k3s decides: its own etcd beats any setting.
+            _ if etcd.join("member/wal").exists() => Ok(etcd),
             (None, Some(Some(path))) if !path.is_empty() => {
                 Ok(self.data.join("server").join(path.split('?').next().unwrap_or(path)))
             }
@@ -169,8 +178,6 @@ impl K3s<'_> {
                 "k3s has an external datastore. For etcd, give --snapshot with a snapshot of it; MySQL and PostgreSQL \
                  are not supported"
             ),
-            // As k3s decides.
-            _ if etcd.join("member/wal").exists() => Ok(etcd),
             _ => Ok(sqlite),
         }
     }
@@ -213,21 +220,23 @@ impl K3s<'_> {
         self.add_tokens(&bootstrap);
         self.add_server_files()?;
         self.edit_objects(&mut objects);
+        let record = Manifests::find(&server.join("manifests"))?.record(&objects);
+        self.draft.files.add(self.draft.directory.manifests_record(), record, 0o600);
         Ok(objects)
     }
 
     fn edit_objects(&mut self, objects: &mut Objects) {
         let (draft, server) = (&mut *self.draft, self.data.join("server"));
-        settings::add_cidrs(
+        settings::add_network_defaults(
             &mut draft.config,
             text(&objects.get("services/specs/default/kubernetes")["spec"]["clusterIP"]),
         );
-        // Its listener adds the names that clients ask for. Addresses in that list may be from long ago.
+        // Its listener adds the names that clients ask for.
         let asked = fields(&objects.get("secrets/kube-system/k3s-serving")["metadata"]["annotations"]);
         let asked =
             asked.filter(|(key, _)| key.starts_with("listener.cattle.io/cn-")).map(|(_, name)| text(name));
         let mut names = keys::names_in(&server.join("tls/serving-kube-apiserver.crt"));
-        names.extend(asked.filter(|name| name.parse::<std::net::IpAddr>().is_err()).map(str::to_owned));
+        names.extend(asked.map(str::to_owned));
         cluster::add_server_names(names, objects, draft);
 
         let is_skipped = |file: &str| {
@@ -238,19 +247,29 @@ impl K3s<'_> {
         };
         let skipped = PACKAGED.iter().filter(|(_, file)| is_skipped(file)).map(|(name, _)| *name).collect();
         let (mut config, mut report) = (draft.config.clone(), std::mem::take(&mut draft.report));
-        Editor { objects, config: &mut config, report: &mut report, skipped }.run(|name, old| {
-            draft
-                .volume_parent(Path::new(old).parent().unwrap_or("/".as_ref()))
-                .join(name)
-                .display()
-                .to_string()
-        });
+        let is_doomed = |path: &Path| {
+            let real = files::resolve(path);
+            let is_of_k3s = real == files::resolve(&self.data)
+                || path.starts_with(CONFIG_DIR)
+                || ["agent", "data", "server"].iter().any(|it| real.starts_with(files::resolve(&self.data.join(it))));
+            draft.files.is_doomed(path) && !is_of_k3s && !old_kubelet::is_standard(path) && !path.is_file()
+        };
+        let places = Places {
+            is_doomed: &is_doomed,
+            parent_for: &|old| draft.volume_parent(old),
+            of_all_nodes: draft.config.get("default-local-storage-path").filter(|_| self.storage.is_none()),
+        };
+        Editor { objects, config: &mut config, report: &mut report, skipped }.run(&places);
         (draft.config, draft.report) = (config, report);
         cluster::prepare(objects, "k3s", self.is_running, draft);
     }
 
     fn translate_settings(&mut self, is_server: bool) -> Result<()> {
         let Draft { config, report, files, directory, .. } = &mut *self.draft;
+        if is_server {
+            let disabled = Vec::from_iter(config.values("disable"));
+            Manifests::find(&self.data.join("server/manifests"))?.refuse_ignored(&disabled, report);
+        }
         settings::sort_out(config, is_server, &self.options.without, report);
         // Corten writes to these, and must not do so in k3s's folders.
         for key in ["default-local-storage-path", "etcd-snapshot-dir", "write-kubeconfig"] {
@@ -280,17 +299,9 @@ impl K3s<'_> {
         Ok(())
     }
 
-    /// k3s creates a token if none is set, and machines may have been given that.
     fn add_tokens(&mut self, bootstrap: &Bootstrap) {
-        let (of_servers, of_agents) = (bootstrap.password_of("server"), bootstrap.password_of("node"));
-        let of_agents = of_agents.filter(|password| Some(password) != of_servers.as_ref());
-        for (key, password) in [("token", of_servers), ("agent-token", of_agents)] {
-            if let Some(password) =
-                password.filter(|_| self.draft.config.get(&format!("{key}-file")).is_none())
-            {
-                self.draft.config.set(key, password);
-            }
-        }
+        let passwords = ["server", "node"].map(|user| bootstrap.password_of(user));
+        settings::add_tokens(&mut self.draft.config, passwords, self.has_service);
     }
 
     fn add_server_files(&mut self) -> Result<()> {
@@ -299,7 +310,7 @@ impl K3s<'_> {
         let before = files.list.len();
         for path in entries(&manifests)? {
             let name = path.strip_prefix(&manifests)?;
-            if !PACKAGED.iter().any(|(_, file)| name == *file || *name == format!("{file}.skip")) {
+            if !self::manifests::is_packaged(name) {
                 files.copy(&path, &directory.manifests().join(name))?;
             }
         }
@@ -312,6 +323,7 @@ impl K3s<'_> {
 
     /// The files that k3s reads without a setting.
     fn add_node_files(&mut self) -> Result<()> {
+        kubelet_config::merge_drop_ins(&self.data.join("agent/etc/kubelet.conf.d"), self.draft)?;
         let Draft { config, report, .. } = &mut *self.draft;
         let registries = Path::new(CONFIG_DIR).join("registries.yaml");
         if registries.exists() {
@@ -327,11 +339,6 @@ impl K3s<'_> {
         if !entries(&pods)?.is_empty() && config.argument("kubelet-arg", "pod-manifest-path").is_none() {
             config.add("kubelet-arg", format!("pod-manifest-path={}", pods.display()));
         }
-        let own = ["00-k3s-defaults.conf", "10-cli-config.conf", "20-cli-config-dir"];
-        let mut drop_ins = entries(&self.data.join("agent/etc/kubelet.conf.d"))?;
-        drop_ins.retain(|path| !own.iter().any(|name| path.ends_with(name)));
-        let text = "these kubelet drop-ins are not read; name a folder with them in kubelet-arg config-dir";
-        report.differs_for(text, drop_ins.iter().map(|path| path.display()));
         let mut templates = entries(&self.data.join("agent/etc/containerd"))?;
         templates.retain(|path| {
             path.extension().is_some_and(|it| it == "tmpl") || path.to_string_lossy().ends_with(".toml.d")

@@ -1,5 +1,5 @@
 //! Turns k3s's settings into Corten's, which has the same keys. What is left to do are k3s's other defaults, and the
-//! keys that an import itself uses up. Pure.
+//! keys that an import itself uses up.
 
 use machine::resolve::{arguments, up_flags};
 use machine::settings::{K3sKey, k3s_key, k3s_value};
@@ -95,12 +95,30 @@ pub fn add_server_defaults(config: &mut Config) {
     }
 }
 
-/// k3s takes its default CIDRs from the family of the node IP.
-pub fn add_cidrs(config: &mut Config, api_server_ip: &str) {
+/// k3s's defaults for the network. It takes its CIDRs from the family of the node IP.
+pub fn add_network_defaults(config: &mut Config, api_server_ip: &str) {
+    // Corten's default routes directly within a link, and most clouds drop such packets.
+    config.set_default("flannel-backend", "vxlan");
     let (pods, services) = match api_server_ip.contains(':') {
         true => ("fd00:42::/56", "fd00:43::/112"),
         false => ("10.42.0.0/16", "10.43.0.0/16"),
     };
     config.set_default("cluster-cidr", pods);
     config.set_default("service-cidr", services);
+}
+
+/// Gives the server the tokens that k3s has admitted, from the passwords of its users `server` and `node`. k3s creates
+/// a token if none is set, and `k3s token rotate` changes no setting. `has_all_settings` is false without its service.
+pub fn add_tokens(config: &mut Config, [of_servers, of_agents]: [Option<String>; 2], has_all_settings: bool) {
+    // At each start, k3s replaces the agents' password by its setting, or else by the servers'.
+    let is_unknown = !has_all_settings && config.get("agent-token-file").is_none();
+    if let Some(password) = of_agents.filter(|it| is_unknown && Some(it) != of_servers.as_ref()) {
+        config.set_default("agent-token", password);
+    }
+    let Some(password) = of_servers else { return };
+    let in_file = config.get("token-file").and_then(|file| components::text::read(file.as_ref()).ok());
+    if in_file.is_none_or(|token| super::bootstrap::password(&token) != password) {
+        config.take("token-file");
+        config.set("token", password);
+    }
 }

@@ -1,10 +1,14 @@
 //! The edits of objects and settings, on a cluster with k3s's add-ons.
 
+use std::path::Path;
+
 use super::add_ons::Editor;
+use super::local_path::Places;
 use super::settings;
 use crate::config::Config;
 use crate::objects::{Objects, annotation};
 use crate::report::Report;
+use crate::volumes::{Volume, path_of};
 
 const CLUSTER: &str = "
 namespaces/kube-system: {metadata: {name: kube-system}}
@@ -38,6 +42,12 @@ services/specs/a/web: {metadata: {finalizers: [service.kubernetes.io/load-balanc
 ";
 
 fn edit(more: &str, disabled: &[&str], skipped: &[&'static str]) -> (Objects, Config) {
+    let (objects, config, report) = edit_and_report(more, disabled, skipped);
+    assert_eq!(report.obstacles, [""; 0]);
+    (objects, config)
+}
+
+fn edit_and_report(more: &str, disabled: &[&str], skipped: &[&'static str]) -> (Objects, Config, Report) {
     let owner = "objectset.rio.cattle.io/owner";
     let yaml = format!("{CLUSTER}{more}")
         .replace(
@@ -46,13 +56,23 @@ fn edit(more: &str, disabled: &[&str], skipped: &[&'static str]) -> (Objects, Co
                 "{owner}-gvk: 'k3s.cattle.io/v1, Kind=Addon', {owner}-namespace: kube-system, {owner}-name:"
             ),
         )
+        .replace(
+            "CHART",
+            &format!(
+                "{owner}-gvk: 'helm.cattle.io/v1, Kind=HelmChart', {owner}-namespace: kube-system, {owner}-name:"
+            ),
+        )
         .replace("RELEASE", "meta.helm.sh/release-namespace: kube-system, meta.helm.sh/release-name:");
     let (mut objects, mut config) = (Objects::of_yaml(&yaml), Config::default());
     disabled.iter().for_each(|name| config.add("disable", *name));
-    let (report, skipped) = (&mut Report::default(), skipped.iter().copied().collect());
-    Editor { objects: &mut objects, config: &mut config, report, skipped }
-        .run(|name, _| format!("/new/{name}"));
-    (objects, config)
+    let (mut report, skipped) = (Report::default(), skipped.iter().copied().collect());
+    let places = Places {
+        is_doomed: &|path| path.starts_with("/old"),
+        parent_for: &|_| "/new".into(),
+        of_all_nodes: Some("/disk"),
+    };
+    Editor { objects: &mut objects, config: &mut config, report: &mut report, skipped }.run(&places);
+    (objects, config, report)
 }
 
 #[test]
@@ -78,9 +98,9 @@ fn the_add_ons_give_way_and_the_users_objects_stay() {
 
     let volume = objects.get("persistentvolumes/pvc-1");
     assert!(volume["spec"]["local"]["path"] == "/new/pvc-1" && volume["spec"]["hostPath"].is_null());
-    let found = crate::volumes::Volume::of(volume, "a", |_| "/new".into()).unwrap();
+    let found = Volume::of(volume, "a", |_| "/new".into()).unwrap();
     assert_eq!(found.from.to_str(), Some("/old/pvc-1_a_b"));
-    assert!(crate::volumes::Volume::of(volume, "b", |_| "/new".into()).is_none());
+    assert!(Volume::of(volume, "b", |_| "/new".into()).is_none());
 }
 
 #[test]
@@ -126,4 +146,112 @@ fn every_refused_key_is_reported_and_only_harmless_ones_are_left_out_unasked() {
     };
     assert_eq!(sorted(true), ("false traefik a".to_owned(), "docker vpn-auth".to_owned()));
     assert_eq!(sorted(false).0, "false a");
+}
+
+fn volume(name: &str, path: &str, node: &str, provisioner: &str, phase: &str) -> String {
+    let term = format!("{{matchExpressions: [{{key: kubernetes.io/hostname, operator: In, values: [{node}]}}]}}");
+    let affinity = if node.is_empty() { "null".into() } else { format!("{{required: {{nodeSelectorTerms: [{term}]}}}}") };
+    format!(
+        "persistentvolumes/{name}: {{metadata: {{name: {name}, annotations: {{pv.kubernetes.io/provisioned-by: \
+         '{provisioner}'}}}}, spec: {{hostPath: {{path: {path}}}, nodeAffinity: {affinity}}}, status: {{phase: {phase}}}}}\n"
+    )
+}
+
+#[test]
+fn no_volume_stays_in_the_directory_of_k3s_and_shared_directories_stay_shared() {
+    const RANCHER: &str = "rancher.io/local-path";
+    // Each with its new path, and whether the node `a` copies it.
+    let table = [
+        ("by-hand", "/old/lost", "", "", "Bound", "/new/by-hand", true),
+        ("of-another", "/old/x", "a", "example.com/other", "Bound", "/new/of-another", true),
+        ("inside", "/old/pvc-1_a_b/sub", "", "", "Bound", "/new/pvc-1/sub", false),
+        ("earlier", "/old/ns/claim", "a", RANCHER, "Released", "/new/present", false),
+        ("present", "/old/ns/claim", "a", RANCHER, "Bound", "/new/present", true),
+        ("on-b", "/old/ns/claim", "b", RANCHER, "Bound", "/new/on-b", false),
+        ("around", "/old", "", "", "Bound", "/old", false),
+        ("elsewhere", "/srv/a", "a", "", "Bound", "/srv/a", false),
+    ];
+    let more = table.map(|(name, path, node, by, phase, ..)| volume(name, path, node, by, phase)).concat();
+    let (objects, _) = edit(&more, &[], &[]);
+    for (name, .., path, is_copied) in table {
+        let found = objects.get(&format!("persistentvolumes/{name}"));
+        let copy = Volume::of(found, "a", |_| "/new".into()).map(|volume| volume.path());
+        assert_eq!((path_of(found), copy), (Path::new(path), is_copied.then(|| path.into())), "{name}");
+    }
+    // Nothing deletes it with its claim, and it is copied wherever it exists.
+    let by_hand = objects.get("persistentvolumes/by-hand");
+    assert!(by_hand["metadata"]["finalizers"].is_null() && by_hand["spec"]["local"].is_null());
+    let on_b = Volume::of(by_hand, "b", |_| "/other".into()).unwrap();
+    assert!(!on_b.is_bound && on_b.parent == Path::new("/new"));
+
+    let (objects, _) = edit("", &["local-storage"], &[]);
+    let kept = objects.get("persistentvolumes/pvc-1");
+    assert!(kept["spec"]["hostPath"]["path"] == "/new/pvc-1" && kept["metadata"]["finalizers"].is_null());
+
+    let shared = format!("minions/b: {{}}\n{}", volume("nfs", "/old/nfs", "", RANCHER, "Bound"));
+    assert!(edit_and_report(&shared, &[], &[]).2.obstacles.concat().contains("share the volume nfs"));
+}
+
+#[test]
+fn no_new_volume_is_created_in_the_directory_of_k3s() {
+    let class = |name: &str, path: &str| {
+        format!("storageclasses/{name}: {{provisioner: rancher.io/local-path, parameters: {{nodePath: {path}}}}}\n")
+    };
+    for (nodes, default) in [("", None), ("minions/b: {}", Some("/disk"))] {
+        let (objects, _) = edit(&[&class("a", "/old/a"), &class("b", "/ssd"), nodes].concat(), &[], &[]);
+        let paths = objects.below("storageclasses/").map(|class| class["parameters"]["nodePath"].as_str());
+        assert_eq!(Vec::from_iter(paths), [default, Some("/ssd"), default]);
+    }
+    let config = r#"configmaps/kube-system/local-path-config:
+        {metadata: {name: local-path-config, annotations: {ADDON local-storage}},
+         data: {config.json: '{"nodePathMap": [{"paths": ["/ssd", "/old/storage"]}]}'}}"#;
+    edit(config, &[], &[]);
+    let report = edit_and_report(config, &[], &["local-storage"]).2;
+    assert!(report.obstacles.concat().contains("creates volumes in /old/storage"));
+}
+
+#[test]
+fn a_chart_that_stays_keeps_what_shows_that_k3s_has_applied_it() {
+    let keys = |chart: &str| {
+        ["jobs/kube-system/helm-install", "secrets/kube-system/chart-values", "configmaps/kube-system/chart-content"]
+            .map(|prefix| format!("{prefix}-{chart}"))
+    };
+    let of_chart =
+        |chart: &str| keys(chart).map(|key| format!("{key}: {{metadata: {{annotations: {{CHART {chart}}}}}}}\n")).concat();
+    let charts = ["mine", "traefik", "traefik-crd"];
+    for (more, expected) in [("", [3, 0, 0]), ("traefik.io/middlewares/a/b: {}", [3, 3, 3])] {
+        let (objects, _) = edit(&(charts.map(of_chart).concat() + more), &[], &[]);
+        let kept = |chart: &str| keys(chart).iter().filter(|key| !objects.get(key).is_null()).count();
+        assert_eq!(charts.map(kept), expected);
+    }
+}
+
+#[test]
+fn the_server_admits_the_tokens_that_k3s_has_admitted_and_no_earlier_ones() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_str().unwrap();
+    for (setting, in_file, has_service, expected) in [
+        (("token", "rotated"), "", true, "token=new"),
+        (("token-file", path), "K10a::server:rotated\n", true, "token=new"),
+        (("token-file", path), "K10a::server:new\n", true, "token-file=FILE"),
+        (("agent-token", "changed"), "", true, "agent-token=changed token=new"),
+        (("token", "new"), "", false, "agent-token=first token=new"),
+    ] {
+        std::fs::write(path, in_file).unwrap();
+        let mut config = Config::default();
+        config.set(setting.0, setting.1);
+        settings::add_tokens(&mut config, [Some("new".into()), Some("first".into())], has_service);
+        let found = Vec::from_iter(config.items.iter().map(|item| format!("{}={}", item.key, item.value)));
+        assert_eq!(found.join(" ").replace(path, "FILE"), expected);
+    }
+}
+
+#[test]
+fn the_pod_network_keeps_its_encapsulation() {
+    for (given, expected) in [("", "vxlan"), ("host-gw", "host-gw")] {
+        let mut config = Config::default();
+        config.set("flannel-backend", given);
+        settings::add_network_defaults(&mut config, "10.43.0.1");
+        assert_eq!(config.get("flannel-backend"), Some(expected));
+    }
 }

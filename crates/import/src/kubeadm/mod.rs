@@ -31,7 +31,7 @@ pub fn survey(draft: &mut Draft, options: &Options) -> Result<Survey> {
         !kubeconfig.is_null(),
         "kubeadm has not set this machine up: {CONFIG_DIR}/kubelet.conf is missing"
     );
-    draft.files.doomed = vec![(CONFIG_DIR.into(), draft.config_dir.join("kubeadm"))];
+    draft.files.doomed.push((CONFIG_DIR.into(), draft.config_dir.join("kubeadm")));
     let is_kubelet = |process: &Process| {
         process.is("kubelet")
             || (process.is("corten") && process.words.get(1).is_some_and(|it| it == "kubelet"))

@@ -38,7 +38,7 @@ pub fn spec(settings: &Settings) -> Result<CertificateSpec> {
 }
 
 /// The DNS names and the IP addresses among the values of `--tls-san`.
-pub(crate) fn subject_alternative_names(values: &[String]) -> Result<(Vec<String>, Vec<IpAddr>)> {
+pub fn subject_alternative_names(values: &[String]) -> Result<(Vec<String>, Vec<IpAddr>)> {
     let (mut dns_names, mut addresses) = (Vec::new(), Vec::new());
     for value in values.iter().map(|value| value.trim()).filter(|value| !value.is_empty()) {
         let bare = value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(value);

@@ -28,6 +28,7 @@ fn add_node_files(machine: &IsolatedMachine, number: u8, arguments: &str) {
         # Its garbage collector may delete a file meanwhile.
         cp -a /var/lib/containerd $K3S/agent || cp -a /var/lib/containerd $K3S/agent
         printf '[Service]\nExecStart=/usr/local/bin/k3s \\\n    %s \\\n\n' "{arguments}" > /etc/systemd/system/k3s.service
+        mount -t tmpfs volume /var/lib/kubelet/pods/old; touch /var/lib/kubelet/pods/old/in-volume
         mkdir -p $K3S/storage/pvc-{number}_default_data-{number}; cd $K3S/storage/pvc-*
         echo stored on {number} > index.html; mkdir -m 700 'a b'; chown 999 'a b'; ln -s /etc link; truncate -s 9M hole"#
     );
@@ -57,7 +58,8 @@ fn start_k3s(switch: &Switch, upstream: &str, nodes: u8) -> IsolatedMachine {
         echo '{{apiVersion: v1, kind: ConfigMap, metadata: {{name: from-manifest}}}}' > manifests/mine.yaml
         echo '{{apiVersion: v1, kind: ConfigMap, metadata: {{name: packaged}}}}' > manifests/coredns.yaml
         echo 'configs: {{a.example: {{tls: {{ca_file: /etc/rancher/k3s/a.crt}}}}}}' > /etc/rancher/k3s/registries.yaml
-        cp tls/server-ca.crt /etc/rancher/k3s/a.crt"#
+        cp tls/server-ca.crt /etc/rancher/k3s/a.crt
+        echo '{{apiVersion: v1, kind: Service, metadata: {{name: listed}}, spec: {{ports: [{{port: 1}}]}}}}' > manifests/listed.yaml"#
     );
     sh(&machine, &script).ok();
     add_node_files(&machine, 1, "server '--node-label' 'from=unit'");
@@ -155,6 +157,11 @@ fn a_k3s_server_and_its_agent_are_imported_whole() {
     sh(&server, "kubectl get configmap/packaged").fails();
 
     server.sh("ls -d /var/log/pods/default_web-1_* /var/lib/kubelet.before-import/pods/old; test -L /var/lib/kubelet").ok();
+    server.sh("ls /var/lib/kubelet.before-import/pods/old").is("").unwrap();
+
+    step("an object from before the import goes with its manifest");
+    sh(&server, "kubectl get service listed; rm /var/lib/corten/manifests/listed.yaml").ok();
+    eventually("it is deleted", || sh(&server, "kubectl get service listed --ignore-not-found").is(""));
 
     step("the agent follows");
     agent.sh("corten import k3s --move-volumes; ls /var/lib/rancher/k3s/storage > left; ! test -s left").ok();

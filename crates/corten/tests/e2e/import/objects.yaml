@@ -27,6 +27,7 @@ items:
   kind: Ingress
   metadata: {name: web}
   spec: {ingressClassName: traefik, defaultBackend: {service: {name: web, port: {number: 8080}}}}
+- {apiVersion: v1, kind: Service, metadata: {name: listed, annotations: {@ADDON listed}}, spec: {ports: [{port: 1}]}}
 # What must be gone afterwards has the label gone.
 - apiVersion: networking.k8s.io/v1
   kind: IngressClass
