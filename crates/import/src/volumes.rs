@@ -89,7 +89,7 @@ fn disk_usage(path: &Path) -> u64 {
 /// What is left to do for a volume.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Work {
-    /// An earlier attempt has moved it.
+    /// An earlier attempt has moved it, or it has always had its new path.
     Done,
     /// It has no directory, and no claim.
     Missing,
@@ -124,7 +124,8 @@ impl Volume {
     pub fn work(&self, journal: &Journal, transfer: Transfer) -> Result<Work> {
         let (path, from, claim) = (self.path(), self.from.display(), &self.claim);
         let (earlier, has_source) = (journal.volumes.get(&path), self.from.is_dir());
-        if earlier == Some(&Transfer::Move) && path.exists() && !has_source {
+        let is_in_place = has_source && path == self.from;
+        if is_in_place || (earlier == Some(&Transfer::Move) && path.exists() && !has_source) {
             return Ok(Work::Done);
         }
         if earlier != Some(&Transfer::Copy) && has_entries(&path) {
@@ -265,5 +266,12 @@ mod tests {
         let [used, nested, lost, other] = ["a", "ns/b", "ns/c", "d"].map(|name| root.path().join(name));
         [&used, &nested, &lost, &other].iter().for_each(|path| fs::create_dir_all(path.join("sub")).unwrap());
         assert_eq!(leftovers(root.path(), &[used, nested]).unwrap(), [other, lost]);
+    }
+
+    #[test]
+    fn a_volume_that_has_its_new_path_already_is_left_alone() {
+        let temporary = tempfile::tempdir().unwrap();
+        let volume = Volume { name: "pvc-1_a_b".into(), ..volume(temporary.path(), "storage").1 };
+        assert_eq!(volume.work(&Journal::new("k3s"), Transfer::Copy).unwrap(), Work::Done);
     }
 }

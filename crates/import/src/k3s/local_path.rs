@@ -19,7 +19,7 @@ const RANCHER: &str = "rancher.io/local-path";
 pub struct Places<'a> {
     /// Whether this is a directory for a user's data that uninstalling k3s deletes.
     pub is_doomed: &'a dyn Fn(&Path) -> bool,
-    /// Where a volume goes that is in this directory.
+    /// The directory that takes the volume with this path.
     pub parent_for: &'a dyn Fn(&Path) -> PathBuf,
     /// k3s's `default-local-storage-path`, which applies to all nodes. Corten's applies to one.
     pub of_all_nodes: Option<&'a str>,
@@ -99,7 +99,7 @@ pub fn relocate_volumes(objects: &mut Objects, report: &mut Report, places: &Pla
                     from.display()
                 ));
             }
-            let to = (places.parent_for)(from.parent().unwrap_or(&from)).join(&own_name);
+            let to = (places.parent_for)(&from).join(&own_name);
             volume["spec"][source]["path"] = to.to_string_lossy().into_owned().into();
             volume["metadata"]["annotations"][FORMER_PATH] = from.to_string_lossy().into_owned().into();
             if let Some(node) = node.as_deref().filter(|_| is_ranchers(&volume)) {

@@ -256,7 +256,11 @@ impl K3s<'_> {
         };
         let places = Places {
             is_doomed: &is_doomed,
-            parent_for: &|old| draft.volume_parent(old),
+            parent_for: &|old| {
+                // The volume itself may be a link into k3s's directory.
+                let real = Some(files::resolve(old)).filter(|real| draft.files.is_doomed(real));
+                draft.volume_parent(real.as_deref().unwrap_or(old).parent().unwrap_or(old))
+            },
             of_all_nodes: draft.config.get("default-local-storage-path").filter(|_| self.storage.is_none()),
         };
         Editor { objects, config: &mut config, report: &mut report, skipped }.run(&places);
