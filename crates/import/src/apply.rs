@@ -76,7 +76,8 @@ impl Plan {
         std::fs::create_dir_all(directory.kubelet()).context("creating the kubelet's directory")?;
         draft.files.write()?;
         // For the day when the user uninstalls the old distribution.
-        files::Content::File(format!("{description}\n").into(), 0o600).write(&directory.logs().join("import.log"))?;
+        files::Content::File(format!("{description}\n").into(), 0o600)
+            .write(&directory.logs().join("import.log"))?;
         let flags = up_flags::Flags::parse(&arguments)?;
         let settings = match survey.role {
             Role::FirstServer(objects) => {

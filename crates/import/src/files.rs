@@ -36,7 +36,10 @@ pub fn resolve(path: &Path) -> PathBuf {
     let resolve_at = |above: &Path| {
         Some(above.canonicalize().ok()?.iter().chain(path.strip_prefix(above).ok()?).collect::<PathBuf>())
     };
-    path.ancestors().filter(|above| above.is_absolute()).find_map(resolve_at).unwrap_or_else(|| path.to_owned())
+    path.ancestors()
+        .filter(|above| above.is_absolute())
+        .find_map(resolve_at)
+        .unwrap_or_else(|| path.to_owned())
 }
 
 impl Files {

@@ -117,8 +117,10 @@ impl Images {
             builtin::snapshotter(settings.node.snapshotter.as_deref()).unwrap_or(config.snapshotter);
         let store = image_store::Store::open(config).await?;
         // The record of a pull lets any pod use the image. A stricter policy must ask the registry.
-        let policy = machine::configs::kubelet::requested(directory, settings, &mut Vec::new())?.image_verification;
-        let trusts_preloaded = matches!(policy, Verification::NeverVerify | Verification::NeverVerifyPreloadedImages);
+        let policy =
+            machine::configs::kubelet::requested(directory, settings, &mut Vec::new())?.image_verification;
+        let trusts_preloaded =
+            matches!(policy, Verification::NeverVerify | Verification::NeverVerifyPreloadedImages);
         for (image, names) in self.all {
             let (name, id) = (&names[0], image.documents.last().copied());
             match store.import_blobs(image, names.clone()).await {

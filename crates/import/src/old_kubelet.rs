@@ -59,7 +59,8 @@ mod tests {
     #[test]
     fn profiles_and_credentials_come_along_unless_the_directory_is_cortens() {
         let temporary = tempfile::tempdir().unwrap();
-        let (old, directory) = (temporary.path().join("kubelet"), Directory::new(&temporary.path().join("d")).unwrap());
+        let (old, directory) =
+            (temporary.path().join("kubelet"), Directory::new(&temporary.path().join("d")).unwrap());
         for name in ["seccomp/a.json", "config.json", "cpu_manager_state"] {
             Content::File("a".into(), 0o600).write(&old.join(name)).unwrap();
         }

@@ -60,8 +60,16 @@ impl Plan {
         };
         let old_kubelet = old_kubelet::take_over(&mut draft)?;
         let (source, volumes, images) = (source.name(), Vec::new(), Images::default());
-        let mut plan =
-            Plan { source, draft, survey, journal, volumes, images, old_kubelet, sets_kubelet_dir_aside: false };
+        let mut plan = Plan {
+            source,
+            draft,
+            survey,
+            journal,
+            volumes,
+            images,
+            old_kubelet,
+            sets_kubelet_dir_aside: false,
+        };
         let mut needs = Needs::default();
         plan.add_volumes(transfer, &mut needs)?;
         plan.add_images(&mut needs)?;

@@ -55,7 +55,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let folder = root.path().join("kubelet.conf.d");
         let mut draft = Draft::new(machine::Directory::new(&root.path().join("d")).unwrap()).unwrap();
-        let write = |name: &str, text: &str| Content::File(text.into(), 0o600).write(&folder.join(name)).unwrap();
+        let write =
+            |name: &str, text: &str| Content::File(text.into(), 0o600).write(&folder.join(name)).unwrap();
         write("00-k3s-defaults.conf", "cgroupDriver: systemd");
         write("10-cli-config.conf", "maxPods: 1\nfeatureGates: {A: true}");
         draft.config.add("kubelet-arg", "config=/mine.yaml");
@@ -68,7 +69,10 @@ mod tests {
         draft.config.add("kubelet-arg", "config-dir=/mine");
         merge_drop_ins(&folder, &mut draft).unwrap();
         let path = draft.config_dir.join("kubelet.yaml");
-        assert_eq!(Vec::from_iter(draft.config.values("kubelet-arg")), [format!("config={}", path.display())]);
+        assert_eq!(
+            Vec::from_iter(draft.config.values("kubelet-arg")),
+            [format!("config={}", path.display())]
+        );
         let expected = "featureGates:\n  A: true\n  B: true\nmaxPods: 3\n";
         assert_eq!(draft.files.list[&path], Content::File(expected.into(), 0o600));
     }

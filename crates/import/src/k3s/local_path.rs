@@ -84,7 +84,8 @@ pub fn relocate_volumes(objects: &mut Objects, report: &mut Report, places: &Pla
     for mut volume in all {
         let (from, node) = (path_of(&volume).to_owned(), node_of(&volume).map(str::to_owned));
         let (source, own_name) = (source_of(&volume), name(&volume).to_owned());
-        let here = || copied.iter().filter(|other| other.node.is_none() || node.is_none() || other.node == node);
+        let here =
+            || copied.iter().filter(|other| other.node.is_none() || node.is_none() || other.node == node);
         let shared = here().find_map(|other| {
             Some(PathBuf::from_iter(other.to.iter().chain(from.strip_prefix(&other.from).ok()?)))
         });

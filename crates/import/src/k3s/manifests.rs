@@ -53,9 +53,11 @@ impl Manifests {
     /// k3s cannot delete a disabled file behind a link, and its `.skip` files count in all folders.
     pub fn refuse_ignored(&self, disabled: &[&str], report: &mut Report) {
         for file in self.manifests() {
-            let is_named = |it: &&str| file.file_stem().is_some_and(|stem| stem == *it) || file.starts_with(it);
+            let is_named =
+                |it: &&str| file.file_stem().is_some_and(|stem| stem == *it) || file.starts_with(it);
             let skip = file.with_added_extension("skip");
-            if disabled.iter().any(is_named) || self.files.iter().any(|it| it.file_name() == skip.file_name()) {
+            if disabled.iter().any(is_named) || self.files.iter().any(|it| it.file_name() == skip.file_name())
+            {
                 let (file, skip) = (self.root.join(file), self.root.join(skip));
                 report.refuse(format!(
                     "k3s does not apply {}, and Corten would: create {}",
@@ -72,7 +74,9 @@ impl Manifests {
     /// the objects of a deleted file, and a kustomization may leave objects out.
     pub fn record(&self, objects: &Objects) -> String {
         let is_kustomized = |file: &Path| {
-            let has_one = |folder: &Path| kustomize::FILE_NAMES.iter().any(|it| self.root.join(folder).join(it).exists());
+            let has_one = |folder: &Path| {
+                kustomize::FILE_NAMES.iter().any(|it| self.root.join(folder).join(it).exists())
+            };
             file.ancestors().skip(1).any(has_one)
         };
         let mut defined = BTreeMap::new();
@@ -88,7 +92,8 @@ impl Manifests {
         let applied = objects.entries().filter(|(_, object)| !add_on_of(object).is_empty());
         let entry = |(key, object): (&str, &Value)| {
             let [group, kind, namespace, name] = identify(object);
-            let find = |namespace: &str| defined.get(&[&*group, &*kind, namespace, &*name].map(str::to_owned));
+            let find =
+                |namespace: &str| defined.get(&[&*group, &*kind, namespace, &*name].map(str::to_owned));
             let file = find(&namespace).or_else(|| find("").filter(|_| namespace == "default"))?;
             let resource = key.split('/').find(|part| !part.contains('.'))?;
             Some(json!([
@@ -122,7 +127,8 @@ mod tests {
 
     #[test]
     fn only_what_k3s_has_applied_and_a_plain_file_still_defines_is_recorded() {
-        let object = |name: &str| format!("apiVersion: apps/v1\r\nkind: Deployment\r\nmetadata: {{name: {name}}}\r\n");
+        let object =
+            |name: &str| format!("apiVersion: apps/v1\r\nkind: Deployment\r\nmetadata: {{name: {name}}}\r\n");
         let (_root, manifests) = folder(&[
             ("shop/web.yaml", &format!("\u{feff}{}---\r\n{}", object("web"), object("by-hand"))),
             ("built/a.yaml", &object("built")),

@@ -120,7 +120,10 @@ pub fn survey(
         containerd: Some(data.join("agent/containerd")).filter(|root| has_containerd && root.exists()),
         storage: Some(data.join("storage")),
         // k3s-killall.sh removes only the rules of iptables.
-        has_proxy_rules: matches!(draft.config.argument("kube-proxy-arg", "proxy-mode"), Some("nftables" | "ipvs")),
+        has_proxy_rules: matches!(
+            draft.config.argument("kube-proxy-arg", "proxy-mode"),
+            Some("nftables" | "ipvs")
+        ),
         proxies: proxies.filter(|(name, _)| is_proxy(name)).collect(),
         services: services.iter().map(|service| service.name.clone()).collect(),
     })
@@ -251,7 +254,9 @@ impl K3s<'_> {
             let real = files::resolve(path);
             let is_of_k3s = real == files::resolve(&self.data)
                 || path.starts_with(CONFIG_DIR)
-                || ["agent", "data", "server"].iter().any(|it| real.starts_with(files::resolve(&self.data.join(it))));
+                || ["agent", "data", "server"]
+                    .iter()
+                    .any(|it| real.starts_with(files::resolve(&self.data.join(it))));
             draft.files.is_doomed(path) && !is_of_k3s && !old_kubelet::is_standard(path) && !path.is_file()
         };
         let places = Places {

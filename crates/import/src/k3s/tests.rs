@@ -149,8 +149,13 @@ fn every_refused_key_is_reported_and_only_harmless_ones_are_left_out_unasked() {
 }
 
 fn volume(name: &str, path: &str, node: &str, provisioner: &str, phase: &str) -> String {
-    let term = format!("{{matchExpressions: [{{key: kubernetes.io/hostname, operator: In, values: [{node}]}}]}}");
-    let affinity = if node.is_empty() { "null".into() } else { format!("{{required: {{nodeSelectorTerms: [{term}]}}}}") };
+    let term =
+        format!("{{matchExpressions: [{{key: kubernetes.io/hostname, operator: In, values: [{node}]}}]}}");
+    let affinity = if node.is_empty() {
+        "null".into()
+    } else {
+        format!("{{required: {{nodeSelectorTerms: [{term}]}}}}")
+    };
     format!(
         "persistentvolumes/{name}: {{metadata: {{name: {name}, annotations: {{pv.kubernetes.io/provisioned-by: \
          '{provisioner}'}}}}, spec: {{hostPath: {{path: {path}}}, nodeAffinity: {affinity}}}, status: {{phase: {phase}}}}}\n"
@@ -195,7 +200,9 @@ fn no_volume_stays_in_the_directory_of_k3s_and_shared_directories_stay_shared() 
 #[test]
 fn no_new_volume_is_created_in_the_directory_of_k3s() {
     let class = |name: &str, path: &str| {
-        format!("storageclasses/{name}: {{provisioner: rancher.io/local-path, parameters: {{nodePath: {path}}}}}\n")
+        format!(
+            "storageclasses/{name}: {{provisioner: rancher.io/local-path, parameters: {{nodePath: {path}}}}}\n"
+        )
     };
     for (nodes, default) in [("", None), ("minions/b: {}", Some("/disk"))] {
         let (objects, _) = edit(&[&class("a", "/old/a"), &class("b", "/ssd"), nodes].concat(), &[], &[]);
@@ -213,11 +220,16 @@ fn no_new_volume_is_created_in_the_directory_of_k3s() {
 #[test]
 fn a_chart_that_stays_keeps_what_shows_that_k3s_has_applied_it() {
     let keys = |chart: &str| {
-        ["jobs/kube-system/helm-install", "secrets/kube-system/chart-values", "configmaps/kube-system/chart-content"]
-            .map(|prefix| format!("{prefix}-{chart}"))
+        [
+            "jobs/kube-system/helm-install",
+            "secrets/kube-system/chart-values",
+            "configmaps/kube-system/chart-content",
+        ]
+        .map(|prefix| format!("{prefix}-{chart}"))
     };
-    let of_chart =
-        |chart: &str| keys(chart).map(|key| format!("{key}: {{metadata: {{annotations: {{CHART {chart}}}}}}}\n")).concat();
+    let of_chart = |chart: &str| {
+        keys(chart).map(|key| format!("{key}: {{metadata: {{annotations: {{CHART {chart}}}}}}}\n")).concat()
+    };
     let charts = ["mine", "traefik", "traefik-crd"];
     for (more, expected) in [("", [3, 0, 0]), ("traefik.io/middlewares/a/b: {}", [3, 3, 3])] {
         let (objects, _) = edit(&(charts.map(of_chart).concat() + more), &[], &[]);

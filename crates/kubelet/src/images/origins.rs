@@ -60,7 +60,11 @@ pub fn note_import(root_dir: &Path, names: &[String]) -> io::Result<()> {
 ///
 /// # Errors
 /// If the record cannot be written.
-pub fn note_earlier_pull(root_dir: &Path, id: &str, tags: impl IntoIterator<Item = String>) -> io::Result<()> {
+pub fn note_earlier_pull(
+    root_dir: &Path,
+    id: &str,
+    tags: impl IntoIterator<Item = String>,
+) -> io::Result<()> {
     let mut record = Record::read(root_dir, id)?.unwrap_or_default();
     record.tags.extend(tags);
     record.admit(None);

@@ -42,7 +42,10 @@ pub(crate) fn validate(settings: &Settings) -> Result<()> {
 fn check_vip(settings: &Settings) -> Result<()> {
     let Some(vip) = settings.control_plane.vip else { return Ok(()) };
     let in_cluster = settings.ranges.networks().iter().any(|range| range.contains(&IpAddr::V4(vip)));
-    ensure!(settings.ranges.is_primarily_ipv4(), "--vip is not supported if the cluster's first CIDR is IPv6");
+    ensure!(
+        settings.ranges.is_primarily_ipv4(),
+        "--vip is not supported if the cluster's first CIDR is IPv6"
+    );
     let is_special = vip.is_loopback() || vip.is_unspecified() || vip.is_multicast() || vip.is_broadcast();
     ensure!(
         !in_cluster && !is_special && settings.advertise_address != vip,

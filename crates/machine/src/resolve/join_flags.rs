@@ -73,7 +73,8 @@ impl Flags {
             Err(error) if is_typed_server || !error.is::<clap::Error>() => return Err(error),
             _ => parse(join)?,
         };
-        let for_server = is_server(&matches).then(|| up_flags::Flags::from_arg_matches(&matches)).transpose()?;
+        let for_server =
+            is_server(&matches).then(|| up_flags::Flags::from_arg_matches(&matches)).transpose()?;
         let mut flags =
             Flags { sources, for_server: for_server.map(Box::new), ..Flags::from_arg_matches(&matches)? };
         let directory = flags.which.directory();
@@ -184,14 +185,19 @@ mod tests {
     #[test]
     fn all_errors_of_a_file_come_together_for_a_worker_and_a_server() {
         let temporary = tempfile::tempdir().unwrap();
-        let file = "docker: true\ntls-san: a/b\nnode-taint: [a]\ncluster-init: true\nnode-ip: 192.0.2.1,2001:db8::1";
+        let file =
+            "docker: true\ntls-san: a/b\nnode-taint: [a]\ncluster-init: true\nnode-ip: 192.0.2.1,2001:db8::1";
         for (line, of_tls_san) in
             [("", "c.yaml:2: tls-san is a setting of servers"), ("--control-plane", "--tls-san \"a/b\"")]
         {
             let error = format!("{:#}", parse(temporary.path(), file, line).unwrap_err());
-            for expected in
-                ["has 4 errors", "c.yaml:1: docker", of_tls_san, "--node-taint \"a\"", "c.yaml:4: cluster-init"]
-            {
+            for expected in [
+                "has 4 errors",
+                "c.yaml:1: docker",
+                of_tls_san,
+                "--node-taint \"a\"",
+                "c.yaml:4: cluster-init",
+            ] {
                 assert!(error.contains(expected), "{expected} is not in {error}");
             }
         }

@@ -314,7 +314,8 @@ fn the_errors_of_the_ingress_of_s3_and_of_a_join_come_together() {
         assert!(error.starts_with(&format!("the configuration has {count} errors:")), "{error}");
     }
 
-    let flags = Machine::new().parse("server: a\ncluster-init: true\ntls-san: b\nnode-taint: [a]", &[]).unwrap();
+    let flags =
+        Machine::new().parse("server: a\ncluster-init: true\ntls-san: b\nnode-taint: [a]", &[]).unwrap();
     let error = super::join_options::must_join(&flags.which.directory().unwrap(), &flags).unwrap_err();
     assert!(error.to_string().starts_with("the configuration has 4 errors:"), "{error}");
 }
