@@ -59,7 +59,7 @@ fn addresses(node: &Value) -> impl Iterator<Item = &str> {
     items(&node["status"]["addresses"]).map(|entry| text(&entry["address"]))
 }
 
-fn internal_addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
+pub fn internal_addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
     let internal = items(&node["status"]["addresses"]).filter(|entry| entry["type"] == "InternalIP");
     internal.filter_map(|entry| text(&entry["address"]).parse().ok())
 }

@@ -108,13 +108,12 @@ pub fn survey(
             .report
             .differs("k3s's stopped pods keep theirs from starting again: remove them with crictl rmp --all");
     }
-    let is_proxy =
-        |name: &str| ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].contains(&name.to_uppercase().as_str());
-    // Those for containerd alone come first, and so yield to the others.
-    let proxies = service
-        .variables
-        .iter()
-        .map(|(name, value)| (name.trim_start_matches("CONTAINERD_").to_owned(), value.clone()));
+    let nodes = match &role {
+        Role::FirstServer(objects) => {
+            Vec::from_iter(objects.below("minions/").flat_map(cluster::internal_addresses))
+        }
+        Role::Joining(_) => Vec::new(),
+    };
     Ok(Survey {
         role,
         containerd: Some(data.join("agent/containerd")).filter(|root| has_containerd && root.exists()),
@@ -124,7 +123,7 @@ pub fn survey(
             draft.config.argument("kube-proxy-arg", "proxy-mode"),
             Some("nftables" | "ipvs")
         ),
-        proxies: proxies.filter(|(name, _)| is_proxy(name)).collect(),
+        proxies: settings::proxies(&service.variables, &draft.config, &nodes),
         services: services.iter().map(|service| service.name.clone()).collect(),
     })
 }

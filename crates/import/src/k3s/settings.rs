@@ -1,12 +1,17 @@
 //! Turns k3s's settings into Corten's, which has the same keys. What is left to do are k3s's other defaults, and the
 //! keys that an import itself uses up.
 
+use std::net::IpAddr;
+
 use machine::resolve::{arguments, up_flags};
 use machine::settings::{K3sKey, k3s_key, k3s_value};
 
 use super::add_ons::PACKAGED;
 use crate::config::Config;
+use crate::host::Variables;
 use crate::report::Report;
+
+const IPV4_CIDRS: (&str, &str) = ("10.42.0.0/16", "10.43.0.0/16");
 
 /// They say where k3s's data is, or were meant for one start.
 const USED_UP: [&str; 10] = [
@@ -101,7 +106,7 @@ pub fn add_network_defaults(config: &mut Config, api_server_ip: &str) {
     config.set_default("flannel-backend", "vxlan");
     let (pods, services) = match api_server_ip.contains(':') {
         true => ("fd00:42::/56", "fd00:43::/112"),
-        false => ("10.42.0.0/16", "10.43.0.0/16"),
+        false => IPV4_CIDRS,
     };
     config.set_default("cluster-cidr", pods);
     config.set_default("service-cidr", services);
@@ -121,4 +126,33 @@ pub fn add_tokens(config: &mut Config, [of_servers, of_agents]: [Option<String>;
         config.take("token-file");
         config.set("token", password);
     }
+}
+
+/// The service's HTTP proxy. k3s adds the cluster's own addresses to `NO_PROXY`. Those of the machines are added too,
+/// since a proxy that was only containerd's now applies to all requests.
+pub fn proxies(variables: &Variables, config: &Config, nodes: &[IpAddr]) -> Variables {
+    let get = |name: &str| {
+        let spellings = [name.to_owned(), name.to_lowercase(), format!("CONTAINERD_{name}")];
+        spellings.iter().filter_map(|it| variables.get(it)).find(|value| !value.is_empty()).cloned()
+    };
+    let mut all = Variables::from_iter(
+        ["HTTP_PROXY", "HTTPS_PROXY"].into_iter().filter_map(|name| Some((name.to_owned(), get(name)?))),
+    );
+    if all.is_empty() {
+        return all;
+    }
+    let server = config.get("server").and_then(|url| url.trim_start_matches("https://").rsplit_once(':'));
+    let given =
+        ["NO_PROXY", "no_proxy", "CONTAINERD_NO_PROXY"].into_iter().filter_map(|it| variables.get(it));
+    let mut direct = Vec::from_iter(given.filter(|value| !value.is_empty()).cloned());
+    direct.extend([
+        ".svc".to_owned(),
+        format!(".{}", config.get("cluster-domain").unwrap_or("cluster.local")),
+        config.get("cluster-cidr").unwrap_or(IPV4_CIDRS.0).to_owned(),
+        config.get("service-cidr").unwrap_or(IPV4_CIDRS.1).to_owned(),
+    ]);
+    direct.extend(server.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()));
+    direct.extend(nodes.iter().map(IpAddr::to_string));
+    all.insert("NO_PROXY".to_owned(), direct.join(","));
+    all
 }

@@ -267,3 +267,24 @@ fn the_pod_network_keeps_its_encapsulation() {
         assert_eq!(config.get("flannel-backend"), Some(expected));
     }
 }
+
+#[test]
+fn the_cluster_itself_is_not_reached_through_the_proxy() {
+    let mut config = Config::default();
+    config.set("server", "https://first.test:6443");
+    let proxies = |pairs: &[(&str, &str)]| {
+        let variables = pairs.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let all = settings::proxies(&variables, &config, &[[192, 0, 2, 1].into()]);
+        Vec::from_iter(all.iter().map(|(name, value)| format!("{name}={value}"))).join(" ")
+    };
+    assert_eq!(proxies(&[("NO_PROXY", "a")]), "");
+    assert_eq!(
+        proxies(&[
+            ("CONTAINERD_HTTP_PROXY", "c"),
+            ("CONTAINERD_HTTPS_PROXY", "c"),
+            ("https_proxy", "p"),
+            ("no_proxy", "a")
+        ]),
+        "HTTPS_PROXY=p HTTP_PROXY=c NO_PROXY=a,.svc,.cluster.local,10.42.0.0/16,10.43.0.0/16,first.test,192.0.2.1"
+    );
+}

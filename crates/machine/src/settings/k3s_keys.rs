@@ -229,7 +229,7 @@ pub(crate) const RULES: &[(&str, Rule)] = &[
     ("servicelb-blocked-ports", Refused("limit LoadBalancer Services with a ValidatingAdmissionPolicy, or give them addresses of their own with `load-balancer-pool`")),
     ("servicelb-namespace", Always("the load balancer has no pods")),
     ("supervisor-port", RefusedUnless("0", ONE_PORT)),
-    ("system-default-registry", Always("the DNS, the Ingress, the load balancer, storage and metrics need no images")),
+    ("system-default-registry", Always("the DNS, the Ingress, the load balancer, storage and metrics need no images. `helm-job-image` and, for containerd, `pause-image` take a full name")),
     ("tls-san-security", AlwaysOn {
         reason: "no client can add a name to the certificate",
         advice: "clients cannot add names to the certificate. List them in `tls-san`",
