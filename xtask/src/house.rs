@@ -67,7 +67,8 @@ const MAY_DEPEND: &[(&str, &str)] = &[
 ];
 
 /// The crates that assemble the others, from top to bottom. Each may depend on any crate except those before it.
-const ASSEMBLY: [&str; 7] = ["corten", "import", "supervisor", "membership", "addons", "machine", "components"];
+const ASSEMBLY: [&str; 7] =
+    ["corten", "import", "supervisor", "membership", "addons", "machine", "components"];
 
 const LONGEST_FILE: usize = 1000;
 

@@ -39,13 +39,21 @@ impl BlobImage {
         let mut documents = Vec::new();
         let (manifest, config, size) = resolve(&top, |document| {
             let (path, mut bytes) = (directory.join(document.digest.hex()), Vec::new());
-            let read = File::open(&path).and_then(|file| file.take(MAX_DOCUMENT_BYTES).read_to_end(&mut bytes));
+            let read =
+                File::open(&path).and_then(|file| file.take(MAX_DOCUMENT_BYTES).read_to_end(&mut bytes));
             read.map_err(Error::io("reading", &path))?;
             documents.push(document.digest);
             document.verify(&bytes).map(|()| bytes)
         })?;
         manifest.layers.iter().try_for_each(|layer| size_of(layer.digest).map(drop))?;
-        Ok(BlobImage { top, documents, layers: manifest.layers, directory: directory.to_owned(), config, size })
+        Ok(BlobImage {
+            top,
+            documents,
+            layers: manifest.layers,
+            directory: directory.to_owned(),
+            config,
+            size,
+        })
     }
 
     pub fn path_of(&self, blob: Digest) -> PathBuf {

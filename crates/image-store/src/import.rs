@@ -18,7 +18,9 @@ use tokio::sync::oneshot;
 use crate::json::{self, decode_fields};
 use crate::layer::LayerDigests;
 use crate::layer::tar::{Kind, TarReader, components, shown};
-use crate::manifest::{ConfigFile, Descriptor, Document, MAX_DOCUMENT_BYTES, MAX_NESTING, Manifest, Platform};
+use crate::manifest::{
+    ConfigFile, Descriptor, Document, MAX_DOCUMENT_BYTES, MAX_NESTING, Manifest, Platform,
+};
 use crate::pull::PARALLEL_LAYERS;
 use crate::store::Lease;
 use crate::{Digest, Error, Limits, Reference, Result, Store, files, reference};

@@ -37,7 +37,7 @@ impl Keys {
 
 fn refusal(key: &str, is_taken_by_workers: bool) -> Option<&'static str> {
     Some(match key {
-        "disable" | "enable" | "etcd-expose-metrics" => return None,
+        "disable" | "enable" => return None,
         "upgrade-key" => "each machine verifies packages with the key in its own configuration file",
         _ if FIXED.contains(&key) => "it cannot change after the first start",
         _ if NOT_KEYS.contains(&key) || key == "detach" => "it is a flag of the command line only",
@@ -46,7 +46,7 @@ fn refusal(key: &str, is_taken_by_workers: bool) -> Option<&'static str> {
         }
         "secure-port" | "peer-port" => "the other machines know the servers by this port",
         "encryption-provider-config" => "give it to one server, which shares it with the others",
-        _ if key.starts_with("etcd-") && !key.starts_with("etcd-s3") => {
+        _ if saved_settings::is_of_external_etcd(key) => {
             "a server needs it to find the store; put it into each server's configuration file"
         }
         _ if is_taken_by_workers

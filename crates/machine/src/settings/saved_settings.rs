@@ -11,8 +11,9 @@ use super::{Role, SECURE_PORT, Settings, s3_secrets};
 pub(crate) const FIXED: [&str; 5] =
     ["cluster-cidr", "service-cluster-ip-range", "cluster-dns", "node-name", "cluster-domain"];
 
-/// These locate the cluster's data and pods, so they stay set when removed from the configuration file.
-const STICKY: [&str; 3] = ["etcd-", "encryption-provider-config", "container-runtime-endpoint"];
+/// These and the external etcd's locate the cluster's data and pods, so they stay set when removed from the
+/// configuration file.
+const STICKY: [&str; 2] = ["encryption-provider-config", "container-runtime-endpoint"];
 
 /// These decide what a new machine becomes, and nothing later.
 const OF_FIRST_START: [&str; 4] = ["server", "control-plane", "witness", "cluster-init"];
@@ -23,8 +24,11 @@ pub(crate) fn follows_the_file(key: &str) -> bool {
     if OF_FIRST_START.contains(&key) {
         return false;
     }
-    is_s3(key)
-        || (key != "runtime" && !FIXED.contains(&key) && !STICKY.iter().any(|start| key.starts_with(start)))
+    key != "runtime" && !FIXED.contains(&key) && !STICKY.contains(&key) && !is_of_external_etcd(key)
+}
+
+pub(crate) fn is_of_external_etcd(key: &str) -> bool {
+    key.starts_with("etcd-") && !is_s3(key) && key != "etcd-expose-metrics"
 }
 
 /// These keys have k3s's names, but nothing to do with the external etcd.
@@ -49,7 +53,7 @@ fn pointer(key: &str) -> String {
         "certificate-validity-period" => "/certificateValidity".to_owned(),
         _ if key.starts_with("eviction-") => format!("/eviction/{name}"),
         _ if is_s3(key) => format!("/s3/{name}"),
-        _ if key.starts_with("etcd-") => format!("/etcd/{name}"),
+        _ if is_of_external_etcd(key) => format!("/etcd/{name}"),
         _ => format!("/{name}"),
     }
 }
@@ -101,7 +105,7 @@ pub fn forget(mut settings: Settings, key: &str) -> Result<Settings> {
         "secure-port" => settings.secure_port = SECURE_PORT,
         "node-ip" => settings.address_given = false,
         "etcd-servers" => settings.etcd = None,
-        _ if key.starts_with("etcd-") && !is_s3(key) => {
+        _ if is_of_external_etcd(key) => {
             bail!("--reset {key}: give --etcd-servers again, without it")
         }
         _ => {

@@ -22,10 +22,15 @@ pub struct FormerNode {
 impl FormerNode {
     /// Verifies the server with the first certificate of `ca`, and reads the cluster's settings. Changes nothing.
     pub fn connect(url: &str, ca: &str, credentials: CertKeyPair) -> Result<FormerNode> {
-        let hash = pki::identity::certificates(ca)?.first().and_then(|der| ca_hash(der)).context("there is no CA")?;
+        let hash = pki::identity::certificates(ca)?
+            .first()
+            .and_then(|der| ca_hash(der))
+            .context("there is no CA")?;
         enrollment::block_on(async {
             let server = discovery::verify_server(url, &hash).await?;
-            let published = enrollment::connect_as(&server, &credentials)?.get::<ConfigMap>(NAMESPACE, NODE_SETTINGS).await;
+            let published = enrollment::connect_as(&server, &credentials)?
+                .get::<ConfigMap>(NAMESPACE, NODE_SETTINGS)
+                .await;
             let shared = NodeSettings::read(&published.map_err(|error| match error.code() {
                 401 => anyhow!("{url} refuses this node's certificate, which has expired or was revoked"),
                 403 | 404 => anyhow!("{url} is not a server of Corten"),
@@ -41,7 +46,9 @@ impl FormerNode {
 
     /// Sends requests as the node.
     pub fn ask<T>(&self, requests: impl AsyncFnOnce(Client) -> Result<T>) -> Result<T> {
-        enrollment::block_on(async { requests(enrollment::connect_as(&self.server, &self.credentials)?).await })
+        enrollment::block_on(async {
+            requests(enrollment::connect_as(&self.server, &self.credentials)?).await
+        })
     }
 
     /// Gets new certificates with new keys, as a worker.
