@@ -16,7 +16,7 @@ mod local_folder;
 mod mounts;
 mod parse;
 mod plan;
-mod record;
+pub mod record;
 mod report;
 mod requests;
 pub mod shared;

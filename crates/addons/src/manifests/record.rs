@@ -54,7 +54,7 @@ struct RecordFile {
     mounts: Mounts,
 }
 
-pub fn load(path: &Path) -> Result<(Record, Mounts)> {
+pub(super) fn load(path: &Path) -> Result<(Record, Mounts)> {
     let text = match std::fs::read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Default::default()),
         text => text.with_context(|| format!("reading {}", path.display()))?,
@@ -67,13 +67,17 @@ pub fn load(path: &Path) -> Result<(Record, Mounts)> {
     Ok((file.objects.into_iter().collect(), file.mounts))
 }
 
-pub fn save(path: &Path, record: &Record, mounts: &Mounts) -> Result<()> {
+pub(super) fn save(path: &Path, record: &Record, mounts: &Mounts) -> Result<()> {
+    write_file(path, &encode(record, mounts)?, 0o600)
+}
+
+pub fn encode(record: &Record, mounts: &Mounts) -> Result<Vec<u8>> {
     let file = RecordFile {
         version: VERSION,
         objects: record.clone().into_iter().collect(),
         mounts: mounts.clone(),
     };
-    write_file(path, &serde_json::to_vec(&file)?, 0o600)
+    Ok(serde_json::to_vec(&file)?)
 }
 
 #[cfg(test)]

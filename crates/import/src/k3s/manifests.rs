@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use addons::manifests::record::{ObjectId, Origin, Record};
 use anyhow::Result;
 use apimachinery::codec::yaml::{self, Scalars};
 use machine::data_dir::kept::entries;
-use serde_json::json;
 use tree::Value;
 
 use super::add_ons::{PACKAGED, add_on_of};
@@ -72,7 +72,7 @@ impl Manifests {
     ///
     /// **Invariant.** It has only what a file defines now, since the first start would delete anything else. k3s keeps
     /// the objects of a deleted file, and a kustomization may leave objects out.
-    pub fn record(&self, objects: &Objects) -> String {
+    pub fn record(&self, objects: &Objects) -> Record {
         let is_kustomized = |file: &Path| {
             let has_one = |folder: &Path| {
                 kustomize::FILE_NAMES.iter().any(|it| self.root.join(folder).join(it).exists())
@@ -96,12 +96,11 @@ impl Manifests {
                 |namespace: &str| defined.get(&[&*group, &*kind, namespace, &*name].map(str::to_owned));
             let file = find(&namespace).or_else(|| find("").filter(|_| namespace == "default"))?;
             let resource = key.split('/').find(|part| !part.contains('.'))?;
-            Some(json!([
-                {"group": group, "kind": kind, "namespace": namespace, "name": name},
-                {"file": file.to_str()?, "resource": resource, "uid": text(&object["metadata"]["uid"]), "created": true},
-            ]))
+            let (file, uid) = (file.to_str()?.to_owned(), text(&object["metadata"]["uid"]).to_owned());
+            let origin = Origin { file, resource: resource.to_owned(), uid, created: true };
+            Some((ObjectId { group, kind, namespace, name }, origin))
         };
-        json!({"version": 2, "objects": Vec::from_iter(applied.filter_map(entry))}).to_string()
+        applied.filter_map(entry).collect()
     }
 }
 
@@ -113,6 +112,8 @@ fn identify(object: &Value) -> [String; 4] {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::files::Content;
 
@@ -145,11 +146,10 @@ mod tests {
                  namespace: default, annotations: {{{owner}-gvk: {gvk}, {owner}-namespace: kube-system, {owner}-name: a}}}}}}\n"
             )
         });
-        let record: serde_json::Value =
-            serde_json::from_str(&manifests.record(&Objects::of_yaml(&stored.concat()))).unwrap();
+        let record = Vec::from_iter(manifests.record(&Objects::of_yaml(&stored.concat())));
         let id = json!({"group": "apps", "kind": "Deployment", "namespace": "default", "name": "web"});
         let origin = json!({"file": "shop/web.yaml", "resource": "deployments", "uid": "u", "created": true});
-        assert_eq!(record, json!({"version": 2, "objects": [[id, origin]]}));
+        assert_eq!(json!(record), json!([[id, origin]]));
     }
 
     #[test]

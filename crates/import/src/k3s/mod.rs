@@ -223,6 +223,7 @@ impl K3s<'_> {
         self.add_server_files()?;
         self.edit_objects(&mut objects);
         let record = Manifests::find(&server.join("manifests"))?.record(&objects);
+        let record = addons::manifests::record::encode(&record, &Default::default())?;
         self.draft.files.add(self.draft.directory.manifests_record(), record, 0o600);
         Ok(objects)
     }
