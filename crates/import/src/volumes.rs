@@ -15,8 +15,8 @@ use tree::Value;
 use crate::journal::{Journal, Transfer};
 use crate::objects::{annotation, full_name, items, name, text};
 
-/// On a PersistentVolume: the path that it had before the import.
-pub const FORMER_PATH: &str = "corten.dev/imported-from";
+pub use machine::purge::FORMER_PATH;
+
 /// The folder beside the volumes in which copies are assembled.
 const DRAFTS: &str = ".incoming";
 

@@ -20,6 +20,7 @@ use crate::data_dir::{Directory, contents};
 use crate::settings::Settings;
 use crate::{kubelet_root, pod_logs};
 use inventory::{Action, Item};
+pub use policies::FORMER_PATH;
 use policies::Policies;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

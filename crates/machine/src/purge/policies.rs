@@ -17,6 +17,8 @@ use crate::certificates::worker;
 use crate::data_dir::{Directory, pid_file};
 use crate::settings::{Role, Settings};
 
+/// On a PersistentVolume: the path that it had before `corten import`.
+pub const FORMER_PATH: &str = "corten.dev/imported-from";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is known of the volumes, by name. A volume of which nothing is known is kept.
@@ -50,7 +52,9 @@ impl Policies {
             // A user who removes the finalizer wants to keep the directory.
             let is_held =
                 volume.metadata.finalizers.iter().flatten().any(|name| name == PROVISIONER_FINALIZER);
-            if is_held && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
+            // A purge comes before a second import, by when the original may have been moved or uninstalled.
+            let is_imported = volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FORMER_PATH));
+            if is_held && !is_imported && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
                 policies.disposable.insert(name.clone());
             } else {
                 // A static volume may name the directory of a provisioned one.

@@ -161,6 +161,14 @@ fn a_volume_goes_only_if_its_policy_allowed_that_before_and_after_the_question()
 }
 
 #[test]
+fn an_imported_volume_is_kept_whatever_its_policy() {
+    let mut imported = volume("a", "Delete", "");
+    imported.metadata.annotations = Some([(FORMER_PATH.to_owned(), "/storage/a".to_owned())].into());
+    let policies = Policies::of(&[imported, volume("b", "Delete", "")]);
+    assert_eq!(["a", "b"].map(|name| policies.is_disposable(Path::new(name))), [false, true]);
+}
+
+#[test]
 fn a_server_without_its_cas_key_keeps_its_other_keys_and_a_worker_none() {
     for server in [None, Some("https://192.0.2.9:6443".to_owned())] {
         let temporary = tempfile::tempdir().unwrap();
