@@ -89,8 +89,9 @@ fn decode(plain: &[u8]) -> Result<Value> {
         let object = serde_json::from_slice(plain).ok().filter(Value::is_object);
         return object.context("it is neither protobuf nor JSON");
     };
+    let message = scan::raw(plain).context("it is cut off")?;
     let Some(ty) = type_of(api_version, kind) else { return Ok(Value::Null) };
-    let mut object = codec::decode(ty, scan::raw(plain).unwrap_or_default()).map_err(anyhow::Error::msg)?;
+    let mut object = codec::decode(ty, message).map_err(anyhow::Error::msg)?;
     codec::set_type_meta(&mut object, api_version, kind);
     Ok(object)
 }
@@ -291,6 +292,7 @@ mod tests {
             (sealed.clone(), None, "cannot be decrypted"),
             (sealed, Some(&*KEYS.replace("aescbckey", "other")), "cannot be decrypted"),
             ("{\"type".into(), None, "is damaged"),
+            ("k8s\0\n\x0c\n\x02v1\x12\x06Secret\x12\x20\n".into(), None, "is damaged"),
         ] {
             let error = read(KEY, value, keys).await.err().unwrap().to_string();
             assert!(error.starts_with(KEY) && error.contains(expected), "{error}");
