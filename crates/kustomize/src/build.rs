@@ -65,10 +65,12 @@ fn build_root(loader: &Loader, options: &Options) -> Result<Vec<Value>> {
 
 /// The local directories that a kustomization includes, directly or not. They are canonical.
 ///
-/// This fails only if they cannot be told, and so also succeeds for most kustomizations that do not build.
+/// This fails only if they cannot be told or it includes itself, and so also succeeds for most kustomizations that
+/// do not build.
 pub fn directories_in_use(directory: &Path) -> Result<BTreeSet<PathBuf>> {
     let budget = Budget::default();
     let start = Loader::new(&LocalFiles, &budget, false);
+    let own = directory.canonicalize().ok();
     let (mut found, mut queue) = (BTreeSet::new(), vec![directory.to_owned()]);
     while let Some(directory) = queue.pop() {
         let loader = start.enter(&directory.to_string_lossy())?;
@@ -84,6 +86,7 @@ pub fn directories_in_use(directory: &Path) -> Result<BTreeSet<PathBuf>> {
             [resources, components, generator_plugins, transformer_plugins, validator_plugins].concat()
         {
             match loader.root.join(entry.as_str()).canonicalize() {
+                Ok(path) if Some(&path) == own.as_ref() => fail!("{entry}: it includes itself"),
                 Ok(path) if path.is_dir() && found.insert(path.clone()) => queue.push(path),
                 Err(error) if entry.starts_with("..") => fail!("{entry}: {error}"),
                 _ => {}

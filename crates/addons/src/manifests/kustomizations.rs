@@ -175,6 +175,8 @@ mod tests {
             (&[("prod/Kustomization.skip", ""), ("prod/patch.yaml", MAP)], "prod=Skipped"),
             (&[("prod/Kustomization", "")], both_fail),
             (&[("prod/Kustomization", "resources: [../bsae]")], both_fail),
+            (&[("base/kustomization.yaml", "resources: [map.yaml, ../prod]")], both_fail),
+            (&[("prod/Kustomization", "resources: [../base, .]")], both_fail),
             (&[("base/map.yaml", "")], "prod/Kustomization=BuildFailure"),
             (&[("base/map.yaml", "# none")], "prod/Kustomization="),
             (
