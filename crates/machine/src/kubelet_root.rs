@@ -13,11 +13,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use components::mounts;
+use linux::inotify::FileWatch;
+use tasks::Tasks;
 
 use crate::data_dir::Directory;
 use crate::problems::{Problem, Problems};
 
 const UPSTREAM_ROOT: &str = "/var/lib/kubelet";
+/// Exists where k3s has run. Its uninstall script deletes [`UPSTREAM_ROOT`].
+const TRACE_OF_K3S: &str = "/etc/rancher";
 
 /// What is at upstream's path.
 #[derive(Debug, PartialEq)]
@@ -96,6 +100,19 @@ fn link(path: &Path, directory: &Directory) -> io::Result<Option<String>> {
     symlink(relative.unwrap_or(&own), path).map(|()| None)
 }
 
+/// Creates the link again whenever it is deleted. The kubelet would create a directory there, and lose the volumes
+/// that it puts into it at the next start.
+async fn keep_link(path: PathBuf, directory: Directory) -> Result<()> {
+    let watch = FileWatch::open()?;
+    watch.add(path.parent().unwrap_or(&path))?;
+    loop {
+        if path.symlink_metadata().is_err() {
+            link(&path, &directory)?;
+        }
+        watch.changed().await;
+    }
+}
+
 /// Whether `/var/lib/kubelet` leads to this cluster. For a data directory other than the default, the user
 /// creates the link.
 pub(crate) fn is_linked(directory: &Directory) -> bool {
@@ -110,7 +127,7 @@ pub fn configure(config: &mut kubelet::Config, directory: &Directory) {
 }
 
 /// Sets up the link and mount propagation. Call it before the kubelet starts.
-pub fn prepare(directory: &Directory) {
+pub fn prepare(directory: &Directory, tasks: &Tasks) {
     let (problems, own) = (Problems::of(directory), directory.kubelet());
     if directory.is_default() {
         let warn = |why: String, remedy: &str| {
@@ -120,6 +137,14 @@ pub fn prepare(directory: &Directory) {
             problems.report(&Problem::warning(UPSTREAM_ROOT, message, remedy));
         };
         match link(Path::new(UPSTREAM_ROOT), directory) {
+            Ok(None) if Path::new(TRACE_OF_K3S).exists() => {
+                let kept = keep_link(UPSTREAM_ROOT.into(), directory.clone());
+                tasks.job("kubelet-link", async {
+                    if let Err(error) = kept.await {
+                        tracing::warn!("keeping the link {UPSTREAM_ROOT}: {error:#}");
+                    }
+                });
+            }
             Ok(None) => {}
             Ok(Some(what)) => warn(
                 format!("the path {what}, and may belong to another kubelet"),
@@ -167,6 +192,22 @@ mod tests {
             _ if name.ends_with('/') => fs::create_dir(path).unwrap(),
             _ if name.ends_with(".sock") => drop(UnixListener::bind(path).unwrap()),
             _ => fs::write(path, "").unwrap(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_deleted_link_is_created_again() {
+        let base = tempfile::tempdir().unwrap();
+        let path = base.path().join("kubelet");
+        let directory = Directory::new(&base.path().join("corten")).unwrap();
+        let mut kept = std::pin::pin!(keep_link(path.clone(), directory));
+        for _ in 0..3 {
+            while !path.is_symlink() {
+                let ended = tokio::time::timeout(std::time::Duration::from_millis(10), &mut kept).await;
+                assert!(ended.is_err(), "{ended:?}");
+            }
+            assert_eq!(fs::read_link(&path).unwrap(), Path::new("corten/kubelet"));
+            fs::remove_file(&path).unwrap();
         }
     }
 

@@ -289,7 +289,7 @@ async fn start_node(
         progress
             .wait_with_notices("iptables", lock, None, network::open_firewall(directory, settings))
             .await?;
-        machine::kubelet_root::prepare(directory);
+        machine::kubelet_root::prepare(directory, tasks);
         pod_logs::prepare(directory, tasks);
         let node = node::start(directory, settings, clients, parts, world, tasks);
         let log = || match &settings.container_runtime_endpoint {
