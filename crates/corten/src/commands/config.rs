@@ -127,6 +127,7 @@ fn show(own: Flags) -> Result<ExitCode> {
     let words = own.config.iter().map(|file| format!("--config={file}")).chain(own.flags).collect();
     let NextStart { flags, settings, service } = NextStart::of(&own.which, words)?;
     let directory = flags.which.directory()?;
+    super::first_join::check(&directory, &flags)?;
     let flags = cluster_settings::apply(&flags, &settings.cluster_settings)?;
     let flag = if service.is_some() { "flag of the service" } else { "flag" };
     let mut rows = rows(&flags.sources, directory.settings_path().exists(), &settings, flag);
@@ -200,6 +201,27 @@ fn default_of(arg: &Arg) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn show_refuses_a_file_with_which_the_machine_cannot_join() {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            flags: Flags,
+        }
+        let temporary = tempfile::tempdir().unwrap();
+        let [file, data] = ["c.yaml", "d"].map(|name| temporary.path().join(name).display().to_string());
+        for (keys, expected) in [
+            ("", "needs a token"),
+            ("token: a\ntls-san: [a]", "c.yaml:3: tls-san"),
+            ("token: a\ncluster-init: true", "c.yaml:3: cluster-init"),
+        ] {
+            std::fs::write(&file, format!("server: https://192.0.2.1:6443\n{keys}")).unwrap();
+            let line = <Line as clap::Parser>::parse_from(["show", "--config", &file, "--data-dir", &data]);
+            let error = format!("{:#}", show(line.flags).unwrap_err());
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 
     #[test]
     fn the_default_eviction_thresholds_are_those_of_up() {

@@ -53,7 +53,8 @@ impl Policies {
             let is_held =
                 volume.metadata.finalizers.iter().flatten().any(|name| name == PROVISIONER_FINALIZER);
             // A purge comes before a second import, by when the original may have been moved or uninstalled.
-            let is_imported = volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FORMER_PATH));
+            let is_imported =
+                volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FORMER_PATH));
             if is_held && !is_imported && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
                 policies.disposable.insert(name.clone());
             } else {
