@@ -134,6 +134,9 @@ pub async fn start_api_server(
             config.encryption = encryption.clone();
             config.history = history;
             config.whole = true;
+            if addons::helm::Config::of(directory, settings).is_some() {
+                config.admission.restrict_helm_charts();
+            }
             config.authentication.has_records = true;
             let (tokens, nodes) = (&settings.tokens, JoinedNodesConfig::of(settings));
             config.join_handler =

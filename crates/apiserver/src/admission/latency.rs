@@ -32,7 +32,8 @@ type Labels = (Step, Operation, bool);
 #[derive(Default)]
 pub(super) struct Times(Mutex<Vec<(Labels, Vec<Histogram>)>>);
 
-const WHOLE: usize = PLUGINS.len();
+/// After the last plugin, also with [`Chain::restrict_helm_charts`].
+const WHOLE: usize = PLUGINS.len() + 1;
 
 /// Times one step of one request, until it is dropped.
 pub struct Stopwatch<'a> {

@@ -17,6 +17,7 @@ pub mod deny_service_external_ips;
 pub mod event_rate_limit;
 pub mod expression;
 pub mod extended_resource_toleration;
+mod helm_chart_restriction;
 pub mod image_policy_webhook;
 mod latency;
 pub mod limit_pod_hard_anti_affinity_topology;
@@ -206,6 +207,12 @@ impl Chain {
         let webhooks = webhook::Webhooks::new(has(webhook::MUTATING), has(webhook::VALIDATING));
         let policies = policy::Policies::default();
         Self { plugins, configuration, ledger, policies, webhooks, times: latency::Times::default() }
+    }
+
+    /// Adds HelmChartRestriction, for a cluster whose Helm controller is Corten's. No flag names it.
+    pub fn restrict_helm_charts(&mut self) {
+        const PLUGIN: Plugin = on(helm_chart_restriction::NAME, None, Some(helm_chart_restriction::validate));
+        self.plugins.insert(0, &PLUGIN);
     }
 
     pub fn configuration(&self) -> &configuration::Configuration {

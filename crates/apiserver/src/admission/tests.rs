@@ -152,7 +152,7 @@ fn with_view<T>(
         pods: &|namespace| all("", "pods", namespace),
         phase: &phase,
         labels: &|group, resource, namespace, name| stored(group, resource, namespace, name).map(labels),
-        may: &|_| false,
+        may: &|it| (it.verb, it.resource, it.namespace) == ("patch", "helmchartconfigs", "kube-system"),
         warn: &|text| messages.lock().unwrap().push(text),
         entropy: &ZeroEntropy,
         configuration,
@@ -772,6 +772,28 @@ fn certificates_of_administrators() {
 }
 
 /// Plugins that are off by default.
+#[test]
+fn a_helm_chart_needs_a_permission_in_kube_system() {
+    let mut chain = Chain::new(&[], &[namespace_lifecycle::NAME], Default::default());
+    let refusal = |chain: &Chain, what: &str| reason(run_in(chain, &admin(), what, None, &mut json!({})).0);
+    assert_eq!(refusal(&chain, "CREATE helm.cattle.io/helmcharts ns"), "");
+    chain.restrict_helm_charts();
+    for (what, is_refused) in [
+        ("CREATE helm.cattle.io/helmcharts ns", true),
+        ("UPDATE helm.cattle.io/helmcharts ns web", true),
+        ("UPDATE helm.cattle.io/helmcharts:status ns web", true),
+        ("CREATE helm.cattle.io/helmchartconfigs ns", true),
+        ("UPDATE helm.cattle.io/helmchartconfigs ns web", false),
+        ("CREATE helm.cattle.io/helmcharts kube-system", false),
+        ("DELETE helm.cattle.io/helmcharts ns web", false),
+        ("CREATE helm.cattle.io/projecthelmcharts ns", false),
+        ("CREATE source.toolkit.fluxcd.io/helmcharts ns", false),
+    ] {
+        let refusal = refusal(&chain, what);
+        assert!(if is_refused { refusal.ends_with("in kube-system") } else { refusal.is_empty() }, "{what}: {refusal}");
+    }
+}
+
 #[test]
 fn off_by_default() {
     let pod = |spec: Value| json!({"metadata": {"name": "p"}, "spec": spec});

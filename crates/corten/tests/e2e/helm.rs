@@ -198,6 +198,19 @@ fn helm_charts_are_installed_upgraded_and_uninstalled() {
     let values = |c: u8| json!({"a": 1, "b": 2, "c": c, "d": 4, "e": "$(id), --debug", "f": true});
     f.until_values("web", values(3));
 
+    step("a role for everything in one namespace does not allow a HelmChart");
+    c.kubectl(&["create", "rolebinding", "ann", "--clusterrole=cluster-admin", "--user=ann"]).ok();
+    let mut of_tenant = f.chart("tenant", json!({}));
+    of_tenant["metadata"]["namespace"] = "default".into();
+    let file = c.home.join("tenant.json");
+    fs::write(&file, of_tenant.to_string()).unwrap();
+    let create = |user: &str| c.kubectl(&["create", "--dry-run=server", user, "-f", file.to_str().unwrap()]);
+    eventually("ann is refused", || {
+        let output = create("--as=ann");
+        if output.err.contains("create helmcharts in kube-system") { Ok(()) } else { Err(output) }
+    });
+    create("--as=").ok();
+
     step("a changed Secret upgrades it");
     f.apply(&[secret("values", json!({"k": "c: 5"}))]);
     f.until_values("web", values(5));
