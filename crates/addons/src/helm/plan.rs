@@ -57,6 +57,9 @@ pub struct Progress {
     pub location: Location,
     /// The [`Desired::config_hash`] that the release has. Empty from the start of an attempt until one succeeds.
     pub applied_hash: String,
+    /// The release was there before this HelmChart, and no upgrade has succeeded yet. It is not uninstalled.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_adopting: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub attempt: Option<Attempt>,
 }
@@ -98,7 +101,12 @@ impl Progress {
             is_running: true,
             ..self.attempt_at(desired).cloned().unwrap_or_default()
         };
-        Progress { location: location.clone(), applied_hash: String::new(), attempt: Some(attempt) }
+        Progress { location: location.clone(), applied_hash: String::new(), attempt: Some(attempt), ..*self }
+    }
+
+    /// For the first attempt in a namespace.
+    pub fn meeting(self, release: Option<&Release>) -> Progress {
+        Progress { is_adopting: release.is_some_and(|release| release.state != State::Uninstalled), ..self }
     }
 
     pub fn finished(mut self, result: Result<(), String>, now: i64) -> Progress {
@@ -110,7 +118,7 @@ impl Progress {
             }
             // The failures still count if an install follows.
             Ok(()) if attempt.operation == Operation::Uninstall => self.attempt = Some(attempt),
-            Ok(()) => self.applied_hash = attempt.config_hash,
+            Ok(()) => (self.applied_hash, self.is_adopting) = (attempt.config_hash, false),
         }
         self
     }
@@ -118,7 +126,7 @@ impl Progress {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The release is as desired, or has gone if the HelmChart is deleted.
+    /// The release is as desired. If the HelmChart is deleted, the release has gone or was never its own.
     Done,
     Run(Operation),
     MarkInterrupted,
@@ -139,7 +147,7 @@ pub fn plan(desired: &Desired, progress: &Progress, release: Option<&Release>, n
         Some((attempt.error.clone(), Some(delay)))
     });
     if desired.is_deleted {
-        return match (installed, pause) {
+        return match (installed.filter(|_| !progress.is_adopting), pause) {
             (None, _) => Step::Done,
             (Some(_), Some((message, delay))) => Step::Failed { message, delay },
             (Some(_), None) => Step::Run(Operation::Uninstall),
@@ -167,6 +175,7 @@ pub fn plan(desired: &Desired, progress: &Progress, release: Option<&Release>, n
     // the install after the uninstall may not even get the chart.
     let is_hopeless = |release: &&Release| {
         desired.failure_policy == FailurePolicy::Reinstall
+            && !progress.is_adopting
             && failed.is_some_and(|attempt| release.revision > attempt.base_revision)
     };
     let hopeless = broken.filter(is_hopeless);
@@ -322,8 +331,22 @@ mod tests {
     }
 
     #[test]
+    fn a_release_that_was_there_before_is_uninstalled_only_after_an_upgrade_has_succeeded() {
+        let (a, broken, later) = (desired("a", Reinstall), release(State::Failed), NOW + 999);
+        let deleted = Desired { is_deleted: true, ..a.clone() };
+        let first = running(&Progress::default(), "a").meeting(Some(&release(State::Deployed)));
+        let failed = running(&first.finished(Err("no".into()), NOW), "a").finished(Err("no".into()), NOW);
+        assert_eq!(plan(&a, &failed, Some(&broken), later), Step::Run(Upgrade));
+        assert_eq!(plan(&deleted, &failed, Some(&broken), later), Step::Done);
+        let adopted = running(&failed, "a").finished(Ok(()), NOW);
+        for progress in [adopted, failed.meeting(None)] {
+            assert_eq!(plan(&deleted, &progress, Some(&broken), later), Step::Run(Uninstall));
+        }
+    }
+
+    #[test]
     fn stored_progress_is_read() {
-        let golden = r#"{"location":{"namespace":"shop","driver":"configmap"},"appliedHash":"","attempt":{"operation":"upgrade","configHash":"c","inputHash":"i","baseRevision":3,"isRunning":true,"failures":2,"failedAt":5,"error":"no"}}"#;
+        let golden = r#"{"location":{"namespace":"shop","driver":"configmap"},"appliedHash":"","isAdopting":true,"attempt":{"operation":"upgrade","configHash":"c","inputHash":"i","baseRevision":3,"isRunning":true,"failures":2,"failedAt":5,"error":"no"}}"#;
         let progress: Progress = serde_json::from_str(golden).unwrap();
         assert_eq!(serde_json::to_string(&progress).unwrap(), golden);
     }

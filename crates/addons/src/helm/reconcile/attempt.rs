@@ -46,7 +46,10 @@ impl Reconciler {
                 return self.finish(chart, inputs, progress, Err(format!("{error:#}"))).await;
             }
         };
-        if chart.has_finalizer() && chart.current_location().namespace != location.namespace {
+        let has_moved = chart.current_location().namespace != location.namespace;
+        let progress =
+            if has_moved || !chart.has_finalizer() { progress.meeting(release.as_ref()) } else { progress };
+        if chart.has_finalizer() && has_moved {
             let message =
                 format!("the release in {} is no longer managed", chart.current_location().namespace);
             self.announce(chart, EventType::Warning, "ReleaseLeft", &message);

@@ -148,7 +148,8 @@ impl Reconciler {
             && takeover::is_applied(&self.client, chart, &observed.inputs, jobs).await?
         {
             let (location, applied_hash) = (observed.location.clone(), observed.desired.config_hash.clone());
-            self.record(chart, Progress { location, applied_hash, attempt: None }, "", Health::Ready).await?;
+            let progress = Progress { location, applied_hash, ..Progress::default() };
+            self.record(chart, progress, "", Health::Ready).await?;
             self.announce(
                 chart,
                 EventType::Normal,
