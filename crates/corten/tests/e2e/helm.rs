@@ -340,6 +340,27 @@ fn helm_charts_have_many_sources_and_recover_from_failures() {
     f.apply(&[f.chart("slow", json!({"values": {"a": 1}}))]);
     f.until_values("slow", json!({"a": 1}));
 
+    step("a HelmChart that never worked leaves the release that was there before it");
+    fs::write(c.home.join("web.tgz"), &f.archive).unwrap();
+    f.helm(&["install", "own", "web.tgz"]).ok();
+    f.apply(&[f.chart("own", json!({"valuesContent": "{"}))]);
+    f.until_failure("own", "valuesContent");
+    c.kubectl(&["delete", "-n", "kube-system", "helmchart/own"]).ok();
+    f.helm(&["uninstall", "own"]).ok();
+
+    step("a release keeps its values while the namespace of its HelmChartConfig is deleted");
+    let config = object("helm.cattle.io/v1", "HelmChartConfig", "kept", json!({"spec": {"values": {"a": 1}}}));
+    let objects = [config, f.chart("kept", json!({}))].map(|mut object| {
+        object["metadata"]["namespace"] = "charts".into();
+        object
+    });
+    c.kubectl(&["create", "namespace", "charts"]).ok();
+    f.apply(&objects);
+    c.kubectl(&["wait", "-n", "charts", "--for=condition=Ready", "helmchart/kept"]).ok();
+    c.kubectl(&["delete", "namespace", "charts"]).ok();
+    assert_eq!(f.history("kept"), ["1:deployed"]);
+    f.helm(&["uninstall", "kept"]).ok();
+
     step("deleting a HelmChart uninstalls its release, and deleting the CRD uninstalls none");
     c.kubectl(&["delete", "-n", "kube-system", "helmchart/static"]).ok();
     c.kubectl(&["delete", "crd", "helmcharts.helm.cattle.io"]).ok();

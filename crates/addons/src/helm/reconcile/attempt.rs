@@ -35,6 +35,10 @@ impl Reconciler {
         let Observed { inputs, desired, location, release } = observed;
         // Other charts' hooks may be waiting for the pod network that this one brings.
         let _permit = if chart.spec.bootstrap { None } else { self.host_runs.acquire().await.ok() };
+        // Its HelmChartConfig may have gone already, and an upgrade without those values could delete claims.
+        if self.goes_with_its_container(chart).await? {
+            return Ok(LATER);
+        }
         let before = chart.status.progress.clone().unwrap_or_default();
         let progress = before.started(location, desired, operation, release.as_ref());
         let run = match self.prepare(chart, observed, operation).await {

@@ -256,7 +256,7 @@ impl Reconciler {
         precondition: Precondition,
     ) -> client::Result<Status> {
         let status = status.with_health(chart.metadata.generation, &health, &Time(self.world.clock.now()));
-        if status != chart.status {
+        if status != chart.status || matches!(precondition, Precondition::Unchanged) {
             let (path, expected) = match precondition {
                 Precondition::SameObject => ("/metadata/uid", &chart.metadata.uid),
                 Precondition::Unchanged => ("/metadata/resourceVersion", &chart.metadata.resource_version),
