@@ -185,9 +185,11 @@ pub fn plan(desired: &Desired, progress: &Progress, release: Option<&Release>, n
         }
         return Step::Failed { message, delay };
     }
+    let has_changed = progress.attempt.as_ref().is_some_and(|it| it.config_hash != desired.config_hash);
     match installed {
         Some(release) if release.state == State::Pending => {
-            let was_cut_off = progress.attempt.as_ref().is_some_and(|attempt| attempt.is_running);
+            let is_own = |attempt: &Attempt| attempt.is_running && release.revision <= attempt.base_revision + 1;
+            let was_cut_off = progress.attempt.as_ref().is_some_and(is_own);
             match remaining(desired.timeout, release.created, now).filter(|_| !was_cut_off) {
                 Some(delay) => Step::WaitForHelm(delay.min(RECHECK)),
                 None => Step::MarkInterrupted,
@@ -195,6 +197,10 @@ pub fn plan(desired: &Desired, progress: &Progress, release: Option<&Release>, n
         }
         _ if hopeless.is_some_and(|release| release.data.is_none()) => Step::Run(Operation::Uninstall),
         Some(release) if release.was_deployed => Step::Run(Operation::Upgrade),
+        // An install over a failed one would leave the objects and fields that the change has taken out.
+        Some(release) if broken.is_some() && has_changed && !release.has_install_hooks => {
+            Step::Run(Operation::Upgrade)
+        }
         _ => Step::Run(Operation::Install),
     }
 }
@@ -277,6 +283,16 @@ mod tests {
     }
 
     #[test]
+    fn a_correction_of_a_failed_install_is_an_upgrade_unless_that_skips_hooks() {
+        let (progress, never_deployed) =
+            (after("a", &[Err("no")]), Release { was_deployed: false, ..release(State::Failed) });
+        let step = |hash, release: &Release| plan(&desired(hash, Retry), &progress, Some(release), NOW + 999);
+        assert_eq!(step("b", &never_deployed), Step::Run(Upgrade));
+        assert_eq!(step("a", &never_deployed), Step::Run(Install));
+        assert_eq!(step("b", &Release { has_install_hooks: true, ..never_deployed }), Step::Run(Install));
+    }
+
+    #[test]
     fn abort_leaves_a_failed_release_to_the_user() {
         let (progress, later) = (after("a", &[Err("no")]), NOW + 999);
         for hash in ["a", "b"] {
@@ -317,6 +333,8 @@ mod tests {
     fn a_pending_release_is_repaired_at_once_only_if_its_helm_was_ours() {
         let (a, pending, none) = (desired("a", Abort), release(State::Pending), Progress::default());
         assert_eq!(plan(&a, &running(&none, "b"), Some(&pending), NOW), Step::MarkInterrupted);
+        let later = Release { revision: 3, ..pending.clone() };
+        assert_eq!(plan(&a, &running(&none, "b"), Some(&later), NOW), Step::WaitForHelm(RECHECK));
         assert_eq!(plan(&a, &none, Some(&pending), NOW + 299), Step::WaitForHelm(Duration::from_secs(1)));
         assert_eq!(plan(&a, &none, Some(&pending), NOW + 300), Step::MarkInterrupted);
     }

@@ -19,6 +19,7 @@ use crate::manifests;
 
 /// The description of a revision that [`mark_interrupted`] has failed. `helm history` shows it.
 const INTERRUPTED: &str = "Interrupted";
+const UNREADABLE: &str = "objects that cannot be read";
 /// As many as `helm upgrade` keeps.
 const MAX_HISTORY: usize = 10;
 const MAX_RECORD: u64 = 64 << 20;
@@ -78,7 +79,9 @@ pub struct Release {
     /// Whether any revision has succeeded.
     pub was_deployed: bool,
     pub is_server_side: bool,
-    /// What an uninstall would delete, and an install could not bring back. Only known if it has failed.
+    /// Whether an upgrade would skip one of its hooks.
+    pub has_install_hooks: bool,
+    /// What a reinstall would delete, and could not bring back. Only known if it has failed.
     pub data: Option<String>,
     /// The objects that hold the revisions, the latest one first.
     pub records: Vec<String>,
@@ -94,8 +97,18 @@ pub async fn read(client: &Client, location: &Location, name: &str) -> client::R
     let names = Vec::from_iter(revisions.iter().filter_map(|revision| revision.metadata.name.clone()));
     let (object, driver) = (records.get(&location.namespace, &names[0]).await?, location.driver);
     let status = label(latest, "status").to_owned();
-    // Helm reports a damaged record itself.
-    let summarize = move || summary(&status, decode(&object, driver).ok().as_ref());
+    // After a failed upgrade, the cluster's objects are partly still those of this revision.
+    let deployed = revisions.iter().position(|it| status == "failed" && label(it, "status") == "deployed");
+    let deployed = match deployed {
+        Some(index) => Some(records.get(&location.namespace, &names[index]).await?),
+        None => None,
+    };
+    let summarize = move || {
+        // Helm reports a damaged record itself.
+        let release = summary(&status, decode(&object, driver).ok().as_ref());
+        let deployed_data = || data_in(decode(&deployed?, driver).ok().as_ref());
+        Release { data: release.data.or_else(deployed_data), ..release }
+    };
     Ok(Some(Release {
         revision: number(latest),
         created: latest.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second()),
@@ -121,32 +134,46 @@ fn summary(status: &str, record: Option<&Value>) -> Release {
     Release {
         state,
         is_server_side: record.is_some_and(|record| record["apply_method"] == "ssa"),
+        has_install_hooks: record.into_iter().flat_map(hooks).any(|hook| {
+            [("pre-install", "pre-upgrade"), ("post-install", "post-upgrade")]
+                .into_iter()
+                .any(|(install, upgrade)| has_event(hook, install) && !has_event(hook, upgrade))
+        }),
         data: (state == State::Failed).then(|| data_in(record)).flatten(),
         ..Release::default()
     }
 }
 
+fn hooks(record: &Value) -> impl Iterator<Item = &Value> {
+    record["hooks"].as_array().into_iter().flatten()
+}
+
+fn has_event(hook: &Value, event: &str) -> bool {
+    hook["events"].as_array().into_iter().flatten().any(|it| *it == event)
+}
+
 fn data_in(record: Option<&Value>) -> Option<String> {
-    let manifest = record.map(|record| record["manifest"].as_str().unwrap_or_default());
-    let (Some(record), Some(Ok(documents))) =
-        (record, manifest.map(|it| yaml::documents(it, Scalars::Resolved)))
-    else {
-        return Some("objects that cannot be read".to_owned());
+    let Some(record) = record else { return Some(UNREADABLE.to_owned()) };
+    let is_deleted = |object: &Value| object["metadata"]["annotations"]["helm.sh/resource-policy"] != "keep";
+    let in_hook = |hook: &Value| {
+        if has_event(hook, "pre-delete") || has_event(hook, "post-delete") {
+            return Some(format!("whatever its hook {} deletes", hook["name"].as_str().unwrap_or("?")));
+        }
+        // Helm deletes a hook's object before it creates it again, whatever its resource policy.
+        let runs_again = has_event(hook, "pre-install") || has_event(hook, "post-install");
+        data_in_manifest(&hook["manifest"], |_| runs_again)
     };
-    let holds_data = |object: &&Value| {
-        object["metadata"]["annotations"]["helm.sh/resource-policy"] != "keep"
-            && manifests::deletion_may_lose_data(object)
+    data_in_manifest(&record["manifest"], is_deleted).or_else(|| hooks(record).find_map(in_hook))
+}
+
+fn data_in_manifest(manifest: &Value, is_deleted: impl Fn(&Value) -> bool) -> Option<String> {
+    let Ok(documents) = yaml::documents(manifest.as_str().unwrap_or_default(), Scalars::Resolved) else {
+        return Some(UNREADABLE.to_owned());
     };
-    if let Some(object) = documents.iter().map(|it| &it.value).filter(|it| it.is_object()).find(holds_data) {
-        let [kind, name] =
-            [&object["kind"], &object["metadata"]["name"]].map(|it| it.as_str().unwrap_or("?"));
-        return Some(format!("the {kind} {name}"));
-    }
-    let runs_at_deletion = |hook: &&Value| {
-        hook["events"].as_array().into_iter().flatten().any(|it| *it == "pre-delete" || *it == "post-delete")
-    };
-    let hook = record["hooks"].as_array()?.iter().find(runs_at_deletion)?;
-    Some(format!("whatever its hook {} deletes", hook["name"].as_str().unwrap_or("?")))
+    let mut objects = documents.iter().map(|it| &it.value).filter(|it| it.is_object());
+    let object = objects.find(|object| is_deleted(object) && manifests::deletion_may_lose_data(object))?;
+    let [kind, name] = [&object["kind"], &object["metadata"]["name"]].map(|it| it.as_str().unwrap_or("?"));
+    Some(format!("the {kind} {name}"))
 }
 
 /// Helm refuses to change a release that is pending.
@@ -240,5 +267,18 @@ mod tests {
         let record = json!({"manifest": web, "hooks": [{"name": "wipe", "events": ["post-delete"]}]});
         assert_eq!(data_in(Some(&record)).unwrap(), "whatever its hook wipe deletes");
         assert!(data_in(None).is_some());
+    }
+
+    #[test]
+    fn hooks_that_an_install_runs_are_known() {
+        let claim = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: db}}";
+        for (events, expected) in [
+            (json!(["pre-install"]), (true, Some("the PersistentVolumeClaim db"))),
+            (json!(["post-install", "post-upgrade"]), (false, Some("the PersistentVolumeClaim db"))),
+            (json!(["test"]), (false, None)),
+        ] {
+            let release = summary("failed", Some(&json!({"hooks": [{"events": events, "manifest": claim}]})));
+            assert_eq!((release.has_install_hooks, release.data.as_deref()), expected, "{events}");
+        }
     }
 }
