@@ -16,7 +16,7 @@ const MIN_SECRET: usize = 4;
 
 /// Helm's error. It can repeat a URL, or an object that the API server has rejected, so secrets are taken out.
 pub fn of_failure(output: &str, chart: &HelmChart, inputs: &Inputs) -> String {
-    let mut text = error_lines(output);
+    let mut text = without_objects(&error_lines(output));
     let mut secrets = secrets(chart, inputs);
     secrets.retain(|secret| secret.len() >= MIN_SECRET);
     secrets.extend(Vec::from_iter(secrets.iter().map(|secret| STANDARD.encode(secret))));
@@ -44,6 +44,36 @@ fn error_lines(output: &str) -> String {
     };
     let prefixes = ["Error: ", "INSTALLATION FAILED: ", "UPGRADE FAILED: "];
     prefixes.into_iter().fold(relevant.as_str(), |text, prefix| text.trim_start_matches(prefix)).to_owned()
+}
+
+/// The API server repeats a patch or a pod template that it rejects, with the passwords in it, before the cause.
+fn without_objects(mut text: &str) -> String {
+    const MARK: &str = "Invalid value: ";
+    let mut kept = String::new();
+    while let Some((before, rest)) = text.split_once(MARK) {
+        let (value, after) = rest.split_at(value_length(rest));
+        kept.extend([before, MARK, if value.contains(['{', '[']) { "…" } else { value }]);
+        text = after;
+    }
+    kept + text
+}
+
+/// Up to the first colon outside of quotes and brackets.
+fn value_length(text: &str) -> usize {
+    let (mut depth, mut is_quoted, mut is_escaped) = (0, false, false);
+    for (index, c) in text.char_indices() {
+        match c {
+            _ if is_escaped => is_escaped = false,
+            '\\' => is_escaped = true,
+            '"' => is_quoted = !is_quoted,
+            _ if is_quoted => {}
+            '{' | '[' => depth += 1,
+            '}' | ']' => depth -= 1,
+            ':' if depth <= 0 => return index,
+            _ => {}
+        }
+    }
+    text.len()
 }
 
 fn secrets(chart: &HelmChart, inputs: &Inputs) -> Vec<String> {
@@ -93,6 +123,14 @@ mod tests {
             (
                 "Hang tight\n...Unable to get an update from x:\n\t401 Unauthorized\nError: failed to update",
                 "reading the repository: 401 Unauthorized",
+            ),
+            (
+                r#"Error: patch: Invalid value: "{\"data\":{\"k\":\"czNjcmV0\"}}": illegal base64"#,
+                "patch: Invalid value: …: illegal base64",
+            ),
+            (
+                r#"Error: [a: Invalid value: "x:y": no, b: Invalid value: core.Spec{Env:"}: s3cret"}: immutable]"#,
+                r#"[a: Invalid value: "x:y": no, b: Invalid value: …: immutable]"#,
             ),
             (&"é".repeat(1001), &format!("{}…", "é".repeat(1000))),
         ] {
