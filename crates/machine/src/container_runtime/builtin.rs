@@ -70,7 +70,7 @@ pub fn check(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> R
     }
     let handlers = handlers::find_for_builtin(node)?;
     handlers::requested_default(node, |name| handlers.contains_key(name))?;
-    let (_, exposure) = registries::load(directory, node, mirrors)?;
+    let (_, warnings) = registries::load(directory, node, mirrors)?;
     let drop_ins = Vec::from_iter(drop_in_files(directory)?.iter().map(|file| file.display().to_string()));
     let unused = (!drop_ins.is_empty()).then(|| {
         Problem::warning(
@@ -86,5 +86,5 @@ pub fn check(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> R
             "start with --runtime containerd",
         )
     });
-    Ok(exposure.into_iter().chain(unused).chain(gvisor).collect())
+    Ok(warnings.into_iter().chain(unused).chain(gvisor).collect())
 }

@@ -37,7 +37,7 @@ pub fn plan(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> Re
     }
     config.drop_ins = read_drop_ins(directory)?;
     add_handlers(&mut config, node)?;
-    let (mut registries, exposure) = registries::load(directory, node, mirrors)?;
+    let (mut registries, warnings) = registries::load(directory, node, mirrors)?;
     registries::replace_rewrites(&mut registries.hosts)?;
     config.credentials = registries.credentials;
 
@@ -55,7 +55,7 @@ pub fn plan(directory: &Directory, node: &NodeOptions, mirrors: &[String]) -> Re
         choose_snapshotter(requested, in_use.as_deref(), || snapshotter::overlay_failure(&config))?;
     config.snapshotter = name;
     config.check_drop_ins()?;
-    Ok(Plan { config, hosts: registries.hosts, problems: exposure.into_iter().chain(fallback).collect() })
+    Ok(Plan { config, hosts: registries.hosts, problems: warnings.into_iter().chain(fallback).collect() })
 }
 
 /// Adds the node's handlers, except those that a drop-in configures.

@@ -31,6 +31,8 @@ const DEFAULT: &str = "_default";
 const DOCKER_HUB: &str = "docker.io";
 /// The host that containerd asks for Docker Hub's images.
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
+/// To k3s, an endpoint with this name is a mirror.
+const DOCKER_HUB_ALIAS: &str = "index.docker.io";
 
 // Any key may be left without a value, as in k3s's examples.
 #[derive(Default, Deserialize)]
@@ -121,17 +123,17 @@ pub fn file(directory: &Directory, node: &NodeOptions) -> Result<Option<PathBuf>
     }
 }
 
-/// Reads and checks everything. The warning is about a file with credentials that every user can read.
+/// Reads and checks everything. The warnings are about the file's credentials.
 pub fn load(
     directory: &Directory,
     node: &NodeOptions,
     flags: &[String],
-) -> Result<(Registries, Option<Problem>)> {
+) -> Result<(Registries, Vec<Problem>)> {
     let mut entries = Entries::default();
     for flag in flags {
         entries.add_flag(flag).context("--registry-mirror")?;
     }
-    let mut exposure = None;
+    let mut warnings = Vec::new();
     if let Some(path) = file(directory, node)? {
         let (text, shown) = (components::text::read(&path)?, path.display());
         entries.add_file(&text, path.parent().unwrap_or(&path)).with_context(|| shown.to_string())?;
@@ -139,10 +141,15 @@ pub fn load(
             && path.metadata().is_ok_and(|it| it.permissions().mode() & 0o004 != 0)
         {
             let message = format!("{shown} holds credentials, and is world-readable");
-            exposure = Some(Problem::warning("registry credentials", message, format!("chmod 600 {shown}")));
+            warnings.push(Problem::warning("registry credentials", message, format!("chmod 600 {shown}")));
+        }
+        if entries.credentials.contains_key(DEFAULT) {
+            let message = format!("{shown}: as in k3s, these credentials are sent to no registry");
+            let remedy = "put them under the name of each registry or mirror that should get them";
+            warnings.push(Problem::warning("registry credentials for \"*\"", message, remedy));
         }
     }
-    Ok((entries.plan(), exposure))
+    Ok((entries.plan(), warnings))
 }
 
 /// Updates the `hosts.toml` files, and reports the user's own files that take precedence.
@@ -182,9 +189,6 @@ impl Entries {
             }
             errors.extend(self.add_document(decode(&document.value)?, base));
         }
-        if let Some(credentials) = self.credentials.remove(DEFAULT) {
-            errors.extend(self.share_among_mirrors(&credentials).err());
-        }
         let lines = Vec::from_iter(errors.iter().map(|error| format!("{error:#}")));
         ensure!(lines.is_empty(), "{}", lines.join("\n"));
         Ok(())
@@ -223,33 +227,21 @@ impl Entries {
     }
 
     fn add_mirrors(&mut self, registry: String, entry: MirrorEntry) -> Result<()> {
-        let rewrites = entry.rewrite.unwrap_or_default();
+        // k3s pastes a pattern into TOML, so its users double each backslash. No name has one to match.
+        let unescape = |(pattern, to): (String, String)| (pattern.replace(r"\\", r"\"), to);
+        let rewrites = BTreeMap::from_iter(entry.rewrite.into_iter().flatten().map(unescape));
         let rules = rewrites.iter().map(|(pattern, to)| (pattern.as_str(), to.as_str()));
         image_store::Rewrites::new(rules).map_err(|why| anyhow!("rewrite: {why}"))?;
         let mirror = |url: &String| Ok(MirrorUrl { rewrites: rewrites.clone(), ..mirror_url(url)? });
         let mut mirrors: Vec<MirrorUrl> =
             entry.endpoint.iter().flatten().map(mirror).collect::<Result<_>>()?;
         // As in k3s, a last endpoint that is the registry's default one is not a mirror.
-        if let Some(last) =
-            mirrors.last_mut().filter(|it| it.url == format!("https://{}", host_of(&registry)))
-        {
+        let is_alias = entry.endpoint.iter().flatten().last().is_some_and(|url| url.contains(DOCKER_HUB_ALIAS));
+        let default = format!("https://{}", host_of(&registry));
+        if let Some(last) = mirrors.last_mut().filter(|it| it.url == default && !is_alias) {
             last.rewrites.clear();
         }
         self.mirrors.entry(registry).or_default().extend(mirrors);
-        Ok(())
-    }
-
-    /// The credentials of `"*"` go only to hosts that the user has named. Otherwise any pod could get them, by
-    /// naming a registry of its own.
-    fn share_among_mirrors(&mut self, credentials: &Credentials) -> Result<()> {
-        let mut mirrors = self.mirrors.values().flatten().peekable();
-        ensure!(
-            mirrors.peek().is_some(),
-            "configs: \"*\": auth goes only to the endpoints under mirrors, and there are none; name each registry"
-        );
-        for mirror in mirrors.filter(|mirror| !self.tls.contains_key(&mirror.registry)) {
-            self.credentials.entry(mirror.registry.clone()).or_insert_with(|| credentials.clone());
-        }
         Ok(())
     }
 
@@ -292,8 +284,9 @@ impl Entries {
         hosts.retain(
             |name, hosts| if name == DEFAULT { *hosts != Hosts::default() } else { *hosts != fallback },
         );
-        let credentials =
-            self.credentials.iter().map(|(name, it)| (host_of(name).to_owned(), it.clone())).collect();
+        // Those of "*" would go to public mirrors, and to any registry that a pod names.
+        let named = self.credentials.iter().filter(|(name, _)| *name != DEFAULT);
+        let credentials = named.map(|(name, it)| (host_of(name).to_owned(), it.clone())).collect();
         Registries { hosts, credentials }
     }
 }
@@ -373,7 +366,7 @@ fn registry_name(given: &str) -> Result<String> {
         && port.is_none_or(|port| port.parse::<u16>().is_ok());
     match given {
         "*" | DEFAULT => Ok(DEFAULT.to_owned()),
-        "index.docker.io" | DOCKER_HUB_HOST => Ok(DOCKER_HUB.to_owned()),
+        DOCKER_HUB_ALIAS | DOCKER_HUB_HOST => Ok(DOCKER_HUB.to_owned()),
         _ if is_host => Ok(given.to_owned()),
         _ if given.contains('@') => {
             bail!("credentials cannot be part of an address; give them as auth in registries.yaml")

@@ -72,12 +72,11 @@ fn credentials_are_text_and_go_by_the_host_that_asks() {
 }
 
 #[test]
-fn the_wildcards_credentials_go_only_to_named_mirrors_without_an_entry() {
+fn the_wildcards_credentials_go_to_no_registry() {
     let text = "mirrors: {'*': {endpoint: [a.test, b.test, c.test]}}\n\
                 configs: {'*': {auth: {username: all, password: p}}, b.test: , d.test: {auth: {username: u, identity_token: t}}}\n\
                 auths: {'https://c.test': {username: old, password: q}, d.test: {username: old, password: q}}\n";
     let expect = [
-        ("a.test".to_owned(), password("all", "p")),
         ("c.test".to_owned(), password("old", "q")),
         ("d.test".to_owned(), Credentials::IdentityToken("t".into())),
     ];
@@ -92,6 +91,13 @@ fn rewrites_are_for_the_files_mirrors_and_not_for_the_registry_itself() {
     assert_eq!(Vec::from_iter(hosts.mirrors.iter().map(|mirror| mirror.rewrites.len())), [0, 1, 0]);
     let table = "[host.\"https://r.test:443\".rewrite]\n\"^a\\\\.b/(.*)\" = \"c/$1\"\n";
     assert!(hosts.toml().contains(table), "{}", hosts.toml());
+}
+
+#[test]
+fn rewrites_are_read_as_they_are_written_for_k3s() {
+    let text = r"mirrors: {docker.io: {endpoint: [index.docker.io], rewrite: {'^a\\.b/(.*)': c/$1}}}";
+    let hosts = &plan(&[], text).unwrap().hosts["docker.io"];
+    assert_eq!(Vec::from_iter(hosts.mirrors[0].rewrites.keys()), [r"^a\.b/(.*)"]);
 }
 
 #[test]
@@ -161,10 +167,6 @@ fn mistakes_are_named_and_passwords_are_not() {
         (auth("{username: u, password: \"s3cret}"), "line"),
         (auth("\n      username: u\n      password: *s3cret"), "line 5"),
         (auth("\n      username: u\n      password: !s3cret"), "quote a value"),
-        (
-            "configs: {'*': {auth: {username: u, password: s3cret}}}".into(),
-            "only to the endpoints under mirrors",
-        ),
         ("configs: {docker.io: {auth: {identity_token: t}}, index.docker.io: }".into(), "keep one"),
         (tls("{ca_file: none.pem}"), "tls: ca_file: reading"),
         (tls("{cert_file: ca.pem}"), "give both"),
