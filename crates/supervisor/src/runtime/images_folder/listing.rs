@@ -39,6 +39,7 @@ pub fn list(root: &Path, watch: &mut dyn FnMut(&Path)) -> Files {
             // Symlinks may form a cycle.
             Some(data) if !visited.insert((data.dev(), data.ino())) => continue,
             Some(_) => visible_entries(&path).map(|entries| paths.extend(entries)),
+            None if is_sidecar(&path) => continue,
             None => fingerprint(&path).map(|now| drop(files.insert(path.clone(), File::Complete(now)))),
         };
         // What has been removed meanwhile is no mistake, but a dangling link is.
@@ -48,6 +49,18 @@ pub fn list(root: &Path, watch: &mut dyn FnMut(&Path)) -> Files {
         }
     }
     files
+}
+
+/// A backup, a checksum or a partial download, such as `app.tar.bak`. k3s ignores them, and a backup would take the
+/// names of the archive's images.
+fn is_sidecar(path: &Path) -> bool {
+    const CONTENTS: [&str; 5] = ["tar", "tgz", "tzst", "tbz", "txt"];
+    const COMPRESSIONS: [&str; 7] = ["gz", "gzip", "zst", "zstd", "xz", "bz2", "lz4"];
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let mut extensions = name.split('.').skip(1);
+    let last = extensions.next_back().unwrap_or_default();
+    let is_known = CONTENTS.contains(&last) || COMPRESSIONS.contains(&last);
+    name.ends_with('~') || (!is_known && extensions.any(|extension| CONTENTS.contains(&extension)))
 }
 
 /// Hidden files are temporary files of copy tools and editors, or k3s's `.cache.json`.
@@ -68,7 +81,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join(name);
         std::fs::create_dir(at("sub")).unwrap();
-        for name in ["a.tar", "sub/b.txt", ".cache.json"] {
+        for name in ["a.tar", "sub/b.txt", ".cache.json", "a.tar.bak", "a.tar.zst.sha256", "sub/b.txt~"] {
             std::fs::write(at(name), "").unwrap();
         }
         for (link, target) in [("sub/circle", ".."), ("link.tar", "a.tar"), ("dangling", "none")] {
@@ -82,5 +95,6 @@ mod tests {
             [("a.tar", true), ("dangling", false), ("link.tar", true), ("pipe", false), ("sub/b.txt", true)];
         assert_eq!(found, expect.map(|(name, is_complete)| (at(name), is_complete)));
         assert_eq!(list(&at("none"), &mut |_| ()), Files::new());
+        assert!(!["app", "app-1.2", "a.tar.GZ", "a.tar.xz", "a.tar.txt"].iter().any(|it| is_sidecar(it.as_ref())));
     }
 }
