@@ -1,6 +1,8 @@
 //! Remote bases: parses their URLs, and clones them with the host's `git`.
 
+use std::fs::Permissions;
 use std::io::{ErrorKind, Read as _, Seek as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -110,6 +112,8 @@ impl Repository {
     pub fn check_out(&self) -> Result<TempDir> {
         let clone = tempfile::Builder::new()
             .prefix("kustomize-")
+            // The repository may be private, and its URL may have a token.
+            .permissions(Permissions::from_mode(0o700))
             .tempdir()
             .within(|| "creating a temporary directory")?;
         let reference = if self.reference.is_empty() { "HEAD" } else { &self.reference };

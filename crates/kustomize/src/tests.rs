@@ -189,6 +189,9 @@ fn remote_resources_are_downloaded_or_cloned() {
         .env_clear()
         .envs(std::env::var("PATH").map(|it| ("PATH", it)));
     assert!(git.status().unwrap().success());
+    let url = format!("file://{}?submodules=false", repository.path().display());
+    let clone = git::Repository::parse(&url).unwrap().check_out().unwrap();
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&clone.path().metadata().unwrap()) & 0o777, 0o700);
     for (suffix, expected) in [
         ("//base?ref=v1&submodules=false", "name: git-a\n"),
         ("//base?ref=missing", "git fetch: "),
