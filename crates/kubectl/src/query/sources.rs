@@ -8,7 +8,7 @@ use bytes::Bytes;
 use client::{Access, HttpTransport, Transport as _};
 use go_compat::quote;
 use http::{Response, Uri, header};
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 
 use crate::error::{os_message, path_error};
 use crate::rest::{block_on, causes};
@@ -44,7 +44,7 @@ impl Source {
                 Ok(bytes)
             }
             Source::File(path) => std::fs::read(path).map_err(|error| path_error("open", path, &error)),
-            Source::Url(url) => download(url).map(Vec::from),
+            Source::Url(url) => download(url, usize::MAX).map(Vec::from),
             Source::Kustomization(target) => {
                 Ok(kustomize::to_yaml(&build_kustomization(target, &Default::default())?).into_bytes())
             }
@@ -138,7 +138,7 @@ impl kustomize::Host for KustomizeHost {
     }
 
     fn download(&self, url: &str) -> Result<Vec<u8>, String> {
-        download(url).map(Vec::from).map_err(|error| error.to_string())
+        download(url, kustomize::MAX_FILE_BYTES as usize).map(Vec::from).map_err(|error| error.to_string())
     }
 
     fn warn(&self, message: &str) {
@@ -151,10 +151,10 @@ pub fn build_kustomization(target: &str, options: &kustomize::Options) -> Result
 }
 
 /// Tries again after a connection error or a server error.
-fn download(url: &str) -> Result<Bytes> {
+fn download(url: &str, max_bytes: usize) -> Result<Bytes> {
     let mut attempts = 1..DOWNLOAD_ATTEMPTS;
     loop {
-        let result = block_on(follow_redirects(url));
+        let result = block_on(follow_redirects(url, max_bytes));
         let is_transient = result.as_ref().map_or(true, |response| response.status().is_server_error());
         if is_transient && attempts.next().is_some() {
             std::thread::sleep(Duration::from_secs(1));
@@ -162,7 +162,9 @@ fn download(url: &str) -> Result<Bytes> {
         }
         let response = result.map_err(|cause| error!("Get {}: {cause}", quote(url)))?;
         return match response.status() {
-            http::StatusCode::OK => Ok(response.into_body()),
+            http::StatusCode::OK => {
+                response.into_body().ok_or_else(|| error!("it is larger than {} MiB", max_bytes >> 20))
+            }
             status => fail!(
                 "unable to read URL {}, server reported {status}, status code={}",
                 quote(url),
@@ -172,8 +174,9 @@ fn download(url: &str) -> Result<Bytes> {
     }
 }
 
-/// The request has none of the cluster's credentials, and trusts the system's CAs.
-async fn follow_redirects(url: &str) -> Result<Response<Bytes>, String> {
+/// The request has none of the cluster's credentials, and trusts the system's CAs. A body that is too large is
+/// `None`.
+async fn follow_redirects(url: &str, max_bytes: usize) -> Result<Response<Option<Bytes>>, String> {
     let mut url = url.to_owned();
     for _ in 0..=MAX_REDIRECTS {
         let uri: Uri = url.parse().map_err(|error| causes(&error))?;
@@ -193,8 +196,11 @@ async fn follow_redirects(url: &str) -> Result<Response<Bytes>, String> {
         match head.headers.get(header::LOCATION).and_then(|location| location.to_str().ok()) {
             Some(location) if head.status.is_redirection() => url = resolve(&server, uri.path(), location),
             _ => {
-                let body = body.collect().await.map_err(|error| causes(&*error))?;
-                return Ok(Response::from_parts(head, body.to_bytes()));
+                let body = match Limited::new(body, max_bytes).collect().await {
+                    Err(error) if error.is::<LengthLimitError>() => None,
+                    collected => Some(collected.map_err(|error| causes(&*error))?.to_bytes()),
+                };
+                return Ok(Response::from_parts(head, body));
             }
         }
     }
@@ -216,6 +222,21 @@ fn resolve(server: &str, path: &str, location: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read as _, Write as _};
+
+    #[test]
+    fn a_download_ends_at_its_limit() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/a.yaml", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            assert_ne!(stream.read(&mut [0; 1024]).unwrap(), 0);
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
+            while stream.write_all(&[b'#'; 1 << 16]).is_ok() {}
+        });
+        assert!(super::download(&url, 1 << 20).unwrap_err().to_string().ends_with("larger than 1 MiB"));
+    }
+
     #[test]
     fn locations_are_resolved_against_the_request() {
         for (location, expected) in [
