@@ -13,6 +13,8 @@ use super::objects::HelmChart;
 const MAX_CHARACTERS: usize = 1000;
 /// A shorter text is no secret, and hiding it would make any message unreadable.
 const MIN_SECRET: usize = 4;
+/// A pod's status has only about this much of the end of a Job's output.
+const CUT_OFF_BYTES: usize = 2000;
 
 /// Helm's error. It can repeat a URL, or an object that the API server has rejected, so secrets are taken out.
 pub fn of_failure(output: &str, chart: &HelmChart, inputs: &Inputs) -> String {
@@ -39,6 +41,11 @@ fn error_lines(output: &str) -> String {
     let relevant = match (cause, lines.iter().position(|line| line.starts_with("Error: "))) {
         (Some(cause), _) if let Some(line) = lines.get(cause + 1) => {
             format!("reading the repository: {line}")
+        }
+        // The start of a repeated object is missing, so `without_objects` would not find it.
+        (_, None) if output.len() >= CUT_OFF_BYTES => {
+            let ends = ["}: ", "}\": ", "]\": "].map(|end| Some(output.rfind(end)? + end.len()));
+            output[ends.into_iter().flatten().max().unwrap_or_default()..].to_owned()
         }
         (_, error) => lines[error.unwrap_or_default()..].join("\n"),
     };
@@ -132,6 +139,7 @@ mod tests {
                 r#"Error: [a: Invalid value: "x:y": no, b: Invalid value: core.Spec{Env:"}: s3cret"}: immutable]"#,
                 r#"[a: Invalid value: "x:y": no, b: Invalid value: …: immutable]"#,
             ),
+            (&("s3cret".repeat(340) + "}: field is immutable"), "field is immutable"),
             (&"é".repeat(1001), &format!("{}…", "é".repeat(1000))),
         ] {
             assert_eq!(of_failure(output, &chart, &inputs), expected);
