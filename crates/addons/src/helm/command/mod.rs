@@ -28,6 +28,8 @@ pub const ARCHIVE: &str = "chart.tgz";
 pub const INDEX: &str = "source-index.yaml";
 /// The name of the only repository that Helm knows.
 const REPOSITORY: &str = "source";
+/// The only key under which Helm looks for Docker Hub's credentials.
+const DOCKER_HUB_LOGIN: &str = "https://index.docker.io/v1/";
 
 /// Helm runs as this ServiceAccount, which is a cluster administrator. It is not in the HelmChart's namespace, as it
 /// is in k3s, where every user who can create a pod there can use it.
@@ -260,7 +262,11 @@ impl Access {
     fn registry_config(&self, request: &Request) -> Result<Value> {
         let mut logins = docker_logins(request)?;
         if let Some((user, password)) = &self.login {
-            logins[self.url.authority()] = json!({"auth": STANDARD.encode(format!("{user}:{password}"))});
+            let server = match self.url.authority() {
+                "docker.io" | "registry-1.docker.io" => DOCKER_HUB_LOGIN,
+                server => server,
+            };
+            logins[server] = json!({"auth": STANDARD.encode(format!("{user}:{password}"))});
         }
         Ok(json!({"auths": logins}))
     }

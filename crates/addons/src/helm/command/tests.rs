@@ -72,6 +72,9 @@ fn the_credentials_of_a_url_are_in_no_argument() {
     // It names no credential helper.
     let logins = json!({"a.test:5000": {"auth": "YTpi"}, "b.test": {"auth": "eDp5"}});
     assert_eq!(file(&invocation, "registries.json"), json!({"auths": logins}));
+
+    let invocation = invoke(json!({"chart": "oci://a:b@registry-1.docker.io/ann/web"}), |_| {}).unwrap();
+    assert_eq!(file(&invocation, "registries.json")["auths"][DOCKER_HUB_LOGIN]["auth"], "YTpi");
 }
 
 #[test]
