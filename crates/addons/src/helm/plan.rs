@@ -130,7 +130,7 @@ pub enum Step {
     Done,
     Run(Operation),
     MarkInterrupted,
-    /// Another Helm may be working on the release.
+    /// Another Helm may be working on the release, or the hook of one that was cut off.
     WaitForHelm(Duration),
     /// Without a delay, only a change of the inputs leads to another attempt.
     Failed {
@@ -189,8 +189,8 @@ pub fn plan(desired: &Desired, progress: &Progress, release: Option<&Release>, n
     match installed {
         Some(release) if release.state == State::Pending => {
             let is_own = |attempt: &Attempt| attempt.is_running && release.revision <= attempt.base_revision + 1;
-            let was_cut_off = progress.attempt.as_ref().is_some_and(is_own);
-            match remaining(desired.timeout, release.created, now).filter(|_| !was_cut_off) {
+            let is_idle = progress.attempt.as_ref().is_some_and(is_own) && !release.is_hook_running;
+            match remaining(desired.timeout, release.created, now).filter(|_| !is_idle) {
                 Some(delay) => Step::WaitForHelm(delay.min(RECHECK)),
                 None => Step::MarkInterrupted,
             }
@@ -334,7 +334,9 @@ mod tests {
         let (a, pending, none) = (desired("a", Abort), release(State::Pending), Progress::default());
         assert_eq!(plan(&a, &running(&none, "b"), Some(&pending), NOW), Step::MarkInterrupted);
         let later = Release { revision: 3, ..pending.clone() };
-        assert_eq!(plan(&a, &running(&none, "b"), Some(&later), NOW), Step::WaitForHelm(RECHECK));
+        for busy in [later, Release { is_hook_running: true, ..pending.clone() }] {
+            assert_eq!(plan(&a, &running(&none, "b"), Some(&busy), NOW), Step::WaitForHelm(RECHECK));
+        }
         assert_eq!(plan(&a, &none, Some(&pending), NOW + 299), Step::WaitForHelm(Duration::from_secs(1)));
         assert_eq!(plan(&a, &none, Some(&pending), NOW + 300), Step::MarkInterrupted);
     }

@@ -7,7 +7,7 @@ use apimachinery::codec::json;
 use apimachinery::codec::yaml::{self, Scalars};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use client::{Client, Dynamic, ListParams, PartialObject};
+use client::{Client, Dynamic, Gvr, Key, ListParams, PartialObject};
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
@@ -79,6 +79,8 @@ pub struct Release {
     /// Whether any revision has succeeded.
     pub was_deployed: bool,
     pub is_server_side: bool,
+    /// The next run of Helm would delete that hook's pod.
+    pub is_hook_running: bool,
     /// Whether an upgrade would skip one of its hooks.
     pub has_install_hooks: bool,
     /// What a reinstall would delete, and could not bring back. Only known if it has failed.
@@ -105,16 +107,27 @@ pub async fn read(client: &Client, location: &Location, name: &str) -> client::R
     };
     let summarize = move || {
         // Helm reports a damaged record itself.
-        let release = summary(&status, decode(&object, driver).ok().as_ref());
+        let record = decode(&object, driver).ok();
+        let release = summary(&status, record.as_ref());
+        let hook = record.as_ref().filter(|_| release.state == State::Pending).and_then(awaited_hook);
         let deployed_data = || data_in(decode(&deployed?, driver).ok().as_ref());
-        Release { data: release.data.or_else(deployed_data), ..release }
+        (Release { data: release.data.or_else(deployed_data), ..release }, hook)
     };
+    let (mut release, hook) = linux::run_blocking(summarize).await;
+    if let Some((resource, mut key)) = hook {
+        if key.namespace.is_empty() {
+            key = Key::new(&location.namespace, &key.name);
+        }
+        let hook = found(client.dynamic(&resource).get(&key.namespace, &key.name).await)?.unwrap_or_default();
+        let status = &hook["status"];
+        release.is_hook_running = status["phase"] == "Running" || status["active"].as_i64() > Some(0);
+    }
     Ok(Some(Release {
         revision: number(latest),
         created: latest.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second()),
         was_deployed: revisions.iter().any(|it| ["deployed", "superseded"].contains(&label(it, "status"))),
         records: names,
-        ..linux::run_blocking(summarize).await
+        ..release
     }))
 }
 
@@ -150,6 +163,19 @@ fn hooks(record: &Value) -> impl Iterator<Item = &Value> {
 
 fn has_event(hook: &Value, event: &str) -> bool {
     hook["events"].as_array().into_iter().flatten().any(|it| *it == event)
+}
+
+/// The Job or pod that Helm last waited for. Its namespace is empty if it is the release's.
+fn awaited_hook(record: &Value) -> Option<(Gvr, Key)> {
+    let hook = hooks(record).find(|hook| hook["last_run"]["phase"] == "Running")?;
+    let resource = match hook["kind"].as_str()? {
+        "Job" => built_in("batch", "jobs"),
+        "Pod" => built_in("", "pods"),
+        _ => return None,
+    };
+    let object = yaml::parse_file(hook["manifest"].as_str()?, 0).ok()?;
+    let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+    Some((resource, Key::new(namespace, hook["name"].as_str().filter(|name| !name.is_empty())?)))
 }
 
 fn data_in(record: Option<&Value>) -> Option<String> {
@@ -267,6 +293,16 @@ mod tests {
         let record = json!({"manifest": web, "hooks": [{"name": "wipe", "events": ["post-delete"]}]});
         assert_eq!(data_in(Some(&record)).unwrap(), "whatever its hook wipe deletes");
         assert!(data_in(None).is_some());
+    }
+
+    #[test]
+    fn the_hook_that_helm_waited_for_is_found() {
+        let hook = |name: &str, phase: &str| {
+            let manifest = format!("kind: Job\nmetadata: {{name: {name}, namespace: db}}");
+            json!({"name": name, "kind": "Job", "manifest": manifest, "last_run": {"phase": phase}})
+        };
+        let record = json!({"hooks": [hook("dump", "Succeeded"), hook("migrate", "Running"), hook("warm", "")]});
+        assert_eq!(awaited_hook(&record), Some((built_in("batch", "jobs"), Key::new("db", "migrate"))));
     }
 
     #[test]

@@ -121,7 +121,7 @@ impl Reconciler {
             Step::Run(operation) => self.attempt(chart, observed, operation).await,
             Step::Failed { message, delay } => self.report(chart, Health::Failed(message), delay).await,
             Step::WaitForHelm(delay) => {
-                let message = "waiting for another helm, which has left the release pending".to_owned();
+                let message = "the release is pending: waiting for its hook, or for another helm".to_owned();
                 self.report(chart, Health::Working(message), Some(delay)).await
             }
             Step::MarkInterrupted => {
