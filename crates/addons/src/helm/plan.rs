@@ -188,7 +188,8 @@ pub fn plan(desired: &Desired, progress: &Progress, release: Option<&Release>, n
     let has_changed = progress.attempt.as_ref().is_some_and(|it| it.config_hash != desired.config_hash);
     match installed {
         Some(release) if release.state == State::Pending => {
-            let is_own = |attempt: &Attempt| attempt.is_running && release.revision <= attempt.base_revision + 1;
+            let is_own =
+                |attempt: &Attempt| attempt.is_running && release.revision <= attempt.base_revision + 1;
             let is_idle = progress.attempt.as_ref().is_some_and(is_own) && !release.is_hook_running;
             match remaining(desired.timeout, release.created, now).filter(|_| !is_idle) {
                 Some(delay) => Step::WaitForHelm(delay.min(RECHECK)),

@@ -301,7 +301,8 @@ mod tests {
             let manifest = format!("kind: Job\nmetadata: {{name: {name}, namespace: db}}");
             json!({"name": name, "kind": "Job", "manifest": manifest, "last_run": {"phase": phase}})
         };
-        let record = json!({"hooks": [hook("dump", "Succeeded"), hook("migrate", "Running"), hook("warm", "")]});
+        let record =
+            json!({"hooks": [hook("dump", "Succeeded"), hook("migrate", "Running"), hook("warm", "")]});
         assert_eq!(awaited_hook(&record), Some((built_in("batch", "jobs"), Key::new("db", "migrate"))));
     }
 

@@ -7,6 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use apimachinery::codec::yaml;
+
 use super::folder::{self, Entry, Listing};
 use super::parse;
 
@@ -22,6 +24,15 @@ pub fn is_kustomization(path: &Path) -> bool {
         Some(parse::objects(&text, false).ok()?.first()?.group != "kustomize.config.k8s.io")
     };
     has_file_name(path) && path.symlink_metadata().is_ok() && has_plain_objects() != Some(true)
+}
+
+/// A Component is only a part of the kustomizations that name it, also if none does.
+fn is_component(file: &Path) -> bool {
+    let kind = || {
+        let text = components::text::decode(&folder::read_bytes(file).ok()?.0).ok()?;
+        Some(yaml::parse_file(&text, 0).ok()?["kind"] == "Component")
+    };
+    kind() == Some(true)
 }
 
 /// Whether a kustomization may read this file: it is in the folder of one, or below.
@@ -68,7 +79,9 @@ pub fn select(root: &Path, listing: &mut Listing) {
             // The objects may have come from the folder's files, before it had a kustomization.
             listing.remove(file);
             listing.insert(name.to_string_lossy().into_owned(), Err(Entry::Skipped));
-        } else if folder.canonicalize().is_ok_and(|folder| bases.contains(&folder)) {
+        } else if folder.canonicalize().is_ok_and(|folder| bases.contains(&folder))
+            || is_component(&root.join(file))
+        {
             listing.remove(file);
         } else if let (Some(user), Some(found @ Ok(_))) = (unclear, listing.get_mut(file))
             && kustomize::directories_in_use(&folder).is_ok()
@@ -170,6 +183,13 @@ mod tests {
             (
                 &[("flux/kustomization.yaml", flux)],
                 "flux/kustomization.yaml=flux prod/Kustomization=prod-map",
+            ),
+            (
+                &[
+                    ("debug/kustomization.yaml", "{kind: Component, resources: [a.yaml]}"),
+                    ("debug/a.yaml", MAP),
+                ],
+                "prod/Kustomization=prod-map",
             ),
             (&[("prod.skip", "")], "prod=Skipped"),
             (&[("prod/Kustomization.skip", ""), ("prod/patch.yaml", MAP)], "prod=Skipped"),

@@ -790,7 +790,10 @@ fn a_helm_chart_needs_a_permission_in_kube_system() {
         ("CREATE source.toolkit.fluxcd.io/helmcharts ns", false),
     ] {
         let refusal = refusal(&chain, what);
-        assert!(if is_refused { refusal.ends_with("in kube-system") } else { refusal.is_empty() }, "{what}: {refusal}");
+        assert!(
+            if is_refused { refusal.ends_with("in kube-system") } else { refusal.is_empty() },
+            "{what}: {refusal}"
+        );
     }
 }
 

@@ -349,7 +349,8 @@ fn helm_charts_have_many_sources_and_recover_from_failures() {
     f.helm(&["uninstall", "own"]).ok();
 
     step("a release keeps its values while the namespace of its HelmChartConfig is deleted");
-    let config = object("helm.cattle.io/v1", "HelmChartConfig", "kept", json!({"spec": {"values": {"a": 1}}}));
+    let config =
+        object("helm.cattle.io/v1", "HelmChartConfig", "kept", json!({"spec": {"values": {"a": 1}}}));
     let objects = [config, f.chart("kept", json!({}))].map(|mut object| {
         object["metadata"]["namespace"] = "charts".into();
         object

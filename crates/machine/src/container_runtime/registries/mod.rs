@@ -236,7 +236,8 @@ impl Entries {
         let mut mirrors: Vec<MirrorUrl> =
             entry.endpoint.iter().flatten().map(mirror).collect::<Result<_>>()?;
         // As in k3s, a last endpoint that is the registry's default one is not a mirror.
-        let is_alias = entry.endpoint.iter().flatten().last().is_some_and(|url| url.contains(DOCKER_HUB_ALIAS));
+        let is_alias =
+            entry.endpoint.iter().flatten().last().is_some_and(|url| url.contains(DOCKER_HUB_ALIAS));
         let default = format!("https://{}", host_of(&registry));
         if let Some(last) = mirrors.last_mut().filter(|it| it.url == default && !is_alias) {
             last.rewrites.clear();

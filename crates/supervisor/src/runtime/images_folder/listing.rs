@@ -95,6 +95,8 @@ mod tests {
             [("a.tar", true), ("dangling", false), ("link.tar", true), ("pipe", false), ("sub/b.txt", true)];
         assert_eq!(found, expect.map(|(name, is_complete)| (at(name), is_complete)));
         assert_eq!(list(&at("none"), &mut |_| ()), Files::new());
-        assert!(!["app", "app-1.2", "a.tar.GZ", "a.tar.xz", "a.tar.txt"].iter().any(|it| is_sidecar(it.as_ref())));
+        assert!(
+            !["app", "app-1.2", "a.tar.GZ", "a.tar.xz", "a.tar.txt"].iter().any(|it| is_sidecar(it.as_ref()))
+        );
     }
 }
