@@ -57,10 +57,9 @@ fn is_sidecar(path: &Path) -> bool {
     const CONTENTS: [&str; 5] = ["tar", "tgz", "tzst", "tbz", "txt"];
     const COMPRESSIONS: [&str; 7] = ["gz", "gzip", "zst", "zstd", "xz", "bz2", "lz4"];
     let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-    let mut extensions = name.split('.').skip(1);
-    let last = extensions.next_back().unwrap_or_default();
+    let (stem, last) = name.rsplit_once('.').unwrap_or_default();
     let is_known = CONTENTS.contains(&last) || COMPRESSIONS.contains(&last);
-    name.ends_with('~') || (!is_known && extensions.any(|extension| CONTENTS.contains(&extension)))
+    name.ends_with('~') || (!is_known && stem.split('.').skip(1).any(|it| CONTENTS.contains(&it)))
 }
 
 /// Hidden files are temporary files of copy tools and editors, or k3s's `.cache.json`.
