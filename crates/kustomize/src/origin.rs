@@ -21,7 +21,10 @@ impl Origin {
     pub fn join(&self, entry: &str) -> Origin {
         match Repository::parse(entry) {
             Some(Repository { url, directory, reference, .. }) => {
-                Origin { path: directory, repository: url, reference, plugin: Vec::new() }
+                // Upstream's name for the clone stays in the path if no directory follows it.
+                let directory = go_compat::path::clean(&directory);
+                let path = if directory == "." { "notCloned".to_owned() } else { directory };
+                Origin { path, repository: url, reference, plugin: Vec::new() }
             }
             None if self.path.is_empty() => Origin { path: go_compat::path::clean(entry), ..self.clone() },
             None => {

@@ -180,6 +180,8 @@ fn remote_resources_are_downloaded_or_cloned() {
     let repository = folder([
         ("base/kustomization.yaml", "{namePrefix: git-, resources: ['https://example.test/map.yaml']}"),
         ("escape/kustomization.yaml", "resources: [../..]"),
+        ("kustomization.yaml", "resources: [map.yaml]"),
+        ("map.yaml", MAP),
     ]);
     let script =
         "git init -qb v1 && git add . && git -c user.name=a -c user.email=a@example.test commit -qm a";
@@ -192,6 +194,9 @@ fn remote_resources_are_downloaded_or_cloned() {
     let url = format!("file://{}?submodules=false", repository.path().display());
     let clone = git::Repository::parse(&url).unwrap().check_out().unwrap();
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&clone.path().metadata().unwrap()) & 0o777, 0o700);
+    let listing = format!("{{buildMetadata: [originAnnotations], resources: ['{url}']}}");
+    let found = output(folder([("kustomization.yaml", listing)]).path(), &Options::default(), &Remote);
+    assert!(found.contains("path: notCloned/map.yaml\n"), "{found}");
     for (suffix, expected) in [
         ("//base?ref=v1&submodules=false", "name: git-a\n"),
         ("//base?ref=missing", "git fetch: "),
