@@ -28,6 +28,8 @@ fn local_output(root: &TempDir) -> String {
     output(root.path(), &Options::default(), &LocalFiles)
 }
 
+type Encoding<'a> = &'a dyn Fn(&str) -> Vec<u8>;
+
 /// The name and the files of each case.
 fn cases() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
     let file = |text: &'static str| {
@@ -42,10 +44,10 @@ fn cases() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
 #[test]
 fn the_output_is_upstreams_however_the_files_were_saved() {
     let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    type Encode<'a> = &'a dyn Fn(&str) -> Vec<u8>;
-    let encodings: [Encode<'_>; 3] = [&|text| text.into(), &|text| windows(text).into(), &|text| {
-        windows(text).encode_utf16().flat_map(u16::to_le_bytes).collect()
-    }];
+    let encodings: [Encoding; 3] =
+        [&|text| text.into(), &|text| windows(text).into(), &|text| {
+            windows(text).encode_utf16().flat_map(u16::to_le_bytes).collect()
+        }];
     assert!(!cases().is_empty());
     for (name, files) in cases() {
         let expected = &files.iter().find(|(path, _)| *path == "expected").expect(name).1;
