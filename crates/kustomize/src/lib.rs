@@ -36,6 +36,7 @@ mod documents;
 mod field_path;
 mod field_spec;
 mod fields;
+mod folding;
 mod generators;
 mod git;
 mod kustomization;

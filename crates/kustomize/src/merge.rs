@@ -59,6 +59,7 @@ impl<'a> Merger<'a> {
         match (old, patch) {
             (old @ Node::Scalar(_), None) => Ok(Some(old)),
             (Node::Scalar(mut old), Some(Node::Scalar(new))) => {
+                old.is_folded |= new.is_folded && !old.is_quoted && old.text.is_empty();
                 old.is_quoted |= new.is_quoted && old.text.is_empty();
                 old.set(new.text.clone(), new.tag);
                 Ok(Some(Node::Scalar(old)))

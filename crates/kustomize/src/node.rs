@@ -23,6 +23,7 @@ pub struct Scalar {
     pub text: Text,
     pub tag: Tag,
     pub is_quoted: bool,
+    pub is_folded: bool,
     /// Upstream puts one node into all the places where it adds a label, so a later change of one changes all.
     /// Such scalars have the same number here, which is not 0. See [`Node::sync_links`].
     link: u32,
@@ -64,7 +65,7 @@ impl Tag {
 
 impl Scalar {
     pub fn new(text: impl Into<Text>, tag: Tag) -> Scalar {
-        Scalar { text: text.into(), tag, is_quoted: false, link: 0, is_changed: false }
+        Scalar { text: text.into(), tag, is_quoted: false, is_folded: false, link: 0, is_changed: false }
     }
 
     /// A string, in quotes if it needs them.
@@ -93,6 +94,7 @@ impl Scalar {
             fail!("a replacement puts {text:?} into a field of type {:?}", self.tag);
         }
         match found {
+            _ if self.is_folded => Ok(crate::folding::rewritten(text).into()),
             _ if self.is_quoted => Ok(text.into()),
             Tag::String => Ok(text.into()),
             Tag::Timestamp => Ok(rfc3339(text).into()),
@@ -146,7 +148,10 @@ impl Node {
     /// From a value that was read as [`yaml::Scalars::Styled`].
     pub fn from_styled(value: &Value) -> Node {
         Node::convert(value, &|scalar| match scalar.as_str().map(yaml::styled) {
-            Some((text, true)) => Scalar { is_quoted: true, ..Scalar::new(text, Tag::String) },
+            Some((text, true)) => {
+                let is_folded = scalar.as_str().is_some_and(yaml::is_folded);
+                Scalar { is_quoted: true, is_folded, ..Scalar::new(text, Tag::String) }
+            }
             Some((text, false)) => Scalar::new(text, Tag::of_plain(text)),
             None => Scalar::new("", Tag::Null),
         })

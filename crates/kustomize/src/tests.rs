@@ -44,10 +44,9 @@ fn cases() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
 #[test]
 fn the_output_is_upstreams_however_the_files_were_saved() {
     let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    let encodings: [Encoding; 3] =
-        [&|text| text.into(), &|text| windows(text).into(), &|text| {
-            windows(text).encode_utf16().flat_map(u16::to_le_bytes).collect()
-        }];
+    let encodings: [Encoding; 3] = [&|text| text.into(), &|text| windows(text).into(), &|text| {
+        windows(text).encode_utf16().flat_map(u16::to_le_bytes).collect()
+    }];
     assert!(!cases().is_empty());
     for (name, files) in cases() {
         let expected = &files.iter().find(|(path, _)| *path == "expected").expect(name).1;

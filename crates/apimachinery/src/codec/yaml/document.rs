@@ -53,10 +53,16 @@ pub enum Scalars {
 /// The first character of a [`Scalars::Styled`] string.
 const PLAIN: &str = " ";
 const QUOTED: &str = "\"";
+const FOLDED: &str = ">";
 
 /// The text of a scalar that was read as [`Scalars::Styled`], and whether its style or tag makes it a string.
 pub fn styled(scalar: &str) -> (&str, bool) {
-    (scalar.get(1..).unwrap_or_default(), scalar.starts_with(QUOTED))
+    (scalar.get(1..).unwrap_or_default(), scalar.starts_with(QUOTED) || is_folded(scalar))
+}
+
+/// Whether a scalar that was read as [`Scalars::Styled`] was written after a `>`.
+pub fn is_folded(scalar: &str) -> bool {
+    scalar.starts_with(FOLDED)
 }
 
 #[derive(Clone, Copy, Default)]
@@ -243,13 +249,16 @@ impl<'t> Reader<'t> {
                 let (start, _) = self.tokens.next()?;
                 self.collection(start, depth + 1)?
             }
-            Token::Alias(_) | Token::Plain(_) | Token::Quoted(_) => match self.tokens.next()?.0 {
-                Token::Alias(name) if anchor.is_none() && tag.is_none() => self.alias(name)?,
-                Token::Plain(text) => self.scalar(&text, true, tag, place)?,
-                Token::Quoted(text) => self.scalar(&text, false, tag, place)?,
-                _ => return Err(self.at.error("an alias cannot have an anchor or a tag")),
-            },
-            _ => self.scalar("", true, tag, place)?,
+            Token::Alias(_) | Token::Plain(_) | Token::Quoted(_) | Token::Folded(_) => {
+                match self.tokens.next()?.0 {
+                    Token::Alias(name) if anchor.is_none() && tag.is_none() => self.alias(name)?,
+                    Token::Plain(text) => self.scalar(&text, PLAIN, tag, place)?,
+                    Token::Quoted(text) => self.scalar(&text, QUOTED, tag, place)?,
+                    Token::Folded(text) => self.scalar(&text, FOLDED, tag, place)?,
+                    _ => return Err(self.at.error("an alias cannot have an anchor or a tag")),
+                }
+            }
+            _ => self.scalar("", PLAIN, tag, place)?,
         };
         if depth + node.height > MAX_DEPTH {
             return Err(self.too_deep());
@@ -404,7 +413,8 @@ impl<'t> Reader<'t> {
         object.map.insert(key, value).is_some()
     }
 
-    fn scalar(&mut self, text: &str, is_plain: bool, tag: Option<Token>, place: Place) -> Parsed<Node> {
+    fn scalar(&mut self, text: &str, style: &str, tag: Option<Token>, place: Place) -> Parsed<Node> {
+        let is_plain = style == PLAIN;
         self.count(Size { nodes: 0, bytes: text.len() })?;
         let core_tag = if let Some(Token::Tag(name)) = &tag { name.as_deref() } else { None };
         let is_untagged = is_plain && tag.is_none();
@@ -414,7 +424,8 @@ impl<'t> Reader<'t> {
             let is_plain = is_untagged || matches!(core_tag, Some("null" | "bool" | "int" | "float"));
             let value: Text = match place {
                 Place::Key => text.into(),
-                _ => [if is_plain { PLAIN } else { QUOTED }, text].concat().into(),
+                _ if is_plain => [PLAIN, text].concat().into(),
+                _ => [if style == FOLDED { FOLDED } else { QUOTED }, text].concat().into(),
             };
             return Ok(Node { value: value.into(), height: 0, is_merge });
         }

@@ -20,7 +20,7 @@ mod tokens;
 mod write;
 
 use document::Options;
-pub use document::{Document, Scalars, styled};
+pub use document::{Document, Scalars, is_folded, styled};
 pub use stream::documents;
 pub use write::{is_timestamp, to_string};
 

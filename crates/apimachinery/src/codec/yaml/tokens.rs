@@ -42,8 +42,9 @@ pub(super) enum Token<'t> {
     /// `!` alone.
     EmptyTag,
     Plain(Cow<'t, str>),
-    /// A quoted, literal or folded scalar.
+    /// A quoted or literal scalar.
     Quoted(Cow<'t, str>),
+    Folded(String),
 }
 
 /// A node that is a key if a colon follows on its line.
@@ -139,7 +140,8 @@ impl<'t> Tokens<'t> {
             '|' | '>' if !in_flow => {
                 self.take_no_key()?;
                 self.may_start_entry = true;
-                Token::Quoted(scalar_text::block(&mut self.cursor, self.blocks.last().copied())?.into())
+                let text = scalar_text::block(&mut self.cursor, self.blocks.last().copied())?;
+                if first == '>' { Token::Folded(text) } else { Token::Quoted(text.into()) }
             }
             '|' | '>' | '%' | '@' | '`' => {
                 return Err(at.error("found character that cannot start any token"));
