@@ -19,12 +19,12 @@ const CACHE_TYPES: [&str; 2] = ["success", "denial"];
 #[rustfmt::skip]
 const TYPES: [(u16, &str); 20] = [
     (0, "other"), (1, "A"), (28, "AAAA"), (33, "SRV"), (12, "PTR"), (2, "NS"), (5, "CNAME"), (6, "SOA"), (15, "MX"),
-    (16, "TXT"), (43, "DS"), (46, "RRSIG"), (47, "NSEC"), (48, "DNSKEY"), (50, "NSEC3"), (65, "HTTPS"), (99, "SPF"),
+    (16, "TXT"), (43, "DS"), (46, "RRSIG"), (47, "NSEC"), (48, "DNSKEY"), (50, "NSEC3"), (65, "HTTPS"), (64, "SVCB"),
     (251, "IXFR"), (252, "AXFR"), (255, "ANY"),
 ];
 /// By their numbers. The last stands for all others.
 const RESPONSE_CODES: [&str; 7] =
-    ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMPL", "REFUSED", "other"];
+    ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP", "REFUSED", "other"];
 const DURATIONS: [f64; 16] = doubling(0.00025);
 #[rustfmt::skip]
 const SIZES: [f64; 14] =
@@ -179,21 +179,22 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_query_counts_by_what_it_asks_and_gets() {
         let mut query = Message::new(1, MessageType::Query, OpCode::Query);
-        query.add_query(Query::query(Name::root(), RecordType::SRV));
+        query.add_query(Query::query(Name::root(), RecordType::SVCB));
         query.edns.insert(Edns::new()).set_dnssec_ok(true);
         let (metrics, mut page) = (Metrics::default(), String::new());
-        let srv = Arrival::now(&query.to_vec().unwrap(), "[fd00::1]:1".parse().unwrap(), true);
+        let svcb = Arrival::now(&query.to_vec().unwrap(), "[fd00::1]:1".parse().unwrap(), true);
         let junk = Arrival::now(b"junk", "[::ffff:10.0.0.1]:1".parse().unwrap(), false);
         tokio::time::advance(std::time::Duration::from_millis(250)).await;
-        metrics.record(srv, &[0, 1, 0x80, 3, 0, 0, 0, 0], true);
+        metrics.record(svcb, &[0, 1, 0x80, 3, 0, 0, 0, 0], true);
         metrics.record(junk, &[0, 1, 0x80, 15], false);
         metrics.write(&mut page, [4, 5]);
         let page = page.replace(r#"server="dns://:53","#, "");
         for line in [
-            r#"dns_requests_total{family="2",proto="tcp",type="SRV",zone="."} 1"#,
+            r#"dns_requests_total{family="2",proto="tcp",type="SVCB",zone="."} 1"#,
             r#"dns_requests_total{family="1",proto="udp",type="other",zone="."} 1"#,
             r#"dns_do_requests_total{zone="."} 1"#,
             r#"dns_responses_total{rcode="NXDOMAIN",zone="."} 1"#,
+            r#"dns_responses_total{rcode="NOTIMP",zone="."} 0"#,
             r#"dns_responses_total{rcode="other",zone="."} 1"#,
             r#"dns_request_duration_seconds_sum{zone="."} 0.5"#,
             r#"dns_request_size_bytes_sum{proto="udp",zone="."} 4"#,
