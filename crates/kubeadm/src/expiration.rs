@@ -103,9 +103,23 @@ fn entries(host: &Host) -> Vec<Entry> {
     present
 }
 
-pub fn renew_all(host: &Host) -> Result<()> {
+/// The static pod that uses a certificate. `None` for those of administrators.
+fn user_of(name: &str) -> Option<&'static str> {
+    match name {
+        "admin.conf" | "super-admin.conf" => None,
+        "controller-manager.conf" => Some("kube-controller-manager"),
+        "scheduler.conf" => Some("kube-scheduler"),
+        _ if name.starts_with("etcd-") => Some("etcd"),
+        _ => Some("kube-apiserver"),
+    }
+}
+
+/// Renews the certificates of administrators, and of the components that are about to restart. Any other component
+/// would go on with its old certificate, which `check-expiration` would no longer show.
+pub fn renew_for(host: &Host, restarting: &[&str]) -> Result<()> {
     entries(host)
         .iter()
+        .filter(|entry| user_of(&entry.name).is_none_or(|component| restarting.contains(&component)))
         .try_for_each(|entry| entry.renew(host).with_context(|| format!("renewing {}", entry.name)))
 }
 
@@ -181,6 +195,29 @@ mod tests {
             assert_eq!(subject_of(old).unwrap(), subject_of(&new).unwrap());
         }
         host.client("admin.conf", None).unwrap();
+    }
+
+    #[test]
+    fn an_upgrade_renews_only_what_a_restart_puts_to_use() {
+        let ((_directory, host), (cluster, node)) =
+            (crate::host::temporary(), crate::config::tests::sample());
+        create_authorities(&host).unwrap();
+        issue(&host, &cluster, &node).unwrap();
+        for (restarting, expect) in [
+            (&[][..], ""),
+            (&["etcd", "kube-scheduler"][..], "etcd-healthcheck-client etcd-peer etcd-server scheduler.conf"),
+            (&["kube-controller-manager"][..], "controller-manager.conf"),
+            (
+                &["kube-apiserver"][..],
+                "apiserver apiserver-etcd-client apiserver-kubelet-client front-proxy-client",
+            ),
+        ] {
+            let before = Vec::from_iter(entries(&host).into_iter().map(|it| (it.read(&host).unwrap(), it)));
+            renew_for(&host, restarting).unwrap();
+            let renewed = before.iter().filter(|(old, entry)| *old != entry.read(&host).unwrap());
+            let names = Vec::from_iter(renewed.map(|(_, entry)| entry.name.as_str()));
+            assert_eq!(names.join(" "), format!("admin.conf {expect}").trim_end());
+        }
     }
 
     #[test]

@@ -31,10 +31,11 @@ pub async fn upgrade(plan: &Plan<'_>, renews_certificates: bool, backup: &str) -
             host.write(&format!("{backup}/{}.yaml", change.component), &change.old, 0o600)?;
         }
         plan.own_member()?.save_snapshot(&host.path(backup).join("etcd.db")).await?;
-        if renews_certificates {
-            println!("[certs] Renewing the certificates");
-            expiration::renew_all(host)?;
-        }
+    }
+    if renews_certificates {
+        println!("[certs] Renewing the certificates of administrators, and of the components that change");
+        let changing = manifests.iter().filter(|change| change.is_change()).map(|change| change.component);
+        expiration::renew_for(host, &Vec::from_iter(changing))?;
     }
     let mut replaced = Vec::new();
     for change in manifests {
