@@ -1,4 +1,4 @@
-//! `cargo xtask monitoring CHART`: renders kube-prometheus-stack, and has an end-to-end test run its monitors, rules
+//! `cargo xtask monitoring CHART`: renders kube-prometheus-stack, and has end-to-end tests run its monitors, rules
 //! and dashboards in a real Prometheus.
 
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::packages;
 use crate::run::{command, output, remove_directory, run as execute, step, target};
 
-const TEST: &str = "monitoring_chart::the_charts_targets_rules_and_dashboards_work";
+const TESTS: &str = "monitoring_chart::";
 
 /// A relative path is taken from the repository's root.
 pub fn run(args: &[String]) -> Result<()> {
@@ -16,8 +16,19 @@ pub fn run(args: &[String]) -> Result<()> {
     let rendered = step("render the chart", || render(Path::new(chart)))?;
     let prometheus = program("prometheus", "prometheus")?;
     packages::install(&[packages::CLUSTER, packages::BUSYBOX, packages::CURL])?;
-    let test =
-        ["test", "--profile", "ci", "-p", "corten", "--test", "e2e", "--", "--exact", "--nocapture", TEST];
+    let test = [
+        "test",
+        "--profile",
+        "ci",
+        "-p",
+        "corten",
+        "--test",
+        "e2e",
+        "--",
+        "--test-threads=1",
+        "--nocapture",
+        TESTS,
+    ];
     execute(
         command("cargo", &test).env("CORTEN_TEST_CHART", rendered).env("CORTEN_TEST_PROMETHEUS", prometheus),
     )

@@ -2,6 +2,7 @@
 //! authorization.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -19,6 +20,10 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
 use shedding::{Pool, Share, Stream};
 use tasks::Tasks;
 use tokio::net::{TcpListener, TcpSocket};
@@ -40,6 +45,7 @@ pub struct Reply {
     content_type: &'static str,
     /// The weight that a load balancer should give this node.
     weight: Option<usize>,
+    location: Option<http::HeaderValue>,
     body: String,
 }
 
@@ -49,6 +55,7 @@ impl Reply {
             status: StatusCode::OK,
             content_type: "text/plain; charset=utf-8",
             weight: None,
+            location: None,
             body: body.into(),
         }
     }
@@ -79,12 +86,23 @@ impl Reply {
         Reply { status, ..Reply::text(body) }
     }
 
+    /// Sends the client to `/metrics` at another address, over HTTP.
+    pub fn metrics_at(address: SocketAddr) -> Reply {
+        Reply {
+            location: format!("http://{address}/metrics").parse().ok(),
+            ..Reply::error(StatusCode::FOUND)
+        }
+    }
+
     pub fn response(self) -> Response<Full<Bytes>> {
         let mut response = Response::new(Full::new(Bytes::from(self.body)));
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, http::HeaderValue::from_static(self.content_type));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, http::HeaderValue::from_static("nosniff"));
+        if let Some(location) = self.location {
+            headers.insert(header::LOCATION, location);
+        }
         if let Some(weight) = self.weight {
             headers.insert("x-load-balancing-endpoint-weight", http::HeaderValue::from(weight));
         }
@@ -97,6 +115,21 @@ pub type Handler = Arc<dyn Fn(&str) -> Option<Reply> + Send + Sync>;
 
 /// Returns the TLS configuration for the next connection.
 pub type TlsSource = Arc<dyn Fn() -> Arc<rustls::ServerConfig> + Send + Sync>;
+
+/// Presents the certificate and the key that two PEM files have at each handshake.
+pub fn tls_of_files(certificate: PathBuf, key: PathBuf) -> Result<TlsSource, rustls::Error> {
+    #[derive(Debug)]
+    struct PemFiles(PathBuf, PathBuf);
+    impl ResolvesServerCert for PemFiles {
+        fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+            let chain = CertificateDer::pem_file_iter(&self.0).ok()?.collect::<Result<_, _>>().ok()?;
+            ::tls::pair(chain, &PrivateKeyDer::from_pem_file(&self.1).ok()?).ok().map(Arc::new)
+        }
+    }
+    let builder = ::tls::HandshakeOptions::default().server()?.with_no_client_auth();
+    let config = Arc::new(builder.with_cert_resolver(Arc::new(PemFiles(certificate, key))));
+    Ok(Arc::new(move || config.clone()))
+}
 
 /// What a port speaks.
 #[derive(Clone)]

@@ -2,7 +2,11 @@
 //!
 //! A Node lists its components' metrics endpoints in an annotation. A headless Service in kube-system gets them as
 //! endpoints, if it has the label and the port that the component's pod has in a cluster of kubeadm.
+//!
+//! A machine without a Node is listed in the same annotation of the Service [`NODELESS`], which only those can write
+//! who could also write the endpoints.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -17,6 +21,26 @@ use crate::service_pods::has_cluster_ip;
 pub const NAMESPACE: &str = "kube-system";
 /// On a Node: `IP:PORT` of each of its components, with commas between them.
 pub const ANNOTATION: &str = "corten.dev/metrics-endpoints";
+/// The Service whose [`ANNOTATION`] has `MACHINE=IP:PORT` for each component of a machine without a Node.
+pub const NODELESS: &str = "corten-metrics-endpoints";
+
+/// Machines' names, each with one endpoint.
+pub type MachineEndpoints = BTreeSet<(String, SocketAddr)>;
+
+/// What the Service [`NODELESS`] lists.
+pub fn nodeless_endpoints(service: &Service) -> MachineEndpoints {
+    let entry = |text: &str| {
+        let (machine, endpoint) = text.split_once('=')?;
+        Some((machine.to_owned(), endpoint.parse().ok()?))
+    };
+    let value = service.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION));
+    value.into_iter().flat_map(|value| value.split(',')).filter_map(entry).collect()
+}
+
+/// The inverse of [`nodeless_endpoints`].
+pub fn nodeless_annotation(endpoints: &MachineEndpoints) -> String {
+    Vec::from_iter(endpoints.iter().map(|(machine, endpoint)| format!("{machine}={endpoint}"))).join(",")
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Component {
@@ -40,6 +64,11 @@ impl Component {
             Self::ControllerManager => 10257,
             Self::Scheduler => 10259,
         }
+    }
+
+    /// Whether upstream's has no authentication, so that its usual scrapers send no token.
+    pub fn is_scraped_without_token(self) -> bool {
+        !matches!(self, Self::ControllerManager | Self::Scheduler)
     }
 
     /// The label that names upstream's pod.
@@ -90,15 +119,20 @@ fn is_valid_endpoint(ip: IpAddr) -> bool {
     !(is_link_local || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast())
 }
 
-/// A stand-in for the component's pod on that node. It has no name, and so its endpoint has no `targetRef`. With one
-/// to the Node, Prometheus would add a label by which etcd's alerts take each member for a cluster of its own.
-fn stand_in(component: Component, node: &Node) -> Option<Pod> {
-    let mut listed = annotation(node)?.split(',').filter_map(|it| it.parse::<SocketAddr>().ok());
-    let address = listed.find(|it| it.port() == component.port() && is_valid_endpoint(it.ip()))?;
-    let status = if is_ready(node) { "True" } else { "False" };
+/// A stand-in for the component's pod, if one of the endpoints is the component's. It has no name, and so its
+/// endpoint has no `targetRef`. With one to the Node, Prometheus would add a label by which etcd's alerts take each
+/// member for a cluster of its own.
+fn stand_in(
+    component: Component,
+    endpoints: impl IntoIterator<Item = SocketAddr>,
+    node: Option<&Node>,
+) -> Option<Pod> {
+    let is_its = |it: &SocketAddr| it.port() == component.port() && is_valid_endpoint(it.ip());
+    let address = endpoints.into_iter().find(is_its)?;
+    let status = if node.is_none_or(is_ready) { "True" } else { "False" };
     let ready = Condition { type_: "Ready".into(), status: status.into(), ..Condition::default() };
     let mut pod = Pod::default();
-    pod.node_name = name(node).into();
+    pod.node_name = node.map_or("", name).into();
     pod.status = Some(Status {
         pod_ip: Some(address.ip().to_string().into()),
         conditions: Some([ready].into()),
@@ -107,15 +141,32 @@ fn stand_in(component: Component, node: &Node) -> Option<Pod> {
     Some(pod)
 }
 
-/// The stand-ins for the components that a Service selects.
-pub(crate) fn selected(service: &Service, nodes: &Store<Node>) -> Vec<Arc<Pod>> {
-    let Some(component) = Component::of(service) else { return Vec::new() };
-    nodes.list().iter().filter_map(|node| stand_in(component, node)).map(Arc::new).collect()
+fn on_node(component: Component, node: &Node) -> Option<Pod> {
+    stand_in(component, annotation(node)?.split(',').filter_map(|it| it.parse().ok()), Some(node))
 }
 
-/// Queues the Services that select components when a node's endpoints change.
+/// The stand-ins for the components that a Service selects.
+pub(crate) fn selected(service: &Service, nodes: &Store<Node>, services: &Store<Service>) -> Vec<Arc<Pod>> {
+    let Some(component) = Component::of(service) else { return Vec::new() };
+    let nodeless = services.get(NAMESPACE, NODELESS).map(|it| nodeless_endpoints(&it)).unwrap_or_default();
+    let nodeless = nodeless.into_iter().filter_map(|(_, endpoint)| stand_in(component, [endpoint], None));
+    nodes.list().iter().filter_map(|node| on_node(component, node)).chain(nodeless).map(Arc::new).collect()
+}
+
+/// Queues the Services that select components when a machine's endpoints change.
 pub(crate) fn follow(services: &Informer<Service>, nodes: &Informer<Node>, queue: &WorkQueue<Key>) {
-    let (services, queue) = (services.store().clone(), queue.clone());
+    let (store, queue) = (services.store().clone(), queue.clone());
+    let queue_all = move || {
+        let all = store.list_namespace(NAMESPACE);
+        all.iter().filter(|it| Component::of(it).is_some()).for_each(|it| queue.add(key_of(&**it)));
+    };
+    let for_services = queue_all.clone();
+    services.add_handler(move |event| {
+        let service: &Service = event.object();
+        if namespace(service) == NAMESPACE && name(service) == NODELESS {
+            for_services();
+        }
+    });
     nodes.add_handler(move |event| {
         let has_changed = match event {
             Event::Updated { old, new } => {
@@ -124,8 +175,7 @@ pub(crate) fn follow(services: &Informer<Service>, nodes: &Informer<Node>, queue
             Event::Added(node) | Event::Deleted(node) => annotation(node).is_some(),
         };
         if has_changed {
-            let all = services.list_namespace(NAMESPACE);
-            all.iter().filter(|it| Component::of(it).is_some()).for_each(|it| queue.add(key_of(&**it)));
+            queue_all();
         }
     });
 }
@@ -172,7 +222,7 @@ mod tests {
             ("", None),
         ] {
             let node = json!({"metadata": {"name": "a", "annotations": {ANNOTATION: listed}}});
-            let pod = stand_in(Component::Etcd, &tree::from_value(node).unwrap());
+            let pod = on_node(Component::Etcd, &tree::from_value(node).unwrap());
             assert_eq!(pod.and_then(|pod| pod.status?.pod_ip).as_deref(), expect, "{listed}");
         }
     }

@@ -95,11 +95,13 @@ impl TriggerTimes {
     }
 }
 
-/// The pods that a Service selects, and stand-ins for built-in components. `None` if its endpoints are not managed by a selector.
+/// The pods that a Service selects, and stand-ins for built-in components. `None` if its endpoints are not
+/// managed by a selector.
 pub(crate) fn selected(
     service: &Service,
     pods: &ByLabels<Pod>,
     nodes: &Store<Node>,
+    services: &Store<Service>,
 ) -> Option<Vec<Arc<Pod>>> {
     let spec = service.spec.as_ref()?;
     if spec.type_.as_deref() == Some("ExternalName") {
@@ -107,7 +109,7 @@ pub(crate) fn selected(
     }
     spec.selector.as_ref()?;
     let mut all = pods.matching(namespace(service), &service_selector(service));
-    all.extend(built_in_components::selected(service, nodes));
+    all.extend(built_in_components::selected(service, nodes, services));
     Some(all)
 }
 
@@ -159,9 +161,14 @@ pub(crate) fn hostname(pod: &Pod, service: &Service) -> Option<String> {
         .then_some(hostname)
 }
 
-/// A reference to the pod behind an address. A stand-in for a built-in component has none.
+/// Whether it stands in for a built-in component.
+pub(crate) fn is_stand_in(pod: &Pod) -> bool {
+    pod.metadata.name.is_none()
+}
+
+/// A reference to the pod behind an address. A stand-in has none.
 pub(crate) fn target(pod: &Pod) -> Option<ObjectReference> {
-    pod.metadata.name.is_some().then(|| ObjectReference {
+    (!is_stand_in(pod)).then(|| ObjectReference {
         kind: Some("Pod".into()),
         namespace: pod.metadata.namespace.clone(),
         name: Some(name(pod).into()),

@@ -1,17 +1,22 @@
 //! What a server without a node still does for the cluster's network: the controllers of the load balancer and the
-//! Ingress, the virtual IP, and the objects of the DNS and the runtimes. The workers serve all traffic.
+//! Ingress, the virtual IP, and the objects of the DNS and the runtimes. The workers serve all traffic. It also
+//! has the metrics ports of its control plane.
 
 use addons::dns_objects;
 use anyhow::{Context, Result};
 use client::{Backoff, SharedInformers};
+use component_base::endpoints::tls_of_files;
 use components::world::World;
+use machine::configs::monitoring::MonitoringConfig;
 use machine::data_dir::reserve;
+use machine::problems::Problems;
 use machine::settings::options::Feature;
 use machine::{Directory, Settings};
 use network::status::{Failure, Part};
 use tasks::Tasks;
 
 use crate::edge::{self, Edge};
+use crate::monitoring;
 use crate::network_status::status;
 use crate::node::Clients;
 use crate::pod_network::DNS_OBJECTS_REMEDY;
@@ -29,6 +34,13 @@ pub fn start(
     crate::runtime::create_classes(settings, &informers.get(), admin.client.clone(), tasks);
     let node = edge::Node { informers: &informers, admin: Some(&admin), metrics: Default::default() };
     edge.start_controllers(directory, settings, node, world, tasks)?;
+    let pki = directory.pki();
+    let tls = tls_of_files(pki.join("kubelet.crt"), pki.join("kubelet.key"))?;
+    let identity =
+        monitoring::NodeIdentity { name: settings.node_name.clone(), client: clients.kubelet, tls };
+    let (config, sources) =
+        (MonitoringConfig::of(settings), monitoring::Sources { admin: Some(admin.clone()), node: None });
+    monitoring::start(config, identity, sources, &informers, Problems::of(directory), tasks);
     informers.start(tasks);
     tasks.job("disk-reserve", reserve::allocate(directory.clone()));
 

@@ -229,6 +229,9 @@ impl<'a> Startup<'a> {
                         link.metrics.store.set(StoreMetrics { server, store, directory: directory.store() });
                 }
             }
+            Part::WitnessMetrics => {
+                crate::monitoring::start_on_witness(directory, settings, &store?.store, tasks)?
+            }
             Part::Snapshots => {
                 let server = self.server.as_ref().with_context(too_early)?;
                 server::start_snapshots(settings, server, &store?.store, world, tasks)?;

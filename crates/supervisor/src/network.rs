@@ -102,12 +102,12 @@ pub async fn start(
         crate::service_proxy::serve_proxy_endpoints(directory, &setup, proxy_metrics.clone(), world, tasks)
             .await;
     }
-    let sources = monitoring::Sources {
-        control_plane: admin.as_ref().map(|admin| admin.metrics.clone()),
+    let of_node = monitoring::NodeSources {
         proxy: proxy_metrics,
         proxy_port: setup.metrics,
         traffic: edge.traffic.clone(),
     };
+    let sources = monitoring::Sources { admin: admin.clone(), node: Some(of_node) };
     monitoring::start(
         MonitoringConfig::of(settings),
         identity,

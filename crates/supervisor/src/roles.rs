@@ -5,7 +5,7 @@ use machine::Settings;
 
 /// The parts in start order, with the roles that run them. `--disable` turns off features within a part.
 #[rustfmt::skip]
-const PARTS: [(Part, &[Role]); 11] = [
+const PARTS: [(Part, &[Role]); 12] = [
     // containerd takes longest, so it begins first.
     (Part::ContainerRuntime, &[Server, Worker         ]),
     (Part::Traffic,          &[Server, Worker         ]),
@@ -14,6 +14,7 @@ const PARTS: [(Part, &[Role]); 11] = [
     (Part::Store,            &[Server,         Witness]),
     (Part::ApiServer,        &[Server                 ]),
     (Part::StoreSocket,      &[Server,         Witness]),
+    (Part::WitnessMetrics,   &[                Witness]),
     (Part::Snapshots,        &[Server                 ]),
     (Part::Controllers,      &[Server                 ]),
     (Part::ServerConnection, &[        Worker         ]),
@@ -37,6 +38,8 @@ pub enum Part {
     ApiServer,
     /// The etcd API for `corten etcdctl` and `corten snapshot`.
     StoreSocket,
+    /// The port at which Prometheus sees whether a witness is up.
+    WitnessMetrics,
     /// The scheduled snapshots and backups.
     Snapshots,
     /// The controller manager, the scheduler, the add-ons and the approval of nodes.

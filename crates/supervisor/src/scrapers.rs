@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use anyhow::{Context, Result, ensure};
 use api::authorization::v1::{NonResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
-use api::core::v1::{Node, Pod};
+use api::core::v1::Pod;
 use apiserver::proxy::scraper_check::{PATH, ScraperCheck};
 use apiserver::server::ApiServer;
 use client::{Client, ListParams};
@@ -20,19 +20,19 @@ const NOT_ENDED: &str = "status.phase!=Succeeded,status.phase!=Failed";
 
 /// The servers' side of [`ask_servers`]. The caller fills `server` once it exists.
 pub fn handler(server: Arc<OnceLock<Weak<ApiServer>>>) -> ScraperCheck {
-    ScraperCheck(Arc::new(move |address, may_be_masqueraded| {
+    ScraperCheck(Arc::new(move |address, _| {
         let server = server.get().and_then(Weak::upgrade);
         let admin = server.map(|server| transport::client(&server, ADMIN, &ADMIN_GROUPS, "corten"));
         Box::pin(async move {
             let admin = admin.ok_or("the API server is not running")?;
-            decide(&admin, address, may_be_masqueraded).await.map_err(|error| format!("{error:#}"))
+            decide(&admin, address).await.map_err(|error| format!("{error:#}"))
         })
     }))
 }
 
 /// `kubelet` is the node's own client.
-pub async fn ask_servers(kubelet: &Client, address: IpAddr, may_be_masqueraded: bool) -> Result<bool> {
-    let uri = format!("{PATH}?address={address}&masqueraded={may_be_masqueraded}");
+pub async fn ask_servers(kubelet: &Client, address: IpAddr) -> Result<bool> {
+    let uri = format!("{PATH}?address={address}");
     let response = kubelet.raw(http::Request::get(uri).body(Default::default())?).await?;
     let status = response.status();
     let body = response.into_body().collect().await.map_err(anyhow::Error::from_boxed)?.to_bytes();
@@ -40,43 +40,22 @@ pub async fn ask_servers(kubelet: &Client, address: IpAddr, may_be_masqueraded: 
     Ok(body == "true")
 }
 
-/// A pod that connects to another node's IP has the address of its own node. If that can have happened, a node's
-/// address is enough while a pod with the permission runs there.
-async fn decide(admin: &Client, address: IpAddr, may_be_masqueraded: bool) -> Result<bool> {
-    let holders = accounts(admin, &format!("status.podIP={address},spec.hostNetwork=false")).await?;
+/// A node's address is never enough, since it stands for all pods that the node masquerades.
+async fn decide(admin: &Client, address: IpAddr) -> Result<bool> {
+    let fields = format!("status.podIP={address},spec.hostNetwork=false,{NOT_ENDED}");
+    let pods = admin.list::<Pod>("", &ListParams::fields(fields)).await.context("listing pods")?.items;
+    let account = |pod: Pod| {
+        let name = pod.spec.and_then(|spec| spec.service_account_name);
+        (pod.metadata.namespace.unwrap_or_default(), name.unwrap_or_default())
+    };
+    let holders = BTreeSet::from_iter(pods.into_iter().map(account));
     // If two pods claim the address, either may have it.
     for account in &holders {
         if !may_read(admin, account).await? {
             return Ok(false);
         }
     }
-    if !holders.is_empty() || !may_be_masqueraded {
-        return Ok(!holders.is_empty());
-    }
-    let nodes = admin.list::<Node>("", &ListParams::default()).await.context("listing nodes")?.items;
-    let has_address = |node: &&Node| {
-        let mut all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-        all.any(|it| it.type_ == "InternalIP" && it.address.parse() == Ok(address))
-    };
-    let Some(node) = nodes.iter().find(has_address).and_then(|node| node.metadata.name.as_ref()) else {
-        return Ok(false);
-    };
-    for account in &accounts(admin, &format!("spec.nodeName={node}")).await? {
-        if may_read(admin, account).await? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// The namespaces and ServiceAccounts of the pods with these fields.
-async fn accounts(admin: &Client, fields: &str) -> Result<BTreeSet<(String, String)>> {
-    let pods = admin.list::<Pod>("", &ListParams::fields(format!("{fields},{NOT_ENDED}"))).await;
-    let account = |pod: Pod| {
-        let name = pod.spec.and_then(|spec| spec.service_account_name);
-        (pod.metadata.namespace.unwrap_or_default(), name.unwrap_or_default())
-    };
-    Ok(pods.context("listing pods")?.items.into_iter().map(account).collect())
+    Ok(!holders.is_empty())
 }
 
 async fn may_read(admin: &Client, (namespace, name): &(String, String)) -> Result<bool> {

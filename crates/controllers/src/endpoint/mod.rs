@@ -89,7 +89,9 @@ impl Controller {
                 _ => Ok(()),
             };
         };
-        let Some(pods) = service_pods::selected(&service, &self.pods, &self.nodes) else { return Ok(()) };
+        let Some(pods) = service_pods::selected(&service, &self.pods, &self.nodes, &self.services) else {
+            return Ok(());
+        };
         if self.written.behind(&self.endpoints, |written| *written == key) {
             return Err(Error::Behind(format!("Endpoints {key}")));
         }

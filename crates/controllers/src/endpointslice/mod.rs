@@ -199,7 +199,9 @@ impl Controller {
             self.topology().forget(&key, None);
             return Ok(());
         };
-        let Some(pods) = service_pods::selected(&service, &self.pods, &self.nodes) else { return Ok(()) };
+        let Some(pods) = service_pods::selected(&service, &self.pods, &self.nodes, &self.services) else {
+            return Ok(());
+        };
         if self.written.behind(&self.slices, |slice| slices::is_named_after(slice, &key)) {
             return Err(Error::Behind(format!("EndpointSlices of {key}")));
         }

@@ -61,9 +61,7 @@ pub(super) fn plan(
         .filter(|pod| service_pods::belongs_in_endpoints(pod, true))
         .map(|pod| (pod, node(pods::node_name(pod))))
         .collect();
-    let unknown = |(_, node): &&(&Arc<Pod>, Option<Arc<Node>>)| {
-        node.is_none() && !service_pods::publishes_not_ready(service)
-    };
+    let unknown = |(pod, node): &&(&Arc<Pod>, Option<Arc<Node>>)| node.is_none() && needs_node(service, pod);
     let left_out = placed.iter().filter(unknown);
     plan.left_out = left_out.map(|(pod, _)| (name(&***pod).into(), pods::node_name(pod).into())).collect();
     for family in families {
@@ -88,6 +86,11 @@ pub(super) fn changes(service: &Service, family: Family, trigger: Option<Timesta
         service_pods::annotate(&mut slice.metadata, LAST_CHANGE, trigger.map(|time| time.to_string()));
     }
     changes
+}
+
+/// Whether a pod is left out while its node is unknown.
+fn needs_node(service: &Service, pod: &Pod) -> bool {
+    !service_pods::publishes_not_ready(service) && !service_pods::is_stand_in(pod)
 }
 
 fn is_owned(slice: &EndpointSlice, service: &Service) -> bool {
@@ -126,7 +129,7 @@ impl Group<'_> {
         for (pod, node) in placed {
             let ports = ports(service, pod);
             let group = desired.entry(port_key(Some(&ports))).or_insert_with(|| (ports, Endpoints::new()));
-            if node.is_none() && !service_pods::publishes_not_ready(service) {
+            if node.is_none() && needs_node(service, pod) {
                 continue;
             }
             let endpoint = endpoint(service, pod, node.as_deref(), self.family);

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{eventually, step};
+use crate::cluster::{CommandOutput, eventually, step};
 use crate::lan::Host;
 
 /// A Service's name, its selector and its port, as in kube-prometheus-stack.
@@ -28,7 +28,20 @@ metadata: {name: other, namespace: monitoring}
 spec: {nodeName: c, containers: [{name: c, image: "e2e.local/busybox:1", command: [sleep, "9999"]}]}
 "#;
 
-fn in_pod(server: &Host, pod: &str, script: &str) -> crate::cluster::CommandOutput {
+/// What the chart creates for the value `kubeEtcd.endpoints`, as users of k3s set it.
+const LISTED_BY_HAND: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: by-hand, namespace: kube-system}
+spec: {clusterIP: None, ports: [{port: 2381}]}
+---
+apiVersion: v1
+kind: Endpoints
+metadata: {name: by-hand, namespace: kube-system}
+subsets: [{addresses: [{ip: ADDRESS}], ports: [{port: 2381}]}]
+";
+
+fn in_pod(server: &Host, pod: &str, script: &str) -> CommandOutput {
     server.kubectl(&["exec", "-n", "monitoring", pod, "--", "sh", "-c", script], "")
 }
 
@@ -47,6 +60,25 @@ fn open_ports(host: &Host) -> Vec<String> {
     let is_of_component =
         |address: &&str| COMPONENTS.iter().any(|it| address.ends_with(&format!(":{}", it.2)));
     addresses.filter(is_of_component).filter(|it| !it.starts_with("127.")).map(str::to_owned).collect()
+}
+
+/// Selects etcd, and checks the target of a member without a Node. `client` sends no token.
+pub fn check_member_without_node(kubectl: impl Fn(&[&str]) -> CommandOutput, address: &str, client: &Host) {
+    let kubectl = |words: &str| kubectl(&Vec::from_iter(words.split(' ').chain(["-n", "kube-system"])));
+    kubectl("create service clusterip etcd --clusterip=None --tcp=2381").ok();
+    kubectl("set selector service etcd component=etcd").ok();
+    for kind in ["endpoints", "endpointslices"] {
+        eventually(&format!("the {kind} have {address}"), || {
+            let found = kubectl(&format!("get {kind} -l app=etcd -o json"));
+            if found.out.contains(&format!("\"{address}\"")) { Ok(()) } else { Err(found) }
+        });
+    }
+    for scheme in ["http", "https"] {
+        let curl = format!("curl -ksS --fail --noproxy '*' {scheme}://{address}:2381/metrics");
+        let page = eventually("the port is open", || client.sh(&curl).done()).out;
+        let samples = Vec::from_iter(page.lines().filter(|line| !line.starts_with('#')));
+        assert_eq!(samples, ["etcd_server_has_leader 1"]);
+    }
 }
 
 /// `a` is a server with `--etcd-expose-metrics`, `b` another server, and `c` a worker. `token` may read metrics.
@@ -106,9 +138,17 @@ pub fn check(a: &Host, b: &Host, c: &Host, token: &str) {
     as_host(c, &targets["etcd"][0]).fails().has(&["401"]);
     let question = "/corten/v1/metrics-readers?address=10.244.0.2";
     a.kubectl(&["get", "--raw", question], "").fails().has(&["only a node"]);
-    // On the node IP, the reader has the address of its node.
-    get("reader", &exposed).ok().has(&["etcd_server_has_leader 1"]);
-    as_host(b, &exposed).fails().has(&["401"]);
+
+    step("on the node IP, where both pods have their node's address, only the reader is admitted");
+    get("other", &exposed).fails().has(&["401"]);
+    let by_hand = LISTED_BY_HAND.replace("ADDRESS", &a.address);
+    a.kubectl(&["apply", "-f", "-"], &by_hand).ok();
+    eventually("the reader is redirected", || get("reader", &exposed).done()).has(&["etcd_server_is_leader"]);
+    get("other", &exposed).fails().has(&["401"]);
+    for host in [b, c] {
+        as_host(host, &format!("-L {exposed}")).fails().has(&["401"]);
+    }
+    a.kubectl(&["delete", "-f", "-"], &by_hand).ok();
 
     step("the values follow what the cluster does");
     in_pod(a, "other", "for n in 1 2 3; do nslookup -type=mx nothing.cluster.local.; done; true").ok();

@@ -49,6 +49,21 @@ fn a_server_without_an_agent_runs_from_a_file_of_k3s() {
     let saved = std::fs::read_to_string(worker.dir.join("cluster.json")).unwrap();
     assert!(saved.contains("disableNetworkPolicy"), "{saved}");
 
+    step("its store is a target, whose metrics need a token");
+    crate::component_targets::check_member_without_node(kubectl, "10.203.60.111", worker);
+    kubectl(&[
+        "create",
+        "clusterrolebinding",
+        "m",
+        "--clusterrole=system:monitoring",
+        "--serviceaccount=default:default",
+    ])
+    .ok();
+    let header = format!("Authorization: Bearer {}", kubectl(&["create", "token", "default"]).ok().out);
+    let curl = ["curl", "-ksS", "--fail", "--noproxy", "*", "-H", "@-", "https://10.203.60.111:2381/metrics"];
+    eventually("the token is accepted", || worker.run(&curl, &header).done())
+        .has(&["etcd_server_is_leader 1"]);
+
     step("a Secret is encrypted, and comes back from a compressed snapshot");
     kubectl(&["create", "secret", "generic", "s", "--from-literal=a=plain-text"]).ok();
     server.corten(&["snapshot", "save"], &[]).ok();

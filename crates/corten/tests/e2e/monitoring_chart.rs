@@ -2,6 +2,7 @@
 //! monitoring` provides both. The test does the operator's part: the scrape configuration, and the kubelets' Service.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::time::Duration;
 
 use regex::Regex;
@@ -152,7 +153,7 @@ fn configuration(chart: &[Value]) -> [(&'static str, Value); 2] {
 }
 
 /// The chart's Services and Prometheus' account, the operator's objects for the kubelets, and the pod.
-fn objects(chart: &[Value], lan: &Lan, folder: &std::path::Path) -> Value {
+fn objects(chart: &[Value], nodes: &[&Host], folder: &std::path::Path) -> Value {
     let account = &of_kind(chart, "Prometheus").next().unwrap()["spec"]["serviceAccountName"];
     let is_needed = |object: &&Value| match object["kind"].as_str() {
         Some("Service") => object["metadata"]["namespace"] == "kube-system",
@@ -161,10 +162,23 @@ fn objects(chart: &[Value], lan: &Lan, folder: &std::path::Path) -> Value {
         }
         _ => false,
     };
-    let kubelet = json!({"name": "kubelet", "namespace": "kube-system", "labels": {"k8s-app": "kubelet"}});
+    let labels = json!({"k8s-app": "kubelet", "app.kubernetes.io/name": "kubelet"});
+    let kubelet = json!({"name": "kubelet", "namespace": "kube-system", "labels": labels});
     let ports = json!([{"name": "https-metrics", "port": 10250}]);
     let nodes =
-        lan.hosts.iter().map(|it| json!({"ip": it.address, "targetRef": {"kind": "Node", "name": it.name}}));
+        nodes.iter().map(|it| json!({"ip": it.address, "targetRef": {"kind": "Node", "name": it.name}}));
+    // A distribution's Prometheus needs the C library.
+    let libraries = ["/lib", "/lib64"].into_iter().filter(|path| std::path::Path::new(path).exists());
+    let paths = [(folder.to_str().unwrap(), "/own")].into_iter().chain(libraries.map(|path| (path, path)));
+    let (volumes, mounts): (Vec<Value>, Vec<Value>) = paths
+        .map(|(from, to)| {
+            let (name, is_read_only) = (&to[1..], from == to);
+            (
+                json!({"name": name, "hostPath": {"path": from}}),
+                json!({"name": name, "mountPath": to, "readOnly": is_read_only}),
+            )
+        })
+        .unzip();
     let mut all = vec![json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "monitoring"}})];
     all.extend(chart.iter().filter(is_needed).cloned());
     all.extend([
@@ -174,13 +188,13 @@ fn objects(chart: &[Value], lan: &Lan, folder: &std::path::Path) -> Value {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "prometheus", "namespace": "monitoring"}, "spec": {
             "nodeName": "w",
             "serviceAccountName": account,
-            "volumes": [{"name": "own", "hostPath": {"path": folder}}],
+            "volumes": volumes,
             "containers": [{
                 "name": "prometheus",
                 "image": IMAGE,
                 "workingDir": "/own",
-                "command": ["sh", "-c", "exec ./prometheus --config.file=prometheus.json 2>log"],
-                "volumeMounts": [{"name": "own", "mountPath": "/own"}],
+                "command": ["sh", "-c", "exec ./prometheus --config.file=prometheus.json --storage.tsdb.path=data 2>log"],
+                "volumeMounts": mounts,
             }],
         }}),
     ]);
@@ -192,7 +206,39 @@ struct Prometheus<'a> {
     ip: String,
 }
 
-impl Prometheus<'_> {
+impl<'a> Prometheus<'a> {
+    /// Runs it on the last of the `nodes`, which is named `w`.
+    fn start((chart, program): (&[Value], &OsString), lan: &Lan, server: &Host, nodes: &[&'a Host]) -> Self {
+        let folder = lan.directory.path().join("prometheus");
+        std::fs::create_dir(&folder).unwrap();
+        std::fs::copy(program, folder.join("prometheus")).unwrap();
+        for (name, content) in configuration(chart) {
+            std::fs::write(folder.join(name), content.to_string()).unwrap();
+        }
+        server.kubectl(&["apply", "-f", "-"], &objects(chart, nodes, &folder).to_string()).ok();
+        eventually("Prometheus runs", || {
+            let get = ["get", "-n", "monitoring", "pod/prometheus", "-o=jsonpath={.status.podIP}"];
+            let prometheus = Prometheus { host: nodes[nodes.len() - 1], ip: server.kubectl(&get, "").out };
+            prometheus.ip.parse::<std::net::IpAddr>().map_err(|_| "it has no IP".to_owned())?;
+            let log = std::fs::read_to_string(folder.join("log"));
+            prometheus.firing().map(|_| prometheus).map_err(|error| format!("{error}\n{log:?}"))
+        })
+    }
+
+    /// Waits until each of the [`JOBS`] has that many targets that are up.
+    #[track_caller]
+    fn until_up(&self, counts: [usize; JOBS.len()]) {
+        let expect = Vec::from_iter(JOBS.into_iter().zip(counts).flat_map(|(job, count)| vec![job; count]));
+        eventually("all targets are up", || {
+            let mut up = self.query("up == 1", &["job"])?;
+            up.sort();
+            let targets = self.get("targets", "")?;
+            let errors =
+                Vec::from_iter(items(&targets["activeTargets"]).filter_map(|it| it["lastError"].as_str()));
+            if up == expect { Ok(()) } else { Err(format!("{up:?}\n{}", errors.join("\n"))) }
+        });
+    }
+
     fn get(&self, path: &str, query: &str) -> Result<Value, String> {
         let (url, query) = (format!("http://{}:9090/api/v1/{path}", self.ip), format!("query={query}"));
         let curl = ["curl", "-sSG", "--fail-with-body", "--noproxy", "*", "--data-urlencode", &query, &url];
@@ -213,18 +259,32 @@ impl Prometheus<'_> {
         Ok(all.into_iter().collect())
     }
 
-    /// Waits until the alerts that fire are the watchdog, `expected`, and any of `possible`.
+    /// The alerts that fire, if they are the watchdog, `expected`, and any of `possible`.
+    fn right_alerts(&self, expected: &[String], possible: &[&str]) -> Result<BTreeSet<String>, String> {
+        let expected = BTreeSet::from_iter(expected.iter().cloned().chain(["Watchdog".to_owned()]));
+        let firing = self.firing()?;
+        let is_possible =
+            |it: &String| !expected.contains(it) && possible.iter().any(|name| it.starts_with(name));
+        let is_right = firing.symmetric_difference(&expected).all(is_possible);
+        if is_right { Ok(firing) } else { Err(format!("{firing:#?}")) }
+    }
+
     #[track_caller]
     fn until_alerts(&self, expected: &[String], possible: &[&str]) {
-        let expected = BTreeSet::from_iter(expected.iter().cloned().chain(["Watchdog".to_owned()]));
-        let firing = eventually("the right alerts fire", || {
-            let firing = self.firing()?;
-            let mut wrong = firing.symmetric_difference(&expected);
-            let is_right =
-                wrong.all(|it| !expected.contains(it) && possible.iter().any(|name| it.starts_with(name)));
-            if is_right { Ok(firing) } else { Err(format!("{firing:#?}")) }
-        });
-        println!("firing: {firing:#?}");
+        println!(
+            "firing: {:#?}",
+            eventually("the right alerts fire", || self.right_alerts(expected, possible))
+        );
+    }
+
+    /// As [`Self::until_alerts`], and then no other alert follows.
+    #[track_caller]
+    fn stays_at(&self, expected: &[String], possible: &[&str]) {
+        self.until_alerts(expected, possible);
+        for _ in 0..4 {
+            std::thread::sleep(ALERT_DELAY);
+            self.right_alerts(expected, possible).unwrap();
+        }
     }
 }
 
@@ -255,53 +315,47 @@ fn queries(chart: &[Value]) -> BTreeSet<String> {
     all
 }
 
+/// The rendered chart, and Prometheus' program.
+fn inputs() -> Option<(Vec<Value>, OsString)> {
+    let variables = std::env::var_os("CORTEN_TEST_CHART").zip(std::env::var_os("CORTEN_TEST_PROMETHEUS"));
+    if variables.is_none() {
+        prerequisites::skip_unsupported("`cargo xtask monitoring`");
+    }
+    variables.map(|(chart, program)| (read_chart(&chart), program))
+}
+
+/// The alerts of a server with a node that has stopped.
+fn of_stopped_server() -> Vec<String> {
+    let unreachable = [
+        "KubeControllerManagerInstanceUnreachable kube-controller-manager",
+        "KubeProxyInstanceUnreachable kube-proxy",
+        "KubeSchedulerInstanceUnreachable kube-scheduler",
+        "KubeletInstanceUnreachable kubelet",
+        "etcdMembersDown kube-etcd",
+    ];
+    JOBS[1..].iter().map(|job| format!("TargetDown {job}")).chain(unreachable.map(str::to_owned)).collect()
+}
+
+/// They fire until the other servers have removed a stopped one from the Service `kubernetes`, as upstream's do.
+const OF_API_SERVER: [&str; 2] = ["KubeAPIInstanceUnreachable", "TargetDown apiserver"];
+
 #[test]
 fn the_charts_targets_rules_and_dashboards_work() {
-    let variables = std::env::var_os("CORTEN_TEST_CHART").zip(std::env::var_os("CORTEN_TEST_PROMETHEUS"));
-    let Some((chart, program)) = variables else {
-        return prerequisites::skip_unsupported("`cargo xtask monitoring`");
-    };
+    let Some((chart, program)) = inputs() else { return };
     let Some(lan) = Lan::new(&["a", "b", "c", "w"]) else { return };
     let [a, b, c, w] = &lan.hosts[..] else { unreachable!() };
-    let chart = read_chart(&chart);
     step("one server and a worker, on which Prometheus runs");
     a.found(&[]);
     w.join(&a.token(&[])).ok();
-    let folder = lan.directory.path().join("prometheus");
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::copy(program, folder.join("prometheus")).unwrap();
-    for (name, content) in configuration(&chart) {
-        std::fs::write(folder.join(name), content.to_string()).unwrap();
-    }
-    a.kubectl(&["apply", "-f", "-"], &objects(&chart, &lan, &folder).to_string()).ok();
-    let prometheus = eventually("Prometheus runs", || {
-        let ip =
-            a.kubectl(&["get", "-n", "monitoring", "pod/prometheus", "-o=jsonpath={.status.podIP}"], "").out;
-        let (prometheus, log) = (Prometheus { host: w, ip }, std::fs::read_to_string(folder.join("log")));
-        prometheus.ip.parse::<std::net::IpAddr>().map_err(|_| "it has no IP".to_owned())?;
-        prometheus.firing().map(|_| prometheus).map_err(|error| format!("{error}\n{log:?}"))
-    });
-    let until_up = |servers: usize| {
-        let nodes = servers + 1;
-        let counts = [servers, nodes, servers, servers, nodes, servers, 3 * nodes];
-        let expect = Vec::from_iter(JOBS.into_iter().zip(counts).flat_map(|(job, count)| vec![job; count]));
-        eventually("all targets are up", || {
-            let mut up = prometheus.query("up == 1", &["job"])?;
-            up.sort();
-            let targets = prometheus.get("targets", "")?;
-            let errors =
-                Vec::from_iter(items(&targets["activeTargets"]).filter_map(|it| it["lastError"].as_str()));
-            if up == expect { Ok(()) } else { Err(format!("{up:?}\n{}", errors.join("\n"))) }
-        });
-    };
-    until_up(1);
+    let prometheus = Prometheus::start((&chart, &program), &lan, a, &[a, b, c, w]);
+    prometheus.until_up([1, 2, 1, 1, 2, 1, 6]);
 
     step("three servers");
     for server in [b, c] {
         server.join(&a.token(&["--control-plane"])).ok();
     }
     a.until_servers("a:voter b:voter c:voter");
-    until_up(3);
+    prometheus.until_up([3, 4, 3, 3, 4, 3, 12]);
 
     step("the panels and the rules have data");
     a.kubectl(&["apply", "-f", "-"], WORKLOAD).ok();
@@ -320,11 +374,7 @@ fn the_charts_targets_rules_and_dashboards_work() {
     });
 
     step("only the watchdog fires, and stays alone");
-    prometheus.until_alerts(&[], &[]);
-    for _ in 0..6 {
-        std::thread::sleep(ALERT_DELAY);
-        assert_eq!(prometheus.firing(), Ok(["Watchdog".to_owned()].into()));
-    }
+    prometheus.stays_at(&[], &[]);
     let rules = prometheus.get("rules", "").unwrap();
     let rules = Vec::from_iter(items(&rules["groups"]).flat_map(|group| items(&group["rules"])));
     assert_eq!(Vec::from_iter(rules.iter().filter(|rule| rule["health"] != "ok")), [&&Value::Null; 0]);
@@ -332,24 +382,33 @@ fn the_charts_targets_rules_and_dashboards_work() {
 
     step("a server stops");
     c.kill();
-    let mut expected = Vec::from_iter(JOBS[1..].iter().map(|job| format!("TargetDown {job}")));
-    expected.extend(
-        [
-            "KubeControllerManagerInstanceUnreachable kube-controller-manager",
-            "KubeProxyInstanceUnreachable kube-proxy",
-            "KubeSchedulerInstanceUnreachable kube-scheduler",
-            "KubeletInstanceUnreachable kubelet",
-            "etcdMembersDown kube-etcd",
-        ]
-        .map(str::to_owned),
-    );
-    // As with upstream, the others remove an API server that is gone from the Service `kubernetes`.
-    let of_api_server = ["KubeAPIInstanceUnreachable", "TargetDown apiserver"];
-    prometheus.until_alerts(&expected, &of_api_server);
+    let mut expected = of_stopped_server();
+    prometheus.stays_at(&expected, &OF_API_SERVER);
 
     step("a second one stops, and the majority is lost");
     b.kill();
     expected.extend(["etcdInsufficientMembers kube-etcd", "etcdNoLeader kube-etcd"].map(str::to_owned));
     let of_failed_requests = ["KubeAPIErrorBudgetBurn", "KubeAPITerminatedRequests", "KubeClientErrors"];
-    prometheus.until_alerts(&expected, &[&of_api_server[..], &of_failed_requests].concat());
+    prometheus.until_alerts(&expected, &[&OF_API_SERVER[..], &of_failed_requests].concat());
+}
+
+#[test]
+fn a_witness_and_a_server_without_a_node_count_as_members() {
+    let Some((chart, program)) = inputs() else { return };
+    let Some(lan) = Lan::new(&["a", "b", "x", "w"]) else { return };
+    let [a, b, witness, w] = &lan.hosts[..] else { unreachable!() };
+    a.found(&["--disable-agent"]);
+    for (host, flags) in [(b, &["--control-plane"][..]), (witness, &["--witness"][..]), (w, &[][..])] {
+        host.join(&a.token(flags)).ok();
+    }
+    a.until_servers("a:voter b:voter x:voter");
+    let prometheus = Prometheus::start((&chart, &program), &lan, a, &[b, w]);
+    prometheus.until_up([2, 2, 2, 3, 2, 2, 6]);
+
+    step("only the watchdog fires");
+    prometheus.stays_at(&[], &[]);
+
+    step("a server stops, and the majority holds");
+    b.kill();
+    prometheus.stays_at(&of_stopped_server(), &OF_API_SERVER);
 }

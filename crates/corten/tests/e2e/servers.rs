@@ -216,6 +216,10 @@ fn a_witness_votes_and_one_survivor_recovers_the_cluster() {
     assert!(!witness.dir.join("pki/ca.key").exists() && !witness.dir.join("pki/encryption.yaml").exists());
     until_output(a, &["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"], "a b");
 
+    step("it has a metrics port once a Service selects etcd");
+    assert!(!witness.sh("ss -Hltn").ok().out.contains(":2381"));
+    crate::component_targets::check_member_without_node(|args| a.kubectl(args, ""), &witness.address, b);
+
     step("a removal that would break the quorum is refused, and a dead server is removed");
     a.kill();
     eventually("b takes writes", || b.kubectl(&["label", "--overwrite", "secret/kept", "a=b"], "").done());

@@ -1,10 +1,11 @@
-//! Which components of a node have a metrics endpoint, and which of those are always open.
+//! Which components of a machine have a metrics endpoint, and which of those are always open.
 
 use std::net::IpAddr;
 
 use components::component_args::last_value;
 use controllers::built_in_components::Component;
 
+use crate::ip::ranges::Range;
 use crate::settings::options::Feature;
 use crate::settings::{Role, Settings};
 
@@ -13,8 +14,13 @@ pub struct MonitoringConfig {
     pub components: Vec<Component>,
     /// That of the primary family first. With `--bind-address`, only that one.
     pub node_ips: Vec<IpAddr>,
-    /// Whether the pod network is the built-in one.
+    /// Whether the machine has a Node.
+    pub is_node: bool,
+    /// Whether it has the bridge of the built-in pod network.
     pub has_bridge: bool,
+    /// The cluster's, of the primary family.
+    pub pod_cidr: Range,
+    pub is_replicated: bool,
     /// The endpoints that need no Service.
     pub always_open: Vec<(Component, IpAddr)>,
 }
@@ -26,8 +32,8 @@ impl MonitoringConfig {
             Component::Etcd => is_server && settings.etcd.is_none(),
             Component::ControllerManager => is_server,
             Component::Scheduler => is_server && options.k3s.disable_scheduler != Some(true),
-            Component::Dns => settings.is_enabled(Feature::Dns),
-            Component::Proxy => settings.is_enabled(Feature::KubeProxy),
+            Component::Dns => settings.runs_pods() && settings.is_enabled(Feature::Dns),
+            Component::Proxy => settings.runs_pods() && settings.is_enabled(Feature::KubeProxy),
         };
         let components = Vec::from_iter(Component::ALL.into_iter().filter(runs));
         let node_ip = settings.advertise_address;
@@ -49,7 +55,10 @@ impl MonitoringConfig {
             always_open: always_open.collect(),
             components,
             node_ips: settings.node_ips().iter().filter(is_allowed).collect(),
-            has_bridge: settings.has_own_pod_network(),
+            is_node: settings.runs_pods(),
+            has_bridge: settings.runs_pods() && settings.has_own_pod_network(),
+            pod_cidr: settings.ranges.pods.primary,
+            is_replicated: settings.is_replicated(),
         }
     }
 }
@@ -70,5 +79,11 @@ mod tests {
         let config = MonitoringConfig::of(&settings);
         assert_eq!(config.node_ips, [settings.advertise_address]);
         assert!(!config.components.contains(&Component::Scheduler));
+
+        settings.own_server.disable_agent = Some(true);
+        assert_eq!(
+            MonitoringConfig::of(&settings).components,
+            [Component::Etcd, Component::ControllerManager]
+        );
     }
 }

@@ -13,7 +13,7 @@ use linux::netlink::RouteWatch;
 
 use crate::data_dir::Directory;
 use crate::ip::dual_stack::NodeIps;
-use crate::ip::ranges::Ranges;
+use crate::ip::ranges::{Range, Ranges};
 use crate::ip::routing;
 use crate::problems::Problem;
 use crate::settings::k3s_options::K3sNodeOptions;
@@ -72,6 +72,12 @@ pub fn implied(options: &K3sNodeOptions, is_ipv4: bool, present: Option<IpAddr>)
 pub fn of_machine() -> Vec<IpAddr> {
     let all = [true, false].into_iter().filter_map(interfaces::list).flatten();
     all.filter(|own| own.is_usable() && !own.is_virtual()).map(|own| own.address()).collect()
+}
+
+/// An address of this machine in a CIDR.
+pub fn within(cidr: Range) -> Option<IpAddr> {
+    let all = interfaces::list(cidr.address.is_ipv4())?;
+    all.iter().filter(|own| own.is_usable()).map(LocalAddress::address).find(|own| cidr.contains(*own))
 }
 
 fn was_local(settings: &Settings) -> bool {

@@ -10,8 +10,7 @@ use client::Client;
 use component_base::endpoints::Peer;
 use component_base::guard::{self, Guard};
 use component_base::reviews::Lifetimes;
-use controllers::built_in_components::Component;
-use http::{Request, StatusCode, header};
+use http::{Request, StatusCode};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
@@ -49,23 +48,13 @@ impl Access {
         Access { tokens, kubelet, addresses: AddressCache::default() }
     }
 
-    /// `is_on_node_ip` says that the port is outside the pod network.
-    pub async fn check(
-        &self,
-        (component, is_on_node_ip): (Component, bool),
-        request: &Request<()>,
-        peer: &Peer,
-    ) -> Result<(), StatusCode> {
-        if request.headers().contains_key(header::AUTHORIZATION) {
-            return self.tokens.check(request, &peer.chain).await;
-        }
-        // Upstream's other three have no authentication, so their usual scrapers send no token.
-        if matches!(component, Component::ControllerManager | Component::Scheduler) {
-            return Err(StatusCode::UNAUTHORIZED);
-        }
-        let address = peer.address.ip().to_canonical();
-        let lookup = scrapers::ask_servers(&self.kubelet, address, is_on_node_ip);
-        match self.addresses.is_allowed((address, is_on_node_ip), lookup).await {
+    pub async fn check_token(&self, request: &Request<()>, peer: &Peer) -> Result<(), StatusCode> {
+        self.tokens.check(request, &peer.chain).await
+    }
+
+    /// Passes if a pod with the permission has that address.
+    pub async fn check_address(&self, address: IpAddr) -> Result<(), StatusCode> {
+        match self.addresses.is_allowed(address, scrapers::ask_servers(&self.kubelet, address)).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(StatusCode::UNAUTHORIZED),
             Err(error) => {
@@ -76,11 +65,9 @@ impl Access {
     }
 }
 
-type Key = (IpAddr, bool);
-
 /// The last decision about each address, with its time.
 struct AddressCache {
-    decisions: Mutex<BTreeMap<Key, (bool, Instant)>>,
+    decisions: Mutex<BTreeMap<IpAddr, (bool, Instant)>>,
     /// Anyone can cause a lookup, so there is one at a time.
     lookups: Semaphore,
 }
@@ -92,12 +79,12 @@ impl Default for AddressCache {
 }
 
 impl AddressCache {
-    fn decisions(&self) -> MutexGuard<'_, BTreeMap<Key, (bool, Instant)>> {
+    fn decisions(&self) -> MutexGuard<'_, BTreeMap<IpAddr, (bool, Instant)>> {
         self.decisions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn is_allowed(&self, key: Key, lookup: impl Future<Output = Result<bool>>) -> Result<bool> {
-        let last = self.decisions().get(&key).map(|(is_allowed, at)| (*is_allowed, at.elapsed()));
+    async fn is_allowed(&self, address: IpAddr, lookup: impl Future<Output = Result<bool>>) -> Result<bool> {
+        let last = self.decisions().get(&address).map(|(is_allowed, at)| (*is_allowed, at.elapsed()));
         if let Some((is_allowed, age)) = last
             && age < if is_allowed { LIFETIMES.allowed } else { LIFETIMES.denied }
         {
@@ -113,7 +100,7 @@ impl AddressCache {
                 if decisions.len() >= MAX_ADDRESSES {
                     decisions.retain(|_, (is_allowed, at)| *is_allowed && at.elapsed() < OUTAGE_GRACE);
                 }
-                decisions.insert(key, (is_allowed, Instant::now()));
+                decisions.insert(address, (is_allowed, Instant::now()));
                 Ok(is_allowed)
             }
             Err(_) if last.is_some_and(|(is_allowed, age)| is_allowed && age < OUTAGE_GRACE) => Ok(true),
@@ -151,11 +138,7 @@ mod tests {
                     None => std::future::pending().await,
                 }
             };
-            assert_eq!(
-                cache.is_allowed(([10, 0, 0, 1].into(), false), lookup).await.ok(),
-                expect,
-                "step {step}"
-            );
+            assert_eq!(cache.is_allowed([10, 0, 0, 1].into(), lookup).await.ok(), expect, "step {step}");
         }
     }
 }

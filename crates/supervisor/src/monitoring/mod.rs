@@ -1,4 +1,4 @@
-//! Gives each component of the node its own metrics endpoint, on upstream's port, while something asks for it
+//! Gives each component of the machine its own metrics endpoint, on upstream's port, while something asks for it
 //! (docs/decisions/0044-monitoring.md).
 //!
 //! ```text
@@ -8,21 +8,24 @@
 //! ```
 
 mod access;
+mod nodeless;
 mod plan;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::core::v1::Node;
 use api::discovery::v1::EndpointSlice;
+use arc_swap::ArcSwap;
 use client::{Client, Event, Informer, Object as _, Patch, SharedInformers};
 use component_base::endpoints::{self, Peer, Reply, Scheme, Service, TlsSource};
 use controllers::built_in_components::{ANNOTATION, Component, NAMESPACE};
-use http::{Method, Request, StatusCode};
+use http::{Method, Request, StatusCode, header};
 use machine::configs::monitoring::MonitoringConfig;
 use machine::problems::{Problem, Problems};
 use tasks::Tasks;
@@ -31,15 +34,16 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
 use traffic::Traffic;
 
-use crate::component_metrics::ControlPlaneMetrics;
+use crate::control_plane::Admin;
 use access::Access;
 use plan::Port;
+pub use witness::start as start_on_witness;
 
 const RETRY: Duration = Duration::from_secs(3);
 const API_TIMEOUT: Duration = Duration::from_secs(15);
 const SUBJECT: &str = "metrics ports";
 
-/// What the kubelet lends to these ports.
+/// What the kubelet lends to these ports. A server without one has the same credentials.
 pub struct NodeIdentity {
     pub name: String,
     pub client: Client,
@@ -49,7 +53,12 @@ pub struct NodeIdentity {
 /// Where the metrics come from.
 pub struct Sources {
     /// Only on a server.
-    pub control_plane: Option<Arc<ControlPlaneMetrics>>,
+    pub admin: Option<Admin>,
+    /// Only on a node.
+    pub node: Option<NodeSources>,
+}
+
+pub struct NodeSources {
     pub proxy: components::proxy::health::ProxyMetrics,
     /// Where the proxy serves its metrics itself.
     pub proxy_port: Option<SocketAddr>,
@@ -59,17 +68,22 @@ pub struct Sources {
 impl Sources {
     /// `None` while the component does not run.
     async fn page(&self, component: Component) -> Option<String> {
-        let control_plane = self.control_plane.as_deref();
+        let (control_plane, node) = (self.admin.as_ref().map(|admin| &admin.metrics), self.node.as_ref());
         match component {
             Component::Etcd => Some(control_plane?.store.get()?.page()),
             Component::ControllerManager => Some(control_plane?.controllers.page("kube-controller-manager")),
             Component::Scheduler => Some(control_plane?.scheduler.page("kube-scheduler")),
-            Component::Proxy => Some(self.proxy.page()),
+            Component::Proxy => Some(node?.proxy.page()),
             Component::Dns => {
-                let page = exposition::filter_families(&self.traffic.metrics().await, is_of_dns_port);
+                let page = exposition::filter_families(&node?.traffic.metrics().await, is_of_dns_port);
                 Some(page).filter(|page| !page.is_empty())
             }
         }
+    }
+
+    /// `None` on a worker, with an external etcd, and until the store is open.
+    fn store(&self) -> Option<&etcd::Store> {
+        Some(&self.admin.as_ref()?.metrics.store.get()?.store)
     }
 }
 
@@ -86,6 +100,8 @@ struct Monitoring {
     problems: Problems,
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
+    /// For the components with a listed port on the node IP, this node's address in the pod network.
+    redirects: ArcSwap<BTreeMap<Component, IpAddr>>,
     ports_changed: Arc<Notify>,
     node_changed: Arc<Notify>,
 }
@@ -119,6 +135,9 @@ pub fn start(
             changed.notify_one();
         }
     });
+    if let Some(admin) = &sources.admin {
+        nodeless::start(&config, &node.name, admin, informers, tasks);
+    }
     let access = Access::new(node.client.clone());
     let this = Arc::new(Monitoring {
         config,
@@ -128,6 +147,7 @@ pub fn start(
         problems,
         nodes,
         slices,
+        redirects: ArcSwap::default(),
         ports_changed,
         node_changed,
     });
@@ -146,8 +166,8 @@ impl Monitoring {
 
     async fn keep_annotation(&self) {
         loop {
-            if let Some(node) = self.own_node()
-                && let Some(address) = plan::address(&self.config, &node)
+            if let Some(node) = self.own_node().filter(|_| self.config.is_node)
+                && let Some(address) = plan::address(&self.config, Some(&*node))
                 && let value = plan::annotation(&self.config, address)
                 && node.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION)) != Some(&value)
             {
@@ -163,9 +183,17 @@ impl Monitoring {
     }
 
     fn desired_ports(&self) -> BTreeSet<Port> {
-        let address = self.own_node().and_then(|node| plan::address(&self.config, &node));
+        let address = plan::address(&self.config, self.own_node().as_deref());
         let mut ports = plan::listed(&self.config, address, &self.slices.store().list_namespace(NAMESPACE));
-        if let Some(metrics) = &self.sources.control_plane {
+        let in_pod_network = || match self.config.has_bridge {
+            true => address,
+            false => machine::node_address::within(self.config.pod_cidr),
+        };
+        let masqueraded = plan::masqueraded(&self.config, &ports).into_iter();
+        let redirects = BTreeMap::from_iter(masqueraded.filter_map(|it| Some((it, in_pod_network()?))));
+        ports.extend(redirects.clone());
+        self.redirects.store(Arc::new(redirects));
+        if let Some(Admin { metrics, .. }) = &self.sources.admin {
             let is_listed = ports.iter().any(|(component, _)| *component == Component::Scheduler);
             metrics.is_scheduler_listed.store(is_listed, Ordering::Relaxed);
         }
@@ -174,7 +202,7 @@ impl Monitoring {
             let covers = |it: SocketAddr| {
                 it.port() == component.port() && (it.ip().is_unspecified() || it.ip() == *ip)
             };
-            self.sources.proxy_port.is_some_and(covers)
+            self.sources.node.as_ref().and_then(|node| node.proxy_port).is_some_and(covers)
         };
         ports.retain(|port| !is_open_already(port));
         ports
@@ -206,7 +234,7 @@ impl Monitoring {
                 }
             }
             if failures != reported {
-                self.report(&failures);
+                report(&self.problems, &failures);
                 reported = failures;
             }
             tokio::select! {
@@ -216,37 +244,59 @@ impl Monitoring {
         }
     }
 
-    fn report(&self, failures: &[String]) {
-        if failures.is_empty() {
-            return self.problems.clear(SUBJECT);
-        }
-        let remedy = "stop the program that has the port; until then, Prometheus does not get these metrics";
-        self.problems.report(&Problem::warning(SUBJECT, failures.join("; "), remedy));
-    }
-
     fn service(self: &Arc<Self>, port: Port) -> Service {
         let this = self.clone();
         Arc::new(move |request, peer| {
             let this = this.clone();
-            Box::pin(async move {
-                this.respond(port, request, peer).await.map_or_else(Reply::error, Reply::metrics)
-            })
+            Box::pin(async move { this.respond(port, request, peer).await.unwrap_or_else(Reply::error) })
         })
     }
 
-    async fn respond(
-        &self,
-        (component, ip): Port,
-        request: Request<()>,
-        peer: Peer,
-    ) -> Result<String, StatusCode> {
-        if request.uri().path() != "/metrics" {
-            return Err(StatusCode::NOT_FOUND);
+    async fn respond(&self, port: Port, request: Request<()>, peer: Peer) -> Result<Reply, StatusCode> {
+        check_path(&request)?;
+        let (component, client) = (port.0, peer.address.ip().to_canonical());
+        if request.headers().contains_key(header::AUTHORIZATION) {
+            self.access.check_token(&request, &peer).await?;
+        } else if !component.is_scraped_without_token() {
+            return Err(StatusCode::UNAUTHORIZED);
+        } else if let Some(endpoint) = self.redirect(port, client) {
+            return Ok(Reply::metrics_at(endpoint));
+        } else if let Err(status) = self.access.check_address(client).await {
+            // Without a pod network, a machine cannot tell one masqueraded pod from another.
+            let store = self.sources.store().filter(|_| !self.config.is_node);
+            return store.map(witness::health).ok_or(status);
         }
-        if !matches!(*request.method(), Method::GET | Method::HEAD) {
-            return Err(StatusCode::METHOD_NOT_ALLOWED);
-        }
-        self.access.check((component, self.config.node_ips.contains(&ip)), &request, &peer).await?;
-        self.sources.page(component).await.ok_or(StatusCode::SERVICE_UNAVAILABLE)
+        self.sources.page(component).await.map(Reply::metrics).ok_or(StatusCode::SERVICE_UNAVAILABLE)
     }
+
+    /// A pod reaches the IP of another node with the address of its own node. At the result, it has its own.
+    fn redirect(&self, (component, ip): Port, client: IpAddr) -> Option<SocketAddr> {
+        let is_its_node = |node: &Arc<Node>| node.name() != self.node.name && plan::has_address(node, client);
+        if !self.config.node_ips.contains(&ip) || !self.nodes.store().list().iter().any(is_its_node) {
+            return None;
+        }
+        let address = self.redirects.load().get(&component).copied();
+        if address.is_none() {
+            // Another CNI plugin may have added its address meanwhile.
+            self.ports_changed.notify_one();
+        }
+        Some(SocketAddr::new(address?, component.port()))
+    }
+}
+
+fn check_path(request: &Request<()>) -> Result<(), StatusCode> {
+    if request.uri().path() != "/metrics" {
+        return Err(StatusCode::NOT_FOUND);
+    }
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    if is_read { Ok(()) } else { Err(StatusCode::METHOD_NOT_ALLOWED) }
+}
+
+/// Reports the ports that cannot be opened, or clears the report.
+fn report(problems: &Problems, failures: &[String]) {
+    if failures.is_empty() {
+        return problems.clear(SUBJECT);
+    }
+    let remedy = "stop the program that has the port; until then, Prometheus does not get these metrics";
+    problems.report(&Problem::warning(SUBJECT, failures.join("; "), remedy));
 }

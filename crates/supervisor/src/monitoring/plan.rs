@@ -13,11 +13,11 @@ pub type Port = (Component, IpAddr);
 
 /// Where Services find the components: on the pod bridge, which pods reach without being masqueraded. `None` until
 /// the node has a pod CIDR.
-pub fn address(config: &MonitoringConfig, node: &Node) -> Option<IpAddr> {
+pub fn address(config: &MonitoringConfig, node: Option<&Node>) -> Option<IpAddr> {
     if !config.has_bridge {
         return config.node_ips.first().copied();
     }
-    network::cni::gateway(&node.spec.as_ref()?.pod_cidr.as_ref()?.parse::<linux::netlink::IpNet>().ok()?)
+    network::cni::gateway(&node?.spec.as_ref()?.pod_cidr.as_ref()?.parse::<linux::netlink::IpNet>().ok()?)
 }
 
 /// The value of the Node's annotation.
@@ -55,6 +55,19 @@ pub fn listed(
     ports
 }
 
+/// The components with a port on the node IP that scrapers without a token are sent to.
+pub fn masqueraded(config: &MonitoringConfig, listed: &BTreeSet<Port>) -> Vec<Component> {
+    let is_masqueraded = |(component, ip): &&Port| {
+        config.is_node && component.is_scraped_without_token() && config.node_ips.contains(ip)
+    };
+    listed.iter().filter(is_masqueraded).map(|(component, _)| *component).collect()
+}
+
+pub fn has_address(node: &Node, address: IpAddr) -> bool {
+    let mut all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    all.any(|it| it.address.parse() == Ok(address))
+}
+
 #[cfg(test)]
 mod tests {
     use tree::{Value, json};
@@ -67,11 +80,14 @@ mod tests {
         let mut config = MonitoringConfig {
             components: vec![Component::Dns, Component::Proxy],
             node_ips: vec![ip("192.0.2.1")],
+            is_node: true,
             has_bridge: true,
+            pod_cidr: "10.244.0.0/16".parse().unwrap(),
+            is_replicated: false,
             always_open: Vec::new(),
         };
         let node = tree::from_value(json!({"spec": {"podCIDR": "10.244.3.0/24"}})).unwrap();
-        let bridge = address(&config, &node);
+        let bridge = address(&config, Some(&node));
         assert_eq!(annotation(&config, bridge.unwrap()), "10.244.3.1:9153,10.244.3.1:10249");
         let slice = |port: i32, endpoint: Value| {
             let slice = json!({"addressType": "IPv4", "ports": [{"port": port}], "endpoints": [endpoint]});
@@ -86,7 +102,10 @@ mod tests {
         ];
         let expect = [(Component::Dns, ip("10.244.3.1")), (Component::Proxy, ip("192.0.2.1"))];
         assert_eq!(listed(&config, bridge, &slices), expect.into());
+        let mut ports = listed(&config, bridge, &slices);
+        ports.insert((Component::Scheduler, ip("192.0.2.1")));
+        assert_eq!(masqueraded(&config, &ports), [Component::Proxy]);
         config.has_bridge = false;
-        assert_eq!(address(&config, &node), Some(ip("192.0.2.1")));
+        assert_eq!(address(&config, Some(&node)), Some(ip("192.0.2.1")));
     }
 }
