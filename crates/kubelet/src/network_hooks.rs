@@ -1,4 +1,4 @@
-//! Calls from the kubelet into a pod network in the same process. Upstream's kubelet needs none, because a
+//! Calls from the kubelet into the built-in pod network. Upstream's kubelet needs none, because a
 //! CNI plugin can delay the sandbox itself, and has metrics of its own.
 
 use std::net::IpAddr;

@@ -11,6 +11,7 @@ use addons::dns_objects;
 use anyhow::{Context, Result, bail, ensure};
 use api::core::v1::Node;
 use client::{Access, Client, HttpTransport, SharedInformers};
+use components::kubelet::network_gate;
 use components::world::World;
 use machine::Directory;
 use machine::configs::network::{HOST_RESOLV_CONF, firewall_config, routes_mode};
@@ -86,7 +87,7 @@ impl NetworkPod {
 
     /// Runs until the shutdown.
     pub async fn run(self, world: World, tasks: Tasks) -> Result<()> {
-        // This kubelet would start isolated pods all the same, so the node gets no network.
+        // Upstream's kubelet would start isolated pods all the same, so the node gets no network.
         ensure!(
             cni::has_bridge_netfilter(),
             "the kernel has no bridge netfilter: on the node, run `modprobe br_netfilter`, and list it in /etc/modules-load.d"
@@ -127,8 +128,10 @@ impl NetworkPod {
 
         let (sender, gateway) = watch::channel(None);
         let report = |bridge: cni::BridgeState| _ = sender.send_replace(bridge.gateways.first().copied());
+        let guard = Arc::new(cni::SourceGuard::new(cni.clone()));
+        // Before the CNI configuration exists, and so before any pod does.
+        let (listener, gate) = (network_gate::bind(Path::new(STATE_DIR))?, gate(&guard, policies.clone()));
         let dns = NodeDns { config: &self.config, informers: &informers, services, policies };
-        let guard = cni::SourceGuard::new(cni.clone());
         tokio::select! {
             () = tasks.shutdown().cancelled() => Ok(()),
             result = cni::reconcile_bridge(cni, &self.node_name, &nodes, &status, report) => {
@@ -136,9 +139,25 @@ impl NetworkPod {
             }
             () = firewall::maintain(firewall, &self.node_name, &nodes, &status) => Ok(()),
             result = guard.follow_leases(&status) => result.context("filtering the source addresses of pods"),
+            result = network_gate::serve(listener, gate) => result,
             result = dns.serve(gateway, &world, &tasks), if self.config.has_dns => result,
         }
     }
+}
+
+/// What Corten's kubelet waits for, as on any other node: a pod's source filter, and its NetworkPolicy rules.
+fn gate(guard: &Arc<cni::SourceGuard>, policies: Option<policy::Handle>) -> kubelet::NetworkGate {
+    let guard = guard.clone();
+    Box::new(move |pod, addresses| {
+        let (guard, policies) = (guard.clone(), policies.clone());
+        Box::pin(async move {
+            guard.filter_new_pods().await.map_err(|error| error.chain())?;
+            match policies {
+                Some(policies) => policies.admit(&pod, &addresses).await,
+                None => Ok(()),
+            }
+        })
+    })
 }
 
 /// The node's own DNS server. NetworkPolicies that allow the cluster DNS would not allow that of another node.

@@ -20,7 +20,7 @@ const NOT_ENDED: &str = "status.phase!=Succeeded,status.phase!=Failed";
 
 /// The servers' side of [`ask_servers`]. The caller fills `server` once it exists.
 pub fn handler(server: Arc<OnceLock<Weak<ApiServer>>>) -> ScraperCheck {
-    ScraperCheck(Arc::new(move |address, _| {
+    ScraperCheck(Arc::new(move |address| {
         let server = server.get().and_then(Weak::upgrade);
         let admin = server.map(|server| transport::client(&server, ADMIN, &ADMIN_GROUPS, "corten"));
         Box::pin(async move {

@@ -12,12 +12,12 @@ use crate::body::Body;
 use crate::request::Query;
 use crate::response;
 
-/// It takes the parameters `address` and `masqueraded`, and responds with `true` or `false`.
+/// It takes the parameter `address`, and responds with `true` or `false`.
 pub const PATH: &str = "/corten/v1/metrics-readers";
 
-type Check = dyn Fn(IpAddr, bool) -> BoxFuture<'static, Result<bool, String>> + Send + Sync;
+type Check = dyn Fn(IpAddr) -> BoxFuture<'static, Result<bool, String>> + Send + Sync;
 
-/// Takes a client's address, and whether it may be that of a node which has masqueraded the pod.
+/// Takes a client's address.
 #[derive(Clone)]
 pub struct ScraperCheck(pub Arc<Check>);
 
@@ -35,8 +35,7 @@ impl ScraperCheck {
         let address = query.all("address").next().and_then(|address| address.parse().ok());
         let address =
             address.ok_or_else(|| Status::failure(400, "BadRequest", "address: expected an IP address"))?;
-        let is_masqueraded = query.all("masqueraded").any(|value| value == "true");
-        let is_allowed = self.0(address, is_masqueraded).await.map_err(Status::internal)?;
+        let is_allowed = self.0(address).await.map_err(Status::internal)?;
         Ok(response::bytes(200, "application/json", is_allowed.to_string()))
     }
 }

@@ -8,6 +8,7 @@ pub mod in_process;
 mod installer_tests;
 mod kernel;
 pub mod metrics;
+pub mod network_gate;
 mod node_flags;
 pub mod reservations;
 mod resource_flags;
@@ -450,6 +451,9 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
             .await
             .context("starting the kubelet")?;
         metrics::add_process(&kubelet);
+        kubelet.add_network_gate(Box::new(|pod, addresses| {
+            Box::pin(network_gate::ask(Path::new(network_gate::STATE_DIR), pod, addresses))
+        }));
         kubelet.run(tasks.shutdown().clone()).await;
         Ok(())
     })

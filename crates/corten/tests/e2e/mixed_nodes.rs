@@ -178,6 +178,20 @@ fn a_kubeadm_node_joins_up_and_takes_the_settings_of_installers() {
     eventually("only that node has the add-ons", || server.sh(nodes_of_pods).is("node-2 node-2"));
     check_pod_network(&server, &worker);
 
+    step("no container starts without the network's consent");
+    let socket = "/var/lib/corten-pod-network/gate.v1.sock";
+    worker.sh(&format!("mv {socket} {socket}.real; touch {socket}")).ok();
+    let place = r#"--overrides '{"spec": {"nodeName": "node-2", "terminationGracePeriodSeconds": 0}}'"#;
+    server.sh(&format!("kubectl run held --image e2e.local/busybox:1 {place} --command -- sleep 600")).ok();
+    eventually("it waits", || server.sh("kubectl get events | grep 'pod/held.*waits for this node'").done());
+    let phase = || server.sh("kubectl get pod held -o jsonpath='{.status.phase}'");
+    phase().is("Pending").unwrap();
+    worker.sh(&format!("mv {socket}.real {socket}")).ok();
+    // A change has it synced without its back-off.
+    server.sh("kubectl label pod held a=b").ok();
+    eventually("it runs", || phase().is("Running"));
+    server.sh("kubectl delete pod held").ok();
+
     step("the kubelet starts again with more settings");
     std::fs::write(worker.path("more.yaml"), MORE_CONFIG).unwrap();
     std::fs::write(worker.path("pods.yaml"), POD_LIST).unwrap();

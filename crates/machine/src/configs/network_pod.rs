@@ -8,7 +8,7 @@ use crate::settings::options::{Feature, PodNetworkMode};
 
 /// The node's directory for address leases, the WireGuard key and the last configuration. The names of its
 /// interfaces and tables derive from it.
-pub const STATE_DIR: &str = "/var/lib/corten-pod-network";
+pub const STATE_DIR: &str = components::kubelet::network_gate::STATE_DIR;
 pub const CNI_DIR: &str = "/etc/cni/net.d";
 
 /// The servers write it into the DaemonSet as JSON. A node may have another release, so fields are only ever
