@@ -148,7 +148,7 @@ pub fn check(a: &Host, b: &Host, c: &Host, token: &str) {
     for host in [b, c] {
         as_host(host, &format!("-L {exposed}")).fails().has(&["401"]);
     }
-    a.kubectl(&["delete", "-f", "-"], &by_hand).ok();
+    a.kubectl(&["delete", "--ignore-not-found", "-f", "-"], &by_hand).ok();
 
     step("the values follow what the cluster does");
     in_pod(a, "other", "for n in 1 2 3; do nslookup -type=mx nothing.cluster.local.; done; true").ok();

@@ -79,6 +79,7 @@ const PODS: &str = r#"for n in 1 2; do
 done"#;
 
 const POLICIES: &str = "kubectl apply -f - <<END
+---
 {apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, spec: {podSelector: {matchLabels: {run: server-2}}}}
 ---
 apiVersion: networking.k8s.io/v1

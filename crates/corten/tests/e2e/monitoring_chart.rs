@@ -58,6 +58,8 @@ spec:
   - name: c
     image: e2e.local/busybox:1
     command: [sh, -c, "while sleep 1; do nslookup kubernetes.default.svc.cluster.local; done >/data/log"]
+    # Only a container with a limit has the series of CPU throttling.
+    resources: {requests: {cpu: 10m}, limits: {cpu: 1}}
     volumeMounts: [{name: data, mountPath: /data}]
 "#;
 
@@ -119,6 +121,15 @@ fn scrape_config(monitor: &Value, number: usize, endpoint: &Value) -> Value {
     config
 }
 
+/// etcd's alerts about latency keep their own. On a busy machine, one slow sample meets their condition for minutes.
+fn delay(alert: &Value) -> Value {
+    let name = alert["alert"].as_str().unwrap();
+    match name.starts_with("etcd") && (name.ends_with("Slow") || name.ends_with("Durations")) {
+        true => alert["for"].clone(),
+        false => json!(format!("{}s", ALERT_DELAY.as_secs())),
+    }
+}
+
 /// The files of Prometheus' configuration. JSON is YAML.
 fn configuration(chart: &[Value]) -> [(&'static str, Value); 2] {
     // The others monitor the chart's own pods.
@@ -143,7 +154,7 @@ fn configuration(chart: &[Value]) -> [(&'static str, Value); 2] {
             // Without the annotations, whose templates may need a newer Prometheus.
             true => json!({
                 "alert": rule["alert"], "expr": rule["expr"], "labels": rule["labels"],
-                "for": format!("{}s", ALERT_DELAY.as_secs()),
+                "for": delay(rule),
             }),
             false => rule.clone(),
         });
@@ -156,7 +167,7 @@ fn configuration(chart: &[Value]) -> [(&'static str, Value); 2] {
 fn objects(chart: &[Value], nodes: &[&Host], folder: &std::path::Path) -> Value {
     let account = &of_kind(chart, "Prometheus").next().unwrap()["spec"]["serviceAccountName"];
     let is_needed = |object: &&Value| match object["kind"].as_str() {
-        Some("Service") => object["metadata"]["namespace"] == "kube-system",
+        Some("Service" | "Endpoints") => object["metadata"]["namespace"] == "kube-system",
         Some("ServiceAccount" | "ClusterRole" | "ClusterRoleBinding") => {
             object["metadata"]["name"] == *account
         }
@@ -285,6 +296,7 @@ impl<'a> Prometheus<'a> {
             std::thread::sleep(ALERT_DELAY);
             self.right_alerts(expected, possible).unwrap();
         }
+        println!("later: {:#?}", self.query("ALERTS", &["alertstate", "alertname", "job"]).unwrap());
     }
 }
 
@@ -346,7 +358,8 @@ fn the_charts_targets_rules_and_dashboards_work() {
     let [a, b, c, w] = &lan.hosts[..] else { unreachable!() };
     step("one server and a worker, on which Prometheus runs");
     a.found(&[]);
-    w.join(&a.token(&[])).ok();
+    // The test's own tmpfs, since the machine's disk may be nearly full.
+    w.join(&[a.token(&[]), vec!["--default-local-storage-path=/dev/shm/volumes".to_owned()]].concat()).ok();
     let prometheus = Prometheus::start((&chart, &program), &lan, a, &[a, b, c, w]);
     prometheus.until_up([1, 2, 1, 1, 2, 1, 6]);
 
