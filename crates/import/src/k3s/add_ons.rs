@@ -76,6 +76,7 @@ pub struct Editor<'a> {
 
 impl Editor<'_> {
     pub fn run(mut self, places: &Places) {
+        self.keep_helm_image();
         self.dns();
         if self.gives_way("metrics-server", None) {
             self.replace("metrics-server", |_, object| METRICS_SERVER.contains(&add_on_of(object)));
@@ -128,6 +129,20 @@ impl Editor<'_> {
     fn replace(&mut self, what: &str, is_part: impl Fn(&str, &Value) -> bool) {
         if self.objects.remove(is_part) > 0 {
             self.report.step(format!("remove {what}, which is built in"));
+        }
+    }
+
+    /// A machine without internet has only the image that k3s has used.
+    fn keep_helm_image(&mut self) {
+        let jobs = self.objects.below("jobs/").filter(|job| name(job).starts_with("helm-install-"));
+        let images = jobs.map(|job| text(&job["spec"]["template"]["spec"]["containers"][0]["image"]));
+        let with_version = images.filter_map(|image| {
+            let (_, tag) = image.split_once("/klipper-helm:v")?;
+            Some((Vec::from_iter(tag.split(['.', '-']).map_while(|part| part.parse::<u32>().ok())), image))
+        });
+        // Earlier ones have no program named `helm`.
+        if let Some((_, image)) = with_version.max().filter(|(version, _)| *version >= vec![0, 9]) {
+            self.config.set_default("helm-job-image", image);
         }
     }
 

@@ -76,6 +76,22 @@ fn edit_and_report(more: &str, disabled: &[&str], skipped: &[&'static str]) -> (
 }
 
 #[test]
+fn the_newest_helm_image_of_k3s_stays_in_use() {
+    let image_with = |tags: &[&str]| {
+        let job = |tag: &&str| {
+            format!(
+                "jobs/a/{tag}: {{metadata: {{name: helm-install-a}}, \
+                 spec: {{template: {{spec: {{containers: [{{image: 'own.test/rancher/klipper-helm:{tag}'}}]}}}}}}}}\n"
+            )
+        };
+        edit(&String::from_iter(tags.iter().map(job)), &[], &[]).1.get("helm-job-image").map(str::to_owned)
+    };
+    let newest = image_with(&["v0.9.8-build1", "v0.10.0-build2", "v0.8.4-build3"]);
+    assert_eq!(newest.as_deref(), Some("own.test/rancher/klipper-helm:v0.10.0-build2"));
+    assert_eq!(image_with(&["v0.8.4-build3"]), None);
+}
+
+#[test]
 fn the_add_ons_give_way_and_the_users_objects_stay() {
     let (objects, config) = edit("", &[], &[]);
     let expected = "apiextensions.k8s.io/customresourcedefinitions/gateways configmaps/default/mine ingress/a/web \
