@@ -12,8 +12,10 @@ use apimachinery::codec::yaml;
 use super::folder::{self, Entry, Listing};
 use super::parse;
 
+/// Also in another case, which Kustomize does not accept: the build then fails, and the objects stay.
 pub fn has_file_name(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| kustomize::FILE_NAMES.iter().any(|own| name == *own))
+    path.file_name()
+        .is_some_and(|name| kustomize::FILE_NAMES.iter().any(|own| name.eq_ignore_ascii_case(own)))
 }
 
 /// A file of that name with other objects is a plain manifest. Flux has a kind Kustomization, and a server that
@@ -194,6 +196,10 @@ mod tests {
             (&[("prod.skip", "")], "prod=Skipped"),
             (&[("prod/Kustomization.skip", ""), ("prod/patch.yaml", MAP)], "prod=Skipped"),
             (&[("prod/Kustomization", "")], both_fail),
+            (
+                &[("test/Kustomization.yaml", OVERLAY)],
+                "prod/Kustomization=BuildFailure test/Kustomization.yaml=BuildFailure",
+            ),
             (&[("prod/Kustomization", "resources: [../bsae]")], both_fail),
             (&[("base/kustomization.yaml", "resources: [map.yaml, ../prod]")], both_fail),
             (&[("prod/Kustomization", "resources: [../base, .]")], both_fail),
