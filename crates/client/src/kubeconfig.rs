@@ -221,7 +221,7 @@ impl Access {
         } else {
             return Ok(None);
         };
-        let mut value = HeaderValue::from_str(&value)
+        let mut value = HeaderValue::from_bytes(value.as_bytes())
             .map_err(|error| TransportError::config("using the token", error))?;
         value.set_sensitive(true);
         Ok(Some(value))
@@ -524,6 +524,13 @@ contexts:
             assert_eq!(access.server, server);
             assert_eq!(access.bearer().unwrap(), expect.map(HeaderValue::from_static), "{given}");
         }
+    }
+
+    #[test]
+    fn a_token_may_have_any_letter() {
+        let text = "clusters:\n- cluster: {server: 'https://h'}\nusers:\n- user: {token: clé}\n";
+        let access = Access::from_kubeconfig_text(text, Path::new(""), None).unwrap();
+        assert_eq!(access.bearer().unwrap().unwrap().as_bytes(), "Bearer clé".as_bytes());
     }
 
     #[test]

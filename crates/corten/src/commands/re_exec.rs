@@ -27,7 +27,7 @@ fn execve(command: &Command) -> io::Result<std::convert::Infallible> {
         .into_iter()
         .filter_map(|(name, value)| Some(c_string(&[name, value?].join(OsStr::new("=")))))
         .collect();
-    Ok(nix::unistd::execve(&c_string(command.get_program())?, &arguments?, &variables?)?)
+    nix::unistd::execve(&c_string(command.get_program())?, &arguments?, &variables?).map_err(Into::into)
 }
 
 #[cfg(test)]
