@@ -56,8 +56,8 @@ impl S3Client {
             insecure_skip_tls_verify: target.skip_verify,
             ..Access::default()
         };
-        let transport =
-            HttpTransport::new(access.or_proxy_of_environment()).context("setting up the S3 client")?;
+        let transport = HttpTransport::for_downloads(access.or_proxy_of_environment())
+            .context("setting up the S3 client")?;
         Ok(S3Client { target, transport, has_had_response: AtomicBool::new(false) })
     }
 

@@ -28,8 +28,8 @@ pub const PATH: &str = "/corten/v1/tunnel";
 pub const PROTOCOL: &str = "corten-tunnel/1";
 /// Behind a load balancer, a node names the `IP:port` of the server that it wants. The others respond with 421.
 pub const SERVER_HEADER: &str = "corten-server";
-/// How much of one stream is buffered for a slow reader.
-pub const STREAM_WINDOW: u32 = 1 << 20;
+/// How much of one stream is sent per round trip, and buffered for a slow reader. It is Go's default.
+pub const STREAM_WINDOW: u32 = 4 << 20;
 /// Covers the windows of all streams, so that a stalled one blocks no other.
 pub const CONNECTION_WINDOW: u32 = 1 << 30;
 pub const PING_TIMEOUT: Duration = Duration::from_secs(20);

@@ -33,6 +33,18 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of idle HTTP/1.1 connections.
 const MAX_IDLE_CONNECTIONS: usize = 16;
+/// A stream's window is Go's.
+const API_WINDOWS: Windows = Windows { stream: 4 << 20, connection: 16 << 20 };
+/// One download reaches 1.3 Gbit/s with a round trip of 100 ms.
+const DOWNLOAD_WINDOWS: Windows = Windows { stream: 16 << 20, connection: 32 << 20 };
+
+/// HTTP/2's receive windows, in bytes. A server sends at most one window per round trip, and a slow reader
+/// makes the client buffer that much.
+#[derive(Clone, Copy)]
+struct Windows {
+    stream: u32,
+    connection: u32,
+}
 
 /// A transport to one server. Connections are opened on demand and shared. They are replaced when they break,
 /// or when a certificate changes in its file or from a plugin.
@@ -49,6 +61,7 @@ struct Inner {
     prefix: String,
     proxy: Option<Proxy>,
     custom_dialer: Option<Dial>,
+    windows: Windows,
     state: Mutex<State>,
     /// Locked while dialing, so that concurrent requests share one connection.
     dialing: tokio::sync::Mutex<()>,
@@ -87,6 +100,19 @@ impl HttpTransport {
 
     /// As [`HttpTransport::new`], with an optional custom dialer, which overrides the configured proxy.
     pub fn through(access: Access, custom_dialer: Option<Dial>) -> Result<HttpTransport, TransportError> {
+        HttpTransport::with_windows(access, custom_dialer, API_WINDOWS)
+    }
+
+    /// As [`HttpTransport::new`], for large responses from a distant server, such as layers and backups.
+    pub fn for_downloads(access: Access) -> Result<HttpTransport, TransportError> {
+        HttpTransport::with_windows(access, None, DOWNLOAD_WINDOWS)
+    }
+
+    fn with_windows(
+        access: Access,
+        custom_dialer: Option<Dial>,
+        windows: Windows,
+    ) -> Result<HttpTransport, TransportError> {
         let server: Uri = access
             .server
             .parse()
@@ -101,6 +127,7 @@ impl HttpTransport {
             proxy: proxy.map_err(|error| TransportError::config("reading the proxy's URL", error))?,
             host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
             custom_dialer,
+            windows,
             port,
             authority: server.authority().map(ToString::to_string).unwrap_or_default(),
             prefix: server.path().trim_end_matches('/').to_owned(),
@@ -336,8 +363,8 @@ impl Inner {
                 // hyper also considers a connection idle if it accepts no new requests and has one watch
                 // left.
                 .keep_alive_while_idle(true)
-                .initial_stream_window_size(1 << 20)
-                .initial_connection_window_size(4 << 20);
+                .initial_stream_window_size(self.windows.stream)
+                .initial_connection_window_size(self.windows.connection);
         });
         let new = opening.await?;
         Ok(Connection::Http2(self.state().shared.insert(new)))

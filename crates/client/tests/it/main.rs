@@ -7,3 +7,4 @@ mod http;
 mod informers;
 mod plugins;
 mod script;
+mod windows;

@@ -167,7 +167,7 @@ impl Session {
         let mut access = Access { server: server.clone(), ..self.access.clone() }.or_proxy_of_environment();
         // The leniency for a registry on this machine does not extend to where it redirects.
         access.insecure_skip_tls_verify &= !self.endpoint.may_be_plain || is_loopback(url);
-        let transport = HttpTransport::new(access)
+        let transport = HttpTransport::for_downloads(access)
             .map_err(|error| Error::Config(format!("{server}: {}", with_causes(&error))))?;
         Ok(transports.entry(server).or_insert(Arc::new(transport)).clone())
     }

@@ -87,7 +87,7 @@ impl Cluster {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let access = machine::admin_kubeconfig::access(directory)?;
         let credentials = (access.client_certificate.clone(), access.client_key.clone());
-        let transport = Arc::new(runtime.block_on(async { HttpTransport::new(access) })?);
+        let transport = Arc::new(runtime.block_on(async { HttpTransport::for_downloads(access) })?);
         let client = Client::new(transport.clone(), "corten-backup");
         Ok(Cluster { host, client, transport, credentials, runtime })
     }
