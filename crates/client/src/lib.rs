@@ -100,7 +100,7 @@ pub use recorder::{EventType, EventWriter, Recorder};
 pub use request::{ListParams, Patch, background, foreground, orphan, with_grace, with_uid};
 pub use selection::{ByLabels, BySelector, service_selector};
 pub use shared_informers::SharedInformers;
-pub use store::Store;
+pub use store::{Store, objects_read};
 pub use transport::{
     Body, BoxError, Dial, HttpTransport, Transport, TransportError, Wire, empty_body, full_body,
 };

@@ -71,8 +71,9 @@ impl<T: Ord + Clone> WorkQueue<T> {
         if delay.is_zero() {
             return self.add(item);
         }
-        self.core().add_at(item, Instant::now() + delay.min(MAX_DELAY));
-        self.inner.changed.notify_one();
+        if self.core().add_at(item, Instant::now() + delay.min(MAX_DELAY)) {
+            self.inner.changed.notify_one();
+        }
     }
 
     /// Adds an item after a delay that doubles with every call until [`WorkQueue::forget`].
@@ -220,19 +221,22 @@ impl<T: Ord + Clone> Core<T> {
         queued
     }
 
-    fn add_at(&mut self, item: T, at: Instant) {
+    /// Returns whether a worker's timer must now end sooner.
+    fn add_at(&mut self, item: T, at: Instant) -> bool {
         if self.closed {
-            return;
+            return false;
         }
+        let is_first = self.next_due().is_none_or(|next| at < next);
         if let Some(before) = self.due.get(&item) {
             if before.0 <= at {
-                return;
+                return false;
             }
             self.delayed.remove(before);
         }
         self.added += 1;
         self.due.insert(item.clone(), (at, self.added));
         self.delayed.insert((at, self.added), item);
+        is_first
     }
 
     fn failed(&mut self, item: &T, limit: Duration) -> Duration {
@@ -409,6 +413,16 @@ mod tests {
         assert_eq!(queue.get().await, Some("a"));
         queue.done(&"a");
         assert!(!woken());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_worker_is_woken_only_for_the_earliest_delay() {
+        let queue = WorkQueue::new();
+        for (item, seconds, expect) in [("a", 5, true), ("a", 6, false), ("b", 7, false), ("b", 4, true)] {
+            queue.add_after(item, Duration::from_secs(seconds));
+            let woken = futures::FutureExt::now_or_never(queue.inner.changed.notified());
+            assert_eq!(woken.is_some(), expect, "{item} {seconds}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

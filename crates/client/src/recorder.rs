@@ -153,12 +153,15 @@ impl EventWriter {
 
     async fn run(self: Arc<Self>) -> Finished {
         let (mut receiver, mut correlator) = (self.receiver.lock().await, Correlator::default());
-        while let Some(event) = receiver.recv().await {
-            if let Some(outcome) = correlator.see(*event, self.clock.now()) {
+        loop {
+            let mut queued = Vec::new();
+            if receiver.recv_many(&mut queued, MAX_QUEUED_EVENTS).await == 0 {
+                return Finished;
+            }
+            for outcome in correlator.see_all(queued.into_iter().map(|event| *event), self.clock.now()) {
                 deliver(&self.client, outcome).await;
             }
         }
-        Finished
     }
 }
 

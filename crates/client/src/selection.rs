@@ -4,7 +4,7 @@
 //! Both use the labels for which a selector requires one exact value. An index only narrows the search; the
 //! selector decides.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use apimachinery::labels::Selector;
@@ -40,6 +40,9 @@ impl<K: Object> ByLabels<K> {
 }
 
 /// Finds a store's objects by the labels that they select. All users of one store share the index.
+///
+/// The index is a trie. An object is under the path of its selector's exact labels, sorted by key, and each
+/// shorter path is marked as leading further. A label that many selectors share therefore costs one step.
 pub struct BySelector<K> {
     store: Store<K>,
     selector: fn(&K) -> Selector,
@@ -47,28 +50,50 @@ pub struct BySelector<K> {
 
 impl<K: Object> BySelector<K> {
     const INDEX: &str = "selector";
-    /// The placeholder label for a selector that requires no exact value.
-    const ANY: (&str, &str) = ("", "");
 
     /// All users of the store must pass the same `selector`.
     pub fn new(store: &Store<K>, selector: fn(&K) -> Selector) -> BySelector<K> {
         store.add_index(Self::INDEX, move |object| {
             let selector = selector(object);
-            // Any label would be correct. The longest value is more likely an application's name than a
-            // common word like `web`.
-            let label = fixed(&selector).max_by_key(|(_, value)| value.len()).unwrap_or(Self::ANY);
-            if selector.is_nothing() { Vec::new() } else { vec![place(object.namespace(), label)] }
+            if selector.is_nothing() {
+                return Vec::new();
+            }
+            let (mut path, mut values) = (object.namespace().to_owned(), Vec::new());
+            for (depth, label) in BTreeSet::from_iter(fixed(&selector)).into_iter().enumerate() {
+                values.extend((depth > 0).then(|| branch_mark(&path)));
+                path = longer_path(&path, label);
+            }
+            values.push(path);
+            values
         });
         BySelector { store: store.clone(), selector }
     }
 
     /// The objects in a namespace whose selector matches these labels, ordered by name.
     pub fn selecting(&self, namespace: &str, labels: Option<&Labels>) -> Vec<Arc<K>> {
-        let places = places(namespace, labels).chain([place(namespace, Self::ANY)]);
-        let mut found = self.store.by_index_any(Self::INDEX, places);
+        if self.store.is_empty() {
+            return Vec::new();
+        }
+        let (mut branches, mut paths) = (vec![namespace.to_owned()], vec![namespace.to_owned()]);
+        for (key, value) in labels.into_iter().flatten() {
+            let first_new = paths.len();
+            paths.extend(branches.iter().map(|branch| longer_path(branch, (key, value))));
+            let leads_further =
+                |path: &&String| self.store.count_by_index(Self::INDEX, &branch_mark(path)) > 0;
+            branches.extend(paths[first_new..].iter().filter(leads_further).cloned());
+        }
+        let mut found = self.store.by_index_any(Self::INDEX, paths.into_iter());
         found.retain(|object| (self.selector)(object).matches_map(labels));
         found
     }
+}
+
+fn longer_path(path: &str, (key, value): (&str, &str)) -> String {
+    [path, key, value].join(" ")
+}
+
+fn branch_mark(path: &str) -> String {
+    [path, "+"].concat()
 }
 
 /// A Service's selector. A Service without one selects nothing.
@@ -111,7 +136,10 @@ mod tests {
     use crate::PartialObject;
 
     const LABELS: [&str; 7] = ["", "a=1", "a=", "a=2", "b=1", "a=1,b=22", "a=1,b=1,c=3"];
-    const SELECTORS: [&str; 11] = [
+    const SELECTORS: [&str; 14] = [
+        "c=3,a=1",
+        "a=1,b=1,c=3",
+        "a=1,a=1,b=1",
         "",
         "(",
         "a=1",
@@ -138,7 +166,7 @@ mod tests {
         let store = Store::new();
         let (by_labels, by_selector) = (ByLabels::new(&store, labels), BySelector::new(&store, selector));
         // Each round gives every object other labels and another selector.
-        for round in 0..3 {
+        for round in 0..7 {
             for number in 0..40 {
                 let pairs =
                     LABELS[(number + round) % LABELS.len()].split(',').filter_map(|l| l.split_once('='));
@@ -146,7 +174,7 @@ mod tests {
                 object.metadata.namespace = Some(["m", "n"][number % 2].into());
                 object.metadata.name = Some(number.to_string());
                 object.metadata.labels = Some(pairs.map(|(key, value)| (key.into(), value.into())).collect());
-                object.kind = SELECTORS[(number + round) % SELECTORS.len()].into();
+                object.kind = SELECTORS[(number / 2 + 2 * round) % SELECTORS.len()].into();
                 store.put(Arc::new(object));
             }
             for one in store.list_namespace("n") {
@@ -172,5 +200,20 @@ mod tests {
             labels(object)
         });
         assert_eq!(watched.matching("", &Selector::parse("a=all,b=x").unwrap()).len(), 1);
+    }
+
+    #[test]
+    fn selectors_that_share_labels_are_not_looked_at() {
+        let store = Store::new();
+        let by_selector = BySelector::new(&store, selector);
+        for number in 0..100 {
+            let kind = format!("a=one-long-release-name,b={},c={}", number / 10, number % 10);
+            let object = tree::json!({"kind": kind, "metadata": {"name": number.to_string()}});
+            store.put(Arc::new(tree::from_value(object).unwrap()));
+        }
+        let pod = tree::json!({"a": "one-long-release-name", "b": "4", "bb": "other", "c": "2"});
+        let before = crate::objects_read();
+        let found = by_selector.selecting("", Some(&tree::from_value(pod).unwrap()));
+        assert_eq!((found[0].name(), crate::objects_read() - before), ("42", 1));
     }
 }

@@ -70,6 +70,14 @@ impl SharedInformers {
         })
     }
 
+    /// The shared informer of a kind whose objects `trim` reduces before they are cached. Callers with the same
+    /// function share it.
+    pub fn trimmed<K: Kind, F: Fn(&mut K) + Send + Sync + 'static>(&self, trim: F) -> Informer<K> {
+        let (client, entropy) = (self.inner.client.clone(), self.inner.entropy.clone());
+        let key = (K::gvr(), std::any::type_name::<F>(), ListParams::default());
+        self.shared(key, || Informer::compact(client, K::gvr(), ListParams::default(), trim, entropy))
+    }
+
     /// The shared metadata informer of a resource, decoded into `K`.
     pub fn metadata<K: Object>(&self, gvr: &Gvr) -> Informer<K> {
         let (client, entropy) = (self.inner.client.clone(), self.inner.entropy.clone());

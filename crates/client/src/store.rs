@@ -5,8 +5,9 @@
 
 use std::any::Any;
 use std::borrow::Borrow;
+use std::cell::Cell;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, btree_set};
+use std::collections::{BTreeMap, BTreeSet, HashMap, btree_set};
 use std::marker::PhantomData;
 use std::ops::Bound;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -17,6 +18,19 @@ use crate::progress::Progress;
 use crate::{Key, Object, Receipt, key_of};
 
 type IndexFn = Box<dyn Fn(&SortedObject) -> Vec<String> + Send + Sync>;
+
+thread_local! {
+    static OBJECTS_READ: Cell<u64> = const { Cell::new(0) };
+}
+
+/// How many objects and keys all stores have handed to this thread. Tests compare it at two cluster sizes.
+pub fn objects_read() -> u64 {
+    OBJECTS_READ.get()
+}
+
+fn count_reads(number: usize) {
+    OBJECTS_READ.set(OBJECTS_READ.get() + number as u64);
+}
 
 /// A read handle on an informer's objects. Cheap to clone. Everything it lists is ordered by namespace and
 /// name. Objects are shared and never changed in place.
@@ -116,13 +130,18 @@ impl<K: Object> Store<K> {
     }
 
     /// The number of objects that [`Store::by_index`] would return.
-    pub(crate) fn count_by_index(&self, name: &str, value: &str) -> usize {
+    pub fn count_by_index(&self, name: &str, value: &str) -> usize {
         self.read().under(name, value).len()
     }
 
-    /// The values that an index has at the moment.
+    /// The values that an index has at the moment, sorted.
     pub fn index_values(&self, name: &str) -> Vec<String> {
-        self.read().indexes.get(name).map(|index| index.found.keys().cloned().collect()).unwrap_or_default()
+        let core = self.read();
+        let mut values =
+            Vec::from_iter(core.indexes.get(name).into_iter().flat_map(|it| it.found.keys().cloned()));
+        count_reads(values.len());
+        values.sort_unstable();
+        values
     }
 
     /// Inserts an object, and returns the one that it replaces.
@@ -209,6 +228,7 @@ struct SortedObject(Arc<dyn AnyObject>);
 
 impl SortedObject {
     fn key(&self) -> Key {
+        count_reads(1);
         let (namespace, name) = self.place();
         Key::new(namespace, name)
     }
@@ -218,6 +238,7 @@ impl SortedObject {
     }
 
     fn object<K: Object>(&self) -> Arc<K> {
+        count_reads(1);
         self.clone().into_object()
     }
 
@@ -278,7 +299,8 @@ struct Core {
 
 struct Index {
     values: IndexFn,
-    found: BTreeMap<String, BTreeSet<SortedObject>>,
+    /// Hashed, because each level of a tree of strings is a cache miss in a large cluster.
+    found: HashMap<String, BTreeSet<SortedObject>>,
 }
 
 impl Index {
@@ -301,6 +323,9 @@ impl Index {
                     self.found.remove(&value);
                 }
             }
+        }
+        if self.found.len() < self.found.capacity() / 8 {
+            self.found.shrink_to_fit();
         }
     }
 }
@@ -327,7 +352,7 @@ impl Core {
 
     fn add_index(&mut self, name: &'static str, values: IndexFn) {
         self.indexes.entry(name).or_insert_with(|| {
-            let mut index = Index { values, found: BTreeMap::new() };
+            let mut index = Index { values, found: HashMap::new() };
             self.objects.iter().for_each(|object| index.put(object, None));
             index
         });

@@ -51,8 +51,22 @@ struct EventRecord {
 }
 
 impl Correlator {
+    /// Correlates events that were queued together. Those that count in one Event object become one write, of
+    /// the object's last state.
+    pub(super) fn see_all(&mut self, events: impl Iterator<Item = Event>, now: Timestamp) -> Vec<Outcome> {
+        let (mut writes, mut places) = (Vec::<Outcome>::new(), BTreeMap::new());
+        for outcome in events.filter_map(|event| self.see(event, now)) {
+            let place = *places.entry(id(&outcome.event.metadata.name)).or_insert(writes.len());
+            match writes.get_mut(place) {
+                Some(earlier) => earlier.event = outcome.event,
+                None => writes.push(outcome),
+            }
+        }
+        writes
+    }
+
     /// Correlates an event. `None` means that it is dropped.
-    pub(super) fn see(&mut self, event: Event, now: Timestamp) -> Option<Outcome> {
+    fn see(&mut self, event: Event, now: Timestamp) -> Option<Outcome> {
         let about = id(about(&event));
         let reason = id((about, &event.reason));
         let (mut event, key) = self.aggregate(event, reason, now);
@@ -221,6 +235,20 @@ mod tests {
         assert_eq!((next.again, next.event.count), (true, Some(2)));
         let later = correlator.see(event("z", "R", "m11"), at(2000)).unwrap();
         assert_eq!(later.event.message.as_deref(), Some("m11"));
+    }
+
+    #[test]
+    fn events_that_are_queued_together_are_written_once_in_their_last_state() {
+        let mut correlator = Correlator::default();
+        let mut see = |numbers: std::ops::Range<i32>| {
+            let events = numbers.map(|i| event(&format!("e{i}"), "R", &format!("m{i}")));
+            let write =
+                |Outcome { event, again }| (event.metadata.name.unwrap(), event.count.unwrap(), again);
+            correlator.see_all(events, at(0)).into_iter().map(write).collect::<Vec<_>>()
+        };
+        let first = see(0..15);
+        assert_eq!((first.len(), &first[9]), (10, &("e9".into(), 6, false)));
+        assert_eq!(see(15..20), [("e9".into(), 11, true)]);
     }
 
     #[test]
