@@ -13,7 +13,8 @@
 //!
 //! The crate knows nothing of Kubernetes: keys and values are bytes. [`raft`] replicates a store, [`server`]
 //! serves it, and [`mirror`] provides one over an external etcd. A handle can have a [`Transformer`], which
-//! is how encryption at rest works. The store reads no clock, starts no threads and draws no random numbers:
+//! is how encryption at rest works. An [`Index`] serves selective lists and watches.
+//! The store reads no clock, starts no threads and draws no random numbers:
 //! the caller supplies all three. `etcdctl` and `etcdutl` are in the crate `etcd-cli`.
 //!
 //! ```
@@ -48,6 +49,7 @@ pub mod disk;
 mod error;
 pub mod go;
 mod hash;
+mod index;
 mod kv;
 mod lease;
 mod log;
@@ -75,6 +77,7 @@ mod writer;
 
 pub use backup::{Backup, restore};
 pub use error::{Error, OpenError};
+pub use index::{Index, Term};
 pub use kv::{DerivedCache, KeyRange, KeyValue};
 pub use lease::{LeaseGrantResponse, LeaseTimeToLiveResponse, MAX_TTL};
 pub use log::end_mark::END_MARK;

@@ -31,7 +31,7 @@ use crate::watch::{Batch, Event, EventKind, Hub, Watch, WatchStream};
 use crate::writer::Writer;
 
 /// The approximate bytes of log that a lagging watcher reads at once.
-const CATCH_UP_BYTES: usize = 256 << 10;
+pub(crate) const CATCH_UP_BYTES: usize = 256 << 10;
 
 /// A store's sizes and limits. The defaults are for production.
 #[derive(Debug, Clone)]
@@ -169,6 +169,18 @@ impl Store {
         self.transformer.as_ref().map_or(0, |transformer| transformer.rereadings())
     }
 
+    /// A stored version as this handle's users see it; `None` if it is unchanged.
+    pub(crate) fn transform(&self, stored: &KeyValue) -> Option<Arc<KeyValue>> {
+        self.transformer.as_ref()?.read(stored)
+    }
+
+    pub(crate) fn transform_batch(&self, stored: Arc<Batch>) -> Arc<Batch> {
+        match &self.transformer {
+            Some(transformer) => transformer.read_batch(stored),
+            None => stored,
+        }
+    }
+
     /// The published view.
     pub(crate) fn view(&self) -> Arc<View> {
         self.shared.view.load_full()
@@ -192,10 +204,7 @@ impl Store {
     pub fn get(&self, key: &[u8]) -> Option<Arc<KeyValue>> {
         let view = self.shared.view.load();
         let kv = view.keys.get(key)?;
-        self.transformer
-            .as_ref()
-            .and_then(|transformer| transformer.read(kv))
-            .or_else(|| Some(Arc::clone(kv)))
+        self.transform(kv).or_else(|| Some(Arc::clone(kv)))
     }
 
     /// Whether there is a key that begins with `prefix`.
@@ -230,7 +239,7 @@ impl Store {
         limit: usize,
         predicate: impl Fn(&KeyValue) -> bool,
     ) -> Result<SelectResponse, Error> {
-        let pick = |kv: &Arc<KeyValue>| match self.transformer.as_ref().and_then(|it| it.read(kv)) {
+        let pick = |kv: &Arc<KeyValue>| match self.transform(kv) {
             Some(read) => predicate(&read).then_some(read),
             None => predicate(kv).then(|| Arc::clone(kv)),
         };
@@ -330,7 +339,7 @@ impl Store {
 
     /// Starts watching. Nothing is missed between this call and the first poll.
     pub fn watch(&self, watch: Watch) -> WatchStream {
-        WatchStream::new(Arc::clone(&self.shared), self.transformer.clone(), &watch)
+        WatchStream::new(self, &watch)
     }
 
     /// Waits until `revision` is readable.
@@ -712,7 +721,7 @@ impl StoreInner {
         if from > 1 && from == view.compact_revision && from < first {
             return Err(Error::Compacted { compact_revision: from + 1 });
         }
-        let mut cursor = self.segments.cursor();
+        let mut cursor = if from == to { self.segments.single_cursor() } else { self.segments.cursor() };
         let mut batches = Vec::new();
         // Count the previous versions too: they are read separately, and deleting a 1 MiB value takes only a
         // few bytes of log.

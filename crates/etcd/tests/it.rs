@@ -10,6 +10,7 @@ mod it {
     mod directory;
     mod full_disk;
     mod golden_files;
+    mod index;
     mod mirror;
     mod model;
     mod random;

@@ -47,6 +47,7 @@ struct State {
     random: Random,
     faults: Faults,
     operations: u64,
+    reads: u64,
     syncs: u64,
     files: Vec<SimContent>,
     /// Names as a running process sees them.
@@ -103,6 +104,7 @@ impl SimDisk {
             random: Random(seed),
             faults: Faults::default(),
             operations: 0,
+            reads: 0,
             syncs: 0,
             files: Vec::new(),
             names: BTreeMap::new(),
@@ -121,6 +123,11 @@ impl SimDisk {
     /// The number of operations since the disk was created or last crashed.
     pub fn operations(&self) -> u64 {
         self.state.lock().operations
+    }
+
+    /// The number of reads of files. They are not among the [operations](Self::operations).
+    pub fn reads(&self) -> u64 {
+        self.state.lock().reads
     }
 
     /// A log of all operations, one line each.
@@ -384,6 +391,7 @@ impl File for SimFile {
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
         self.with(|state, index| {
+            state.reads += 1;
             let content = &state.files[index].now;
             let rest = usize::try_from(offset).ok().and_then(|at| content.get(at..)).unwrap_or_default();
             let len = rest.len().min(into.len());

@@ -140,9 +140,14 @@ impl Segments {
         Cursor { segments: self, segment: None, chunk, base, ahead: SEQUENTIAL_READ_BYTES, read: 0 }
     }
 
+    /// A reader for one revision.
+    pub(crate) fn single_cursor(&self) -> Cursor<'_> {
+        Cursor { ahead: SINGLE_READ_BYTES, ..self.cursor() }
+    }
+
     /// The entry of one revision; `None` when the log does not hold it any more.
     pub(crate) fn entry(&self, revision: i64) -> Result<Option<Entry>, Error> {
-        Cursor { ahead: SINGLE_READ_BYTES, ..self.cursor() }.entry(revision)
+        self.single_cursor().entry(revision)
     }
 }
 

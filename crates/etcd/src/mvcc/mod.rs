@@ -4,6 +4,7 @@
 //! Start with [`View`]. [`range`] reads it, [`sequence`] turns requests into [`Entry`]s and applies them,
 //! [`compact`] drops old versions, and [`deletions`] determines whether a compaction removed events from a range.
 
+mod changes;
 pub(crate) mod compact;
 mod deadlines;
 pub(crate) mod deletions;

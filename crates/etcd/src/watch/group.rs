@@ -24,6 +24,8 @@ struct State {
     places: Vec<Slot>,
     /// The slots of streams that have left.
     free: Vec<usize>,
+    /// The hub lists the group among those that hold batches.
+    is_listed: bool,
 }
 
 #[derive(Default)]
@@ -53,6 +55,7 @@ impl Group {
             complete_from: revision + 1,
             places: Vec::new(),
             free: Vec::new(),
+            is_listed: false,
         };
         Group { range, state: Mutex::new(state) }
     }
@@ -76,7 +79,13 @@ impl Group {
         state.free.len() == state.places.len()
     }
 
-    pub(super) fn push(&self, batch: Arc<Batch>, wake: &mut Vec<Waker>) {
+    /// Adds the group to `holding`, unless it is there.
+    pub(super) fn push(
+        self: &Arc<Self>,
+        batch: Arc<Batch>,
+        wake: &mut Vec<Waker>,
+        holding: &mut Vec<Arc<Group>>,
+    ) {
         let mut state = self.state.lock();
         if state.batches.len() == MAX_BATCHES
             && let Some(dropped) = state.batches.pop_front()
@@ -90,10 +99,14 @@ impl Group {
             }
         }
         state.batches.push_back(batch);
+        if !std::mem::replace(&mut state.is_listed, true) {
+            holding.push(Arc::clone(self));
+        }
     }
 
-    /// Drops the batches that have left the window.
-    pub(super) fn forget_before(&self, revision: i64) {
+    /// Drops the batches that have left the window. Returns whether the group must stay listed as holding
+    /// some.
+    pub(super) fn forget_before(&self, revision: i64) -> bool {
         let mut state = self.state.lock();
         while let Some(first) = state.batches.front().map(|batch| batch.revision)
             && first < revision
@@ -101,6 +114,8 @@ impl Group {
             state.batches.pop_front();
             state.complete_from = first + 1;
         }
+        state.is_listed = !state.batches.is_empty();
+        state.is_listed
     }
 
     /// Drops everything through `revision`, after the state was replaced.

@@ -29,6 +29,8 @@ pub(crate) struct Hub {
 
 struct State {
     groups: Groups,
+    /// The groups that hold batches, so that a sweep does not visit the quiet ones.
+    holding: Vec<Arc<Group>>,
     window: VecDeque<Arc<Batch>>,
     window_bytes: usize,
     window_limit: usize,
@@ -41,6 +43,10 @@ struct State {
 }
 
 impl State {
+    fn dispatch(&mut self, batch: &Arc<Batch>, wake: &mut Vec<Waker>) {
+        self.groups.split(batch, |group, part| group.push(part, wake, &mut self.holding));
+    }
+
     /// Takes the oldest batch out of the window.
     fn drop_oldest(&mut self) {
         let Some(batch) = self.window.pop_front() else { return };
@@ -53,7 +59,7 @@ impl State {
     /// Makes the groups drop the batches that have left the window.
     fn sweep(&mut self) {
         self.dropped = 0;
-        self.groups.all().for_each(|group| group.forget_before(self.window_from));
+        self.holding.retain(|group| group.forget_before(self.window_from));
     }
 }
 
@@ -72,6 +78,7 @@ impl Hub {
         Hub {
             state: Mutex::new(State {
                 groups: Groups::default(),
+                holding: Vec::new(),
                 window: VecDeque::new(),
                 window_bytes: 0,
                 window_limit,
@@ -96,6 +103,11 @@ impl Hub {
         self.revision()
     }
 
+    /// The oldest revision whose events are in memory.
+    pub(crate) fn window_from(&self) -> i64 {
+        self.state.lock().window_from
+    }
+
     pub(crate) fn stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
     }
@@ -107,7 +119,7 @@ impl Hub {
         let mut state = self.state.lock();
         let shown = show();
         for batch in batches {
-            state.groups.push(&batch, &mut wake);
+            state.dispatch(&batch, &mut wake);
             state.window_bytes += batch.size();
             state.window.push_back(batch);
         }
@@ -262,9 +274,10 @@ impl Groups {
         self.keys.get(key).into_iter().chain(prefixes).chain(others)
     }
 
-    fn push(&self, batch: &Arc<Batch>, wake: &mut Vec<Waker>) {
+    /// Passes each group its part of a batch.
+    fn split(&self, batch: &Arc<Batch>, mut push: impl FnMut(&Arc<Group>, Arc<Batch>)) {
         if let [event] = batch.events.as_slice() {
-            self.of_key(&event.kv.key).for_each(|group| group.push(Arc::clone(batch), wake));
+            self.of_key(&event.kv.key).for_each(|group| push(group, Arc::clone(batch)));
             return;
         }
         // Use one pass: a lease revocation can delete ten thousand keys that each have their own watcher.
@@ -280,7 +293,7 @@ impl Groups {
             }
         }
         for (group, events) in parts {
-            group.push(batch.part(events), wake);
+            push(group, batch.part(events));
         }
     }
 }
@@ -324,6 +337,23 @@ mod tests {
             assert_eq!(count(), ranges.len() - (left + 1).saturating_sub(ranges.len()), "{left}");
         }
         assert!(hub.state.lock().groups.lengths.is_empty());
+    }
+
+    #[test]
+    fn a_sweep_visits_only_the_groups_with_events() {
+        let hub = Hub::new(1, 2000);
+        let _joined: Vec<_> = (0..1000).map(|n| hub.join(&KeyRange::key(n.to_string()))).collect();
+        for revision in 2..500 {
+            let kv = KeyValue::tombstone(revision.to_string().into(), revision);
+            let events = vec![Event { kind: EventKind::Delete, kv, prev: None }];
+            let batch = Arc::new(Batch { revision, events });
+            hub.publish(vec![batch], revision, || ());
+            let state = hub.state.lock();
+            assert!(
+                (state.window.len()..=2 * state.window.len()).contains(&state.holding.len()),
+                "{revision}"
+            );
+        }
     }
 
     #[test]
@@ -397,8 +427,8 @@ mod tests {
         let kv = Arc::new(KeyValue { key: "a".into(), mod_revision: revision, ..KeyValue::default() });
         let batch =
             Arc::new(Batch { revision, events: vec![Event { kind: EventKind::Put, kv, prev: None }] });
-        let (state, mut wake) = (hub.state.lock(), Vec::new());
-        state.groups.push(&batch, &mut wake);
+        let (mut state, mut wake) = (hub.state.lock(), Vec::new());
+        state.dispatch(&batch, &mut wake);
         wake.into_iter().for_each(Waker::wake);
         assert_eq!(next().events.len(), 1);
 

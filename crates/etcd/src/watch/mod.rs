@@ -3,7 +3,7 @@
 //! Start with [`WatchStream`]. Watchers of one range share a `Group`, so an event is matched and stored once
 //! per group, whatever the number of watchers. Recent events are kept in one window of limited size. A
 //! watcher that falls out of it reads the log until it has caught up, and blocks neither the writer nor other
-//! watchers.
+//! watchers. If its range is quiet, it reads only its own revisions.
 
 mod group;
 mod hub;

@@ -17,7 +17,7 @@ fn open(window_bytes: usize) -> (Store, Writer) {
 }
 
 /// Takes all available batches. Reading the log may take several polls.
-fn drain(stream: &mut WatchStream) -> Vec<Result<Arc<Batch>, Error>> {
+pub fn drain(stream: &mut WatchStream) -> Vec<Result<Arc<Batch>, Error>> {
     let (mut seen, mut idle) = (Vec::new(), 0);
     while idle < 100 {
         match Pin::new(&mut *stream).poll_next(&mut Context::from_waker(Waker::noop())) {
@@ -68,7 +68,7 @@ fn a_watcher_is_woken_for_its_keys_only() {
     assert!(poll() && poll() && !poll());
 }
 
-fn count_wakes() -> (Waker, impl Fn() -> usize) {
+pub fn count_wakes() -> (Waker, impl Fn() -> usize) {
     struct Count(std::sync::atomic::AtomicUsize);
     impl std::task::Wake for Count {
         fn wake(self: Arc<Self>) {
@@ -128,6 +128,30 @@ fn a_watcher_yields_while_catching_up() {
     assert!((1..100).contains(&first), "{first}");
     assert_eq!(wakes(), 1);
     assert_eq!(first + drain(&mut slow).len(), 300);
+}
+
+#[test]
+fn a_late_watcher_of_a_quiet_range_reads_only_its_own_revisions() {
+    let reads = |others: usize, keys: KeyRange| {
+        let disk = SimDisk::new();
+        let config = Config { window_bytes: 0, ..Config::default() };
+        let (store, mut writer) = Store::open(config, Arc::new(disk.clone())).expect("an empty disk opens");
+        let mut own = Vec::new();
+        for round in 0..3 {
+            own.push(put(&store, &mut writer, "/a/1", round.to_string()).expect("put"));
+            for n in 0..others {
+                put(&store, &mut writer, &format!("/b/{n}"), "x".repeat(900)).expect("put");
+            }
+        }
+        let before = disk.reads();
+        let mut late = store.watch(Watch::new(keys).start_revision(2));
+        assert_eq!(revisions(&drain(&mut late)), own);
+        assert_eq!(late.progress(), store.revision());
+        disk.reads() - before
+    };
+    for keys in [KeyRange::key("/a/1"), KeyRange::prefix("/a/")] {
+        assert_eq!(reads(30, keys.clone()), reads(300, keys));
+    }
 }
 
 #[test]
