@@ -267,6 +267,13 @@ async fn a_long_list_is_converted_in_parts_and_selected_afterwards() {
     }
     let list = w.get("/apis/example.com/v2/widgets?labelSelector=converted").await.ok();
     assert_eq!(list["items"].as_array().unwrap().iter().filter(|it| it["spec"]["length"] == 3).count(), 12);
+    // The stored objects lack the label, so an index of them must not hide any.
+    let mut events = w.watch("/apis/example.com/v2/widgets?watch=1&labelSelector=converted%3Dyes").await;
+    make("b").await;
+    for _ in 0..12 {
+        assert_eq!(events.brief().await.0, "ADDED");
+    }
+    assert_eq!(events.brief().await, ("ADDED".into(), "b".into()));
     make("odd").await;
     assert!(
         w.get("/apis/example.com/v2/widgets/odd").await.fault().2.contains("metadata.labels: Invalid value")

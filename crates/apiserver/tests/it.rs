@@ -25,6 +25,7 @@ mod external_auth;
 mod frames;
 mod gates;
 mod hooks;
+mod indexes;
 mod kubectl;
 mod list;
 mod long_lists;

@@ -41,8 +41,7 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     let shape = list::Shape::new(call, output)?;
     let options = options(call, body).await?;
     warn_of_orphans(call, &options);
-    let name = list_options.fields.requires_exact_match("metadata.name").map(str::to_owned);
-    let found = list::find(call, name.as_deref(), &list_options).await?;
+    let found = list::find(call, &list_options).await?;
     let (mut waiting, mut running, mut refusal) = (found.items.iter(), FuturesUnordered::new(), None);
     loop {
         // After an error, start no more deletions, but finish those in progress: a half-done one would leak

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use apimachinery::{clock::Clock, fields, labels, schema::ResourceRef, status::Status};
+use apimachinery::{clock::Clock, schema::ResourceRef, status::Status};
 use bytes::Bytes;
 use etcd::{Event, EventKind, KeyValue};
 use tree::{Value, json};
@@ -27,7 +27,7 @@ pub(super) struct View {
     storage: Storage,
     clock: Arc<dyn Clock>,
     resource: ResourceRef,
-    selection: Selection,
+    pub(super) selection: Selection,
     format: Format,
     shape: Shape,
 }
@@ -37,12 +37,7 @@ pub(super) fn too_old(requested: i64, oldest: i64) -> Status {
 }
 
 impl View {
-    pub(super) fn new(
-        call: &super::Call<'_>,
-        output: Output,
-        labels: labels::Selector,
-        fields: fields::Selector,
-    ) -> Result<Self, Status> {
+    pub(super) fn new(call: &super::Call<'_>, output: Output, selection: Selection) -> Result<Self, Status> {
         let shape = match (output.transform, output.format) {
             _ if call.peer_view.is_some() => Shape::Other(Form::NetworkPeer),
             (Transform::None, Format::Protobuf) => Shape::Other(Form::Protobuf),
@@ -59,7 +54,7 @@ impl View {
             storage: call.server.storage.clone(),
             clock: call.server.clock.clone(),
             resource: call.resource.clone(),
-            selection: Selection::new(call.resource, labels, fields),
+            selection,
             format: output.format,
             shape,
         })

@@ -8,7 +8,7 @@ use std::{
     vec,
 };
 
-use apimachinery::{codec::protobuf::envelope, labels, status::Status};
+use apimachinery::{codec::protobuf::envelope, status::Status};
 use bytes::Bytes;
 use etcd::KeyValue;
 use http::Response;
@@ -44,12 +44,11 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
     let mut options = ListOptions::parse(call.query, false)?;
     options.fields = strategy::resolve_fields(call.resource, options.fields)?;
     options.select_name(&call.info.name)?;
-    let name = options.fields.requires_exact_match("metadata.name").map(str::to_owned);
     let shape = Shape::new(call, output)?;
     if call.query.get("resourceVersion").is_none_or(str::is_empty) {
         call.server.admission.wait_for_charged_writes(call.resource, call.namespace()).await;
     }
-    let found = find(call, name.as_deref(), &options).await?;
+    let found = find(call, &options).await?;
     match call.peer_view {
         Some(_) => respond_with_peers(call, output, &found),
         None => respond(call, shape, output, found),
@@ -68,26 +67,20 @@ fn respond_with_peers(call: &Call<'_>, output: Output, found: &Listing) -> Resul
 }
 
 /// Lists the matching objects, in the resource's version.
-pub(super) async fn find(
-    call: &Call<'_>,
-    name: Option<&str>,
-    options: &ListOptions,
-) -> Result<Listing, Status> {
+pub(super) async fn find(call: &Call<'_>, options: &ListOptions) -> Result<Listing, Status> {
     let storage = &call.server.storage;
     if !crd::needs_webhook(call.resource) {
-        return storage.list(call.resource, call.namespace(), name, options).await;
+        return storage.list(call.resource, call.namespace(), options).await;
     }
-    // Selectors apply to the converted objects, so they are evaluated after conversion. Such a list is not
-    // paginated.
+    // Selectors apply to the converted objects, so they are evaluated again after conversion. Such a list is
+    // not paginated.
+    let selection = Selection::new(call.resource, options.labels.clone(), options.fields.clone());
     let mut list_options = options.clone();
-    let fields = std::mem::take(&mut list_options.fields);
-    let labels = std::mem::replace(&mut list_options.labels, labels::Selector::new(Vec::new()));
-    if !fields.is_empty() || !labels.is_everything() {
+    if !selection.is_everything() {
         list_options.limit = 0;
     }
-    let mut found = storage.list(call.resource, call.namespace(), name, &list_options).await?;
+    let mut found = storage.list(call.resource, call.namespace(), &list_options).await?;
     found.items = call.server.all_in_version(call.resource, found.items).await?;
-    let selection = Selection::new(call.resource, labels, fields);
     found.items.retain(|kv| selection.has(storage, call.resource, kv));
     Ok(found)
 }

@@ -11,7 +11,7 @@ use std::{
 
 use apimachinery::status::Status;
 use bytes::Bytes;
-use etcd::{KeyValue, Watch};
+use etcd::KeyValue;
 use http::Response;
 use http_body::Frame;
 use http_body_util::BodyExt;
@@ -32,7 +32,7 @@ use crate::negotiation::{self, Format};
 use crate::options::ListOptions;
 use crate::state::shutdown::ShutdownSlot;
 use crate::storage::{
-    self,
+    self, Selection,
     encoding::{LARGE_FRAME_BYTES, holding},
 };
 use crate::{crd, flowcontrol, response, strategy};
@@ -63,9 +63,9 @@ pub(super) async fn watch(
     let mut options = ListOptions::parse(call.query, true)?;
     options.fields = strategy::resolve_fields(call.resource, options.fields)?;
     options.select_name(&call.info.name)?;
-    let name = options.fields.requires_exact_match("metadata.name").map(str::to_owned);
-    let keys = storage::range(call.resource, call.namespace(), name.as_deref())?;
-    let view = View::new(call, output, options.labels, options.fields)?;
+    let selection = Selection::new(call.resource, options.labels, options.fields);
+    let keys = selection.scope(call.resource, call.namespace())?;
+    let view = View::new(call, output, selection)?;
     let storage = &call.server.storage;
     let store = storage.store();
     let from = options.resource_version.unwrap_or(0);
@@ -82,7 +82,8 @@ pub(super) async fn watch(
             out.push(view.error(&status));
             ended = true;
         } else {
-            let found = store.range(&etcd::Range::new(keys.clone())).map_err(|e| storage::store_error(&e))?;
+            let found = storage.select(call.resource, &view.selection, &keys, (&keys, 0, 0)).await;
+            let found = found.map_err(|error| storage::store_error(&error))?;
             start = found.revision;
             initial = call.server.all_in_version(call.resource, found.kvs).await?;
             let durations = || call.server.metrics.watch_lists(call.resource, call.info);
@@ -91,6 +92,8 @@ pub(super) async fn watch(
     } else if from == 0 {
         start = store.revision();
     }
+    let stream =
+        if ended { None } else { Some(storage.watch(call.resource, &view.selection, keys, start).await) };
     let seconds = options.timeout_seconds.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0);
     let lifetime = seconds.map_or_else(|| random_lifetime(call), Duration::from_secs).min(MAX_TIMEOUT);
     let media_type = match output.format {
@@ -104,11 +107,7 @@ pub(super) async fn watch(
         busy: (initial.len() > MAX_EVENTS_WITHOUT_SEAT).then(|| flowcontrol::busy(&mut response)),
         initial: initial.into_iter(),
         initial_end,
-        stream: (!ended).then(|| {
-            // Without bookmarks, a client resumes from the version of its last event, however old that is.
-            let stream = store.watch(Watch::new(keys).start_revision(start + 1).beyond_compaction());
-            Source::new(call.server, call.resource, stream)
-        }),
+        stream: stream.map(|stream| Source::new(call.server, call.resource, stream)),
         start,
         sent: start,
         idle: WatchTimers::new(lifetime, options.allow_bookmarks, end_of(call)),
@@ -309,7 +308,7 @@ impl WatchBody {
             return true;
         }
         if self.busy.take().is_some() {
-            // The exhausted iterator still holds an allocation sized for every object, selected or not.
+            // The exhausted iterator still holds an allocation sized for every object.
             self.initial = Vec::new().into_iter();
         }
         if let Some((durations, began)) = self.initial_end.take() {

@@ -41,11 +41,12 @@ async fn compact(server: Arc<ApiServer>) -> Finished {
     }
 }
 
-/// Removes the metrics of deleted resources, and unread encodings.
+/// Removes the metrics of deleted resources, unread encodings and unused indexes.
 async fn sweep(server: Arc<ApiServer>) {
     loop {
         tokio::time::sleep(SWEEP).await;
         super::metrics_endpoint::remove_stale_series(&server);
         server.storage.forget_unread_encodings();
+        server.storage.sweep_indexes().await;
     }
 }

@@ -4,9 +4,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use apimachinery::{schema::Resource, status::Status};
+use apimachinery::{schema::ResourceRef, status::Status};
 use bytes::Bytes;
-use etcd::{KeyRange, KeyValue, Range, SelectResponse};
+use etcd::{KeyValue, Range, SelectResponse};
 use tokio::time::timeout;
 
 use super::{Selection, Storage, store_error};
@@ -36,19 +36,20 @@ const INCONSISTENT: &str = "The provided continue parameter is too old to displa
      the list.";
 
 impl Storage {
-    /// Lists a resource's objects, restricted to a namespace and to `name` if they are given.
+    /// Lists a resource's objects, restricted to a namespace if that is given.
     ///
     /// # Errors
     /// 410 if the revision is compacted, 504 if it is not reached in time, 400 for an invalid continue token.
     pub async fn list(
         &self,
-        resource: &Resource,
+        resource: &ResourceRef,
         namespace: &str,
-        name: Option<&str>,
         options: &ListOptions,
     ) -> Result<Listing, Status> {
         let prefix = super::prefix(resource, namespace)?;
-        let mut keys = super::range(resource, namespace, name)?;
+        let selection = Selection::new(resource, options.labels.clone(), options.fields.clone());
+        let scope = selection.scope(resource, namespace)?;
+        let mut keys = scope.clone();
         let requested = options.resource_version.unwrap_or(0);
         let mut revision = 0;
         let paging = !options.continue_token.is_empty();
@@ -56,7 +57,7 @@ impl Storage {
         if paging {
             let token = continue_token::decode(&options.continue_token)?;
             let first = [&prefix, token.start.as_bytes()].concat();
-            keys = KeyRange { start: Bytes::from(first), end: keys.end };
+            keys.start = keys.start.max(Bytes::from(first));
             start = token.start;
             revision = self.wait_for(token.revision.max(0).unsigned_abs()).await?;
         } else if requested > 0 {
@@ -69,16 +70,14 @@ impl Storage {
                 revision = requested;
             }
         }
-        let selects = !(options.labels.is_everything() && options.fields.is_empty());
         // A list with resourceVersion 0 is not paginated (upstream's `computeListLimit`).
         let limit = if options.resource_version == Some(0) { 0 } else { options.limit };
         let began = tokio::time::Instant::now();
-        let found = if selects {
-            let selection = Selection::new(resource, options.labels.clone(), options.fields.clone());
-            let found = self.store.select(&keys, revision, limit, |kv| selection.has(self, resource, kv));
-            found.map(|found| (found, None))
-        } else {
+        let found = if selection.is_everything() {
             self.counted(Range::new(keys).revision(revision).limit(limit))
+        } else {
+            let found = self.select(resource, &selection, &scope, (&keys, revision, limit)).await;
+            found.map(|found| (found, None))
         };
         self.times.observe("list", resource, began, found.is_ok());
         let (SelectResponse { revision, kvs: items, more }, remaining) =

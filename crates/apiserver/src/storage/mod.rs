@@ -1,5 +1,5 @@
 //! The storage layer: keys, encodings, reads and conditional writes of objects. There is no separate watch
-//! cache: lists and watches read the store directly.
+//! cache: lists and watches read the store, through [`indexes`] if they select by a value.
 //!
 //! Keys and values match upstream's: `/registry/<prefix>[/<namespace>]/<name>`, and protobuf in a `k8s\0`
 //! envelope.
@@ -8,8 +8,10 @@
 //! parse: stored bytes are spliced, and other encodings are built once per revision. The exception is JSON
 //! for kinds with `Strategy::complete`.
 
+mod dimension;
 pub mod encoding;
 mod frames;
+mod indexes;
 mod items;
 mod leases;
 pub mod list;
@@ -18,7 +20,14 @@ pub mod splice;
 pub(crate) mod write_cache;
 mod writes;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use apimachinery::{
     codec::{Encoding, is_readable, protobuf},
@@ -52,6 +61,8 @@ pub struct Storage {
     /// The encryption layer that `store` goes through.
     pub(crate) encryption: Option<Arc<Encryption>>,
     encodings: Arc<Encodings>,
+    indexes: Arc<indexes::Indexes>,
+    evaluations: Arc<AtomicU64>,
     leases: Arc<leases::Leases>,
     /// The TTL of Events in seconds; 0 means none.
     event_ttl: i64,
@@ -75,6 +86,8 @@ impl Storage {
             store,
             encryption,
             encodings: Encodings::new(encoding_bytes),
+            indexes: Arc::default(),
+            evaluations: Arc::default(),
             leases: Arc::default(),
             event_ttl,
             times,
@@ -118,6 +131,11 @@ impl Storage {
     /// How many JSON documents, watch frames and other encodings have been built. Cache hits do not count.
     pub fn encodings_made(&self) -> u64 {
         self.encodings.made()
+    }
+
+    /// How often an object has been matched against selectors.
+    pub fn selector_evaluations(&self) -> u64 {
+        self.evaluations.load(Ordering::Relaxed)
     }
 
     /// The latest stored revision of an object.
@@ -295,11 +313,9 @@ impl Storage {
         kv: &KeyValue,
         read: impl FnOnce(&BTreeMap<String, String>) -> T,
     ) -> T {
-        let make = || {
-            let fields = || Vec::from_iter(strategy::selectable_pointers(resource));
-            let object = self.written(resource, kv).or_else(|| frames::picked(resource, kv, &fields()));
-            let object = object.or_else(|| decode(resource, &kv.value).ok());
-            object.map(|object| strategy::selectable_fields(resource, &object)).unwrap_or_default()
+        let make = || match self.written(resource, kv) {
+            Some(object) => strategy::selectable_fields(resource, &object),
+            None => selectable_fields(resource, kv),
         };
         // Other versions have other field names, so only those of the storage version are cached.
         match &resource.storage {
@@ -307,6 +323,13 @@ impl Storage {
             _ => read(&make()),
         }
     }
+}
+
+/// The values that field selectors see; none if the object cannot be decoded.
+fn selectable_fields(resource: &Resource, kv: &KeyValue) -> BTreeMap<String, String> {
+    let pointers = Vec::from_iter(strategy::selectable_pointers(resource));
+    let object = frames::picked(resource, kv, &pointers).or_else(|| decode(resource, &kv.value).ok());
+    object.map(|object| strategy::selectable_fields(resource, &object)).unwrap_or_default()
 }
 
 fn with_version(mut object: Value, kv: &KeyValue) -> Value {

@@ -1,12 +1,13 @@
-//! Matches stored objects against the selectors of a list or watch. The cheapest method is chosen once, since
-//! every pod write is matched against the watches of all kubelets and schedulers.
+//! Matches stored objects against the selectors of a list or watch. The cheapest method is chosen once.
 
-use apimachinery::{codec::protobuf::TextPath, fields, labels, schema::Resource};
-use etcd::KeyValue;
+use std::sync::atomic::Ordering;
 
-use super::{Storage, frames::stored_message, name_in};
+use apimachinery::{codec::protobuf::TextPath, fields, labels, schema::Resource, status::Status};
+use etcd::{KeyRange, KeyValue, Term};
+
+use super::{Storage, dimension::Dimension, frames::stored_message, name_in, range};
 use crate::store_format::scan;
-use crate::strategy;
+use crate::{crd, encryption, strategy};
 
 /// The selectors of one request, for the objects of one resource.
 pub struct Selection {
@@ -29,9 +30,7 @@ impl Selection {
     /// `fields` has the names of [`strategy::selectable_fields`].
     pub fn new(resource: &Resource, labels: labels::Selector, fields: fields::Selector) -> Self {
         let terms = fields.terms();
-        let path = |term: &fields::Term| {
-            TextPath::new(api::schema(), resource.object, strategy::text_pointer(resource, &term.field)?)
-        };
+        let path = |term: &fields::Term| text_path(resource, &term.field);
         let look = if terms.is_empty() {
             FieldSource::Nowhere
         } else if terms.iter().all(|term| matches!(&*term.field, "metadata.name" | "metadata.namespace")) {
@@ -49,10 +48,35 @@ impl Selection {
         Self { labels, fields, look }
     }
 
-    /// Whether an object matches. `resource` must be the one that the selection was built for. An object that
-    /// cannot be decrypted may match, so that the client gets an error instead of an incomplete result.
+    pub fn is_everything(&self) -> bool {
+        self.labels.is_everything() && self.fields.is_empty()
+    }
+
+    /// The narrowest range with all selected objects of `namespace`, or of all namespaces if that is empty.
+    ///
+    /// # Errors
+    /// 400 for an invalid `namespace`.
+    pub fn scope(&self, resource: &Resource, namespace: &str) -> Result<KeyRange, Status> {
+        let name = self.fields.requires_exact_match("metadata.name");
+        let selected =
+            self.fields.requires_exact_match("metadata.namespace").filter(|_| namespace.is_empty());
+        let narrowed = selected.and_then(|namespace| range(resource, namespace, name).ok());
+        narrowed.map_or_else(|| range(resource, namespace, name), Ok)
+    }
+
+    /// See [`Dimension::choose`].
+    pub(super) fn lookup(&self) -> Option<(Dimension, Vec<Term>)> {
+        Dimension::choose(&self.labels, &self.fields)
+    }
+
+    /// Whether an object matches, or [may match](is_opaque). `resource` must be the one that the selection was
+    /// built for.
     pub fn has(&self, storage: &Storage, resource: &Resource, kv: &KeyValue) -> bool {
-        self.matches(storage, resource, kv) || crate::encryption::is_unreadable(&kv.value)
+        if self.is_everything() {
+            return true;
+        }
+        storage.evaluations.fetch_add(1, Ordering::Relaxed);
+        self.matches(storage, resource, kv) || is_opaque(resource, kv)
     }
 
     fn matches(&self, storage: &Storage, resource: &Resource, kv: &KeyValue) -> bool {
@@ -97,6 +121,19 @@ impl Selection {
         }
         Some(true)
     }
+}
+
+/// Whether the stored bytes do not show what selectors would see. An object that cannot be decrypted is selected,
+/// so that the client gets an error instead of an incomplete result. One that needs its conversion webhook is
+/// matched again afterwards.
+pub(super) fn is_opaque(resource: &Resource, kv: &KeyValue) -> bool {
+    let needs_conversion = || crd::of(resource).is_some_and(|custom| !custom.is_stored_as(&kv.value));
+    encryption::is_unreadable(&kv.value) || (crd::needs_webhook(resource) && needs_conversion())
+}
+
+/// Where a selectable field is in the stored message, if it is a plain string.
+pub(super) fn text_path(resource: &Resource, field: &str) -> Option<TextPath> {
+    TextPath::new(api::schema(), resource.object, strategy::text_pointer(resource, field)?)
 }
 
 #[cfg(test)]
