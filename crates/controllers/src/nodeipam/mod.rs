@@ -3,8 +3,9 @@
 
 mod pool;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use api::core::v1::{Node, ObjectReference};
 use client::{Client, Event, EventType, Key, Patch, Recorder, Store, WorkQueue, key_of};
@@ -13,12 +14,14 @@ use tree::json;
 use crate::context::{Context, name, uid};
 use crate::error::ErrorContext;
 use crate::metrics::{Metric, text};
-use crate::{Error, Metrics, Result};
+use crate::{Metrics, Result};
 use pool::PoolStats;
 pub(crate) use pool::Pools;
 
 /// One worker, because each allocation must be recorded before the next.
 const WORKERS: usize = 1;
+/// How often a node that waits for a CIDR gets its event again. Events expire after an hour.
+const REMINDER_PERIOD: Duration = Duration::from_secs(50 * 60);
 
 const ALLOCATIONS: Metric =
     Metric::counter("node_ipam_controller_cidrset_cidrs_allocations_total", "Number of CIDR allocations.");
@@ -54,11 +57,17 @@ pub(crate) fn start(context: &Context) {
         pools.occupy(range);
     }
     let nodes = context.informers.get::<Node>();
+    let queue = WorkQueue::new();
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         recorder: context.recorder("cidrAllocator"),
         nodes: nodes.store().clone(),
-        state: Mutex::new(State { pools, given: BTreeMap::new() }),
+        state: Mutex::new(State {
+            pools,
+            given: BTreeMap::new(),
+            waiting: BTreeSet::new(),
+            queue: queue.clone(),
+        }),
         metrics: context.metrics.clone(),
     });
     let running = [("manager", "kube-controller-manager"), ("name", "nodeipam")];
@@ -77,15 +86,14 @@ pub(crate) fn start(context: &Context) {
             all.iter().map(|of| (text(&[("clusterCIDR", &of.range)]), figure(of))).collect()
         });
     }
-    let queue = WorkQueue::new();
-    let (this, handler_queue) = (controller.clone(), queue.clone());
+    let this = controller.clone();
     nodes.add_handler(move |event| {
         // Existing pod CIDRs are recorded before any worker starts, so that none is allocated twice.
         let node = event.object();
         let ranges = ranges(node);
         match event {
             Event::Deleted(_) => this.state().release(name(&**node), &ranges),
-            _ if ranges.is_empty() => handler_queue.add(key_of(&**node)),
+            _ if ranges.is_empty() => this.state().request(key_of(&**node)),
             _ => this.state().occupy(name(&**node), &ranges),
         }
     });
@@ -117,20 +125,41 @@ struct State {
     pools: Pools,
     /// CIDRs allocated to nodes whose cached object may not show them yet.
     given: BTreeMap<String, Vec<String>>,
+    /// The nodes that found no free CIDR. They are queued one by one when one is released.
+    waiting: BTreeSet<Key>,
+    queue: WorkQueue<Key>,
 }
 
 impl State {
+    fn request(&self, node: Key) {
+        if !self.waiting.contains(&node) {
+            self.queue.add(node);
+        }
+    }
+
+    fn wake_next(&mut self) {
+        if !self.waiting.is_empty()
+            && self.pools.has_free()
+            && let Some(node) = self.waiting.pop_first()
+        {
+            self.queue.add(node);
+        }
+    }
+
     fn occupy(&mut self, node: &str, ranges: &[String]) {
         ranges.iter().for_each(|range| self.pools.occupy(range));
         // The node now has CIDRs, and its spec is authoritative from here on.
         if let Some(given) = self.given.remove(node) {
             given.iter().filter(|range| !ranges.contains(range)).for_each(|range| self.pools.release(range));
+            self.wake_next();
         }
     }
 
     fn release(&mut self, node: &str, ranges: &[String]) {
         let given = self.given.remove(node).unwrap_or_default();
         ranges.iter().chain(&given).for_each(|range| self.pools.release(range));
+        self.waiting.remove(&Key::new("", node));
+        self.wake_next();
     }
 }
 
@@ -145,6 +174,9 @@ impl Controller {
             // from `given`.
             let mut state = self.state();
             let Some(node) = self.nodes.get_key(&key).filter(|node| ranges(node).is_empty()) else {
+                // It may have been woken for a CIDR that is still free.
+                state.waiting.remove(&key);
+                state.wake_next();
                 return Ok(());
             };
             let chosen = match state.given.get(&key.name).cloned() {
@@ -161,6 +193,16 @@ impl Controller {
                     chosen
                 }
             };
+            if chosen.is_some() {
+                state.waiting.remove(&key);
+                state.wake_next();
+            } else {
+                if state.waiting.is_empty() {
+                    tracing::warn!("no pod CIDR is left; delete a node, or use a larger --cluster-cidr");
+                }
+                state.waiting.insert(key.clone());
+                state.queue.add_after(key.clone(), REMINDER_PERIOD);
+            }
             (node, chosen)
         };
         let Some(chosen) = chosen else {
@@ -172,12 +214,12 @@ impl Controller {
             };
             let message = format!("Node {} status is now: CIDRNotAvailable", key.name);
             self.recorder.record(about, EventType::Normal, "CIDRNotAvailable", message);
-            return Err(Error::NotYet(format!("no pod CIDR is left for node {key}")));
+            return Ok(());
         };
         let change =
             json!({"metadata": {"uid": uid(&*node)}, "spec": {"podCIDR": chosen[0], "podCIDRs": chosen}});
-        match self.client.patch::<Node>("", &key.name, &Patch::Strategic(change)).await {
-            Ok(_) => Ok(()),
+        match self.client.patch_without_response::<Node>("", &key.name, &Patch::Strategic(change), "").await {
+            Ok(()) => Ok(()),
             // Without a response the write may have succeeded, so keep the allocation for the retry.
             Err(error) => {
                 if error.is_not_found() || error.is_invalid() || error.is_conflict() {

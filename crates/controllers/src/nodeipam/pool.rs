@@ -3,6 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+/// The most bits that number a pool's subnets. Upstream has the same limit for IPv6, and none for IPv4.
+const MAX_IPV4_BITS: u32 = 20;
+const MAX_IPV6_BITS: u32 = 16;
+
 /// One pool per address family.
 #[derive(Debug)]
 pub(crate) struct Pools {
@@ -55,6 +59,11 @@ impl Pools {
         Some(self.pools.iter_mut().zip(free).map(|(pool, index)| pool.take(index)).collect())
     }
 
+    /// Whether [`Pools::take`] would succeed.
+    pub(super) fn has_free(&self) -> bool {
+        !self.pools.iter().any(Pool::is_full)
+    }
+
     /// The metrics of each pool.
     pub(super) fn stats(&self) -> Vec<PoolStats> {
         let of =
@@ -96,7 +105,10 @@ impl Pool {
         let (number, width, prefix) =
             parse(range).ok_or_else(|| format!("cluster CIDR {range:?} is not a valid CIDR"))?;
         let part = u32::from(if width == 32 { v4 } else { v6 });
-        if part < prefix || part > width || part - prefix > 16 {
+        if part < prefix
+            || part > width
+            || part - prefix > if width == 32 { MAX_IPV4_BITS } else { MAX_IPV6_BITS }
+        {
             return Err(format!("node CIDR mask size /{part} does not fit cluster CIDR {range:?}"));
         }
         let host = width - prefix;
@@ -109,8 +121,15 @@ impl Pool {
         1 << (self.part - self.prefix)
     }
 
+    fn is_full(&self) -> bool {
+        self.taken.len() as u64 == self.parts()
+    }
+
     fn free(&self) -> Option<u64> {
         let parts = self.parts();
+        if self.is_full() {
+            return None;
+        }
         (0..parts).map(|offset| (self.next + offset) % parts).find(|index| !self.taken.contains(index))
     }
 
@@ -177,8 +196,22 @@ mod tests {
 
     #[test]
     fn bad_ranges() {
-        for bad in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0.0/25", "10.0.0.0/4", "10.0.0.0/16,10.1.0.0/16"] {
+        for bad in [
+            "",
+            "10.0.0.0",
+            "10.0.0.0/33",
+            "10.0.0.0/25",
+            "10.0.0.0/3",
+            "fd00::/47",
+            "10.0.0.0/16,10.1.0.0/16",
+        ] {
             assert!(Pools::parse(bad, [24, 64]).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn an_ipv4_cidr_can_have_a_hundred_thousand_nodes() {
+        let mut pools = Pools::parse("10.0.0.0/8", [25, 64]).unwrap();
+        assert_eq!(std::iter::from_fn(|| pools.take()).count(), 131_072);
     }
 }
