@@ -12,10 +12,12 @@ use std::sync::Arc;
 
 use api::core::v1::{Node, Service};
 use api::intstr::IntOrString;
-use client::{Event, Informer, Key, Store, WorkQueue, key_of};
+use client::{Event, Informer, Key, Store, key_of};
 
 use crate::cached_pod::{Condition, Pod, Status};
 use crate::context::{name, namespace};
+use crate::nodes::{is_ready, zone};
+use crate::pacing::Pacer;
 use crate::service_pods::has_cluster_ip;
 
 pub const NAMESPACE: &str = "kube-system";
@@ -23,6 +25,9 @@ pub const NAMESPACE: &str = "kube-system";
 pub const ANNOTATION: &str = "corten.dev/metrics-endpoints";
 /// The Service whose [`ANNOTATION`] has `MACHINE=IP:PORT` for each component of a machine without a Node.
 pub const NODELESS: &str = "corten-metrics-endpoints";
+
+/// The index of the Services that select a component, all under this one value.
+const SELECTS_COMPONENT: &str = "selects-component";
 
 /// Machines' names, each with one endpoint.
 pub type MachineEndpoints = BTreeSet<(String, SocketAddr)>;
@@ -105,11 +110,6 @@ fn annotation(node: &Node) -> Option<&String> {
     node.metadata.annotations.as_ref()?.get(ANNOTATION)
 }
 
-fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-}
-
 /// One wrong annotation must not make the API server refuse the endpoints of all nodes.
 fn is_valid_endpoint(ip: IpAddr) -> bool {
     let is_link_local = match ip {
@@ -154,11 +154,13 @@ pub(crate) fn selected(service: &Service, nodes: &Store<Node>, services: &Store<
 }
 
 /// Queues the Services that select components when a machine's endpoints change.
-pub(crate) fn follow(services: &Informer<Service>, nodes: &Informer<Node>, queue: &WorkQueue<Key>) {
-    let (store, queue) = (services.store().clone(), queue.clone());
+pub(crate) fn follow(services: &Informer<Service>, nodes: &Informer<Node>, pacer: &Pacer<Key>) {
+    let (store, pacer) = (services.store().clone(), pacer.clone());
+    store.add_index(SELECTS_COMPONENT, |it| {
+        Vec::from_iter(Component::of(it).map(|_| SELECTS_COMPONENT.into()))
+    });
     let queue_all = move || {
-        let all = store.list_namespace(NAMESPACE);
-        all.iter().filter(|it| Component::of(it).is_some()).for_each(|it| queue.add(key_of(&**it)));
+        store.by_index(SELECTS_COMPONENT, SELECTS_COMPONENT).iter().for_each(|it| pacer.add(key_of(&**it)));
     };
     let for_services = queue_all.clone();
     services.add_handler(move |event| {
@@ -170,7 +172,7 @@ pub(crate) fn follow(services: &Informer<Service>, nodes: &Informer<Node>, queue
     nodes.add_handler(move |event| {
         let has_changed = match event {
             Event::Updated { old, new } => {
-                annotation(old) != annotation(new) || is_ready(old) != is_ready(new)
+                annotation(old) != annotation(new) || is_ready(old) != is_ready(new) || zone(old) != zone(new)
             }
             Event::Added(node) | Event::Deleted(node) => annotation(node).is_some(),
         };

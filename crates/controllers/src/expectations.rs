@@ -23,7 +23,28 @@ const RECHECK_PERIOD: Duration = Duration::from_secs(10);
 /// Expectations by the key of the object that is synced.
 pub(crate) struct Expectations {
     pods: Store<Pod>,
-    by_key: Mutex<BTreeMap<Key, ExpectationRecord>>,
+    records: Mutex<Records>,
+}
+
+#[derive(Default)]
+struct Records {
+    by_key: BTreeMap<Key, ExpectationRecord>,
+    /// Each expected deletion as pod and key, to find the keys of a pod that names no owner.
+    by_pod: BTreeSet<(Key, Key)>,
+}
+
+impl Records {
+    fn remove(&mut self, key: &Key) {
+        for pod in self.by_key.remove(key).into_iter().flat_map(|record| record.deletions) {
+            self.by_pod.remove(&(pod, key.clone()));
+        }
+    }
+
+    fn deletion_seen(&mut self, key: &Key, pod: &Key) {
+        if self.by_key.get_mut(key).is_some_and(|record| record.deletions.remove(pod)) {
+            self.by_pod.remove(&(pod.clone(), key.clone()));
+        }
+    }
 }
 
 struct ExpectationRecord {
@@ -41,7 +62,7 @@ impl ExpectationRecord {
 
 impl Expectations {
     pub(crate) fn of(pods: &Store<Pod>) -> Expectations {
-        Expectations { pods: pods.clone(), by_key: Mutex::default() }
+        Expectations { pods: pods.clone(), records: Mutex::default() }
     }
 
     /// Records creations that are about to be requested.
@@ -63,37 +84,40 @@ impl Expectations {
     }
 
     fn set(&self, key: &Key, creations: usize, deletions: BTreeSet<Key>) {
+        let mut all = self.lock();
+        all.remove(key);
+        all.by_pod.extend(deletions.iter().map(|pod| (pod.clone(), key.clone())));
         let expected = ExpectationRecord { creations, deletions, since: Instant::now(), last_created: None };
-        self.lock().insert(key.clone(), expected);
+        all.by_key.insert(key.clone(), expected);
     }
 
     /// Records the response to a successful creation.
     pub(crate) fn created(&self, key: &Key, pod: &impl Object) {
-        if let Some(expected) = self.lock().get_mut(key) {
+        if let Some(expected) = self.lock().by_key.get_mut(key) {
             expected.last_created = expected.last_created.max(Some(Receipt::of(pod)));
         }
     }
 
     /// Records that a creation was observed, or failed.
     pub(crate) fn creation_seen(&self, key: &Key) {
-        if let Some(expected) = self.lock().get_mut(key) {
+        if let Some(expected) = self.lock().by_key.get_mut(key) {
             expected.creations = expected.creations.saturating_sub(1);
         }
     }
 
     /// Records that a deletion was observed, or failed.
     pub(crate) fn deletion_seen(&self, key: &Key, deleted: &Key) {
-        if let Some(expected) = self.lock().get_mut(key) {
-            expected.deletions.remove(deleted);
-        }
+        self.lock().deletion_seen(key, deleted);
     }
 
     /// Records that a pod is gone. Returns the keys that expected its deletion.
     pub(crate) fn gone(&self, deleted: &Key) -> Vec<Key> {
-        let predicate = |(key, expected): (&Key, &mut ExpectationRecord)| {
-            expected.deletions.remove(deleted).then(|| key.clone())
-        };
-        self.lock().iter_mut().filter_map(predicate).collect()
+        let mut all = self.lock();
+        let expecting =
+            all.by_pod.range((deleted.clone(), Key::default())..).take_while(|(pod, _)| pod == deleted);
+        let keys: Vec<Key> = expecting.map(|(_, key)| key.clone()).collect();
+        keys.iter().for_each(|key| all.deletion_seen(key, deleted));
+        keys
     }
 
     /// Drops the expectations of a deleted object.
@@ -104,24 +128,27 @@ impl Expectations {
     /// Whether all expectations have been observed or have expired.
     pub(crate) fn satisfied(&self, key: &Key) -> bool {
         let mut all = self.lock();
-        let Some(open) = all.get(key).filter(|expected| expected.is_open()) else { return true };
+        let Some(open) = all.by_key.get(key).filter(|expected| expected.is_open()) else { return true };
         let is_lost = open.since.elapsed() >= EXPECTATION_TIMEOUT
             && open.last_created.is_none_or(|write| self.pods.is_past(write));
         // Expire entries only here, so that `remind` keeps requeueing until a sync has seen the expiry.
-        is_lost && all.remove(key).is_some()
+        if is_lost {
+            all.remove(key);
+        }
+        is_lost
     }
 
     /// Requeues the key for when its open expectations expire. Call it at the end of a sync. A pod that is
     /// created and deleted while the informer is disconnected produces no event.
     pub(crate) fn remind(&self, key: Key, queue: &WorkQueue<Key>) {
-        let since = self.lock().get(&key).filter(|expected| expected.is_open()).map(|open| open.since);
+        let since = self.lock().by_key.get(&key).filter(|expected| expected.is_open()).map(|open| open.since);
         if let Some(since) = since {
             queue.add_after(key, EXPECTATION_TIMEOUT.saturating_sub(since.elapsed()).max(RECHECK_PERIOD));
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, ExpectationRecord>> {
-        self.by_key.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    fn lock(&self) -> MutexGuard<'_, Records> {
+        self.records.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }
 
@@ -173,5 +200,17 @@ mod tests {
         expectations.remind(key.clone(), &queue);
         assert!(tokio::time::timeout(2 * RECHECK_PERIOD, queue.get()).await.is_ok());
         assert!(expectations.satisfied(&key));
+    }
+
+    #[test]
+    fn no_deletion_stays_indexed_after_its_expectation() {
+        let expectations = Expectations::of(&Store::new());
+        let [one, other, pod, next] = ["one", "other", "p", "q"].map(|name| Key::new("n", name));
+        expectations.set(&one, 0, BTreeSet::from([pod.clone()]));
+        expectations.set(&other, 0, BTreeSet::from([pod.clone(), next.clone()]));
+        expectations.set(&one, 0, BTreeSet::from([next]));
+        assert_eq!(expectations.gone(&pod), std::slice::from_ref(&other));
+        [one, other].iter().for_each(|key| expectations.forget(key));
+        assert!(expectations.lock().by_pod.is_empty());
     }
 }

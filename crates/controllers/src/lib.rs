@@ -14,6 +14,7 @@
 //! - `expectations` and `write_tracker`: no action is repeated because a cache lags.
 //! - `pod_control` and `pods`: creating, deleting and inspecting pods.
 //! - `replacement_backoff`: pods that keep failing are replaced ever more slowly.
+//! - `pacing`: the syncs of a large or busy object are spaced out.
 //! - `history`: ControllerRevisions.
 //! - `clock_jumps`: requeueing when the wall clock is set forward.
 //! - `cached_pod` and `workloads`: compact forms of pods and of objects with a pod template.
@@ -33,6 +34,7 @@
 //! - A controller waits only for the kinds that it uses.
 //! - No controller replaces a pod that keeps failing at full speed, and `podgc` bounds the failed ones.
 //! - No plan grows with a number in an object, such as `replicas`.
+//! - No handler, sync or periodic pass reads objects that do not concern it (`tests/it/growth.rs`).
 //! - `volume` binds claims and never creates volumes. Provisioners do that.
 
 mod bootstrap;
@@ -61,7 +63,9 @@ mod metrics;
 mod namespace;
 mod nodeipam;
 mod nodelifecycle;
+mod nodes;
 mod owners;
+mod pacing;
 mod pod_control;
 mod podautoscaler;
 mod podgc;

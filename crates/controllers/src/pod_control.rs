@@ -14,6 +14,9 @@ use crate::error::ErrorContext;
 use crate::expectations::Expectations;
 use crate::{Result, owners};
 
+/// The most requests that one sync has in flight.
+const MAX_BATCH: usize = 256;
+
 /// Creates and deletes pods for one controller. The controller first records its requests in `expectations`,
 /// and those that fail are removed from there by this type.
 pub(crate) struct PodControl {
@@ -60,8 +63,8 @@ impl PodControl {
             let pods: Vec<v1::Pod> = (done..end).map(&pod).collect();
             let results = join_all(pods.iter().map(|pod| self.client.create_brief(pod))).await;
             done = end;
-            batch *= 2;
-            let mut failed = None;
+            batch = MAX_BATCH.min(2 * batch);
+            let (mut failed, mut is_terminating) = (None, false);
             for result in results {
                 match result {
                     Ok(made) => {
@@ -70,7 +73,10 @@ impl PodControl {
                         self.recorder.event(owner, EventType::Normal, "SuccessfulCreate", message);
                     }
                     // Every creation fails until the namespace is gone, so drop the expectation.
-                    Err(error) if error.is_namespace_terminating() => self.expectations.creation_seen(key),
+                    Err(error) if error.is_namespace_terminating() => {
+                        self.expectations.creation_seen(key);
+                        is_terminating = true;
+                    }
                     Err(error) => {
                         self.expectations.creation_seen(key);
                         let message = format!("Error creating: {}", error.chain());
@@ -79,9 +85,9 @@ impl PodControl {
                     }
                 }
             }
-            if let Some(error) = failed {
+            if failed.is_some() || is_terminating {
                 (done..number).for_each(|_| self.expectations.creation_seen(key));
-                return Err(error).doing(|| format!("creating a pod of {} {key}", K::KIND));
+                return failed.map_or(Ok(()), Err).doing(|| format!("creating a pod of {} {key}", K::KIND));
             }
         }
         Ok(())
@@ -90,9 +96,12 @@ impl PodControl {
     /// Deletes pods concurrently.
     pub(crate) async fn delete<K: Kind>(&self, key: &Key, owner: &K, chosen: &[Arc<Pod>]) -> Result<()> {
         let options = DeleteOptions::default();
-        let deletions =
-            chosen.iter().map(|pod| self.client.delete::<Pod>(namespace(&**pod), name(&**pod), &options));
-        let results = join_all(deletions).await;
+        let mut results = Vec::new();
+        for batch in chosen.chunks(MAX_BATCH) {
+            let deletions =
+                batch.iter().map(|pod| self.client.delete::<Pod>(namespace(&**pod), name(&**pod), &options));
+            results.extend(join_all(deletions).await);
+        }
         let mut failed = None;
         for (pod, result) in chosen.iter().zip(results) {
             match result {

@@ -2,6 +2,7 @@
 //! ports.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -11,8 +12,9 @@ use api::meta::v1::ObjectMeta;
 use client::{ByLabels, BySelector, Event, Informer, Key, Store, WorkQueue, key_of, service_selector};
 use jiff::Timestamp;
 
-use crate::cached_pod::Pod;
+use crate::cached_pod::{HasLabels as _, Pod};
 use crate::context::{name, namespace, uid};
+use crate::pacing::Pacer;
 use crate::{built_in_components, pods};
 
 /// The annotation with the time of the pod or Service change that triggered the last update.
@@ -71,23 +73,26 @@ pub(crate) struct TriggerTimes {
     seen: Mutex<BTreeMap<Key, TransitionTimes>>,
 }
 
-/// The last readiness transition of each pod of a Service.
-type TransitionTimes = BTreeMap<String, Timestamp>;
+/// The second of the last readiness transition of each pod of a Service, sorted by the hash of the pod's name.
+type TransitionTimes = Box<[(u64, i64)]>;
 
 impl TriggerTimes {
     /// The earliest change since the last call for this Service; at the first call, the Service's creation.
     pub(crate) fn next(&self, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
         let ready = |pod: &Pod| pods::condition(pod.status.as_ref(), "Ready")?.last_transition_time.clone();
-        let now: TransitionTimes =
-            pods.iter().filter_map(|pod| Some((name(&**pod).to_owned(), ready(pod)?.0))).collect();
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(before) = seen.insert(key_of(service), now.clone()) else {
+        let hash = |pod: &Pod| BuildHasherDefault::<DefaultHasher>::new().hash_one(name(pod));
+        let mut now: TransitionTimes =
+            pods.iter().filter_map(|pod| Some((hash(pod), ready(pod)?.0.as_second()))).collect();
+        now.sort_unstable();
+        let before =
+            self.seen.lock().unwrap_or_else(PoisonError::into_inner).insert(key_of(service), now.clone());
+        let Some(before) = before else {
             return service.metadata.creation_timestamp.as_ref().map(|time| time.0);
         };
-        now.into_iter()
-            .filter(|(pod, at)| before.get(pod).is_none_or(|before| at > before))
-            .map(|(_, at)| at)
-            .min()
+        let is_new = |(pod, at): &&(u64, i64)| {
+            !before.binary_search_by_key(pod, |(pod, _)| *pod).is_ok_and(|place| *at <= before[place].1)
+        };
+        Timestamp::from_second(now.iter().filter(is_new).map(|(_, at)| *at).min()?).ok()
     }
 
     pub(crate) fn forget(&self, service: &Key) {
@@ -188,33 +193,37 @@ pub(crate) fn publishes_not_ready(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) == Some(true)
 }
 
-/// Queues Services when they change, and `batch` after a pod change that affects their endpoints.
+/// Queues Services when they change, and `batch` or a pause after a pod change that affects their endpoints.
 pub(crate) fn follow(
     services: &Informer<Service>,
     pods: &Informer<Pod>,
     queue: &WorkQueue<Key>,
+    pacer: &Pacer<Key>,
     batch: Duration,
 ) {
     let into = queue.clone();
     services.add_handler(move |event| into.add(key_of(&**event.object())));
-    let (known, into) = (BySelector::new(services.store(), service_selector), queue.clone());
-    pods.add_handler(move |event| queue_services(event, &known, &into, batch));
+    let (known, pacer) = (BySelector::new(services.store(), service_selector), pacer.clone());
+    pods.add_handler(move |event| {
+        for pod in pods::relabelled(event)
+            .into_iter()
+            .chain([&**event.object()])
+            .filter(|_| affects_endpoints(event))
+        {
+            for service in known.selecting(namespace(pod), pod.labels()) {
+                pacer.add_after(key_of(&*service), batch);
+            }
+        }
+    });
 }
 
-/// Queues the Services that select or selected a pod, if the change can affect their endpoints.
-fn queue_services(
-    event: &Event<Pod>,
-    services: &BySelector<Service>,
-    queue: &WorkQueue<Key>,
-    batch: Duration,
-) {
-    if matches!(event, Event::Updated { old, new } if relevant(old) == relevant(new)) {
-        return;
-    }
-    for pod in pods::relabelled(event).into_iter().chain([&**event.object()]) {
-        for service in services.selecting(namespace(pod), pod.metadata.labels.as_deref()) {
-            queue.add_after(key_of(&*service), batch);
-        }
+/// A pod's creation and binding do not, because it has no address yet.
+fn affects_endpoints(event: &Event<Pod>) -> bool {
+    let is_listed = |pod: &Pod| belongs_in_endpoints(pod, true);
+    match event {
+        Event::Added(pod) => is_listed(pod),
+        Event::Updated { old, new } => (is_listed(old) || is_listed(new)) && relevant(old) != relevant(new),
+        Event::Deleted(_) => true,
     }
 }
 

@@ -152,7 +152,9 @@ impl Controller {
 
     async fn sync(&self, key: Key) -> Result<()> {
         let Some(cidr) = self.cidrs.get_key(&key) else { return Ok(()) };
-        let addresses = self.addresses.list();
+        // Only a terminating ServiceCIDR needs them.
+        let addresses =
+            cidr.metadata.deletion_timestamp.as_ref().map(|_| self.addresses.list()).unwrap_or_default();
         let of_services = addresses.iter().filter(|address| {
             let labels = address.metadata.labels.as_ref();
             labels.and_then(|labels| labels.get(MANAGED_BY.0)).is_some_and(|by| by == MANAGED_BY.1)

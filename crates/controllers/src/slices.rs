@@ -14,7 +14,7 @@ use crate::context::{name, namespace};
 use crate::error::ErrorContext;
 use crate::metrics::Metric;
 use crate::write_tracker::WriteTracker;
-use crate::{Metrics, Result};
+use crate::{Error, Metrics, Result};
 
 /// The label that names the controller of a slice.
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
@@ -192,13 +192,19 @@ fn sizes(all: &[Arc<EndpointSlice>], manager: &str, max: usize) -> [f64; 3] {
     [slices, endpoints, services.values().map(desired).sum()].map(|count| count as f64)
 }
 
-/// Whether a slice's name could have been generated for this Service. The API server truncates long prefixes.
-pub(crate) fn is_named_after(slice: &Key, service: &Key) -> bool {
-    let named = match service.name.get(..BASE_MAX) {
-        Some(cut) => slice.name.starts_with(cut),
-        None => slice.name.strip_prefix(&*service.name).is_some_and(|rest| rest.starts_with('-')),
-    };
-    slice.namespace == service.namespace && named
+/// Fails while the store lags behind a write of a slice whose name could have been generated for this Service.
+pub(crate) fn check_current(
+    written: &WriteTracker,
+    slices: &Store<EndpointSlice>,
+    service: &Key,
+) -> Result<()> {
+    let mut prefix = format!("{}-", service.name);
+    // The API server truncates long prefixes.
+    prefix.truncate(prefix.floor_char_boundary(BASE_MAX));
+    if written.behind_any(slices, &Key::new(&service.namespace, &prefix), |_| true) {
+        return Err(Error::Behind(format!("EndpointSlices of {service}")));
+    }
+    Ok(())
 }
 
 /// The Service that a slice of this controller belongs to.

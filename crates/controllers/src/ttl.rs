@@ -44,9 +44,9 @@ pub(crate) fn start(context: &Context) {
             let Some(node) = node.filter(|node| !has_ttl(node, seconds)) else { return Ok(()) };
             let change = json!({"metadata": {"annotations": {ANNOTATION: seconds.to_string()}}});
             let name = node.metadata.name.as_deref().unwrap_or_default();
-            match client.patch::<Node>("", name, &Patch::Strategic(change)).await {
+            match client.patch_without_response::<Node>("", name, &Patch::Strategic(change), "").await {
                 Err(error) if error.is_not_found() => Ok(()),
-                result => result.map(|_| ()).doing(|| format!("annotating node {name}")),
+                result => result.doing(|| format!("annotating node {name}")),
             }
         }
     });

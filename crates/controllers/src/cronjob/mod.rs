@@ -118,7 +118,7 @@ impl Controller {
             self.written.gone(&key);
             return Ok(());
         };
-        if self.jobs_written.behind(&self.jobs, |job| may_overlap_unseen(&cron, job)) {
+        if self.jobs_written.behind_any(&self.jobs, &key, |job| may_overlap_unseen(&cron, job)) {
             return Err(Error::Behind(format!("a Job of CronJob {key}")));
         }
         let jobs = owners::owned(&*cron, &self.jobs);

@@ -12,6 +12,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     by_key: BTreeMap<String, (Duration, Timestamp)>,
+    /// When expired entries were last dropped. One sync has one time, and may record a failure for each node.
+    swept: Option<Timestamp>,
 }
 
 impl Failures {
@@ -19,9 +21,11 @@ impl Failures {
     /// doubles the next back-off. An entry expires after twice the maximum back-off without failures.
     pub(super) fn pause(&mut self, key: String, now: Timestamp) -> Option<Duration> {
         let since = |at: Timestamp| Duration::try_from(now.duration_since(at)).unwrap_or_default();
-        // If the clock was set back, the back-off would otherwise last until it catches up.
-        self.by_key.values_mut().for_each(|(_, at)| *at = now.min(*at));
-        self.by_key.retain(|_, (_, at)| since(*at) <= MAX_BACKOFF * 2);
+        if self.swept.replace(now) != Some(now) {
+            // If the clock was set back, the back-off would otherwise last until it catches up.
+            self.by_key.values_mut().for_each(|(_, at)| *at = now.min(*at));
+            self.by_key.retain(|_, (_, at)| since(*at) <= MAX_BACKOFF * 2);
+        }
         let next = match self.by_key.get(&key) {
             Some((pause, at)) if since(*at) < *pause => return Some(*pause),
             Some((pause, _)) => MAX_BACKOFF.min(*pause * 2),

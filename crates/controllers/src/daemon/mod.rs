@@ -20,6 +20,7 @@ use client::{Event, EventType, Key, Store, WorkQueue, key_of};
 use crate::cached_pod::Pod;
 use crate::context::{Context, name, uid, write_shared_status};
 use crate::owners::Owner;
+use crate::pacing::{self, Pacer};
 use crate::pod_control::PodControl;
 use crate::replacement_backoff::ReplacementBackoff;
 use crate::workloads::ControllerRevision;
@@ -29,7 +30,7 @@ use placement::{Daemon, Verdict};
 use plan::{Plan, SyncInput};
 
 const WORKERS: usize = 2;
-/// The maximum number of pod creations, and of deletions, in one sync.
+/// The maximum number of pod creations, and of deletions, in one sync, unless the cluster is very large.
 const BURST: usize = 250;
 
 pub(crate) fn start(context: &Context) {
@@ -49,16 +50,16 @@ pub(crate) fn start(context: &Context) {
         revisions: revisions.store().clone(),
         pods: all_pods.store().clone(),
         nodes: nodes.store().clone(),
+        pacer: Pacer::new(&queue),
         queue,
         failures: Mutex::default(),
     });
     let this = controller.clone();
     sets.add_handler(move |event| {
-        let key = key_of(&**event.object());
-        if matches!(event, Event::Deleted(_)) {
-            this.control.expectations.forget(&key);
+        if let Event::Deleted(ds) = event {
+            this.control.expectations.forget(&key_of(&**ds));
         }
-        this.queue.add(key);
+        this.pacer.add_changed(event);
     });
     let this = controller.clone();
     revisions.add_handler(move |event| this.revision_changed(event));
@@ -67,9 +68,9 @@ pub(crate) fn start(context: &Context) {
     let changed_nodes = WorkQueue::new();
     let into = changed_nodes.clone();
     nodes.add_handler(move |event| {
-        let relevant = |node: &Node| {
-            (node.metadata.labels.clone(), node.spec.as_ref().and_then(|spec| spec.taints.clone()))
-        };
+        fn relevant(node: &Node) -> impl PartialEq + '_ {
+            (&node.metadata.labels, node.spec.as_ref().and_then(|spec| spec.taints.as_ref()))
+        }
         match event {
             Event::Added(node) => into.add(name(&**node).to_owned()),
             Event::Updated { old, new } if relevant(old) != relevant(new) => {
@@ -106,6 +107,7 @@ struct Controller {
     pods: Store<Pod>,
     nodes: Store<Node>,
     queue: WorkQueue<Key>,
+    pacer: Pacer<Key>,
     failures: Mutex<Failures>,
 }
 
@@ -124,9 +126,9 @@ impl Controller {
             let min_ready = u64::try_from(plan::min_ready(&ds)).unwrap_or_default();
             if min_ready > 0 && pods::became_ready(event) {
                 // Timestamps have a resolution of one second.
-                self.queue.add_after(key_of(&*ds), Duration::from_secs(min_ready + 1));
+                self.pacer.add_after(key_of(&*ds), Duration::from_secs(min_ready + 1));
             }
-            self.queue.add(key_of(&*ds));
+            self.pacer.add(key_of(&*ds));
         }
     }
 
@@ -145,7 +147,7 @@ impl Controller {
             // count it.
             let concerns = has_pod || Daemon::new(&ds).verdict(&found) == Verdict::Run;
             if concerns {
-                self.queue.add(key_of(&*ds));
+                self.pacer.add(key_of(&*ds));
             }
         }
     }
@@ -168,6 +170,7 @@ impl Controller {
         // Check before listing the pods, or the list could miss a pod that is observed in between.
         let ready = self.control.expectations.satisfied(&key);
         let candidates = owners::candidates(&*ds, &selector, &self.pods);
+        self.pacer.pause(&key, candidates.len().max(self.nodes.len()));
         let pods = owners::claim_all(&self.control.client, &*ds, &selector, candidates).await?;
         let (current, old) = self.revisions(&ds, &selector, &pods).await?;
 
@@ -196,7 +199,7 @@ impl Controller {
         let status = plan::status(&seen, ready);
         if plan::min_ready(&ds) > 0 && status.number_ready != status.number_available.unwrap_or_default() {
             let wait = u64::try_from(plan::min_ready(&ds)).unwrap_or_default();
-            self.queue.add_after(key, Duration::from_secs(wait));
+            self.pacer.add_after(key, Duration::from_secs(wait));
         }
         if ds.status.as_ref() != Some(&status) {
             // Other clients write its conditions.
@@ -215,7 +218,7 @@ impl Controller {
             plan::manage(seen, &mut failures)
         };
         if let Some(again) = plan.again {
-            self.queue.add_after(key.clone(), again);
+            self.pacer.add_after(key.clone(), again);
         }
         for (kind, reason, message) in plan.events.drain(..) {
             self.control.recorder.event(seen.ds, kind, reason, message);
@@ -231,8 +234,9 @@ impl Controller {
     }
 
     async fn apply(&self, key: &Key, seen: &SyncInput<'_>, mut plan: Plan) -> Result<()> {
-        plan.create.truncate(BURST);
-        plan.delete.truncate(BURST);
+        let burst = pacing::burst(BURST, seen.nodes.len());
+        plan.create.truncate(burst);
+        plan.delete.truncate(burst);
         self.control.expectations.expect(key, plan.create.len(), &plan.delete);
         let pod = |at: usize| seen.daemon.pod(seen.ds, seen.hash, &plan.create[at]);
         let created = self.control.create(key, seen.ds, plan.create.len(), pod).await;

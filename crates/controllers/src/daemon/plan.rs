@@ -131,7 +131,7 @@ fn keep(
 ) {
     let mut run = Vec::new();
     for pod in pods.iter().filter(|pod| !leaves(pod)) {
-        let which = format!("daemon pod {}/{} on node {node}", namespace(&**pod), name(&**pod));
+        let which = || format!("daemon pod {}/{} on node {node}", namespace(&**pod), name(&**pod));
         match pods::phase(pod) {
             "Failed" => {
                 let generation = seen.ds.status.as_ref().and_then(|status| status.observed_generation);
@@ -140,12 +140,12 @@ fn keep(
                     plan.again = Some(plan.again.map_or(pause, |again| again.min(pause)));
                     continue;
                 }
-                let message = format!("Found failed {which}, will try to kill it");
+                let message = format!("Found failed {}, will try to kill it", which());
                 plan.events.push((EventType::Warning, "FailedDaemonPod", message));
                 plan.delete.push(pod.clone());
             }
             "Succeeded" => {
-                let message = format!("Found succeeded {which}, will try to delete it");
+                let message = format!("Found succeeded {}, will try to delete it", which());
                 plan.events.push((EventType::Normal, "SucceededDaemonPod", message));
                 plan.delete.push(pod.clone());
             }

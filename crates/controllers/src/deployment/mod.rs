@@ -134,9 +134,8 @@ impl Controller {
             }
             return Ok(());
         }
-        let prefix = format!("{}-", key.name);
-        let ours = |set: &Key| set.namespace == key.namespace && set.name.starts_with(&prefix);
-        if self.written.behind(&self.sets, ours) {
+        let prefix = Key::new(&key.namespace, &format!("{}-", key.name));
+        if self.written.behind_any(&self.sets, &prefix, |_| true) {
             return Err(Error::Behind(format!("ReplicaSets of {key}")));
         }
         let selector = d.selector();

@@ -19,6 +19,7 @@ use super::plan;
 use crate::cached_pod::Pod;
 use crate::context::{Context, name, namespace, selector, selector_text, uid};
 use crate::error::ErrorContext;
+use crate::pacing::Pacer;
 use crate::scales::{ScaleError, Scales};
 use crate::workloads::{Deployment, ReplicaSet};
 use crate::{Result, owners};
@@ -26,6 +27,7 @@ use crate::{Result, owners};
 pub(crate) fn start(context: &Context) {
     let budgets = context.informers.get::<PodDisruptionBudget>();
     let all_pods = context.informers.get::<Pod>();
+    let queue = WorkQueue::new();
     let controller = Arc::new(Controller {
         context: context.clone(),
         client: context.client.clone(),
@@ -39,11 +41,12 @@ pub(crate) fn start(context: &Context) {
         deployments: context.informers.get::<Deployment>().store().clone(),
         stateful_sets: context.informers.get::<StatefulSet>().store().clone(),
         scales: Scales::new(context.client.clone()),
-        queue: WorkQueue::new(),
+        pacer: Pacer::new(&queue),
+        queue,
         stale: WorkQueue::new(),
     });
-    let queue = controller.queue.clone();
-    budgets.add_handler(move |event| queue.add(key_of(&**event.object())));
+    let pacer = controller.pacer.clone();
+    budgets.add_handler(move |event| pacer.add_changed(event));
     let this = controller.clone();
     all_pods.add_handler(move |event| this.pod_changed(event));
     let (queue, this) = (controller.queue.clone(), controller.clone());
@@ -76,6 +79,7 @@ struct Controller {
     stateful_sets: Store<StatefulSet>,
     scales: Scales,
     queue: WorkQueue<Key>,
+    pacer: Pacer<Key>,
     /// Pods whose condition DisruptionTarget may become stale.
     stale: WorkQueue<Key>,
 }
@@ -108,7 +112,7 @@ impl Controller {
         let (before, found) = (crate::pods::relabelled(event).map(of).unwrap_or_default(), of(pod));
         // Queue every budget that selects or selected the pod. A stale budget would allow evictions that it
         // should not.
-        before.iter().chain(&found).for_each(|budget| self.queue.add(key_of(&**budget)));
+        before.iter().chain(&found).for_each(|budget| self.pacer.add(key_of(&**budget)));
         if let [budget, _, ..] = found.as_slice() {
             let (ns, pod_name, chosen) = (namespace(&**pod), name(&**pod), name(&**budget));
             let message = format!(
@@ -127,6 +131,7 @@ impl Controller {
         let Some(budget) = self.budgets.get_key(&key) else { return Ok(()) };
         let spec = budget.spec.clone().unwrap_or_default();
         let pods = self.by_labels.matching(&key.namespace, &budget_selector(&budget));
+        self.pacer.pause(&key, pods.len());
         if pods.is_empty() {
             self.recorder.event(&*budget, EventType::Normal, "NoPods", "No matching pods found");
         }

@@ -12,6 +12,7 @@ use client::{ByLabels, Client, Event, EventType, Key, Recorder, Store, WorkQueue
 use crate::cached_pod::Pod;
 use crate::context::Context;
 use crate::error::ErrorContext;
+use crate::pacing::Pacer;
 use crate::service_pods::{self, TriggerTimes};
 use crate::write_tracker::WriteTracker;
 use crate::{Error, Result};
@@ -24,6 +25,7 @@ pub(crate) fn start(context: &Context) {
     let pods = context.informers.get::<Pod>();
     let endpoints = context.informers.get::<Endpoints>();
     let nodes = context.informers.get::<Node>();
+    let queue = WorkQueue::new();
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         recorder: context.recorder("endpoint-controller"),
@@ -31,13 +33,20 @@ pub(crate) fn start(context: &Context) {
         pods: Pod::by_labels(&pods),
         nodes: nodes.store().clone(),
         endpoints: endpoints.store().clone(),
-        queue: WorkQueue::new(),
+        pacer: Pacer::new(&queue),
+        queue,
         written: WriteTracker::default(),
         triggers: TriggerTimes::default(),
     });
     let config = &context.config.endpoints;
-    service_pods::follow(&services, &pods, &controller.queue, config.endpoint_updates_batch_period);
-    crate::built_in_components::follow(&services, &nodes, &controller.queue);
+    service_pods::follow(
+        &services,
+        &pods,
+        &controller.queue,
+        &controller.pacer,
+        config.endpoint_updates_batch_period,
+    );
+    crate::built_in_components::follow(&services, &nodes, &controller.pacer);
     let this = controller.clone();
     endpoints.add_handler(move |event| {
         let key = key_of(&**event.object());
@@ -73,6 +82,7 @@ struct Controller {
     nodes: Store<Node>,
     endpoints: Store<Endpoints>,
     queue: WorkQueue<Key>,
+    pacer: Pacer<Key>,
     written: WriteTracker,
     triggers: TriggerTimes,
 }
@@ -92,9 +102,10 @@ impl Controller {
         let Some(pods) = service_pods::selected(&service, &self.pods, &self.nodes, &self.services) else {
             return Ok(());
         };
-        if self.written.behind(&self.endpoints, |written| *written == key) {
+        if self.written.behind(&self.endpoints, &key) {
             return Err(Error::Behind(format!("Endpoints {key}")));
         }
+        self.pacer.pause(&key, pods.len());
         let trigger = self.triggers.next(&service, &pods);
         let current = self.endpoints.get_key(&key);
         let Some(desired) = plan::plan(&service, &pods, current.as_deref(), trigger) else { return Ok(()) };

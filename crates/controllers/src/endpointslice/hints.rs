@@ -7,14 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::core::v1::{Node, Service};
+use api::core::v1::Service;
 use api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice, ForNode, ForZone};
-use apimachinery::quantity::Quantity;
 use client::{EventType, Key};
 
 /// The fraction by which an endpoint's load may exceed its fair share.
 const OVERLOAD: f64 = 0.2;
-const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// All slices of one Service and address family, grouped by the planned action.
 #[derive(Debug, Default)]
@@ -94,9 +92,9 @@ pub(super) struct Topology {
 pub(super) type EventRecord = (EventType, &'static str, String);
 
 impl Topology {
-    /// Updates the zones' shares from the nodes. Returns the Services whose endpoints are now overloaded.
-    pub(super) fn set_nodes(&mut self, nodes: &[Arc<Node>]) -> Vec<Key> {
-        self.shares = shares(nodes);
+    /// Updates the zones' shares. Returns the Services whose endpoints are now overloaded.
+    pub(super) fn set_shares(&mut self, shares: Option<BTreeMap<String, f64>>) -> Vec<Key> {
+        self.shares = shares;
         let overloaded = self.given.iter().filter(|(_, families)| {
             families.values().any(|zones| is_overloaded(zones, self.shares.as_ref()))
         });
@@ -159,27 +157,6 @@ pub(super) fn uses_auto_topology(service: &Service) -> bool {
     let value = get("service.kubernetes.io/topology-aware-hints");
     let value = value.or_else(|| get("service.kubernetes.io/topology-mode"));
     value.is_some_and(|value| value == "Auto" || value == "auto")
-}
-
-fn shares(nodes: &[Arc<Node>]) -> Option<BTreeMap<String, f64>> {
-    let mut zones: BTreeMap<String, i64> = BTreeMap::new();
-    for node in nodes {
-        let labels = node.metadata.labels.clone().unwrap_or_default();
-        let roles = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
-        let status = node.status.as_ref();
-        let mut conditions = status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
-        if !ready || roles.iter().any(|role| labels.contains_key(*role)) {
-            continue;
-        }
-        let cpu = status.and_then(|status| status.allocatable.as_ref()?.get("cpu"));
-        let cpu = cpu.and_then(|cpu| Quantity::parse(&cpu.0).ok()).map(|cpu| cpu.milli_value())?;
-        let zone = labels.get(ZONE).filter(|zone| !zone.is_empty() && cpu != 0)?;
-        *zones.entry(zone.clone()).or_default() += cpu;
-    }
-    let total: i64 = zones.values().sum();
-    let share = |(zone, cpu): (String, i64)| (zone, cpu as f64 / total as f64);
-    (zones.len() > 1).then(|| zones.into_iter().map(share).collect())
 }
 
 /// The minimum number of endpoints for a zone.

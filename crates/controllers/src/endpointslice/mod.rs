@@ -3,6 +3,7 @@
 
 mod hints;
 mod plan;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,19 +11,26 @@ use std::time::Duration;
 
 use api::core::v1::{Node, Service};
 use api::discovery::v1::EndpointSlice;
-use client::{ByLabels, Client, Event, EventType, Key, Recorder, Store, WorkQueue};
+use client::{
+    ByLabels, BySelector, Client, Event, EventType, Key, Recorder, Store, WorkQueue, key_of, service_selector,
+};
 
-use crate::cached_pod::Pod;
-use crate::context::Context;
+use crate::cached_pod::{HasLabels as _, Pod};
+use crate::context::{Context, name, namespace};
 use crate::metrics::{Metric, text};
+use crate::nodes::zone;
+use crate::pacing::Pacer;
 use crate::service_pods::{self, TriggerTimes};
 use crate::slices::{self, Changes};
 use crate::write_tracker::WriteTracker;
 use crate::{Error, Metrics, Result};
 use hints::Topology;
 use plan::MANAGER;
+use zones::ZoneCapacity;
 
 const BY_SERVICE: &str = "service";
+/// The index of the Services with proportional hints, all under this one value.
+const AUTO_TOPOLOGY: &str = "auto-topology";
 /// The minimum delay before reverting another client's change to a slice.
 const EXTERNAL_CHANGE_DELAY: Duration = Duration::from_secs(1);
 
@@ -64,6 +72,11 @@ pub(crate) fn start(context: &Context) {
     all_slices.store().add_index(BY_SERVICE, |slice| {
         slices::service_of(slice, MANAGER).map(|key| key.to_string()).into_iter().collect()
     });
+    services.store().add_index(AUTO_TOPOLOGY, |service| {
+        Vec::from_iter(hints::uses_auto_topology(service).then(|| AUTO_TOPOLOGY.into()))
+    });
+    crate::pods::index_by_node(&pods);
+    let (queue, rebalances) = (WorkQueue::new(), WorkQueue::new());
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         recorder: context.recorder("endpoint-slice-controller"),
@@ -71,7 +84,12 @@ pub(crate) fn start(context: &Context) {
         pods: Pod::by_labels(&pods),
         nodes: nodes.store().clone(),
         slices: all_slices.store().clone(),
-        queue: WorkQueue::new(),
+        all_pods: pods.store().clone(),
+        by_selector: BySelector::new(services.store(), service_selector),
+        pacer: Pacer::new(&queue),
+        rebalances: Pacer::new(&rebalances),
+        capacity: Mutex::default(),
+        queue,
         written: WriteTracker::default(),
         triggers: TriggerTimes::default(),
         topology: Mutex::default(),
@@ -92,22 +110,21 @@ pub(crate) fn start(context: &Context) {
         counts.into_iter().collect()
     });
     let batch = config.endpointslice_updates_batch_period;
-    service_pods::follow(&services, &pods, &controller.queue, batch);
-    crate::built_in_components::follow(&services, &nodes, &controller.queue);
+    service_pods::follow(&services, &pods, &controller.queue, &controller.pacer, batch);
+    crate::built_in_components::follow(&services, &nodes, &controller.pacer);
     let this = controller.clone();
     all_slices.add_handler(move |event| {
         for key in slices::affected(event, &this.written, MANAGER) {
-            this.queue.add_after(key, batch.max(EXTERNAL_CHANGE_DELAY));
+            this.pacer.add_after(key, batch.max(EXTERNAL_CHANGE_DELAY));
         }
     });
-    let looks = WorkQueue::new();
-    let into = looks.clone();
-    nodes.add_handler(move |event| concerned_by(event).into_iter().for_each(|concerned| into.add(concerned)));
     let this = controller.clone();
-    context.work("endpoint_slice_topology", &looks, 1, move |concerned| {
+    nodes.add_handler(move |event| this.node_changed(event));
+    let this = controller.clone();
+    context.work("endpoint_slice_topology", &rebalances, 1, move |scope| {
         let this = this.clone();
         async move {
-            this.look_at_nodes(&concerned);
+            this.rebalance(&scope);
             Ok(())
         }
     });
@@ -127,27 +144,13 @@ pub(crate) fn start(context: &Context) {
     });
 }
 
-/// The Services to sync after a node has changed.
+/// The Services to sync after the zones' capacity has changed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum ResyncScope {
-    /// A node's zone appears in many slices, and pods may have been waiting for their node.
-    All,
+    /// All with proportional hints. Those may have been off for lack of a zone.
+    AutoTopology,
     /// Services whose hints overload some endpoints.
     Overloaded,
-}
-
-fn concerned_by(event: &Event<Node>) -> Option<ResyncScope> {
-    let zone = |node: &Node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone").cloned();
-    let ready = |node: &Node| {
-        let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-    };
-    match event {
-        Event::Updated { old, new } if zone(old) == zone(new) => {
-            (ready(old) != ready(new)).then_some(ResyncScope::Overloaded)
-        }
-        _ => Some(ResyncScope::All),
-    }
 }
 
 struct Controller {
@@ -157,7 +160,12 @@ struct Controller {
     pods: ByLabels<Pod>,
     nodes: Store<Node>,
     slices: Store<EndpointSlice>,
+    all_pods: Store<Pod>,
+    by_selector: BySelector<Service>,
     queue: WorkQueue<Key>,
+    pacer: Pacer<Key>,
+    rebalances: Pacer<ResyncScope>,
+    capacity: Mutex<ZoneCapacity>,
     written: WriteTracker,
     triggers: TriggerTimes,
     topology: Mutex<Topology>,
@@ -170,10 +178,39 @@ impl Controller {
         self.topology.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn look_at_nodes(&self, concerned: &ResyncScope) {
-        let overloaded = self.topology().set_nodes(&self.nodes.list());
-        let keys = if *concerned == ResyncScope::All { self.services.keys() } else { overloaded };
-        keys.into_iter().for_each(|key| self.queue.add(key));
+    fn capacity(&self) -> MutexGuard<'_, ZoneCapacity> {
+        self.capacity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn node_changed(&self, event: &Event<Node>) {
+        let is_in_same_zone = matches!(event, Event::Updated { old, new } if zone(old) == zone(new));
+        if self.capacity().see(event) {
+            self.rebalances.add(if is_in_same_zone {
+                ResyncScope::Overloaded
+            } else {
+                ResyncScope::AutoTopology
+            });
+        }
+        if is_in_same_zone {
+            return;
+        }
+        // Endpoints have their node's zone, and are left out while their node is unknown.
+        for pod in self.all_pods.by_index(crate::pods::BY_NODE, name(&**event.object())) {
+            for service in self.by_selector.selecting(namespace(&*pod), pod.labels()) {
+                self.pacer.add(key_of(&*service));
+            }
+        }
+    }
+
+    fn rebalance(&self, scope: &ResyncScope) {
+        self.rebalances.pause(scope, self.services.count_by_index(AUTO_TOPOLOGY, AUTO_TOPOLOGY));
+        let shares = self.capacity().shares();
+        let mut keys = self.topology().set_shares(shares);
+        if *scope == ResyncScope::AutoTopology {
+            keys =
+                self.services.by_index(AUTO_TOPOLOGY, AUTO_TOPOLOGY).iter().map(|it| key_of(&**it)).collect();
+        }
+        keys.into_iter().for_each(|key| self.pacer.add(key));
     }
 
     fn count(&self, service: &Service, existing: &[Arc<EndpointSlice>], all: &[Changes]) {
@@ -202,9 +239,8 @@ impl Controller {
         let Some(pods) = service_pods::selected(&service, &self.pods, &self.nodes, &self.services) else {
             return Ok(());
         };
-        if self.written.behind(&self.slices, |slice| slices::is_named_after(slice, &key)) {
-            return Err(Error::Behind(format!("EndpointSlices of {key}")));
-        }
+        slices::check_current(&self.written, &self.slices, &key)?;
+        self.pacer.pause(&key, pods.len());
         let trigger = self.triggers.next(&service, &pods);
         let existing = self.slices.by_index(BY_SERVICE, &key.to_string());
         let plan = plan::plan(&service, &pods, |node| self.nodes.get("", node), &existing, self.max);

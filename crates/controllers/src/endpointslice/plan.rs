@@ -14,7 +14,7 @@ use crate::cached_pod::Pod;
 use crate::context::{name, uid};
 use crate::service_pods::{self, LAST_CHANGE};
 use crate::slices::{Changes, EndpointKey, MANAGED_BY, Ports, SERVICE_NAME, endpoint_key, port_key, same};
-use crate::{owners, pods};
+use crate::{nodes, owners, pods};
 
 /// The value of the managed-by label on this controller's slices.
 pub(super) const MANAGER: &str = "endpointslice-controller.k8s.io";
@@ -296,7 +296,6 @@ fn ports(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
 fn endpoint(service: &Service, pod: &Pod, node: Option<&Node>, family: &str) -> Endpoint {
     let serving = pods::is_ready(pod);
     let terminating = pod.metadata.deletion_timestamp.is_some();
-    let zone = node.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone"));
     Endpoint {
         addresses: service_pods::addresses(pod, family == "IPv6"),
         conditions: Some(EndpointConditions {
@@ -307,7 +306,7 @@ fn endpoint(service: &Service, pod: &Pod, node: Option<&Node>, family: &str) -> 
         hostname: service_pods::hostname(pod, service),
         node_name: Some(pods::node_name(pod)).filter(|name| !name.is_empty()).map(Into::into),
         target_ref: service_pods::target(pod),
-        zone: zone.filter(|zone| !zone.is_empty()).cloned(),
+        zone: node.and_then(nodes::zone).map(Into::into),
         ..Endpoint::default()
     }
 }

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::metrics::Metric;
 use crate::slices::{self, Changes};
 use crate::write_tracker::WriteTracker;
-use crate::{Error, Metrics, Result};
+use crate::{Metrics, Result};
 use plan::MANAGER;
 
 const BY_SERVICE: &str = "mirrored for";
@@ -128,9 +128,7 @@ struct Controller {
 
 impl Controller {
     async fn sync(&self, key: Key) -> Result<()> {
-        if self.written.behind(&self.slices, |slice| slices::is_named_after(slice, &key)) {
-            return Err(Error::Behind(format!("EndpointSlices of {key}")));
-        }
+        slices::check_current(&self.written, &self.slices, &key)?;
         let existing = self.slices.by_index(BY_SERVICE, &key.to_string());
         let keeps = self.services.get_key(&key).is_some_and(|service| !has_selector(&service));
         let endpoints = self.endpoints.get_key(&key).filter(|e| keeps && plan::is_mirrored(e));

@@ -1,7 +1,7 @@
 //! The ownership graph, which is the synchronous core of the garbage collector. It turns events into UIDs to
 //! process.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -188,8 +188,8 @@ pub(super) enum Task {
 /// All objects by UID, and the dependents of each owner, whether that owner exists or not.
 #[derive(Default)]
 pub(super) struct Graph {
-    nodes: BTreeMap<Arc<str>, Node>,
-    dependents: BTreeMap<Box<str>, BTreeSet<Arc<str>>>,
+    nodes: HashMap<Arc<str>, Node>,
+    dependents: HashMap<Box<str>, BTreeSet<Arc<str>>>,
     /// Owners whose deletion was observed. They are kept while a dependent refers to them.
     gone: BTreeMap<Arc<str>, Node>,
 }
@@ -231,6 +231,10 @@ impl Graph {
         let mut tasks = Vec::new();
         self.gone.remove(&**uid);
         let before = self.nodes.insert(uid.clone(), Node { gvr: gvr.clone(), object: object.clone() });
+        // Such as each renewal of a node's lease.
+        if before.as_ref().is_some_and(|before| before.owners == object.owners && !object.deleting) {
+            return tasks;
+        }
         let owners_before = before.as_ref().map(|before| &*before.owners).unwrap_or_default();
         // An object may have tens of thousands of owner references.
         let had: BTreeSet<&str> = owners_before.iter().map(|o| &*o.uid).collect();
@@ -301,11 +305,10 @@ impl Graph {
 
     /// The objects that were last put with this very `Arc`, that is, by one informer.
     pub(super) fn of(&self, gvr: &Arc<Gvr>) -> Vec<Arc<str>> {
-        self.nodes
-            .iter()
-            .filter(|(_, node)| Arc::ptr_eq(&node.gvr, gvr))
-            .map(|(uid, _)| uid.clone())
-            .collect()
+        let own = self.nodes.iter().filter(|(_, node)| Arc::ptr_eq(&node.gvr, gvr));
+        let mut uids: Vec<_> = own.map(|(uid, _)| uid.clone()).collect();
+        uids.sort_unstable();
+        uids
     }
 
     fn wake_waiting(&self, owner: &str, tasks: &mut Vec<Task>) {

@@ -25,6 +25,7 @@ use crate::cached_pod::Pod;
 use crate::context::Context;
 use crate::error::ErrorContext;
 use crate::metrics::Metric;
+use crate::pacing::Pacer;
 use crate::{Error, Result};
 use followed_resources::{FollowedResources, InformerPlan, is_same};
 use graph::{FOREGROUND, Graph, Node, ORPHAN, Object, OwnerState, Task, Verdict, decide};
@@ -49,11 +50,13 @@ const DISCOVERY_ERRORS: Metric = Metric::counter(
 
 pub(crate) fn start(context: &Context) {
     context.metrics.show(&DISCOVERY_ERRORS);
+    let queue = WorkQueue::new();
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         recorder: context.recorder("garbage-collector-controller"),
         graph: Mutex::default(),
-        queue: WorkQueue::new(),
+        pacer: Pacer::new(&queue),
+        queue,
         kinds: Mutex::default(),
         followed: Mutex::default(),
         kinds_changed: Notify::new(),
@@ -98,6 +101,8 @@ struct Controller {
     recorder: Recorder,
     graph: Mutex<Graph>,
     queue: WorkQueue<Task>,
+    /// Paces the owners that wait for their dependents.
+    pacer: Pacer<Task>,
     /// Resources by apiVersion and kind.
     kinds: Mutex<BTreeMap<(String, String), ApiResource>>,
     followed: Mutex<FollowedResources>,
@@ -145,7 +150,7 @@ impl Controller {
     }
 
     fn queue_all(&self, tasks: Vec<Task>) {
-        tasks.into_iter().for_each(|task| self.queue.add(task));
+        tasks.into_iter().for_each(|task| self.pacer.add(task));
     }
 
     async fn keep_following(self: &Arc<Self>, informers: &SharedInformers, context: &Context) {
@@ -299,7 +304,8 @@ impl Controller {
             if blocking.is_empty() {
                 return self.remove_finalizer(&node, &meta, FOREGROUND).await;
             }
-            let waiting = blocking.into_iter().filter(|dependent| !dependent.deleting_dependents);
+            self.pacer.pause(&Task::Delete(node.uid.clone()), blocking.len());
+            let waiting = blocking.into_iter().filter(|dependent| !dependent.deleting);
             // Dependents that existed when the deletion began are already queued.
             waiting.for_each(|dependent| {
                 self.queue.add_after(Task::Delete(dependent.uid.clone()), NEW_DEPENDENT_DELAY)

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::core::v1::Namespace;
+use api::meta::v1::ObjectMeta;
 use client::{ApiResource, Client, Event, Gvr, Key, ListParams, Store, WorkQueue, background, key_of};
 
 use crate::cached_pod::Pod;
@@ -82,6 +83,22 @@ struct RemainingContent {
     number: usize,
     finalizers: Vec<String>,
     seconds: u64,
+}
+
+impl RemainingContent {
+    fn of<'a>(items: impl ExactSizeIterator<Item = &'a ObjectMeta>, grace: u64) -> RemainingContent {
+        let number = items.len();
+        let finalizers: Vec<String> =
+            items.flat_map(|item| item.finalizers.iter().flatten().cloned()).collect();
+        let seconds = match number {
+            0 => 0,
+            _ if grace > 0 => grace,
+            // No finalizer holds it, so it should be gone.
+            _ if finalizers.is_empty() => 0,
+            _ => FINALIZER_ESTIMATE_SECONDS,
+        };
+        RemainingContent { number, seconds, finalizers }
+    }
 }
 
 impl Controller {
@@ -209,11 +226,15 @@ impl Controller {
     async fn try_empty(&self, found: &Namespace, resource: &ApiResource) -> Result<RemainingContent, String> {
         let space = name(found);
         let dynamic = self.client.dynamic(&resource.gvr);
-        let grace = if resource.gvr.group.is_empty() && resource.gvr.resource == "pods" {
-            self.grace(found)
-        } else {
-            0
-        };
+        let mut grace = 0;
+        if resource.gvr.group.is_empty() && resource.gvr.resource == "pods" {
+            let cached = self.pods.list_namespace(space);
+            grace = self.grace(found, &cached);
+            // Deleting and listing them again would change nothing. Once the cache has none, the server is asked.
+            if !cached.is_empty() && cached.iter().all(|pod| is_deletion_pending(&pod.metadata)) {
+                return Ok(RemainingContent::of(cached.iter().map(|pod| &*pod.metadata), grace));
+            }
+        }
         let absent = |error: &client::Error| error.is_not_found() || error.code() == 405;
         let all = ListParams::default();
         let mut deleted = false;
@@ -242,21 +263,11 @@ impl Controller {
             }
             items = dynamic.list_metadata(space, &all).await.map_err(|error| error.chain())?.items;
         }
-        let finalizers: Vec<String> =
-            items.iter().flat_map(|item| item.metadata.finalizers.clone().unwrap_or_default()).collect();
-        let seconds = match items.len() {
-            0 => 0,
-            _ if grace > 0 => grace,
-            // No finalizer holds it, so it should be gone.
-            _ if finalizers.is_empty() => 0,
-            _ => FINALIZER_ESTIMATE_SECONDS,
-        };
-        Ok(RemainingContent { number: items.len(), seconds, finalizers })
+        Ok(RemainingContent::of(items.iter().map(|item| &item.metadata), grace))
     }
 
     /// The longest grace period of the pods, unless it has passed.
-    fn grace(&self, found: &Namespace) -> u64 {
-        let pods = self.pods.list_namespace(name(found));
+    fn grace(&self, found: &Namespace, pods: &[Arc<Pod>]) -> u64 {
         let graces = pods.iter().filter(|pod| !pods::is_terminal(pod));
         let longest = graces
             .filter_map(|pod| pod.spec.as_ref()?.termination_grace_period_seconds)
@@ -276,6 +287,13 @@ impl Controller {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether an object was deleted, and waits for its kubelet or a finalizer. With neither, its deletion was
+/// interrupted, and must be repeated.
+fn is_deletion_pending(meta: &ObjectMeta) -> bool {
+    let has_finalizer = meta.finalizers.as_ref().is_some_and(|all| !all.is_empty());
+    meta.deletion_timestamp.is_some() && (has_finalizer || meta.deletion_grace_period_seconds > Some(0))
 }
 
 fn awaits_finalization(found: &Namespace) -> bool {

@@ -4,12 +4,12 @@
 mod replaced;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::core::v1::Node;
 use api::meta::v1::DeleteOptions;
-use client::{Client, Store, with_grace, with_uid};
+use client::{Client, Event, Store, key_of, with_grace, with_uid};
 use tokio::time::Instant;
 
 use crate::cached_pod::Pod;
@@ -17,11 +17,14 @@ use crate::context::{Context, name, namespace, uid};
 use crate::disruption::{self, Disruption};
 use crate::error::ErrorContext;
 use crate::metrics::Metric;
-use crate::{Result, pods};
+use crate::{Result, nodes, pods};
 
 const PERIOD: Duration = Duration::from_secs(20);
 /// How long a node must be missing before its pods are deleted.
 const QUARANTINE: Duration = Duration::from_secs(40);
+/// The index of the pods that may be collected whatever their node's state, and of the nodes that are out of
+/// service, all under this one value.
+const COLLECTABLE: &str = "collectable";
 
 const FORCE_DELETIONS: Metric =
     Metric::counter("pod_gc_collector_force_delete_pods_total", "Number of attempts to force-delete a pod.");
@@ -33,11 +36,48 @@ const FORCE_DELETION_ERRORS: Metric = Metric::counter(
 pub(crate) fn start(context: &Context) {
     let (own, pods, nodes) =
         (context.clone(), context.informers.get::<Pod>(), context.informers.get::<Node>());
-    context.tasks.restarting("collect", move |_| {
-        let (pods, nodes) = (pods.store().clone(), nodes.store().clone());
-        Controller { client: own.client.clone(), context: own.clone(), pods, nodes, missing: BTreeMap::new() }
-            .run()
+    pods::index_by_node(&pods);
+    pods.store().add_index(COLLECTABLE, |pod| {
+        let is_abandoned = pod.metadata.deletion_timestamp.is_some() && pods::node_name(pod).is_empty();
+        Vec::from_iter((is_abandoned || pods::is_terminal(pod)).then(|| COLLECTABLE.into()))
     });
+    nodes
+        .store()
+        .add_index(COLLECTABLE, |node| Vec::from_iter(is_out_of_service(node).then(|| COLLECTABLE.into())));
+    let missing = Arc::new(MissingNodes::default());
+    let (suspects, known) = (missing.clone(), nodes.store().clone());
+    pods.add_handler(move |event| {
+        let node = pods::node_name(event.object());
+        let is_same = matches!(event, Event::Updated { old, new } if old.node_name == new.node_name);
+        if !is_same && !node.is_empty() && known.get("", node).is_none() {
+            suspects.lock().entry(node.to_owned()).or_default();
+        }
+    });
+    let suspects = missing.clone();
+    nodes.add_handler(move |event| {
+        if let Event::Deleted(node) = event {
+            suspects.lock().entry(name(&**node).to_owned()).or_default();
+        }
+    });
+    context.tasks.restarting("collect", move |_| {
+        let (pods, nodes, missing) = (pods.store().clone(), nodes.store().clone(), missing.clone());
+        Controller { client: own.client.clone(), context: own.clone(), pods, nodes, missing }.run()
+    });
+}
+
+/// The nodes that may be missing, each with when a pass first found it missing with pods bound to it.
+#[derive(Default)]
+struct MissingNodes(Mutex<BTreeMap<String, Option<Instant>>>);
+
+impl MissingNodes {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Option<Instant>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_out_of_service(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service") && !nodes::is_ready(node)
 }
 
 struct Controller {
@@ -45,8 +85,7 @@ struct Controller {
     context: Context,
     pods: Store<Pod>,
     nodes: Store<Node>,
-    /// When each missing node was first found to have pods bound to it.
-    missing: BTreeMap<String, Instant>,
+    missing: Arc<MissingNodes>,
 }
 
 /// Why a pod is deleted.
@@ -71,14 +110,20 @@ impl Reason {
 }
 
 impl Controller {
-    async fn run(mut self) {
+    async fn run(self) {
         if !self.context.wait_for_sync().await {
             return;
         }
         loop {
-            let all = self.pods.list();
-            let gone = self.gone_nodes(&all).await;
-            let plan = plan(&all, &self.nodes.list(), &gone, self.context.config.terminated_pod_gc_threshold);
+            let gone = self.gone_nodes().await;
+            let out_of_service = self.nodes.by_index(COLLECTABLE, COLLECTABLE);
+            let out_of_service: BTreeSet<&str> = out_of_service.iter().map(|node| name(&**node)).collect();
+            let lost = gone.iter().cloned().chain(out_of_service.iter().map(|node| (*node).to_owned()));
+            let mut all = self.pods.by_index_any(pods::BY_NODE, lost);
+            all.extend(self.pods.by_index(COLLECTABLE, COLLECTABLE));
+            all.sort_by_cached_key(|pod| key_of(&**pod));
+            all.dedup_by(|one, other| uid(&**one) == uid(&**other));
+            let plan = plan(&all, &out_of_service, &gone, self.context.config.terminated_pod_gc_threshold);
             for (pod, reason) in plan {
                 let labels = [("namespace", namespace(&*pod)), ("reason", reason.word())];
                 self.context.metrics.add(&FORCE_DELETIONS, &labels, 1);
@@ -92,18 +137,20 @@ impl Controller {
     }
 
     /// Nodes that have been missing for long enough, confirmed with the API server.
-    async fn gone_nodes(&mut self, all: &[Arc<Pod>]) -> BTreeSet<String> {
-        let names: BTreeSet<&str> = all.iter().map(|pod| pods::node_name(pod)).collect();
-        let missing: BTreeSet<&str> =
-            names.into_iter().filter(|name| !name.is_empty() && self.nodes.get("", name).is_none()).collect();
-        self.missing.retain(|name, _| missing.contains(name.as_str()));
+    async fn gone_nodes(&self) -> BTreeSet<String> {
+        let mut overdue = Vec::new();
+        self.missing.lock().retain(|name, since| {
+            let is_missing =
+                self.nodes.get("", name).is_none() && self.pods.count_by_index(pods::BY_NODE, name) > 0;
+            if is_missing && since.get_or_insert_with(Instant::now).elapsed() >= QUARANTINE {
+                overdue.push(name.clone());
+            }
+            is_missing
+        });
         let mut gone = BTreeSet::new();
-        for name in missing {
-            let since = self.missing.entry(name.to_owned()).or_insert_with(Instant::now);
-            if since.elapsed() >= QUARANTINE
-                && self.client.get::<Node>("", name).await.is_err_and(|error| error.is_not_found())
-            {
-                gone.insert(name.to_owned());
+        for name in overdue {
+            if self.client.get::<Node>("", &name).await.is_err_and(|error| error.is_not_found()) {
+                gone.insert(name);
             }
         }
         gone
@@ -124,22 +171,13 @@ impl Controller {
     }
 }
 
+/// `all` has at least the pods that may be collected.
 fn plan(
     all: &[Arc<Pod>],
-    nodes: &[Arc<Node>],
+    out_of_service: &BTreeSet<&str>,
     gone: &BTreeSet<String>,
     limit: usize,
 ) -> Vec<(Arc<Pod>, Reason)> {
-    let out_of_service: BTreeSet<&str> = nodes
-        .iter()
-        .filter(|node| {
-            let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-            let ready = conditions.into_iter().any(|c| c.type_ == "Ready" && c.status == "True");
-            let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-            !ready && taints.into_iter().any(|taint| taint.key == "node.kubernetes.io/out-of-service")
-        })
-        .map(|node| name(&**node))
-        .collect();
     let mut plan = Vec::new();
     let mut ended: Vec<&Arc<Pod>> = Vec::new();
     for pod in all {
@@ -203,11 +241,11 @@ mod tests {
             pod("young", "n", "Failed", 2, false),
         ];
         let gone = BTreeSet::from(["gone".to_owned()]);
-        let got: Vec<_> = plan(&all, &[], &gone, 1)
+        let got: Vec<_> = plan(&all, &BTreeSet::new(), &gone, 1)
             .into_iter()
             .map(|(pod, why)| format!("{} {why:?}", name(&*pod)))
             .collect();
         assert_eq!(got, ["orphan Orphaned", "unbound-deleted Unscheduled", "older Surplus", "old Surplus"]);
-        assert_eq!(plan(&all, &[], &BTreeSet::new(), 0).len(), 1);
+        assert_eq!(plan(&all, &BTreeSet::new(), &BTreeSet::new(), 0).len(), 1);
     }
 }

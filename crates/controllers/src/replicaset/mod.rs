@@ -13,6 +13,7 @@ use client::{Event, Key, Store, WorkQueue, key_of};
 use crate::cached_pod::Pod;
 use crate::context::{Context, write_status};
 use crate::metrics::Metric;
+use crate::pacing::Pacer;
 use crate::pod_control::PodControl;
 use crate::replacement_backoff::ReplacementBackoff;
 use crate::workloads::ReplicaSet;
@@ -49,6 +50,7 @@ fn start_for<K: ReplicaOwner>(context: &Context, queue_name: &'static str, worke
         control: PodControl::new(context.client.clone(), recorder, all_pods.store()),
         sets: sets.store().clone(),
         pods: all_pods.store().clone(),
+        pacer: Pacer::new(&queue),
         queue,
     });
     let this = controller.clone();
@@ -56,7 +58,7 @@ fn start_for<K: ReplicaOwner>(context: &Context, queue_name: &'static str, worke
         if let Event::Deleted(set) = event {
             this.control.expectations.forget(&key_of(&**set));
         }
-        this.queue.add(key_of(&**event.object()));
+        this.pacer.add_changed(event);
     });
     let this = controller.clone();
     all_pods.add_handler(move |event| this.pod_changed(event));
@@ -78,6 +80,7 @@ struct Controller<K> {
     sets: Store<K>,
     pods: Store<Pod>,
     queue: WorkQueue<Key>,
+    pacer: Pacer<Key>,
 }
 
 impl<K: ReplicaOwner> Controller<K> {
@@ -92,9 +95,9 @@ impl<K: ReplicaOwner> Controller<K> {
             let key = key_of(&*set);
             let min_ready = u64::try_from(set.min_ready()).unwrap_or_default();
             if min_ready > 0 && pods::became_ready(event) {
-                self.queue.add_after(key.clone(), Duration::from_secs(min_ready));
+                self.pacer.add_after(key.clone(), Duration::from_secs(min_ready));
             }
-            self.queue.add(key);
+            self.pacer.add(key);
         }
     }
 
@@ -107,6 +110,7 @@ impl<K: ReplicaOwner> Controller<K> {
         let satisfied = self.control.expectations.satisfied(&key);
         let selector = owner.selector();
         let mut candidates = owners::candidates(&*owner, &selector, &self.pods);
+        self.pacer.pause(&key, candidates.len());
         let terminating = candidates
             .iter()
             .filter(|pod| owners::controller_of(&pod.metadata).is_some())
@@ -117,7 +121,7 @@ impl<K: ReplicaOwner> Controller<K> {
         let mut failure = None;
         if satisfied && set.metadata.deletion_timestamp.is_none() {
             let now = self.context.clock.now();
-            failure = match plan::scale(&set, &active, &self.related(&owner), now) {
+            failure = match plan::scale(&set, &active, || self.related(&owner), now) {
                 Scale::Right => None,
                 Scale::Create(number) => {
                     let number = self.backoff.admit(&*owner, "", number);
@@ -148,7 +152,7 @@ impl<K: ReplicaOwner> Controller<K> {
         if min_ready > 0 && status.ready_replicas != status.available_replicas {
             let next = active.iter().filter_map(|pod| pods::available_in(pod, min_ready, now)).min();
             let all = Duration::from_secs(u64::try_from(min_ready).unwrap_or_default());
-            self.queue.add_after(key, next.unwrap_or(all));
+            self.pacer.add_after(key, next.unwrap_or(all));
         }
         Ok(())
     }

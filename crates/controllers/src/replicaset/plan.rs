@@ -11,10 +11,10 @@ use jiff::Timestamp;
 
 use crate::cached_pod::Pod;
 use crate::context::{unless_zero, whole_seconds};
-use crate::pods;
 use crate::workloads::ReplicaSet;
+use crate::{pacing, pods};
 
-/// The maximum number of pods created or deleted in one sync.
+/// The maximum number of pods created or deleted in one sync, unless the set is very large.
 const BURST: usize = 500;
 
 /// The change to the number of pods.
@@ -28,22 +28,28 @@ pub(crate) enum Scale {
     Delete(Vec<Arc<Pod>>),
 }
 
-/// `active` are the ReplicaSet's own active pods, `related` all pods of all ReplicaSets of the same owner.
-pub(crate) fn scale(rs: &ReplicaSet, active: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestamp) -> Scale {
+/// `active` are the ReplicaSet's own active pods, `related` lists those of all ReplicaSets of the same owner.
+pub(crate) fn scale(
+    rs: &ReplicaSet,
+    active: &[Arc<Pod>],
+    related: impl FnOnce() -> Vec<Arc<Pod>>,
+    now: Timestamp,
+) -> Scale {
+    let burst = pacing::burst(BURST, active.len());
     let replicas = usize::try_from(desired_replicas(rs)).unwrap_or_default();
     if active.len() == replicas {
         return Scale::Right;
     }
     if active.len() < replicas {
-        return Scale::Create((replicas - active.len()).min(BURST));
+        return Scale::Create((replicas - active.len()).min(burst));
     }
     let mut companions: BTreeMap<String, usize> = BTreeMap::new();
-    for pod in related.iter().filter(|pod| pods::is_active(pod)) {
+    for pod in related().iter().filter(|pod| pods::is_active(pod)) {
         *companions.entry(pods::node_name(pod).to_owned()).or_default() += 1;
     }
     let mut chosen = active.to_vec();
     pods::sort_for_deletion(&mut chosen, &companions, now);
-    chosen.truncate((active.len() - replicas).min(BURST));
+    chosen.truncate((active.len() - replicas).min(burst));
     Scale::Delete(chosen)
 }
 
@@ -170,7 +176,9 @@ mod tests {
     fn deletion_order() {
         let check = |pods: &[&str], expect: &[&str]| {
             let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
-            let Scale::Delete(chosen) = scale(&rs(0, 0), &pods, &pods, at(1_000_000)) else { panic!() };
+            let Scale::Delete(chosen) = scale(&rs(0, 0), &pods, || pods.clone(), at(1_000_000)) else {
+                panic!()
+            };
             let names: Vec<_> = chosen.iter().map(|pod| name(&**pod)).collect();
             assert_eq!(names, expect);
         };
@@ -188,10 +196,14 @@ mod tests {
     #[test]
     fn numbers() {
         let two = [pod("a n Running 5 0"), pod("b n Running 5 0")];
-        assert!(matches!(scale(&rs(2, 0), &two, &two, at(9)), Scale::Right));
-        assert!(matches!(scale(&rs(5, 0), &two, &two, at(9)), Scale::Create(3)));
-        assert!(matches!(scale(&rs(5000, 0), &two, &two, at(9)), Scale::Create(500)));
-        assert!(matches!(scale(&rs(1, 0), &two, &two, at(9)), Scale::Delete(pods) if pods.len() == 1));
+        assert!(matches!(scale(&rs(2, 0), &two, || two.to_vec(), at(9)), Scale::Right));
+        assert!(matches!(scale(&rs(5, 0), &two, || two.to_vec(), at(9)), Scale::Create(3)));
+        assert!(matches!(scale(&rs(5000, 0), &two, || two.to_vec(), at(9)), Scale::Create(500)));
+        let many = vec![two[0].clone(); 20_000];
+        assert!(matches!(scale(&rs(i32::MAX, 0), &many, Vec::new, at(9)), Scale::Create(2000)));
+        assert!(
+            matches!(scale(&rs(1, 0), &two, || two.to_vec(), at(9)), Scale::Delete(pods) if pods.len() == 1)
+        );
     }
 
     /// Cases from upstream's `TestCalculateStatus`.

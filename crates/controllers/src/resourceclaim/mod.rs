@@ -174,10 +174,7 @@ impl Controller {
         }
         let Some(template) = &entry.resource_claim_template_name else { return Ok(None) };
         let start = prefix(name(pod), &entry.name);
-        if self
-            .written
-            .behind(&self.claims, |key| key.namespace == namespace(pod) && key.name.starts_with(&start))
-        {
+        if self.written.behind_any(&self.claims, &sibling(&pod.metadata, &start), |_| true) {
             return Err(Error::Behind(format!("the claim {} of pod {}", entry.name, name(pod))));
         }
         // An earlier sync may have created it and failed to write the status.

@@ -19,6 +19,7 @@ use tree::Value;
 use crate::cached_pod::Pod;
 use crate::context::{Context, namespace};
 use crate::error::ErrorContext;
+use crate::pacing::{LISTED_OBJECT_WEIGHT, Pacer};
 use crate::{Error, Result, pods};
 
 /// Resources whose usage depends on more than their metadata.
@@ -27,11 +28,13 @@ const FULL_OBJECT_RESOURCES: [(&str, &str); 4] =
 
 pub(crate) fn start(context: &Context) {
     let quotas = context.informers.get::<ResourceQuota>();
+    let queue = WorkQueue::new();
     let controller = Arc::new(Controller {
         context: context.clone(),
         client: context.client.clone(),
         quotas: quotas.store().clone(),
-        queue: WorkQueue::new(),
+        pacer: Pacer::new(&queue),
+        queue,
         // Separate informers, because more are started later.
         informers: SharedInformers::new(context.informers.client().clone(), context.entropy.clone()),
         followed: Mutex::default(),
@@ -101,6 +104,7 @@ struct Controller {
     client: Client,
     quotas: Store<ResourceQuota>,
     queue: WorkQueue<Key>,
+    pacer: Pacer<Key>,
     informers: SharedInformers,
     /// The watched resources, each with the quotas that limit it.
     followed: Mutex<BTreeMap<Gvr, BTreeSet<Key>>>,
@@ -115,7 +119,7 @@ impl Controller {
         for quota in self.quotas.list_namespace(namespace) {
             let value = tree::to_value(&*quota).unwrap_or_default();
             if !recount::limits(&value, group, resource).is_empty() {
-                self.queue.add(key_of(&*quota));
+                self.pacer.add(key_of(&*quota));
             }
         }
     }
@@ -159,6 +163,7 @@ impl Controller {
             }
             counted.push((group, name));
         }
+        self.pacer.pause(&key, LISTED_OBJECT_WEIGHT * objects.len());
         if objects.iter().any(|object| matches!(object, Object::ResourceClaim(..))) {
             let classes = self.client.list::<DeviceClass>("", &ListParams::default()).await;
             let classes = classes.doing(|| format!("listing DeviceClasses for quota {key}"))?.items;

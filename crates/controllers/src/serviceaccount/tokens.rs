@@ -9,7 +9,7 @@ use api::meta::v1::DeleteOptions;
 use client::{Client, Event, Key, ListParams, Store, WorkQueue, key_of, with_uid};
 use tree::json;
 
-use crate::context::{Context, name, namespace, uid};
+use crate::context::{Context, name, namespace, sibling, uid};
 use crate::error::ErrorContext;
 use crate::{Error, Result, RootCa, TokenKey};
 
@@ -27,6 +27,9 @@ pub(crate) fn start(context: &Context) {
     };
     let accounts = context.informers.get::<ServiceAccount>();
     let secrets = context.informers.select::<Secret>(ListParams::fields(format!("type={TYPE}")));
+    secrets.store().add_index(ACCOUNT, |secret| {
+        vec![sibling(&secret.metadata, annotation(secret, ACCOUNT)).to_string()]
+    });
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         accounts: accounts.store().clone(),
@@ -166,7 +169,7 @@ impl Controller {
         if self.known(key, uid).is_some() {
             return Ok(());
         }
-        for secret in self.secrets.list_namespace(&key.namespace) {
+        for secret in self.secrets.by_index(ACCOUNT, &key.to_string()) {
             if belongs(&secret, &key.name, uid) {
                 self.delete(&secret).await?;
             }

@@ -142,8 +142,13 @@ pub(super) fn names_pod(set: &StatefulSet, pod: &Key) -> bool {
 
 /// Whether a claim's name follows this set's naming scheme.
 pub(super) fn names_claim(set: &StatefulSet, claim: &Key) -> bool {
-    let template = parse(&claim.name).and_then(|(parent, _)| parent.strip_suffix(name(set)));
-    claim.namespace == namespace(set) && template.is_some_and(|template| template.ends_with('-'))
+    claim.namespace == namespace(set) && sets_of_claim(&claim.name).any(|candidate| candidate == name(set))
+}
+
+/// The sets that could have given a claim its name, `TEMPLATE-SET-ORDINAL`. Both names may have dashes.
+pub(super) fn sets_of_claim(claim: &str) -> impl Iterator<Item = &str> {
+    let parent = parse(claim).map_or("", |(parent, _)| parent);
+    parent.match_indices('-').map(|(at, _)| &parent[at + 1..])
 }
 
 #[cfg(test)]

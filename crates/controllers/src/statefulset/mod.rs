@@ -21,6 +21,7 @@ use crate::context::{Context, name, namespace, write_status};
 use crate::error::ErrorContext;
 use crate::metrics::{Metric, text};
 use crate::owners::Owner;
+use crate::pacing::Pacer;
 use crate::replacement_backoff::ReplacementBackoff;
 use crate::workloads::ControllerRevision;
 use crate::write_tracker::WriteTracker;
@@ -53,6 +54,7 @@ pub(crate) fn start(context: &Context) {
         pods: all_pods.store().clone(),
         claims: claims.store().clone(),
         revisions: revisions.store().clone(),
+        pacer: Pacer::new(&queue),
         queue,
         sets_written: WriteTracker::default(),
         pods_written: WriteTracker::default(),
@@ -68,11 +70,10 @@ pub(crate) fn start(context: &Context) {
     }
     let this = controller.clone();
     sets.add_handler(move |event| {
-        let key = key_of(&**event.object());
-        if matches!(event, Event::Deleted(_)) {
-            this.sets_written.gone(&key);
+        if let Event::Deleted(set) = event {
+            this.sets_written.gone(&key_of(&**set));
         }
-        this.queue.add(key);
+        this.pacer.add_changed(event);
     });
     let this = controller.clone();
     all_pods.add_handler(move |event| this.pod_changed(event));
@@ -100,6 +101,7 @@ struct Controller {
     claims: Store<PersistentVolumeClaim>,
     revisions: Store<ControllerRevision>,
     queue: WorkQueue<Key>,
+    pacer: Pacer<Key>,
     sets_written: WriteTracker,
     pods_written: WriteTracker,
     claims_written: WriteTracker,
@@ -129,16 +131,16 @@ impl Controller {
             if let Some((parent, _)) = identity::parse(&key.name)
                 && let Some(set) = self.sets.get(&key.namespace, parent)
             {
-                self.queue.add(key_of(&*set));
+                self.pacer.add(key_of(&*set));
             }
         }
         for set in owners::affected(event, &self.sets) {
             let key = key_of(&*set);
             let min_ready = u64::try_from(plan::min_ready(&set)).unwrap_or_default();
             if min_ready > 0 && pods::became_ready(event) {
-                self.queue.add_after(key.clone(), Duration::from_secs(min_ready));
+                self.pacer.add_after(key.clone(), Duration::from_secs(min_ready));
             }
-            self.queue.add(key);
+            self.pacer.add(key);
         }
     }
 
@@ -146,17 +148,23 @@ impl Controller {
     fn claim_deleted(&self, claim: &PersistentVolumeClaim) {
         let key = key_of(claim);
         self.claims_written.gone(&key);
-        for set in self.sets.list_namespace(&key.namespace) {
-            if identity::names_claim(&set, &key) {
-                self.queue.add(key_of(&*set));
-            }
+        for set in identity::sets_of_claim(&key.name).filter_map(|set| self.sets.get(&key.namespace, set)) {
+            self.pacer.add(key_of(&*set));
         }
     }
 
     async fn sync(&self, key: Key) -> Result<()> {
         let Some(set) = self.sets_written.current(&self.sets, &key)? else { return Ok(()) };
-        if self.pods_written.behind(&self.pods, |pod| identity::names_pod(&set, pod))
-            || self.claims_written.behind(&self.claims, |claim| identity::names_claim(&set, claim))
+        let named = |prefix: &str| Key::new(&key.namespace, &format!("{prefix}-"));
+        let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
+        let is_behind_claims = templates.any(|template| {
+            let prefix = named(&format!("{}-{}", name(template), key.name));
+            self.claims_written.behind_any(&self.claims, &prefix, |claim| identity::names_claim(&set, claim))
+        });
+        if is_behind_claims
+            || self
+                .pods_written
+                .behind_any(&self.pods, &named(&key.name), |pod| identity::names_pod(&set, pod))
         {
             return Err(Error::Behind(format!("pods or claims of StatefulSet {key}")));
         }
@@ -171,6 +179,7 @@ impl Controller {
         }
 
         let candidates = owners::candidates(&*set, &selector, &self.pods);
+        self.pacer.pause(&key, candidates.len());
         let is_ours = |pod: &Pod| {
             identity::is_member(&set, pod) && selector.matches_map(pod.metadata.labels.as_deref())
         };
@@ -291,7 +300,7 @@ impl Controller {
             let now = self.context.clock.now();
             let next = pods.iter().filter_map(|pod| pods::available_in(pod, min_ready, now)).min();
             let all = Duration::from_secs(u64::try_from(min_ready).unwrap_or_default());
-            self.queue.add_after(key, next.unwrap_or(all));
+            self.pacer.add_after(key, next.unwrap_or(all));
         }
     }
 }

@@ -66,7 +66,7 @@ pub(crate) fn start(context: &Context) {
         let node = pods::node_name(event.object());
         let matters = match event {
             _ if node.is_empty() => false,
-            Event::Deleted(_) => true,
+            Event::Deleted(pod) if this.waiting().contains_key(&key_of(&**pod)) => true,
             Event::Updated { old, new }
                 if old.node_name == new.node_name && tolerations(old) == tolerations(new) =>
             {

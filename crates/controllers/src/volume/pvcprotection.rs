@@ -1,9 +1,10 @@
 //! The PVC protection controller, which keeps a claim while a pod uses it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::core::v1::PersistentVolumeClaim;
-use client::{Client, Event, ListParams, Store, WorkQueue, key_of};
+use client::{Client, Event, Key, ListParams, Store, WorkQueue, key_of};
 use kinds::volume_binding::{CLAIM_FINALIZER, is_made_for};
 
 use super::protection::{Guard, guard, write};
@@ -11,6 +12,7 @@ use super::{BY_CLAIM, claim_name, claims, index_by_claim, is_terminated};
 use crate::cached_pod::Pod;
 use crate::context::{Context, name, namespace};
 use crate::error::ErrorContext;
+use crate::pacing::{LISTED_OBJECT_WEIGHT, Pacer};
 use crate::{Result, pods};
 
 const WORKERS: usize = 5;
@@ -25,21 +27,25 @@ pub(crate) fn start(context: &Context) {
         Guard::Quiet => Vec::new(),
         Guard::Missing | Guard::Deleting => vec![namespace(claim).to_owned()],
     });
+    // Queue by namespace, so that pods are listed only once when many claims are deleted together.
+    let queue = WorkQueue::new();
     let controller = Arc::new(Controller {
+        pacer: Pacer::new(&queue),
         client: context.client.clone(),
         claims: all_claims.store().clone(),
         pods: all_pods.store().clone(),
     });
-    // Queue by namespace, so that pods are listed only once when many claims are deleted together.
-    let queue = WorkQueue::new();
-    let to = queue.clone();
+    let (to, deletions) = (queue.clone(), controller.pacer.clone());
     all_claims.add_handler(move |event| {
         let claim = event.object();
-        if !matches!(event, Event::Deleted(_)) && guard(&claim.metadata, CLAIM_FINALIZER) != Guard::Quiet {
-            to.add(namespace(&**claim).to_owned());
+        match guard(&claim.metadata, CLAIM_FINALIZER) {
+            _ if matches!(event, Event::Deleted(_)) => {}
+            Guard::Quiet => {}
+            Guard::Missing => to.add(namespace(&**claim).to_owned()),
+            Guard::Deleting => deletions.add(namespace(&**claim).to_owned()),
         }
     });
-    let (to, store) = (queue.clone(), all_claims.store().clone());
+    let (to, store) = (controller.pacer.clone(), all_claims.store().clone());
     all_pods.add_handler(move |event| {
         let waits = |pod: &Pod| {
             let mut claims = claims(pod).filter_map(|key| store.get_key(&key));
@@ -59,6 +65,7 @@ pub(crate) fn start(context: &Context) {
 }
 
 struct Controller {
+    pacer: Pacer<String>,
     client: Client,
     claims: Store<PersistentVolumeClaim>,
     pods: Store<Pod>,
@@ -80,7 +87,9 @@ impl Controller {
     async fn sync(&self, namespace: &str) -> Result<()> {
         // A failed write must not block the other claims.
         let (mut unused, mut done) = (Vec::new(), Ok(()));
-        for claim in self.claims.by_index(UNSETTLED, namespace) {
+        let (unsettled, item) = (self.claims.by_index(UNSETTLED, namespace), namespace.to_owned());
+        self.pacer.pause(&item, unsettled.len());
+        for claim in unsettled {
             match guard(&claim.metadata, CLAIM_FINALIZER) {
                 Guard::Quiet => {}
                 Guard::Missing => done = write(&self.client, &*claim, CLAIM_FINALIZER, true).await.and(done),
@@ -98,7 +107,14 @@ impl Controller {
         // A pod may be so new that the informer has not shown it.
         let doing = || format!("listing the pods of namespace {namespace} that use claims");
         let pods = self.client.list::<Pod>(namespace, &ListParams::default()).await.doing(doing)?.items;
-        for claim in unused.iter().filter(|claim| !pods.iter().any(|pod| uses(pod, claim))) {
+        self.pacer.pause(&item, LISTED_OBJECT_WEIGHT * pods.len());
+        let mut users: BTreeMap<Key, Vec<&Pod>> = BTreeMap::new();
+        for pod in &pods {
+            claims(pod).for_each(|claim| users.entry(claim).or_default().push(pod));
+        }
+        unused
+            .retain(|claim| !users.get(&key_of(&**claim)).into_iter().flatten().any(|pod| uses(pod, claim)));
+        for claim in &unused {
             done = write(&self.client, &**claim, CLAIM_FINALIZER, false).await.and(done);
         }
         done

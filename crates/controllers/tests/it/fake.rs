@@ -76,6 +76,8 @@ struct ServerState {
     /// Kinds that are not served now, by plural.
     hidden: Vec<String>,
     refused: usize,
+    /// The requests other than watches, plus the objects in lists.
+    load: u64,
     clashes: usize,
     /// Kinds whose watches deliver no events, by plural.
     muted: Vec<String>,
@@ -187,6 +189,11 @@ impl FakeServer {
         self.inner.lock().unwrap().asking.1
     }
 
+    /// The number of requests other than watches, plus that of the listed objects.
+    pub fn load(&self) -> u64 {
+        self.inner.lock().unwrap().load
+    }
+
     /// How many writes there were.
     pub fn written(&self) -> usize {
         self.inner.lock().unwrap().log.len()
@@ -233,6 +240,11 @@ impl ServerState {
         let kind = if before.is_some() { "MODIFIED" } else { "ADDED" };
         self.emit(&key.0, kind, &object);
         object
+    }
+
+    fn is_terminating(&self, namespace: &str) -> bool {
+        let found = self.objects.get(&("namespaces".into(), String::new(), namespace.into()));
+        found.is_some_and(|found| !found["metadata"]["deletionTimestamp"].is_null())
     }
 
     fn create(&mut self, plural: &str, namespace: &str, mut object: Value) -> ApiResult {
@@ -327,6 +339,7 @@ impl ServerState {
     ) -> Result<Result<Value, mpsc::UnboundedReceiver<Bytes>>, Failure> {
         let path = request.uri().path();
         let query = request.uri().query().unwrap_or_default();
+        self.load += u64::from(!query.contains("watch=true"));
         if let Some(response) = self.served.get(path) {
             return Ok(Ok(response.clone()));
         }
@@ -381,6 +394,7 @@ impl ServerState {
                         items.push(object.clone());
                     }
                 }
+                self.load += items.len() as u64;
                 Ok(Ok(json!({"metadata": {"resourceVersion": self.revision.to_string()}, "items": items})))
             }
             ("GET", Some(name), "scale") if SCALED.contains(&plural) => {
@@ -401,6 +415,9 @@ impl ServerState {
                     (&body["spec"]["user"], &body["spec"]["resourceAttributes"]["subresource"]);
                 let allowed = self.allowed.iter().any(|(who, what)| user == who && review_request == what);
                 Ok(Ok(json!({"metadata": {}, "spec": {}, "status": {"allowed": allowed}})))
+            }
+            ("POST", None, _) if plural == "pods" && self.is_terminating(namespace) => {
+                Err(Failure(403, "Forbidden", "the namespace is being terminated".into()))
             }
             ("POST", None, _) => self.create(plural, namespace, body).map(Ok),
             ("PUT", Some(name), subresource) => self.update(key(name), subresource, body).map(Ok),
@@ -554,8 +571,9 @@ impl Transport for FakeServer {
                 Err(Failure(code, reason, message)) => {
                     // A failure that is about an object quotes its name.
                     let name = message.split('"').nth(1).unwrap_or_default().to_owned();
+                    let causes = (code == 403).then(|| json!([{"reason": "NamespaceTerminating"}]));
                     let status = json!({"kind": "Status", "code": code, "reason": reason, "message": message,
-                        "details": {"name": name}});
+                        "details": {"name": name, "causes": causes.unwrap_or(json!([]))}});
                     (code, client::full_body(status.to_string()))
                 }
             };

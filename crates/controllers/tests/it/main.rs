@@ -5,6 +5,7 @@ mod claims;
 mod failing_pods;
 mod fake;
 mod garbage;
+mod growth;
 mod jobs;
 mod nodes;
 mod policies;

@@ -1,20 +1,36 @@
+use client::Event;
 use tree::{Value, json};
 
 use super::*;
+use crate::endpointslice::zones::ZoneCapacity;
 
-/// Nodes as `zone:cpus`. `!` marks a not-ready node, and `^` a control plane node.
-fn nodes(text: &str) -> Vec<Arc<Node>> {
-    let one = |text: &str| {
+/// The shares of nodes given as `zone:cpus`. `!` marks a not-ready node, and `^` a control plane node. Each was
+/// in every other state before, and other nodes have come and gone.
+fn shares(text: &str) -> Option<BTreeMap<String, f64>> {
+    let node = |name: usize, text: &str| {
         let (zone, cpu) = text.trim_start_matches(['!', '^']).split_once(':').unwrap();
-        let mut labels = json!({ZONE: zone});
+        let mut labels = json!({"topology.kubernetes.io/zone": zone});
         if text.starts_with('^') {
             labels["node-role.kubernetes.io/control-plane"] = json!("");
         }
         let ready = if text.starts_with('!') { "False" } else { "True" };
         let status = json!({"allocatable": {"cpu": cpu}, "conditions": [{"type": "Ready", "status": ready}]});
-        Arc::new(tree::from_value(json!({"metadata": {"labels": labels}, "status": status})).unwrap())
+        Arc::new(
+            tree::from_value(
+                json!({"metadata": {"name": name.to_string(), "labels": labels}, "status": status}),
+            )
+            .unwrap(),
+        )
     };
-    text.split_whitespace().map(one).collect()
+    let mut capacity = ZoneCapacity::default();
+    for (name, last) in text.split_whitespace().enumerate() {
+        for state in ["z:3", ":1", "!z:3", "a:7", last] {
+            capacity.see(&Event::Added(node(name, state)));
+            capacity.see(&Event::Added(node(99, state)));
+            capacity.see(&Event::Deleted(node(99, "y:5")));
+        }
+    }
+    capacity.shares()
 }
 
 /// A slice by its endpoints, `zone` or `zone>hint`; those in parentheses are not ready.
@@ -57,7 +73,7 @@ fn service(annotation: &str, distribution: Value) -> Service {
 #[test]
 fn shares_of_zones() {
     let check = |text: &str, endpoints: usize, expect: Result<&[(&str, usize, f64)], &str>| {
-        let got = allocate(endpoints, shares(&nodes(text)).as_ref());
+        let got = allocate(endpoints, shares(text).as_ref());
         let expect = expect.map(|all| {
             let one = |(zone, most, desired): &(&str, usize, f64)| {
                 ((*zone).to_owned(), Allocation { most: *most, desired: *desired })
@@ -80,7 +96,7 @@ fn shares_of_zones() {
 #[test]
 fn hints() {
     let mut topology = Topology::default();
-    topology.set_nodes(&nodes("a:1 b:1"));
+    topology.set_shares(shares("a:1 b:1"));
     let key = Key::new("n", "s");
     let mut check = |service: &Service, update: &str, unchanged: &str, expect: (&str, &str, &str)| {
         let mut slices = Slices {
@@ -120,13 +136,13 @@ fn hints() {
 #[test]
 fn overload() {
     let mut topology = Topology::default();
-    assert!(topology.set_nodes(&nodes("a:1 b:1")).is_empty());
+    assert!(topology.set_shares(shares("a:1 b:1")).is_empty());
     let key = Key::new("n", "s");
     let mut slices = Slices { create: vec![slice("", "a a b b")], ..Slices::default() };
     topology.hint(&key, &service("auto", Value::Null), "IPv4", &mut slices);
-    assert!(topology.set_nodes(&nodes("a:1 b:1")).is_empty());
-    assert_eq!(topology.set_nodes(&nodes("a:9 b:1")), std::slice::from_ref(&key));
-    assert_eq!(topology.set_nodes(&nodes("a:1")), std::slice::from_ref(&key));
+    assert!(topology.set_shares(shares("a:1 b:1")).is_empty());
+    assert_eq!(topology.set_shares(shares("a:9 b:1")), std::slice::from_ref(&key));
+    assert_eq!(topology.set_shares(shares("a:1")), std::slice::from_ref(&key));
     topology.forget(&key, None);
-    assert!(topology.set_nodes(&nodes("a:1")).is_empty());
+    assert!(topology.set_shares(shares("a:1")).is_empty());
 }

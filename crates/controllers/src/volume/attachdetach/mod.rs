@@ -93,18 +93,19 @@ pub(crate) fn start(context: &Context) {
     let this = controller.clone();
     attachments.add_handler(move |event| {
         let attachment = event.object();
+        if matches!(event, Event::Deleted(_)) {
+            this.state().forget(name(&**attachment));
+        }
         this.queue.add(Item::Node(attachment.spec.node_name.clone()));
         this.attachment(attachment);
     });
     let this = controller.clone();
     nodes.add_handler(move |event| {
-        let shows = |node: &Node| {
-            let status = node.status.clone().unwrap_or_default();
-            let conditions = status.conditions.into_iter().flatten();
-            let ready: Vec<_> = conditions.filter(|c| c.type_ == "Ready").map(|c| c.status).collect();
-            let taints = node.spec.as_ref().and_then(|spec| spec.taints.clone());
-            (status.volumes_in_use, status.volumes_attached, ready, taints)
-        };
+        fn shows(node: &Node) -> impl PartialEq + '_ {
+            let volumes =
+                node.status.as_ref().map(|status| (&status.volumes_in_use, &status.volumes_attached));
+            (volumes, crate::nodes::is_ready(node), node.spec.as_ref().and_then(|spec| spec.taints.as_ref()))
+        }
         if !matches!(event, Event::Updated { old, new } if shows(old) == shows(new)) {
             this.node(name(&**event.object()));
         }
@@ -164,6 +165,13 @@ struct State {
     reported: BTreeMap<String, String>,
     /// The last attachment created for each disk, until the store shows it.
     requested: BTreeMap<String, String>,
+}
+
+impl State {
+    fn forget(&mut self, attachment: &str) {
+        self.idle.remove(attachment);
+        self.going.remove(attachment);
+    }
 }
 
 impl Controller {
@@ -280,10 +288,11 @@ impl Controller {
             forces: self.forces,
         };
         let pods: BTreeSet<&str> = pods_by_node.values().flatten().map(|pod| uid(&**pod)).collect();
-        self.state().reported.retain(|key, _| match key.rsplit_once(' ') {
-            Some((of, pod)) => of != disk || pods.contains(pod),
-            None => true,
-        });
+        let is_over = |key: &String, _: &mut String| {
+            key.rsplit_once(' ').is_some_and(|(of, pod)| of == disk && !pods.contains(pod))
+        };
+        // `!` is the character after the space.
+        self.state().reported.extract_if(format!("{disk} ")..format!("{disk}!"), is_over).for_each(drop);
         for attachment in &attachments {
             let node = &attachment.spec.node_name;
             self.record_event(needs.volume(node), attachment, pods_by_node.get(node));
@@ -323,7 +332,9 @@ impl Controller {
                     if let Some(why) = forced {
                         self.metrics.add(&metrics::FORCED, &[("reason", why)], 1);
                     }
-                    self.state().going.insert(attachment.to_owned());
+                    if !self.mark_going(attachment) {
+                        continue;
+                    }
                     self.report(&node).await?;
                     if forced.is_none() && self.is_in_use(&node, source).await? {
                         self.state().going.remove(attachment);
@@ -340,6 +351,14 @@ impl Controller {
             }
         }
         Ok(())
+    }
+
+    /// Returns false if the attachment is gone. Its handler may have run then, and nothing would remove the mark.
+    fn mark_going(&self, attachment: &str) -> bool {
+        let mut state = self.state();
+        let exists = self.attachments.get("", attachment).is_some();
+        state.going.extend(exists.then(|| attachment.to_owned()));
+        exists
     }
 
     /// Reads the live node after the volume was removed from its status, because it may have just started to
@@ -361,12 +380,17 @@ impl Controller {
         pods_by_node: &BTreeMap<String, Vec<Arc<Pod>>>,
     ) -> BTreeMap<String, Duration> {
         let mut state = self.state();
-        let known: BTreeSet<String> = self.attachments.keys().into_iter().map(|key| key.name).collect();
-        state.idle.retain(|name, _| known.contains(name));
-        state.going.retain(|name| known.contains(name));
         let mut idle = BTreeMap::new();
         for attachment in attachments {
             let (name, node) = (name(&**attachment), &attachment.spec.node_name);
+            // Its handler may have run since it was read, and nothing would remove its entries.
+            if self
+                .attachments
+                .get("", name)
+                .is_none_or(|current| current.metadata.uid != attachment.metadata.uid)
+            {
+                continue;
+            }
             if pods_by_node.contains_key(node) {
                 state.idle.remove(name);
                 // Cancel a partly completed detach, so that the node may mount the volume again.

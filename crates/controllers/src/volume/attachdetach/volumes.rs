@@ -5,11 +5,10 @@
 //! The informer's store cannot serve for the existing volumes. A volume leaves it before the handlers run,
 //! and would briefly be in neither set.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::core::v1::PersistentVolume;
-use client::{Event, Store, key_of};
+use client::{Event, Key, Store, key_of};
 
 use super::{plan, source};
 use crate::context::name;
@@ -19,8 +18,7 @@ const BY_DISK: &str = "disk";
 
 pub(super) struct Volumes {
     stored: Store<PersistentVolume>,
-    /// By their names.
-    removed: BTreeMap<String, Arc<PersistentVolume>>,
+    removed: Store<PersistentVolume>,
 }
 
 fn disk(volume: &PersistentVolume) -> Option<String> {
@@ -29,27 +27,31 @@ fn disk(volume: &PersistentVolume) -> Option<String> {
 
 impl Volumes {
     pub(super) fn new() -> Volumes {
-        let stored = Store::new();
-        stored.add_index(BY_DISK, |volume| disk(volume).into_iter().collect());
-        Volumes { stored, removed: BTreeMap::new() }
+        let [stored, removed] = [Store::new(), Store::new()];
+        for store in [&stored, &removed] {
+            store.add_index(BY_DISK, |volume| disk(volume).into_iter().collect());
+        }
+        Volumes { stored, removed }
     }
 
     pub(super) fn show(&mut self, event: &Event<PersistentVolume>) {
         let Event::Deleted(volume) = event else { return drop(self.stored.put(event.object().clone())) };
         self.stored.remove(&key_of(&**volume));
         if source(volume).is_some() {
-            self.removed.insert(name(&**volume).to_owned(), volume.clone());
+            self.removed.put(volume.clone());
         }
     }
 
     /// Remembers a removed volume that was reconstructed from a node's status, which has only some of its
     /// fields.
     pub(super) fn recall(&mut self, volume: &Arc<PersistentVolume>) {
-        self.removed.entry(name(&**volume).to_owned()).or_insert_with(|| volume.clone());
+        if self.removed.get("", name(&**volume)).is_none() {
+            self.removed.put(volume.clone());
+        }
     }
 
     pub(super) fn get(&self, volume: &str) -> Option<Arc<PersistentVolume>> {
-        self.stored.get("", volume).or_else(|| self.removed.get(volume).cloned())
+        self.stored.get("", volume).or_else(|| self.removed.get("", volume))
     }
 
     pub(super) fn stored(&self) -> Vec<Arc<PersistentVolume>> {
@@ -62,12 +64,11 @@ impl Volumes {
 
     /// Forgets a removed volume.
     pub(super) fn forget(&mut self, volume: &str) {
-        self.removed.remove(volume);
+        self.removed.remove(&Key::new("", volume));
     }
 
     /// The existing and the removed volumes of a disk.
     pub(super) fn of_disk(&self, disk_id: &str) -> [Vec<Arc<PersistentVolume>>; 2] {
-        let removed = self.removed.values().filter(|volume| disk(volume).as_deref() == Some(disk_id));
-        [self.stored.by_index(BY_DISK, disk_id), removed.cloned().collect()]
+        [&self.stored, &self.removed].map(|store| store.by_index(BY_DISK, disk_id))
     }
 }

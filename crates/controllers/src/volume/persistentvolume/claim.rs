@@ -81,10 +81,14 @@ fn bound(claim: &PersistentVolumeClaim, volume_name: &str, volume: Option<&Arc<P
     }
 }
 
+/// Whether the claims of a class wait for their first consumer.
+pub(super) fn is_delayed(class: Option<&StorageClass>) -> bool {
+    class.and_then(|class| class.volume_binding_mode.as_deref()) == Some("WaitForFirstConsumer")
+}
+
 /// Plans for a claim that accepts any volume.
 fn any(claim: &PersistentVolumeClaim, seen: &SyncInput) -> Plan {
-    let mode = seen.class.and_then(|class| class.volume_binding_mode.as_deref());
-    let delayed = mode == Some("WaitForFirstConsumer");
+    let delayed = is_delayed(seen.class);
     if let Some(volume) = binding::find(claim, seen.volumes, Search::Controller { delayed }) {
         return Plan::Bind(volume.clone());
     }

@@ -35,7 +35,7 @@ use write_cache::WriteCache;
 
 /// The index of claims that wait for a volume, all under this one value.
 const PENDING: &str = "pending";
-/// Volumes by the claim that they refer to, `namespace/name`; the free ones by an empty value.
+/// Volumes by the claim that they refer to, `namespace/name`; the free ones by [`free_in`] their class.
 const OF_CLAIM: &str = "claim";
 /// Claims by the volume that they name.
 const OF_VOLUME: &str = "volume";
@@ -80,9 +80,9 @@ pub(crate) fn start(context: &Context) {
         volume => vec![volume.to_owned()],
     });
     metrics::show(context, volumes.store(), all_claims.store());
-    volumes
-        .store()
-        .add_index(OF_CLAIM, |volume| vec![claim_of(volume).map(|key| key.to_string()).unwrap_or_default()]);
+    volumes.store().add_index(OF_CLAIM, |volume| {
+        vec![claim_of(volume).map_or_else(|| free_in(binding::volume_class(volume)), |key| key.to_string())]
+    });
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         recorder: context.recorder("persistentvolume-controller"),
@@ -105,10 +105,9 @@ pub(crate) fn start(context: &Context) {
     all_claims.add_handler(move |event| this.claim_event(event));
     let this = controller.clone();
     classes.add_handler(move |event| {
-        if !matches!(event, Event::Deleted(_)) {
-            let class = name(&**event.object()).to_owned();
-            this.wake(|claim| claim_class(claim).is_none_or(|class_name| class_name == class));
-        }
+        // Without its class, a claim that has waited for the scheduler binds to any free volume.
+        let class = name(&**event.object());
+        this.wake(|claim| claim_class(claim).is_none_or(|class_name| class_name == class));
     });
     let this = controller.clone();
     all_pods.add_handler(move |event| this.pod_event(event));
@@ -147,6 +146,11 @@ struct Controller {
     remove_host_path: Option<RemoveTree>,
 }
 
+/// No claim's key has a space.
+fn free_in(class: &str) -> String {
+    format!("free {class}")
+}
+
 fn volume_name(claim: &PersistentVolumeClaim) -> &str {
     claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default()
 }
@@ -183,11 +187,17 @@ impl Controller {
             return;
         }
         self.queue.add(Item::Volume(key_of(&**volume)));
+        if volume::phase(volume) != "Available" {
+            return;
+        }
+        let naming = self.seen_claims.by_index(OF_VOLUME, name(&**volume));
+        for key in naming.iter().map(|claim| key_of(&**claim)).chain(claim_of(volume)) {
+            self.queue.add(Item::Claim(key));
+        }
         let class = binding::volume_class(volume);
-        if volume::phase(volume) == "Available" {
-            self.wake(|claim| match volume_name(claim) {
-                "" => claim_class(claim).unwrap_or_default() == class,
-                bound_name => bound_name == name(&**volume),
+        if claim_of(volume).is_none() && !claim::is_delayed(self.classes.get("", class).as_deref()) {
+            self.wake(|claim| {
+                volume_name(claim).is_empty() && claim_class(claim).unwrap_or_default() == class
             });
         }
     }
@@ -241,7 +251,11 @@ impl Controller {
             .map(|pod| name(&**pod).to_owned())
             .collect();
         let volumes = match claim::requested_volume(&claim) {
-            "" => self.volumes.by_index(OF_CLAIM, [String::new(), key.to_string()]),
+            // The scheduler chooses among the free volumes.
+            "" if claim::is_delayed(class.as_deref()) => self.volumes.by_index(OF_CLAIM, [key.to_string()]),
+            "" => self
+                .volumes
+                .by_index(OF_CLAIM, [free_in(claim_class(&claim).unwrap_or_default()), key.to_string()]),
             volume_name => Vec::from_iter(self.volumes.get(&Key::new("", volume_name))),
         };
         let seen = claim::SyncInput {

@@ -1,6 +1,6 @@
 //! Tracks which pods use which volume, and the conflicts between them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::Key;
 
@@ -92,12 +92,17 @@ fn differ(one: &str, other: &str) -> bool {
 
 /// All volumes with their users.
 #[derive(Default)]
-pub(super) struct Users(BTreeMap<String, (String, BTreeMap<Key, VolumeUse>)>);
+pub(super) struct Users {
+    /// Each with its driver.
+    by_volume: BTreeMap<String, (String, BTreeMap<Key, VolumeUse>)>,
+    by_pod: BTreeMap<Key, BTreeSet<String>>,
+}
 
 impl Users {
     /// Records how a pod uses a volume. Returns the new conflicts, each from both sides.
     pub(super) fn put(&mut self, source: Source, pod: &Key, used: VolumeUse) -> Vec<Conflict> {
-        let (driver, users) = self.0.entry(source.id).or_default();
+        self.by_pod.entry(pod.clone()).or_default().insert(source.id.clone());
+        let (driver, users) = self.by_volume.entry(source.id).or_default();
         *driver = source.driver;
         if users.insert(pod.clone(), used.clone()).as_ref() == Some(&used) {
             return Vec::new();
@@ -108,20 +113,23 @@ impl Users {
 
     /// Removes a pod from all volumes.
     pub(super) fn remove(&mut self, pod: &Key) {
-        self.0.retain(|_, (_, users)| {
+        for volume in self.by_pod.remove(pod).into_iter().flatten() {
+            let Some((_, users)) = self.by_volume.get_mut(&volume) else { continue };
             users.remove(pod);
-            !users.is_empty()
-        });
+            if users.is_empty() {
+                self.by_volume.remove(&volume);
+            }
+        }
     }
 
     /// The pods that use volumes of a CSI driver.
     pub(super) fn of_driver(&self, driver: &str) -> impl Iterator<Item = &Key> {
-        self.0.values().filter(move |(of, _)| of == driver).flat_map(|(_, users)| users.keys())
+        self.by_volume.values().filter(move |(of, _)| of == driver).flat_map(|(_, users)| users.keys())
     }
 
     /// All current conflicts, each from both sides.
     pub(super) fn conflicts(&self) -> impl Iterator<Item = Conflict> + '_ {
-        self.0.values().flat_map(|(_, users)| {
+        self.by_volume.values().flat_map(|(_, users)| {
             let pairs = users
                 .iter()
                 .enumerate()
