@@ -25,6 +25,7 @@ pub mod request_header;
 pub(crate) mod revocation;
 pub mod service_account;
 pub mod signer;
+mod swept_map;
 pub mod token_file;
 mod token_issuer;
 pub mod token_webhook;
@@ -33,7 +34,6 @@ mod websocket;
 pub mod x509;
 
 use std::{
-    collections::HashMap,
     ops::Range,
     sync::{Arc, Mutex, PoisonError},
 };
@@ -45,6 +45,7 @@ use jiff::{SignedDuration, Timestamp};
 use sha2::{Digest, Sha256};
 use tree::Value;
 
+use self::swept_map::SweptMap;
 use crate::metrics::{KeyFetches, Wait, WaitTimer};
 use crate::request::Peer;
 
@@ -142,7 +143,10 @@ pub struct Authenticator {
 
 /// How long a valid token is cached, as upstream.
 const TOKEN_CACHE: SignedDuration = SignedDuration::from_secs(10);
+/// The limit of a cache that any client can fill.
 const TOKEN_CACHE_ENTRIES: usize = 4096;
+/// The limit of a cache of valid credentials. Each node has one, and so has each pod.
+const MAX_CACHED_CREDENTIALS: usize = 1 << 18;
 
 impl Authenticator {
     pub fn new(mut config: Config) -> Self {
@@ -151,7 +155,7 @@ impl Authenticator {
         let anonymous = ArcSwap::from_pointee(anonymous);
         let issuers = ArcSwap::from_pointee(std::mem::take(&mut config.issuers));
         config.x509.iter().filter(|_| config.has_records).for_each(|verifier| verifier.date_nodes());
-        Self { config, anonymous, issuers, cache: Cache::default() }
+        Self { config, anonymous, issuers, cache: Cache::of_credentials() }
     }
 
     /// Replaces the JWT issuers and the anonymous access settings.
@@ -487,38 +491,37 @@ fn has_blank(headers: &HeaderMap) -> bool {
 }
 
 /// A short-lived cache of results, keyed by the hash of a token or another string. It is cleared when full.
-pub(crate) struct Cache<T>(Mutex<HashMap<[u8; 32], CacheEntry<T>>>);
+pub(crate) struct Cache<T>(Mutex<SweptMap<[u8; 32], CacheEntry<T>>>);
 
 /// The validity period and the value.
 type CacheEntry<T> = (Range<Timestamp>, T);
 
 impl<T> Default for Cache<T> {
     fn default() -> Self {
-        Self(Mutex::default())
+        Self(Mutex::new(SweptMap::new(TOKEN_CACHE_ENTRIES)))
     }
 }
 
 impl<T: Clone> Cache<T> {
+    /// A cache that only clients with valid credentials can fill.
+    fn of_credentials() -> Self {
+        Self(Mutex::new(SweptMap::new(MAX_CACHED_CREDENTIALS)))
+    }
+
     pub(crate) fn get(&self, token: &str, now: Timestamp) -> Option<T> {
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (holds, found) = entries.get(&hash(token))?;
+        let (key, cache) = (hash(token), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (holds, found) = cache.entries.get(&key)?;
         // Check the start too, or setting the clock back would extend the entry's life.
         holds.contains(&now).then(|| found.clone())
     }
 
     pub(crate) fn put(&self, token: &str, now: Timestamp, until: Timestamp, found: T) {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if entries.len() >= TOKEN_CACHE_ENTRIES {
-            entries.retain(|_, (holds, _)| holds.contains(&now));
-            if entries.len() >= TOKEN_CACHE_ENTRIES {
-                entries.clear();
-            }
-        }
-        entries.insert(hash(token), (now..until, found));
+        let (key, mut cache) = (hash(token), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        cache.insert(key, (now..until, found), |(holds, _)| holds.contains(&now));
     }
 
     fn clear(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).entries.clear();
     }
 }
 

@@ -3,7 +3,6 @@
 //! The decision needs only the [`UserInfo`] and the [records](super::records), so a server that stands in for
 //! another decides in the same way.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use apimachinery::{status::Status, time};
@@ -13,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tree::Value;
 
 use super::records::{self, COMMON_PREFIX, REMOVED_NODE, RecordKind, USER};
+use super::swept_map::SweptMap;
 use super::{CREDENTIAL_ID, UserInfo, user_token, x509};
 use crate::authorization::node;
 use crate::storage::{self, Storage};
@@ -24,7 +24,7 @@ pub(crate) const REVOKED: &str = "the client's credential has been revoked";
 pub(crate) struct RevocationSignal(pub Arc<CancellationToken>);
 
 /// By [`CREDENTIAL_ID`].
-type Subscriptions = BTreeMap<String, (Arc<UserInfo>, Weak<CancellationToken>)>;
+type Subscriptions = SweptMap<String, (Arc<UserInfo>, Weak<CancellationToken>)>;
 
 pub(crate) struct Revocations {
     storage: Storage,
@@ -51,7 +51,7 @@ impl Credential<'_> {
 
 impl Revocations {
     pub fn new(storage: Storage) -> Self {
-        Self { storage, subscriptions: Mutex::default() }
+        Self { storage, subscriptions: Mutex::new(SweptMap::new(usize::MAX)) }
     }
 
     /// # Errors
@@ -87,13 +87,12 @@ impl Revocations {
     pub fn subscribe(&self, user: &Arc<UserInfo>) -> Option<RevocationSignal> {
         Credential::of(user)?;
         let (id, mut subscriptions) = (user.extra.get(CREDENTIAL_ID)?.first()?, self.subscriptions());
-        if let Some(token) = subscriptions.get(id).and_then(|(_, token)| token.upgrade()) {
+        if let Some(token) = subscriptions.entries.get(id).and_then(|(_, token)| token.upgrade()) {
             return Some(RevocationSignal(token));
         }
         let token = Arc::new(CancellationToken::new());
-        if subscriptions.insert(id.clone(), (user.clone(), Arc::downgrade(&token))).is_none() {
-            subscriptions.retain(|_, (_, token)| token.strong_count() > 0);
-        }
+        let subscription = (user.clone(), Arc::downgrade(&token));
+        subscriptions.insert(id.clone(), subscription, |(_, token)| token.strong_count() > 0);
         Some(RevocationSignal(token))
     }
 
@@ -119,7 +118,7 @@ impl Revocations {
     }
 
     fn signal_revoked(&self) {
-        self.subscriptions().retain(|_, (user, token)| {
+        self.subscriptions().entries.retain(|_, (user, token)| {
             let Some(token) = token.upgrade() else { return false };
             self.check(user).inspect_err(|_| token.cancel()).is_ok()
         });

@@ -574,6 +574,34 @@ fn client_certificates() {
     assert_eq!(ask(&good, &none), Err(401));
 }
 
+/// A verification makes a new user, and the cache returns the same one.
+#[test]
+fn each_of_many_certificates_is_verified_once() {
+    let own = ca();
+    let verifier = x509::Verifier::new(own.pem.as_bytes()).unwrap();
+    let chain = |_| match client(&own, "node", ExtendedKeyUsagePurpose::ClientAuth, (2026, 2030)) {
+        Peer::Tls { certificates, .. } => certificates,
+        _ => panic!("a client has a certificate"),
+    };
+    let chains: Vec<Arc<[Vec<u8>]>> = (0..1_100).map(chain).collect();
+    let user = |chain| verifier.authenticate(chain, now()).unwrap().unwrap();
+    let users: Vec<_> = chains.iter().map(user).collect();
+    assert!(chains.iter().zip(&users).all(|(chain, first)| Arc::ptr_eq(&user(chain), first)));
+    // Another certificate with a cached signature is verified, and fails.
+    let mut changed = chains[0][0].clone();
+    let name = memchr::memmem::find(&changed, b"node").unwrap();
+    changed[name] = b'm';
+    assert!(verifier.authenticate(&Arc::from([changed]), now()).is_err());
+}
+
+#[test]
+fn valid_tokens_stay_cached_beyond_the_limit_for_others() {
+    let cache = Cache::<u8>::of_credentials();
+    (0..2 * TOKEN_CACHE_ENTRIES)
+        .for_each(|token| cache.put(&token.to_string(), now(), now() + TOKEN_CACHE, 1));
+    assert_eq!(cache.get("0", now()), Some(1));
+}
+
 #[test]
 fn a_clock_that_is_set_back_keeps_no_token_known() {
     let cache = Cache::<u8>::default();

@@ -55,10 +55,15 @@ type ReviewResult = Result<Option<Identity>, String>;
 
 /// Cached results. Rejections have their own cache, because any client can forge tokens until a cache is full
 /// and gets cleared.
-#[derive(Default)]
 struct ResultCaches {
     users: Cache<ReviewResult>,
     refusals: Cache<ReviewResult>,
+}
+
+impl Default for ResultCaches {
+    fn default() -> Self {
+        Self { users: Cache::of_credentials(), refusals: Cache::default() }
+    }
 }
 
 impl ResultCaches {

@@ -3,8 +3,6 @@
 //! The TLS handshake only proves that the client has the key. This module verifies the chain against the
 //! client CA, including validity and the client-auth usage.
 
-use std::collections::HashMap;
-use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -18,7 +16,8 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::expired_node::ExpiredCertificate;
-use super::{CREDENTIAL_ID, UserInfo, authenticated};
+use super::swept_map::SweptMap;
+use super::{CREDENTIAL_ID, MAX_CACHED_CREDENTIALS, UserInfo, authenticated};
 use crate::authorization::node;
 use crate::metrics::Tally;
 
@@ -30,25 +29,18 @@ pub(super) const NOT_BEFORE: &str = "corten.dev/certificate-not-before";
 #[error("reading the client CA: {0}")]
 pub struct Error(String);
 
-/// A DER chain as a cache key. All bytes are compared, but only the end of the leaf, its signature, is
-/// hashed.
-#[derive(PartialEq, Eq)]
-struct Chain(Arc<[Vec<u8>]>);
-
-impl Hash for Chain {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.0.first().and_then(|leaf| leaf.last_chunk::<16>()).hash(state);
-    }
-}
+/// The end of a leaf certificate, which is part of its signature. Whatever a client sends with one certificate,
+/// it takes only one entry of the cache.
+type LeafEnd = [u8; 16];
 
 /// A verified chain and its user.
 struct VerifiedChain {
+    chain: Arc<[Vec<u8>]>,
     until: Timestamp,
     user: Arc<UserInfo>,
 }
 
 const CACHE_TTL: SignedDuration = SignedDuration::from_secs(60);
-const CACHE_ENTRIES: usize = 1024;
 
 /// Upstream's buckets for a certificate's remaining lifetime, in seconds: half an hour to a year.
 const LIFETIME_BUCKETS: [f64; 15] = [
@@ -75,7 +67,7 @@ struct Trust {
     pem: String,
     authorities: Vec<CertificateDer<'static>>,
     verifier: Arc<dyn ClientCertVerifier>,
-    known: RwLock<HashMap<Chain, VerifiedChain>>,
+    known: RwLock<SweptMap<LeafEnd, VerifiedChain>>,
 }
 
 /// Verifies client certificates against the client CA.
@@ -121,13 +113,14 @@ impl Verifier {
         chain: &Arc<[Vec<u8>]>,
         now: Timestamp,
     ) -> Result<Option<Arc<UserInfo>>, String> {
-        let (trust, key) = (self.trust.load(), Chain(chain.clone()));
-        if let Some(known) = trust.known.read().unwrap_or_else(PoisonError::into_inner).get(&key)
+        let Some((leaf, intermediates)) = chain.split_first() else { return Ok(None) };
+        let (trust, key) = (self.trust.load(), leaf.last_chunk().copied().unwrap_or_default());
+        if let Some(known) = trust.known.read().unwrap_or_else(PoisonError::into_inner).entries.get(&key)
             && now < known.until
+            && known.chain == *chain
         {
             return Ok(Some(known.user.clone()));
         }
-        let Some((leaf, intermediates)) = chain.split_first() else { return Ok(None) };
         let intermediates: Vec<_> =
             intermediates.iter().map(|c| CertificateDer::from(c.as_slice())).collect();
         let time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now.as_second().max(0) as u64));
@@ -148,10 +141,8 @@ impl Verifier {
         let ends = intermediates.iter().filter_map(|der| end_of(der.as_ref())).chain(ends);
         let until = ends.fold(not_after.min(now + CACHE_TTL), Ord::min);
         let mut known = trust.known.write().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= CACHE_ENTRIES {
-            known.clear();
-        }
-        known.insert(key, VerifiedChain { until, user: user.clone() });
+        let verified = VerifiedChain { chain: chain.clone(), until, user: user.clone() };
+        known.insert(key, verified, |known| now < known.until);
         Ok(Some(user))
     }
 
@@ -208,7 +199,7 @@ fn trust(ca_pem: &[u8]) -> Result<Trust, Error> {
     let authorities = authorities.map_err(|e| Error(e.to_string()))?;
     let verifier = tls::client_verifier(authorities.clone(), Vec::new()).map_err(Error)?;
     let pem = String::from_utf8_lossy(ca_pem).into_owned();
-    Ok(Trust { pem, authorities, verifier, known: RwLock::default() })
+    Ok(Trust { pem, authorities, verifier, known: RwLock::new(SweptMap::new(MAX_CACHED_CREDENTIALS)) })
 }
 
 /// The user that a certificate names. Go takes the last common name, and so do we.
