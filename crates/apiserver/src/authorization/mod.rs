@@ -233,19 +233,25 @@ impl Authorizer {
     /// decision reflects all earlier writes. Call it once; decisions before that see no roles.
     pub fn follow(&self, store: &etcd::Store) {
         let _ = self.followed.set(store_sync::SyncedSets::new(store, &self.modes()));
-        self.catch_up(false);
+        self.catch_up_roles();
     }
 
-    fn catch_up(&self, node: bool) {
+    fn catch_up_roles(&self) {
         if let Some(followed) = self.followed.get() {
-            followed.catch_up(node, self);
+            followed.catch_up_roles(&self.rbac);
+        }
+    }
+
+    fn catch_up_graph(&self) {
+        if let Some(followed) = self.followed.get() {
+            followed.catch_up_graph(&self.node);
         }
     }
 
     /// The user's rules in a namespace, as far as rules can express the permissions, and any resolution
     /// error.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<rbac::Rule>, Option<String>) {
-        self.catch_up(false);
+        self.catch_up_roles();
         let (mut rules, mut error) = (Vec::new(), None);
         let note = |error: Option<String>, more: Option<String>| match (error, more) {
             (Some(a), Some(b)) => Some(format!("[{a}, {b}]")),
@@ -316,7 +322,7 @@ impl Authorizer {
         if user.groups.iter().any(|g| g == PRIVILEGED_GROUP) {
             return Ok(Decision::Allow(Reason::None));
         }
-        self.catch_up(node::identity(user).is_some());
+        self.catch_up_roles();
         let authorizers = self.authorizers.load();
         let mut abstentions = Abstentions::default();
         for (at, one) in authorizers.iter().enumerate() {
@@ -338,7 +344,7 @@ impl Authorizer {
         match mode {
             Mode::AlwaysAllow => Decision::Allow(Reason::None),
             Mode::AlwaysDeny => Decision::NoOpinion(Reason::Text("Everything is forbidden.".into())),
-            Mode::Node => self.node.authorize(user, a),
+            Mode::Node => self.node.authorize(user, a, &|| self.catch_up_graph()),
             Mode::Rbac => self.rbac.authorize(user, a),
         }
     }

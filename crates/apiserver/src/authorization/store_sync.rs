@@ -2,7 +2,7 @@
 //! first applies the writes since the previous one.
 
 use std::{
-    collections::HashSet,
+    collections::{BTreeMap, HashSet},
     sync::{Mutex, PoisonError},
 };
 
@@ -10,7 +10,7 @@ use apimachinery::schema::Resource;
 use etcd::{EventKind, KeyRange, Range, Store, Watch, WatchStream};
 use tree::Value;
 
-use super::{Authorizer, Mode};
+use super::{Mode, node::Node, rbac::Rbac};
 use crate::storage;
 use crate::synced_revision::SyncedRevision;
 
@@ -23,7 +23,8 @@ const NODE: [(&str, &str, &str); 5] = [
     ("certificates.k8s.io", "v1beta1", "podcertificaterequests"),
 ];
 
-/// The watched resource sets: RBAC objects for all users, and the rest only for kubelet requests.
+/// The watched resource sets: RBAC objects for all users, and the rest only for decisions that read the
+/// node graph.
 pub struct SyncedSets {
     store: Store,
     rbac: SyncedResources,
@@ -42,16 +43,14 @@ impl SyncedSets {
         }
     }
 
-    /// Applies all acknowledged writes: always to the RBAC index, and to the node graph if `node`.
-    pub fn catch_up(&self, node: bool, authorizer: &Authorizer) {
-        self.rbac.catch_up(&self.store, |r, ns, name, object| {
-            authorizer.rbac.observe(&r.plural, ns, name, object);
-        });
-        if node {
-            self.node.catch_up(&self.store, |r, ns, name, object| {
-                authorizer.node.observe(&r.plural, ns, name, object);
-            });
-        }
+    /// Applies all acknowledged writes to the RBAC index.
+    pub fn catch_up_roles(&self, rbac: &Rbac) {
+        self.rbac.catch_up(&self.store, |r, ns, name, object| rbac.observe(&r.plural, ns, name, object));
+    }
+
+    /// Applies all acknowledged writes to the node graph.
+    pub fn catch_up_graph(&self, node: &Node) {
+        self.node.catch_up(&self.store, |r, ns, name, object| node.observe(&r.plural, ns, name, object));
     }
 }
 
@@ -97,25 +96,28 @@ impl SyncedResources {
 }
 
 impl Source {
-    /// Applies pending events. Returns false if the watch is missing or broken.
+    /// Applies the last pending event of each object. Returns false if the watch is missing or broken.
     fn drain(
         &mut self,
         resource: &Resource,
         observe: &impl Fn(&Resource, &str, &str, Option<&Value>),
     ) -> bool {
         let Some(stream) = &mut self.stream else { return false };
+        let mut latest = BTreeMap::new();
         while let Some(next) = stream.next_published() {
             let Ok(batch) = next else { return false };
             for event in &batch.events {
-                let key: &[u8] = &event.kv.key;
-                let value = (event.kind == EventKind::Put).then_some(event.kv.value.as_ref());
-                if value.is_none() {
-                    self.keys.remove(key);
-                } else if !self.keys.contains(key) {
-                    self.keys.insert(Box::from(key));
-                }
-                notify(resource, key, value, observe);
+                let value = (event.kind == EventKind::Put).then(|| event.kv.value.clone());
+                latest.insert(event.kv.key.clone(), value);
             }
+        }
+        for (key, value) in latest {
+            if value.is_none() {
+                self.keys.remove(&key[..]);
+            } else if !self.keys.contains(&key[..]) {
+                self.keys.insert(Box::from(&key[..]));
+            }
+            notify(resource, &key, value.as_deref(), observe);
         }
         true
     }
@@ -210,11 +212,14 @@ mod tests {
             }
             put("new");
             let second = look();
+            (0..10).for_each(|_| put("new"));
+            let third = look();
             store.stop();
-            (first, second)
+            (first, second, third)
         });
         assert_eq!(notifications.0, ["stays"]);
         assert_eq!(notifications.1, ["new", "stays", "gone"]);
+        assert_eq!(notifications.2, ["new"], "ten writes of an object are decoded once");
         assert_eq!(set.sources.lock().unwrap()[0].keys.len(), 2);
     }
 

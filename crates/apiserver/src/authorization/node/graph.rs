@@ -1,6 +1,6 @@
 //! The node authorizer's graph: the pods bound to each node, and the objects that they refer to. Pure.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet, hash_map::Entry};
 
 pub use kinds::pod::references::Kind;
 use tree::Value;
@@ -24,10 +24,12 @@ struct Volume {
 #[derive(Default)]
 pub struct Graph {
     pods: HashMap<Key, Pod>,
-    /// How many pods of a node refer to an object.
-    related: HashMap<Ref, HashMap<String, u32>>,
+    /// For each node, how many of its pods refer to an object.
+    related: HashMap<String, HashMap<Ref, u32>>,
     volumes: HashMap<String, Volume>,
-    secret_volumes: HashMap<Key, HashSet<String>>,
+    /// The volumes with secrets, by their claims. All volumes of a driver often share one secret, so a decision
+    /// starts from the node's claims.
+    claim_volumes: HashMap<Key, HashSet<String>>,
     /// VolumeAttachments and ResourceSlices name their node themselves.
     attachments: HashMap<String, String>,
     slices: HashMap<String, String>,
@@ -57,39 +59,36 @@ impl Graph {
     fn pod(&mut self, key: Key, object: Option<&Value>) {
         let new =
             object.map(|o| (text(o, "/spec/nodeName").to_owned(), o)).filter(|(node, _)| !node.is_empty());
-        if let Some(old) = self.pods.remove(&key) {
-            for reference in &old.refs {
-                if let Some(nodes) = self.related.get_mut(reference) {
-                    if let Some(count) = nodes.get_mut(&old.node) {
-                        *count -= 1;
-                        if *count == 0 {
-                            nodes.remove(&old.node);
-                        }
-                    }
-                    if nodes.is_empty() {
-                        self.related.remove(reference);
+        if let Some(old) = self.pods.remove(&key)
+            && let Some(related) = self.related.get_mut(&old.node)
+        {
+            for reference in old.refs {
+                if let Entry::Occupied(mut pods) = related.entry(reference) {
+                    *pods.get_mut() -= 1;
+                    if *pods.get() == 0 {
+                        pods.remove();
                     }
                 }
+            }
+            if related.is_empty() {
+                self.related.remove(&old.node);
             }
         }
         let Some((node, object)) = new else { return };
         let refs = references(object, &key.0, &key.1);
         for reference in &refs {
-            *self.related.entry(reference.clone()).or_default().entry(node.clone()).or_default() += 1;
+            *self.related.entry(node.clone()).or_default().entry(reference.clone()).or_default() += 1;
         }
         self.pods.insert(key, Pod { node, refs });
     }
 
     fn volume(&mut self, name: &str, object: Option<&Value>) {
-        if let Some(old) = self.volumes.remove(name) {
-            for secret in old.secrets {
-                if let Some(volumes) = self.secret_volumes.get_mut(&secret) {
-                    volumes.remove(name);
-                    if volumes.is_empty() {
-                        self.secret_volumes.remove(&secret);
-                    }
-                }
-            }
+        if let Some(old) = self.volumes.remove(name)
+            && let Some(volumes) = self.claim_volumes.get_mut(&old.claim)
+            && volumes.remove(name)
+            && volumes.is_empty()
+        {
+            self.claim_volumes.remove(&old.claim);
         }
         let Some(object) = object else { return };
         let claim = (text(object, "/spec/claimRef/namespace"), text(object, "/spec/claimRef/name"));
@@ -98,15 +97,15 @@ impl Graph {
         }
         let claim = (claim.0.to_owned(), claim.1.to_owned());
         let secrets = volume_secrets(object, &claim.0);
-        for secret in &secrets {
-            self.secret_volumes.entry(secret.clone()).or_default().insert(name.to_owned());
+        if !secrets.is_empty() {
+            self.claim_volumes.entry(claim.clone()).or_default().insert(name.to_owned());
         }
         self.volumes.insert(name.to_owned(), Volume { claim, secrets });
     }
 
     fn is_related(&self, node: &str, kind: Kind, namespace: &str, name: &str) -> bool {
         let key = (kind, namespace.to_owned(), name.to_owned());
-        self.related.get(&key).is_some_and(|nodes| nodes.contains_key(node))
+        self.related.get(node).is_some_and(|related| related.contains_key(&key))
     }
 
     pub fn has_pod(&self, node: &str, namespace: &str, name: &str) -> bool {
@@ -118,11 +117,12 @@ impl Graph {
         if self.is_related(node, kind, namespace, name) {
             return true;
         }
-        kind == Kind::Secret
-            && self
-                .secret_volumes
-                .get(&(namespace.to_owned(), name.to_owned()))
-                .is_some_and(|volumes| volumes.iter().any(|v| self.has_volume(node, v)))
+        let related = self.related.get(node).into_iter().flat_map(HashMap::keys);
+        let claims = related.filter(|(kind, ..)| *kind == Kind::Claim);
+        let volumes =
+            claims.filter_map(|(_, ns, claim)| self.claim_volumes.get(&(ns.clone(), claim.clone())));
+        let mut secrets = volumes.flatten().filter_map(|v| self.volumes.get(v)).flat_map(|v| &v.secrets);
+        kind == Kind::Secret && secrets.any(|secret| secret.0 == namespace && secret.1 == name)
     }
 
     pub fn has_volume(&self, node: &str, name: &str) -> bool {

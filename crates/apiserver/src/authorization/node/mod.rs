@@ -4,7 +4,7 @@
 
 mod graph;
 
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{PoisonError, RwLock};
 
 use tree::Value;
 
@@ -41,23 +41,30 @@ impl Node {
         graph.observe(resource, namespace, name, object);
     }
 
-    pub fn graph(&self) -> RwLockReadGuard<'_, Graph> {
-        self.graph.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn authorize(&self, user: &UserInfo, a: &Attributes<'_>) -> Decision {
+    /// `catch_up` brings the graph up to date. It is called only if the decision reads the graph, so that
+    /// heartbeats and status updates do not wait for the writes of pods.
+    pub fn authorize(&self, user: &UserInfo, a: &Attributes<'_>, catch_up: &dyn Fn()) -> Decision {
         let Some(node) = identity(user) else { return Decision::NoOpinion(Reason::None) };
         let decision = if node.is_empty() {
             Err(format!("unknown node for user {:?}", user.name))
         } else {
-            self.decide(node, a)
+            Inquiry { graph: &self.graph, rules: &self.rules, catch_up }.decide(node, a)
         };
         match decision {
             Ok(()) => Decision::Allow(Reason::None),
             Err(reason) => Decision::NoOpinion(Reason::Text(reason)),
         }
     }
+}
 
+/// What one decision can read.
+struct Inquiry<'a> {
+    graph: &'a RwLock<Graph>,
+    rules: &'a [Rule],
+    catch_up: &'a dyn Fn(),
+}
+
+impl Inquiry<'_> {
     fn decide(&self, node: &str, a: &Attributes<'_>) -> Result<(), String> {
         if a.is_resource {
             match (a.group, a.resource) {
@@ -98,7 +105,8 @@ impl Node {
         if a.name.is_empty() {
             return no("No Object name found");
         }
-        match test(&self.graph()) {
+        (self.catch_up)();
+        match test(&self.graph.read().unwrap_or_else(PoisonError::into_inner)) {
             true => Ok(()),
             false => Err(format!("{NO_RELATION} '{node}' and this object")),
         }

@@ -38,7 +38,8 @@ fn node() -> Node {
     node
 }
 
-fn check(node: &Node, who: &str, question: &str, expect: Result<(), &str>) {
+/// Returns whether the decision has read the graph.
+fn check_reading(node: &Node, who: &str, question: &str, expect: Result<(), &str>) -> bool {
     let user = UserInfo::new(format!("system:node:{who}"), &["system:nodes"]);
     let mut words = question.split(' ');
     let verb = words.next().unwrap();
@@ -53,11 +54,46 @@ fn check(node: &Node, who: &str, question: &str, expect: Result<(), &str>) {
             _ => panic!("{word}"),
         }
     }
-    let got = node.authorize(&user, &a);
+    let has_read = std::cell::Cell::new(false);
+    let got = node.authorize(&user, &a, &|| has_read.set(true));
     assert_eq!(got.is_allowed(), expect.is_ok(), "{who} {question}: {got:?}");
     if let Err(reason) = expect {
         assert_eq!(got.reason().to_string(), reason, "{who} {question}");
     }
+    has_read.get()
+}
+
+fn check(node: &Node, who: &str, question: &str, expect: Result<(), &str>) {
+    check_reading(node, who, question, expect);
+}
+
+#[test]
+fn heartbeats_and_status_updates_do_not_wait_for_the_graph() {
+    for (question, reads) in [
+        ("update leases.coordination.k8s.io @kube-node-lease #one", false),
+        ("patch nodes/status #one", false),
+        ("patch pods/status @ns #a", false),
+        ("watch pods ?spec.nodeName=one", false),
+        ("get pods @ns #a", true),
+        ("get secrets @csi #stage", true),
+    ] {
+        assert_eq!(check_reading(&node(), "one", question, Ok(())), reads, "{question}");
+    }
+}
+
+#[test]
+fn a_secret_follows_its_volumes() {
+    let node = node();
+    let volume = |claim: &str| {
+        json!({"spec": {"claimRef": {"namespace": "ns", "name": claim},
+            "csi": {"nodeStageSecretRef": {"name": "stage", "namespace": "csi"}}}})
+    };
+    node.observe("persistentvolumes", "", "other", Some(&volume("pvc-one")));
+    node.observe("persistentvolumes", "", "pv", None);
+    check(&node, "one", "get secrets @csi #stage", Ok(()));
+    node.observe("persistentvolumes", "", "other", Some(&volume("pvc-two")));
+    check(&node, "one", "get secrets @csi #stage", UNRELATED);
+    check(&node, "two", "get secrets @csi #stage", Ok(()));
 }
 
 const UNRELATED: Result<(), &str> = Err("no relationship found between node 'one' and this object");
