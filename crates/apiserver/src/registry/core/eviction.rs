@@ -5,7 +5,7 @@
 //! allowed disruptions are decremented, and the pod is recorded in it until the disruption controller sees
 //! the deletion.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use apimachinery::{
     field::{self, Path},
@@ -164,9 +164,9 @@ async fn mark(scope: &Scope<'_>, options: &DeleteOptions) -> Result<i64, Status>
 ///
 /// # Errors
 /// 500 if it has several.
-fn budget_of(scope: &Scope<'_>, pod: &Value) -> Result<Option<Value>, Status> {
+fn budget_of(scope: &Scope<'_>, pod: &Value) -> Result<Option<Arc<Value>>, Status> {
     let Some(budgets) = api::resource("policy", "v1", "poddisruptionbudgets") else { return Ok(None) };
-    let mut mine = scope.server.storage.read_all(budgets, scope.namespace);
+    let mut mine = scope.server.storage.cached_all(budgets, scope.namespace);
     mine.retain(|budget| {
         Selector::of_value(&budget["spec"]["selector"])
             .is_ok_and(|s| !s.is_nothing() && s.matches_object(pod))

@@ -1,7 +1,12 @@
 //! Reconciles Services and IPAddresses, like upstream's `ipallocator/controller/repairip.go`. The plan is
 //! pure; [`run`] runs it after startup, and some time after each change.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use apimachinery::status::Status;
 use etcd::{KeyRange, Store, Watch, WatchStream};
@@ -81,6 +86,11 @@ pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestam
             repairs.push(Repair::Recreate { desired, uid: meta::text(found, "uid").to_owned() });
         }
     }
+    let recreated = repairs.iter().filter_map(|repair| match repair {
+        Repair::Recreate { desired, .. } => Some(meta::name(desired).to_owned()),
+        _ => None,
+    });
+    let recreated: BTreeSet<String> = recreated.collect();
     for object in stored.iter().filter(|object| is_managed(object)) {
         let parent = &object["spec"]["parentRef"];
         let text = |key: &str| parent[key].as_str().unwrap_or_default();
@@ -88,10 +98,7 @@ pub fn plan(services: &[Value], stored: &[Value], ranges: &[Cidr], now: Timestam
         let held = service.is_some_and(|service| {
             held_addresses(service).iter().any(|address| address.to_string() == meta::name(object))
         });
-        let desired = repairs.iter().any(|repair| match repair {
-            Repair::Recreate { desired, .. } => meta::name(desired) == meta::name(object),
-            _ => false,
-        });
+        let desired = recreated.contains(meta::name(object));
         if !desired && (!is_of_service(object) || !held && is_old(object, now)) {
             repairs.push(Repair::Delete {
                 name: meta::name(object).to_owned(),
