@@ -10,6 +10,7 @@ use tree::{Value, json};
 use super::caller::Caller;
 use super::location::{self, Location};
 use super::segment::{self, Change, Header, Kind, Record};
+use super::summary::{Summary, Topic};
 use super::{History, log, states};
 use crate::body::Body;
 use crate::request::Query;
@@ -74,6 +75,14 @@ impl<'a> Filter<'a> {
         Ok(filter)
     }
 
+    /// False only if [`Filter::matches`] no record of the file.
+    fn may_match(&self, file: &Summary) -> bool {
+        let mut namespaces = self.namespaces.iter().map(|namespace| Topic::Namespace(namespace));
+        (self.resource.is_empty() || file.may_have(Topic::Resource(self.group, self.resource)))
+            && (self.name.is_empty() || file.may_have(Topic::Object(self.group, self.resource, self.name)))
+            && (self.namespaces.is_empty() || namespaces.any(|namespace| file.may_have(namespace)))
+    }
+
     fn matches(&self, record: &Record<'_>, at: &Location<'_>) -> bool {
         (self.resource.is_empty() || (at.group, at.resource) == (self.group, self.resource))
             && (self.name.is_empty() || at.name == self.name)
@@ -93,6 +102,12 @@ struct Page {
     warnings: Vec<String>,
     /// The time of the oldest record or checkpoint that the scan has passed.
     oldest: Option<i64>,
+}
+
+impl Page {
+    fn is_full(&self, filter: &Filter<'_>) -> bool {
+        self.count >= filter.limit || self.items.len() >= PAGE_BYTES
+    }
 }
 
 impl History {
@@ -154,11 +169,19 @@ impl History {
         let own = Header::ClusterId(store.status().cluster_id);
         // A webhook would be asked about every record that the user may not see.
         let by_name = !filter.name.is_empty() || !caller.has_unlisted_permissions();
-        for name in
-            log::list(disk).map_err(failed)?.into_iter().rev().filter(|name| name.first < filter.below)
-        {
+        let names = log::list(disk).map_err(failed)?;
+        for name in names.iter().copied().rev().filter(|name| name.first < filter.below) {
             if name.until < filter.since {
                 page.oldest = Some(name.until);
+                continue;
+            }
+            // After a full page, any older record means that there is more.
+            if let Some(file) = self.summaries.lock().get(&name)
+                && !filter.may_match(file)
+                && !page.is_full(filter)
+            {
+                let (revision, time) = file.first;
+                page.oldest = (revision < filter.below).then_some(time).or(page.oldest);
                 continue;
             }
             tokio::task::yield_now().await;
@@ -179,12 +202,12 @@ impl History {
                 let after = records.last().map_or(name.first - 1, |record| record.revision);
                 page.warnings
                     .push(format!("changes after revision {after} may be missing: a file is damaged"));
+            } else if names.last() != Some(&name) {
+                self.summaries.add(name, &records);
             }
             for record in records.iter().rev().filter(|record| record.revision < filter.below) {
                 // A page never ends within a revision.
-                if (page.count >= filter.limit || page.items.len() >= PAGE_BYTES)
-                    && record.revision != page.last
-                {
+                if page.is_full(filter) && record.revision != page.last {
                     page.has_more = true;
                     return Ok(());
                 }

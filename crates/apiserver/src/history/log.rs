@@ -67,6 +67,8 @@ pub struct Log {
     segments: Vec<(SegmentName, u64)>,
     /// The last segment, if this process has created it.
     current: Option<Arc<dyn File>>,
+    /// The segments that were finished because of their size, since [`Log::take_full`].
+    full: Vec<SegmentName>,
 }
 
 impl Log {
@@ -74,7 +76,13 @@ impl Log {
     /// after a restore, its revisions would mean other changes.
     pub fn open(config: &Config, cluster_id: u64, revision: i64) -> Result<(Self, Option<Position>), Error> {
         let disk = &*config.disk;
-        let mut log = Self { config: config.clone(), cluster_id, segments: Vec::new(), current: None };
+        let mut log = Self {
+            config: config.clone(),
+            cluster_id,
+            segments: Vec::new(),
+            current: None,
+            full: Vec::new(),
+        };
         let mut is_foreign = false;
         for name in list(disk)? {
             let (file, mut header) = (disk.open(&name.file())?, [0; segment::HEADER_BYTES]);
@@ -126,6 +134,8 @@ impl Log {
         let file = match self.current.take().filter(|_| self.segments.last().is_some_and(fits)) {
             Some(file) => file,
             None => {
+                let full = self.segments.last().filter(|(_, size)| *size >= max_bytes);
+                self.full.extend(full.map(|(name, _)| *name));
                 let name = SegmentName { first, until: now + span };
                 let file = self.config.disk.create(&name.file())?;
                 file.write_at(0, &segment::header(self.cluster_id))?;
@@ -139,6 +149,14 @@ impl Log {
         }
         self.current = Some(file);
         Ok(())
+    }
+
+    pub fn has(&self, name: SegmentName) -> bool {
+        self.segments.binary_search_by_key(&name, |(name, _)| *name).is_ok()
+    }
+
+    pub fn take_full(&mut self) -> Vec<SegmentName> {
+        std::mem::take(&mut self.full)
     }
 
     /// Replaces a file's content. A crash leaves the old or the new content.

@@ -4,7 +4,8 @@
 //! is kept, `segment` is the file format, and `log` appends and expires the files. `reseal` keeps them encrypted
 //! as the store is. `endpoint` serves them, as far as `caller` allows.
 //!
-//! **Invariants.** Memory does not grow with the number of records: a query scans the files, newest first. A
+//! **Invariants.** No record is kept in memory: a query scans the files, newest first, except those whose
+//! `summary` shows that they have no match. A
 //! Secret's values reach no file. Appends are never synced: what a crash or a full disk loses is read from the
 //! store again, and what the store has compacted by then is recorded as a gap.
 
@@ -17,6 +18,7 @@ mod recorder;
 mod reseal;
 mod segment;
 mod states;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -30,6 +32,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::recorder::Recorder;
+use self::summary::Summaries;
 use crate::storage::Storage;
 
 pub(crate) use self::caller::Caller;
@@ -71,12 +74,14 @@ pub struct History {
     /// `None` before the first use and after an error. Opening the files again is the only way to recover.
     recorder: Mutex<Option<Recorder>>,
     scans: Semaphore,
+    summaries: Summaries,
 }
 
 impl History {
     /// Touches no file yet.
     pub(crate) fn new(config: Config, storage: Storage, clock: Arc<dyn Clock>) -> Self {
-        Self { config, storage, clock, recorder: Mutex::new(None), scans: Semaphore::new(CONCURRENT_SCANS) }
+        let (scans, summaries) = (Semaphore::new(CONCURRENT_SCANS), Summaries::default());
+        Self { config, storage, clock, recorder: Mutex::new(None), scans, summaries }
     }
 
     /// Records until `shutdown`. It blocks on the disk, so give it a thread. `report` is called when recording
@@ -148,12 +153,23 @@ impl History {
         }
     }
 
-    /// Saves the position in the store, and deletes what has expired.
+    /// Saves the position in the store, deletes what has expired, and summarizes the files that became full.
     async fn checkpoint(&self) -> Result<(), Error> {
         let mut slot = self.recorder.lock().await;
-        if let Some(mut recorder) = slot.take() {
-            recorder.checkpoint(self.clock.now())?;
-            *slot = Some(recorder);
+        let Some(mut recorder) = slot.take() else { return Ok(()) };
+        recorder.checkpoint(self.clock.now())?;
+        let log = slot.insert(recorder).log();
+        self.summaries.lock().retain(|name, _| log.has(*name));
+        let full = log.take_full();
+        drop(slot);
+        for name in full {
+            tokio::task::yield_now().await;
+            // A query reports what is wrong with a file.
+            let Ok(bytes) = log::read(&*self.config.disk, name) else { continue };
+            let (records, end) = segment::records(&bytes);
+            if end == bytes.len() {
+                self.summaries.add(name, &records);
+            }
         }
         Ok(())
     }

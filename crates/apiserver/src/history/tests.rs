@@ -399,6 +399,37 @@ async fn a_torn_tail_and_a_full_disk_lose_nothing_until_a_compaction() {
 }
 
 #[tokio::test]
+async fn a_query_reads_only_the_files_that_can_match() {
+    let mut reads = Vec::new();
+    for files in [1, 6] {
+        let mut fixture = Fixture::new().await;
+        fixture.create_map("first").await;
+        // Each of these fills a file.
+        for number in 0..=files {
+            let data = json!({"text": "x".repeat(130 << 10)});
+            fixture.post(MAPS, json!({"metadata": {"name": format!("m{number}")}, "data": data})).await;
+            fixture.history().catch_up().await.unwrap();
+        }
+        fixture.history().checkpoint().await.unwrap();
+        let before = fixture.disk.reads();
+        assert_eq!(
+            column(&fixture.query("resource=configmaps&namespace=a&name=first").await, "name"),
+            ["first"]
+        );
+        reads.push(fixture.disk.reads() - before);
+        fixture.restart();
+        for query in
+            ["resource=configmaps&name=m1&limit=1", "resource=secrets", "namespace=b", "namespace=a&limit=1"]
+        {
+            fixture.history().summaries.lock().clear();
+            let scanned = fixture.query(query).await;
+            assert_eq!(fixture.query(query).await, scanned, "{query}");
+        }
+    }
+    assert_eq!(reads, [2, 2]);
+}
+
+#[tokio::test]
 async fn age_and_size_are_bounded() {
     let fixture = Fixture::new().await;
     for number in 0..30 {
