@@ -1,15 +1,16 @@
 //! Applies and lists nftables rulesets. Each script is one transaction.
 //!
 //! [`apply`] passes a script in nft(8) syntax to the `nft` program, which compiles it to a single netlink
-//! batch that the kernel applies atomically. Starting the program costs 6 ms of CPU time with a small table,
-//! and 45 ms with 5,000 chains, because it reads the set declarations first. `docs/decisions` explains why
-//! this was chosen over writing netlink messages directly.
+//! batch that the kernel applies atomically. The program first reads the declarations of all chains and sets,
+//! so its cost grows with their number. A [`Batch`] changes elements without it.
 //!
 //! [`generation`] detects with one small message whether any table has changed, and a [`Watch`] waits for a
 //! change.
 
+mod batch;
 mod watch;
 
+pub use batch::{Batch, ElementChanges};
 pub use watch::{Change, Watch};
 
 use crate::{Error, Result};

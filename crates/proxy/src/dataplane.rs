@@ -7,7 +7,7 @@ use tasks::Tasks;
 
 use crate::ipvs::{self, Ipvs};
 use crate::model::{Cache, Node, Route, Scope, ServicePort, routes};
-use crate::nftables::{self, Tables};
+use crate::nftables::{self, Layout, Tables};
 use crate::userspace::Userspace;
 use crate::{Config, Mode, iptables};
 
@@ -36,6 +36,8 @@ pub struct Dataplane {
     node: Node,
     pub services: Cache,
     backend: Backend,
+    /// Of the nftables mode. `None` leaves the choice to each replacement, since `nft` may be upgraded.
+    pub layout: Option<Layout>,
     /// Whether the kernel has the rules for the last commit of `services`, and for `config` and `node`.
     is_current: bool,
     has_removed_other_modes: bool,
@@ -69,12 +71,12 @@ impl Dataplane {
             Mode::Ipvs => Backend::Ipvs(Ipvs::default()),
             Mode::Userspace => Backend::Userspace(Userspace::new(tasks.clone())),
         };
-        let (node, services) = Default::default();
         Dataplane {
+            services: Cache::new(config.mode == Mode::Ipvs && config.ipvs.binds_external_addresses),
             config,
-            node,
-            services,
+            node: Node::default(),
             backend,
+            layout: None,
             is_current: false,
             has_removed_other_modes: false,
             fallback_reason: None,
@@ -149,7 +151,13 @@ impl Dataplane {
     async fn replace(&mut self) -> linux::Result<()> {
         let families = by_family(&self.config, &self.node, &Vec::from_iter(self.services.ports()));
         match &mut self.backend {
-            Backend::Nftables(tables) => _ = tables.sync(nftables::plan_routes(&families)).await?,
+            Backend::Nftables(tables) => {
+                tables.layout = match self.layout {
+                    Some(layout) => layout,
+                    None => nftables::usable_layout().await,
+                };
+                tables.sync(nftables::plan_routes(tables.layout, &families)).await?;
+            }
             Backend::Iptables => {
                 for (scope, routes) in &families {
                     let rules = iptables::plan(*scope, routes, None);
@@ -176,7 +184,8 @@ impl Dataplane {
         let change = self.services.change();
         let [old, new] = [change.old, change.new].map(|ports| by_family(&self.config, &self.node, &ports));
         if let Backend::Nftables(tables) = &mut self.backend {
-            return tables.update(&nftables::plan_routes(&old), nftables::plan_routes(&new)).await;
+            let [old, new] = [old, new].map(|families| nftables::plan_services(tables.layout, &families));
+            return tables.update(&old, new).await;
         }
         let mut has_changed = false;
         for ((scope, old), (_, new)) in old.iter().zip(&new) {

@@ -20,7 +20,7 @@ pub type HealthChecks = BTreeMap<SocketAddr, HealthCheck>;
 
 /// `ports` are in the order of [`super::observe`]. `machine` are this machine's addresses, which count only for
 /// [`NodePortAddresses::Within`].
-pub(super) fn plan(config: &Config, node: &Node, machine: &[IpAddr], ports: &[ServicePort]) -> HealthChecks {
+pub(super) fn plan(config: &Config, node: &Node, machine: &[IpAddr], ports: &[&ServicePort]) -> HealthChecks {
     let mut checks = HealthChecks::new();
     // The ports of one Service in one family.
     for ports in
@@ -39,6 +39,20 @@ pub(super) fn plan(config: &Config, node: &Node, machine: &[IpAddr], ports: &[Se
         }
     }
     checks
+}
+
+/// Replaces the checks of some Services, which were planned for the same addresses as `all`. Returns whether a
+/// listener must be opened or closed.
+pub(super) fn patch(all: &mut HealthChecks, old: &HealthChecks, new: HealthChecks) -> bool {
+    let has_other_listeners = !old.keys().eq(new.keys());
+    for (address, check) in old {
+        // Another Service may have got the port already.
+        if all.get(address) == Some(check) {
+            all.remove(address);
+        }
+    }
+    all.extend(new);
+    has_other_listeners
 }
 
 /// The addresses of one IP family on which node ports are served.
@@ -68,7 +82,7 @@ fn addresses(config: &Config, node: &Node, machine: &[IpAddr], ipv4: bool) -> Ve
 mod tests {
     use super::*;
     use crate::observe;
-    use crate::testing::{service, slice};
+    use crate::testing::{endpoint, port, service, slice};
     use tree::json;
 
     /// `ADDRESS:PORT SERVICE COUNT` for a Service of two ports and two families, and one without a health check.
@@ -87,13 +101,38 @@ mod tests {
         let ports = observe(&services, &[slice("n", "web", "IPv4", targets, endpoints)], "here");
         let machine: [IpAddr; 2] = ["192.0.2.2", "198.51.100.2"].map(|text| text.parse().unwrap());
         let node = Node { addresses: vec![machine[0]], ..Node::default() };
-        let checks = plan(&Config { node_ports, ipv6, ..Config::new("here") }, &node, &machine, &ports);
+        let checks = plan(
+            &Config { node_ports, ipv6, ..Config::new("here") },
+            &node,
+            &machine,
+            &Vec::from_iter(&ports),
+        );
         checks.iter().map(|(at, check)| format!("{at} {} {}", check.service, check.local_endpoints)).collect()
     }
 
     #[test]
     fn ready_local_addresses_count_once_in_their_family() {
         assert_eq!(planned(NodePortAddresses::All, true), ["0.0.0.0:31000 web 2", "[::]:31000 web 0"]);
+    }
+
+    #[test]
+    fn a_patch_leads_to_the_whole_plan_and_a_new_count_moves_no_listener() {
+        let service = |number: u8, health_check_port, endpoints: u8| ServicePort {
+            health_check_port,
+            endpoints: (0..endpoints).map(|host| endpoint([10, 244, 3, host].into(), true)).collect(),
+            ..port(&format!("s{number}"), [10, 96, 0, number].into())
+        };
+        let plan = |ports: &[&ServicePort]| plan(&Config::new("here"), &Node::default(), &[], ports);
+        let (other, mut old) = (service(1, 31001, 1), service(2, 0, 0));
+        let mut all = plan(&[&other, &old]);
+        for (number, endpoints, moves) in
+            [(31002, 1, true), (31002, 2, false), (31003, 2, true), (0, 2, true)]
+        {
+            let new = service(2, number, endpoints);
+            assert_eq!(patch(&mut all, &plan(&[&old]), plan(&[&new])), moves);
+            assert_eq!(all, plan(&[&other, &new]));
+            old = new;
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! All but the last step are pure. [`Proxy`] watches the API, and `dataplane` drives the mode. An update plans
-//! only the Services that changed, and those that share an address with them (`model::Cache`).
+//! only the Services that changed, and those that share a frontend or a local endpoint with them (`model::Cache`).
 //!
 //! All rules have names that derive from [`Config::table`], so other programs' rules are never touched. Two
 //! proxies in one network namespace need different tables and disjoint service and node port ranges;

@@ -5,7 +5,7 @@ use super::health::{Health, Progress, eligible};
 use super::health_checks::{self, HealthChecks};
 use super::latencies::Latencies;
 use super::machine_addresses::MachineAddresses;
-use super::model::{ServiceKey, ServicePort, machine, observe, service_of};
+use super::model::{Change, ServiceKey, ServicePort, machine, observe, service_of};
 use super::stale_flows::{StaleFlows, lost_tcp_endpoints};
 use super::{Config, Mode, Node, NodePortAddresses, Protocol};
 use api::core::v1::{Node as ApiNode, Service};
@@ -64,6 +64,8 @@ struct State {
     serves_own: watch::Sender<bool>,
     node_eligible: AtomicBool,
     health_checks: watch::Sender<HealthChecks>,
+    /// The machine's addresses, as of the last plan of `health_checks`.
+    health_check_addresses: Mutex<Vec<IpAddr>>,
     transactions: AtomicU64,
     failures: AtomicU64,
     repairs: AtomicU64,
@@ -98,7 +100,8 @@ impl Handle {
         self.health().since_sync.is_some()
     }
 
-    /// The Services' health check node ports, as of the rules that are in the kernel.
+    /// The Services' health check node ports, as of the rules that are in the kernel. It notifies when one comes or
+    /// goes, and not of a new count.
     pub fn health_checks(&self) -> watch::Receiver<HealthChecks> {
         self.state.health_checks.subscribe()
     }
@@ -389,7 +392,8 @@ impl Proxy {
         let (change, is_replaced) = (dataplane.services.change(), kind == SyncKind::Replacement);
         let has_health_checks = change.old.iter().chain(&change.new).any(|port| port.health_check_port != 0);
         if is_replaced || has_health_checks || failures.health_checks {
-            let result = self.publish_health_checks(dataplane).await;
+            let is_unknown = is_replaced || failures.health_checks;
+            let result = self.publish_health_checks(dataplane, (!is_unknown).then_some(&change)).await;
             let result = result.inspect_err(|error| {
                 warn("the addresses for health checks could not be read; trying again", error)
             });
@@ -418,15 +422,33 @@ impl Proxy {
         has_addresses && !failures.health_checks
     }
 
-    async fn publish_health_checks(&self, dataplane: &Dataplane) -> linux::Result<()> {
-        let ports =
-            Vec::from_iter(dataplane.services.ports().filter(|port| port.health_check_port != 0).cloned());
+    /// Without a `change`, it plans those of all Services.
+    async fn publish_health_checks(
+        &self,
+        dataplane: &Dataplane,
+        change: Option<&Change<'_>>,
+    ) -> linux::Result<()> {
+        let state = &self.handle.state;
+        let has_check = |port: &ServicePort| port.health_check_port != 0;
         let mut machine: Vec<IpAddr> = Vec::new();
-        if matches!(self.config.node_ports, NodePortAddresses::Within(_)) && !ports.is_empty() {
+        if matches!(self.config.node_ports, NodePortAddresses::Within(_))
+            && (change.is_some() || dataplane.services.ports().any(has_check))
+        {
             machine = own_addresses().await?;
+            // Each pod's interface adds one, and no listener can be bound to it without a scope.
+            machine.retain(|it| !matches!(it, IpAddr::V6(address) if address.is_unicast_link_local()));
         }
-        let checks = health_checks::plan(dataplane.config(), dataplane.node(), &machine, &ports);
-        self.handle.state.health_checks.send_replace(checks);
+        let plan = |ports: &[&ServicePort]| {
+            health_checks::plan(dataplane.config(), dataplane.node(), &machine, ports)
+        };
+        let mut planned_for = state.health_check_addresses.lock().unwrap_or_else(|e| e.into_inner());
+        match change.filter(|_| *planned_for == machine) {
+            Some(Change { old, new }) => {
+                state.health_checks.send_if_modified(|all| health_checks::patch(all, &plan(old), plan(new)));
+            }
+            None => _ = state.health_checks.send_replace(plan(&Vec::from_iter(dataplane.services.ports()))),
+        }
+        *planned_for = machine;
         Ok(())
     }
 

@@ -1,8 +1,12 @@
 //! Subscribes to the kernel's route change notifications.
 
+use super::{Route, route_of};
 use crate::{Error, Result};
 use nix::libc::NETLINK_ROUTE;
 use nix::libc::{RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_ROUTE};
+use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute};
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
 /// Reports the first change of any route since the watch was opened.
@@ -26,6 +30,28 @@ impl RouteWatch {
     pub async fn changed(self) {
         // An error means that the socket's buffer overflowed, which also signals a change.
         let _ = self.0.recv_from_full().await;
+    }
+
+    /// Waits for a change that is not of an IPv6 link alone, as those of each pod's interface are, and that
+    /// `is_expected` does not accept. That gets a route of the main table, and whether it exists now. Cancel safe.
+    pub async fn changed_except(&self, is_expected: impl Fn(Route, bool) -> bool) {
+        let is_of_link = |attribute: &RouteAttribute| {
+            matches!(attribute, RouteAttribute::Destination(RouteAddress::Inet6(address))
+                if address.is_unicast_link_local() || address.is_multicast())
+        };
+        // The kernel sends each notification by itself.
+        while let Ok((datagram, _)) = self.0.recv_from_full().await {
+            let (message, exists) = match NetlinkMessage::deserialize(&datagram).map(|it| it.payload) {
+                Ok(NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewRoute(route))) => (route, true),
+                Ok(NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelRoute(route))) => (route, false),
+                _ => return,
+            };
+            if !message.attributes.iter().any(is_of_link)
+                && !route_of(&message).is_some_and(|route| is_expected(route, exists))
+            {
+                return;
+            }
+        }
     }
 }
 
@@ -54,6 +80,19 @@ mod tests {
             let watch = RouteWatch::open(false).unwrap();
             net.set_up(index).await.unwrap();
             timeout(Duration::from_secs(60), watch.changed()).await.unwrap();
+
+            let (watch, gateway) = (RouteWatch::open(true).unwrap(), Some([10, 9, 0, 2].into()));
+            net.add_veth("v2", "v3").await.unwrap();
+            for name in ["v2", "v3"] {
+                net.set_up(net.expect_link(name).await.unwrap().index).await.unwrap();
+            }
+            let destination = "10.8.0.0/24".parse().unwrap();
+            let route = Route { destination, gateway, index: Some(index), source: None, metric: 0 };
+            net.ensure_route(route).await.unwrap();
+            let unexpected = || watch.changed_except(|found, exists| found == route && exists);
+            assert!(timeout(Duration::from_millis(100), unexpected()).await.is_err());
+            net.delete_route(destination, index).await.unwrap();
+            timeout(Duration::from_secs(60), unexpected()).await.unwrap();
         };
         Namespace::new().unwrap().run_async(run).unwrap();
     }

@@ -115,11 +115,10 @@ fn services_reach_pods() {
         assert_eq!(ask(from, to).unwrap_err().kind(), ErrorKind::ConnectionRefused, "{what}");
     }
     host.run_async(async || {
-        assert!(tables.has_retired());
-        tables.sweep(Duration::ZERO).await.unwrap();
+        assert!(!tables.has_retired());
         assert_eq!(tables.check().await.unwrap(), Check::Unchanged);
         let table = nftables::list_table(Family::Ip, "corten-test").await.unwrap().unwrap();
-        assert!(!table.chains.keys().any(|c| c.contains('/')), "{:?}", table.chains);
+        assert!(table.sets["endpoints-ips"].is_empty(), "{:?}", table.sets);
     })
     .unwrap();
 }
@@ -184,7 +183,12 @@ fn clients_come_back() {
             // Elements that the kernel has added to the sets do not count as damage.
             nftables::apply("add table ip other\n").await.unwrap();
             assert_eq!(tables.check().await.unwrap(), Check::Intact);
+            assert!(tables.sync(plan(&config(&world), &node(&world), &[])).await.unwrap());
+            assert!(tables.has_retired());
             tables.sweep(Duration::ZERO).await.unwrap();
+            assert_eq!(tables.check().await.unwrap(), Check::Unchanged);
+            let table = nftables::list_table(Family::Ip, "corten-test").await.unwrap().unwrap();
+            assert!(!table.chains.keys().any(|c| c.contains("/n/")), "{:?}", table.chains);
         })
         .unwrap();
 }
@@ -217,8 +221,8 @@ fn damage_is_noticed_and_repaired() {
     let mut tables = Tables::new();
     host.run_async(async || tables.sync(desired()).await.unwrap()).unwrap();
     for damage in [
-        "flush chain ip corten-test cluster/n/web/tcp/80",
-        "delete element ip corten-test service-ips { 10.96.0.9 . tcp . 80 }",
+        "flush chain ip corten-test draw/endpoints-ips",
+        "delete element ip corten-test endpoints-ips { 10.96.0.9 . tcp . 80 . 1 }",
         "add rule ip corten-test services drop",
         "delete table ip corten-test",
         "flush ruleset",

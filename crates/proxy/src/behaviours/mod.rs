@@ -6,14 +6,15 @@
 mod table;
 mod world;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::dataplane::{Dataplane, SyncKind};
+use crate::nftables::Layout;
 use crate::testing::{endpoint, port};
-use crate::{Check, Config, Mode, Node, Protocol, ServicePort, ipvs};
+use crate::{Check, Config, Endpoint, Mode, Node, Protocol, ServicePort, ipvs};
 use table::{CASES, Destination, Outcome};
 use world::{Connection, Host, World, address, cidr};
 
@@ -267,6 +268,43 @@ async fn run_table_with_ipvs(bench: &mut Bench) {
 #[test]
 fn nftables() {
     with_bench(config(Mode::Nftables), run_table);
+}
+
+#[test]
+fn nftables_with_an_old_nft() {
+    with_bench(config(Mode::Nftables), async |bench: &mut Bench| {
+        bench.dataplane.layout = Some(Layout::OwnChains);
+        run_table(bench).await;
+    });
+}
+
+/// Three and five endpoints leave slots empty, and 33 nearly half of them.
+#[test]
+fn nftables_spreads_evenly_over_any_number_of_endpoints() {
+    with_bench(config(Mode::Nftables), async |bench: &mut Bench| {
+        const FLOWS_PER_ENDPOINT: u16 = 400;
+        let mut next_port = 10_000;
+        for count in [3, 5, 33] {
+            let mut port = ServicePort { protocol: Protocol::Udp, ..port("web", address(true, [96, 0, 9])) };
+            let on_node = |port| Endpoint { port, ..endpoint(Host::Node.address(true), true) };
+            port.endpoints = (9000..9000 + count).map(on_node).collect();
+            bench.dataplane.services.set("n/web".into(), vec![port]);
+            bench.dataplane.sync().await.unwrap();
+            bench.dataplane.services.commit();
+            for _ in 0..count * FLOWS_PER_ENDPOINT {
+                next_port += 1;
+                let socket = std::net::UdpSocket::bind(("0.0.0.0", next_port)).unwrap();
+                socket.send_to(b"?", destination(Destination::ClusterIp, true)).unwrap();
+            }
+            let (sender, targets) = std::sync::mpsc::channel();
+            linux::conntrack::forget_udp(move |flow| sender.send(flow.target.port()).is_ok()).await.unwrap();
+            let mut shares = BTreeMap::<u16, u16>::new();
+            targets.into_iter().for_each(|port| *shares.entry(port).or_default() += 1);
+            assert!(shares.keys().copied().eq(9000..9000 + count), "{shares:?}");
+            // Seven standard deviations.
+            assert!(shares.values().all(|share| share.abs_diff(FLOWS_PER_ENDPOINT) < 140), "{shares:?}");
+        }
+    });
 }
 
 #[test]

@@ -1,21 +1,24 @@
 //! Holds every Service's ports, and finds the part of them that an update must plan.
 //!
-//! Two Services have a rule in common only if they share an address or a node port. So the rules of the changed
+//! Two Services have a rule in common only if they have the same [`Claim`]. So the rules of the changed
 //! Services and all that are connected to them in that way differ, before and after, exactly as the whole rulesets do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::ServicePort;
+use super::{Protocol, ServicePort};
 
 /// `NAMESPACE/NAME`.
 pub type ServiceKey = Arc<str>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Claim {
-    /// Of a frontend, or of an endpoint on this node.
+    /// A cluster IP, or an address that is bound to an interface.
     Address(IpAddr),
+    /// Many Services have the node's IP, each with other ports.
+    Frontend(IpAddr, Protocol, u16),
+    LocalEndpoint(IpAddr),
     NodePort(u16),
 }
 
@@ -27,6 +30,7 @@ pub struct Cache {
     committed: BTreeMap<ServiceKey, Box<[ServicePort]>>,
     port_count: usize,
     endpoint_count: usize,
+    binds_external_addresses: bool,
 }
 
 /// The ports of the changed Services and of those connected to them.
@@ -35,26 +39,34 @@ pub struct Change<'a> {
     pub new: Vec<&'a ServicePort>,
 }
 
-fn claims(ports: &[ServicePort]) -> impl Iterator<Item = Claim> {
-    ports.iter().flat_map(|port| {
-        let local = port.endpoints.iter().filter(|it| it.local).map(|it| &it.address);
-        let addresses = port.listed_ips().chain(&port.unlisted_ips);
+fn claims(ports: &[ServicePort], binds_external_addresses: bool) -> impl Iterator<Item = Claim> {
+    ports.iter().flat_map(move |port| {
+        let addresses = || port.listed_ips().chain(&port.unlisted_ips).copied();
+        let frontends = addresses().map(|address| Claim::Frontend(address, port.protocol, port.port));
+        let whole =
+            addresses().filter(move |address| binds_external_addresses || *address == port.cluster_ip);
+        let local = port.endpoints.iter().filter(|it| it.local).map(|it| Claim::LocalEndpoint(it.address));
         let node_port = (port.node_port != 0).then_some(Claim::NodePort(port.node_port));
-        addresses.chain(local).copied().map(Claim::Address).chain(node_port)
+        frontends.chain(whole.map(Claim::Address)).chain(local).chain(node_port)
     })
 }
 
 impl Cache {
+    /// `binds_external_addresses` says whether the mode keeps each external address on an interface, as IPVS can.
+    pub fn new(binds_external_addresses: bool) -> Cache {
+        Cache { binds_external_addresses, ..Cache::default() }
+    }
+
     /// A deleted Service has no ports.
     pub fn set(&mut self, key: ServiceKey, ports: Vec<ServicePort>) {
         if self.get(&key) == ports {
             return;
         }
         let old = self.services.remove(&key).unwrap_or_default();
-        for claim in claims(&old) {
+        for claim in claims(&old, self.binds_external_addresses) {
             self.claims.remove(&(claim, key.clone()));
         }
-        self.claims.extend(claims(&ports).map(|claim| (claim, key.clone())));
+        self.claims.extend(claims(&ports, self.binds_external_addresses).map(|claim| (claim, key.clone())));
         let endpoints = |ports: &[ServicePort]| ports.iter().map(|port| port.endpoints.len()).sum::<usize>();
         self.port_count = self.port_count + ports.len() - old.len();
         self.endpoint_count = self.endpoint_count + endpoints(&ports) - endpoints(&old);
@@ -79,6 +91,7 @@ impl Cache {
 
     /// What has changed since the last [`Cache::commit`].
     pub fn change(&self) -> Change<'_> {
+        let claims = |ports| claims(ports, self.binds_external_addresses);
         let changed = self.committed.iter().flat_map(|(key, old)| claims(old).chain(claims(self.get(key))));
         let (mut pending, mut visited) = (Vec::from_iter(changed), BTreeSet::new());
         let (mut keys, first) = (BTreeSet::from_iter(self.committed.keys()), ServiceKey::default());
@@ -103,6 +116,7 @@ impl Cache {
 mod tests {
     use super::*;
     use crate::model::{Node, Scope, routes};
+    use crate::nftables::Layout;
     use crate::testing::{endpoint, port};
     use crate::{Config, Policy, iptables, ipvs, nftables};
 
@@ -116,17 +130,24 @@ mod tests {
         port.external = if bit(5) { Policy::Local } else { Policy::Cluster };
         port.endpoints.extend(bit(6).then(|| endpoint([10, 244, 3, u8::from(bit(7))].into(), true)));
         port.endpoints.extend(bit(8).then(|| endpoint([10, 244, 4, 2].into(), false)));
+        port.affinity = (bit(11) && bit(12)).then_some(60);
         if bit(9) && bit(10) { Vec::new() } else { vec![port] }
     }
 
     #[test]
     fn a_partial_plan_changes_the_same_rules_as_a_whole_one() {
-        let (config, node) = (Config::new("here"), Node::default());
+        compare_partial_plans(true);
+        compare_partial_plans(false);
+    }
+
+    fn compare_partial_plans(binds_external_addresses: bool) {
+        let (mut config, node) = (Config::new("here"), Node::default());
+        config.ipvs.binds_external_addresses = binds_external_addresses;
         let scope = Scope { config: &config, node: &node, ipv4: true };
         let machine = BTreeSet::from([IpAddr::from([192, 0, 2, 2])]);
         let difference = |old: &[&ServicePort], new: &[&ServicePort]| {
             let [old, new] = [old, new].map(|ports| routes(scope, ports.iter().copied()));
-            let nft = |routes| nftables::plan_routes(&[(scope, routes)]);
+            let nft = |routes| nftables::plan_services(Layout::SharedMaps, &[(scope, routes)]);
             let chains = |routes| iptables::plan(scope, routes, None);
             let servers = |routes| ipvs::plan(scope, &machine, routes);
             (
@@ -135,7 +156,8 @@ mod tests {
                 nftables::ruleset::diff(&nft(old.clone()), &nft(new.clone())),
             )
         };
-        let (mut cache, mut random, mut planned, mut all) = (Cache::default(), 1u32, 0, 0);
+        let (mut cache, mut random, mut planned, mut all) =
+            (Cache::new(binds_external_addresses), 1u32, 0, 0);
         for _ in 0..300 {
             let before = Vec::from_iter(cache.ports().cloned());
             for _ in 0..2 {
@@ -151,5 +173,24 @@ mod tests {
             cache.commit();
         }
         assert!(planned < all, "{planned}");
+    }
+
+    #[test]
+    fn services_that_share_only_the_node_ip_are_planned_apart() {
+        let planned = |count: u16| {
+            let mut cache = Cache::default();
+            let service = |number: u16, host: u8| {
+                let [high, low] = number.to_be_bytes();
+                let mut port = port(&format!("s{number}"), [10, 96, high, low].into());
+                (port.port, port.load_balancer_ips) = (1000 + number, vec![[192, 0, 2, 2].into()]);
+                port.endpoints.push(endpoint([10, 244, 4, host].into(), false));
+                vec![port]
+            };
+            (0..count).for_each(|number| cache.set(format!("n/s{number}").into(), service(number, 1)));
+            cache.commit();
+            cache.set("n/s0".into(), service(0, 2));
+            cache.change().new.len()
+        };
+        assert_eq!([planned(30), planned(300)], [1, 1]);
     }
 }

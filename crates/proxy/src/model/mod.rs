@@ -7,7 +7,7 @@ mod scope;
 mod services;
 mod topology;
 
-pub use cache::{Cache, ServiceKey};
+pub use cache::{Cache, Change, ServiceKey};
 pub use network::{Protocol, service_of};
 pub use route::{Frontend, FrontendKind, Route, routes};
 pub use scope::Scope;

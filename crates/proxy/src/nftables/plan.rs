@@ -3,52 +3,101 @@
 //! ```text
 //! guard             drops external packets to 127.0.0.0/8 (loopback node ports and host ports enable route_localnet)
 //! nat-prerouting ┐
-//! nat-output     ┴→ services → @service-ips      address . protocol . port → a Service's chain
-//!                            → @service-nodeports          protocol . port → a Service's chain
+//! nat-output     ┴→ services → by address . protocol . port, and then node-ports → by protocol . port:
+//!                      @service-*                        a port's own chains
+//!                      @internal-*, @external-*, @local-*  → spread/… → @endpoints-*, @local-endpoints-*
 //! nat-postrouting → masquerading
-//! filter-*        → no-endpoints (reject or drop), unallocated (addresses without such a port)
+//! filter-*        → no-endpoints (@refused-*, @dropped-*), unallocated (addresses without such a port)
 //! ```
 //!
-//! A Service port has up to four chains, named `KIND/NAMESPACE/NAME/PROTOCOL/PORT`. `cluster` and `local`
-//! balance over the endpoints of that traffic policy. `external` precedes them for traffic to node ports,
-//! external IPs and load balancer IPs, and `firewall` precedes that for `loadBalancerSourceRanges`. Adding or
-//! removing an endpoint changes the one rule of its Service's `cluster` or `local` chain. With session
-//! affinity each endpoint also has a chain and a set of clients ([`affinity`]).
+//! Most Service ports are only elements of [`shared_maps`]. The others have their [`own_chains`].
 
 use super::ruleset::{Chain, Ruleset, Set, Table};
 use crate::Config;
-use crate::model::{FrontendKind, Node, Policy, Protocol, Route, Scope, ServicePort, routes};
+use crate::model::{Frontend, Node, Policy, Route, Scope, ServicePort, routes};
 use linux::netlink::IpNet;
 use linux::nftables::Family;
-use std::net::SocketAddr;
+
+/// Where the endpoints of a Service port are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Layout {
+    /// In maps that all ports share, unless a port needs rules of its own.
+    #[default]
+    SharedMaps,
+    /// In chains of each port, for an `nft` that cannot declare those maps.
+    OwnChains,
+}
 
 /// Every chain and every element, from scratch. Pure.
 pub fn plan(config: &Config, node: &Node, ports: &[ServicePort]) -> Ruleset {
-    plan_routes(&Vec::from_iter(Scope::all(config, node).into_iter().map(|it| (it, routes(it, ports)))))
+    plan_with(Layout::default(), config, node, ports)
+}
+
+pub fn plan_with(layout: Layout, config: &Config, node: &Node, ports: &[ServicePort]) -> Ruleset {
+    plan_routes(
+        layout,
+        &Vec::from_iter(Scope::all(config, node).into_iter().map(|it| (it, routes(it, ports)))),
+    )
 }
 
 /// A table for each family.
-pub fn plan_routes(families: &[(Scope<'_>, Vec<Route<'_>>)]) -> Ruleset {
+pub fn plan_routes(layout: Layout, families: &[(Scope<'_>, Vec<Route<'_>>)]) -> Ruleset {
+    tables(layout, families, |planner, table| planner.fixed_chains(table))
+}
+
+/// The same without the chains that no Service changes, for an update.
+pub fn plan_services(layout: Layout, families: &[(Scope<'_>, Vec<Route<'_>>)]) -> Ruleset {
+    tables(layout, families, |_, _| {})
+}
+
+fn tables(
+    layout: Layout,
+    families: &[(Scope<'_>, Vec<Route<'_>>)],
+    complete: fn(&Planner<'_>, &mut Table),
+) -> Ruleset {
     let mut ruleset = Ruleset::default();
     for (scope, routes) in families {
         let family = if scope.ipv4 { Family::Ip } else { Family::Ip6 };
-        let planner = Planner { config: scope.config, scope: *scope, family };
-        ruleset.tables.insert((family, scope.config.table.clone()), planner.table(routes));
+        let planner = Planner { config: scope.config, scope: *scope, family, layout };
+        let mut table = planner.empty_sets();
+        routes.iter().for_each(|route| planner.service(route, &mut table));
+        complete(&planner, &mut table);
+        ruleset.tables.insert((family, scope.config.table.clone()), table);
     }
     ruleset
 }
 
 const CLUSTER_IPS: &str = "cluster-ips";
-const SERVICE_IPS: &str = "service-ips";
-const SERVICE_NODE_PORTS: &str = "service-nodeports";
-const NO_ENDPOINT_IPS: &str = "no-endpoint-ips";
-const NO_ENDPOINT_NODE_PORTS: &str = "no-endpoint-nodeports";
 const HAIRPIN: &str = "hairpin";
+/// The frontends of the ports that have their own chains, with the first of those.
+const SERVICE: &str = "service";
+/// The frontends of the ports without endpoints.
+const REFUSED: &str = "refused";
+/// The frontends whose policy allows none of the endpoints.
+const DROPPED: &str = "dropped";
+
+/// How a packet's frontend is found. Each way has its own sets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Entrance {
+    Address,
+    NodePort,
+}
+
+impl Entrance {
+    fn of(frontend: &Frontend) -> Entrance {
+        if frontend.address.is_some() { Entrance::Address } else { Entrance::NodePort }
+    }
+
+    fn name(self, prefix: &str) -> String {
+        format!("{prefix}-{}", if self == Entrance::Address { "ips" } else { "nodeports" })
+    }
+}
 
 struct Planner<'a> {
     config: &'a Config,
     scope: Scope<'a>,
     family: Family,
+    layout: Layout,
 }
 
 impl Planner<'_> {
@@ -67,37 +116,47 @@ impl Planner<'_> {
         format!("meta mark set meta mark | {:#x}", self.scope.masquerade_mark())
     }
 
-    fn table(&self, routes: &[Route<'_>]) -> Table {
-        let v4 = self.family == Family::Ip;
-        let mut table = Table::default();
-        let (by_address, address, pair) = if v4 {
-            (
-                "type ipv4_addr . inet_proto . inet_service : verdict",
-                "type ipv4_addr",
-                "type ipv4_addr . ipv4_addr",
-            )
-        } else {
-            (
-                "type ipv6_addr . inet_proto . inet_service : verdict",
-                "type ipv6_addr",
-                "type ipv6_addr . ipv6_addr",
-            )
-        };
-        let by_port = "type inet_proto . inet_service : verdict";
-        for (name, declaration, is_map) in [
-            (CLUSTER_IPS, address, false),
-            (HAIRPIN, pair, false),
-            (SERVICE_IPS, by_address, true),
-            (SERVICE_NODE_PORTS, by_port, true),
-            (NO_ENDPOINT_IPS, by_address, true),
-            (NO_ENDPOINT_NODE_PORTS, by_port, true),
-        ] {
-            let declaration = declaration.into();
-            table.sets.insert(name.to_owned(), Set { declaration, is_map, ..Set::default() });
+    fn address_type(&self) -> &'static str {
+        if self.family == Family::Ip { "ipv4_addr" } else { "ipv6_addr" }
+    }
+
+    /// The expression for a packet's [`frontend_key`].
+    fn key(&self, entrance: Entrance) -> String {
+        match entrance {
+            Entrance::Address => format!("{} daddr . meta l4proto . th dport", self.ip()),
+            Entrance::NodePort => "meta l4proto . th dport".to_owned(),
         }
-        self.fixed_chains(&mut table);
-        routes.iter().for_each(|route| self.service(route, &mut table));
+    }
+
+    fn key_type(&self, entrance: Entrance) -> String {
+        match entrance {
+            Entrance::Address => format!("{} . inet_proto . inet_service", self.address_type()),
+            Entrance::NodePort => "inet_proto . inet_service".to_owned(),
+        }
+    }
+
+    fn empty_sets(&self) -> Table {
+        let (mut table, address) = (Table::default(), self.address_type());
+        declare(&mut table, CLUSTER_IPS.to_owned(), format!("type {address}"));
+        declare(&mut table, HAIRPIN.to_owned(), format!("type {address} . {address}"));
+        for entrance in [Entrance::Address, Entrance::NodePort] {
+            for (name, value) in [(SERVICE, " : verdict"), (REFUSED, ""), (DROPPED, "")] {
+                declare(&mut table, entrance.name(name), format!("type {}{value}", self.key_type(entrance)));
+            }
+            if self.layout == Layout::SharedMaps {
+                self.declare_shared_maps(entrance, &mut table);
+            }
+        }
         table
+    }
+
+    /// The rules that lead a packet to its Service port.
+    fn dispatch(&self, entrance: Entrance, table: &mut Table) -> Vec<String> {
+        let mut rules = vec![format!("{} vmap @{}", self.key(entrance), entrance.name(SERVICE))];
+        if self.layout == Layout::SharedMaps {
+            rules.extend(self.shared_chains(entrance, table));
+        }
+        rules
     }
 
     fn fixed_chains(&self, table: &mut Table) {
@@ -150,16 +209,21 @@ impl Planner<'_> {
                 self.set_masquerade_mark()
             ));
         }
-        rules.push(format!("{ip} daddr . meta l4proto . th dport vmap @{SERVICE_IPS}"));
+        rules.extend(self.dispatch(Entrance::Address, table));
         let node_ports = self.node_port_match();
         if let Some(here) = &node_ports {
-            rules.push(format!("{here} meta l4proto . th dport vmap @{SERVICE_NODE_PORTS}"));
+            rules.push(format!("{here} goto node-ports"));
+            let dispatch = self.dispatch(Entrance::NodePort, table);
+            chain(table, "node-ports", dispatch);
         }
         chain(table, "services", rules);
 
-        let mut rules = vec![format!("{ip} daddr . meta l4proto . th dport vmap @{NO_ENDPOINT_IPS}")];
-        if let Some(here) = &node_ports {
-            rules.push(format!("{here} meta l4proto . th dport vmap @{NO_ENDPOINT_NODE_PORTS}"));
+        let mut rules = Vec::new();
+        let of_node = node_ports.map(|here| (Entrance::NodePort, here + " "));
+        for (entrance, here) in [(Entrance::Address, String::new())].into_iter().chain(of_node) {
+            for (set, verdict) in [(REFUSED, "goto refuse"), (DROPPED, "drop")] {
+                rules.push(format!("{} @{} {here}{verdict}", self.key(entrance), entrance.name(set)));
+            }
         }
         chain(table, "no-endpoints", rules);
         // A reset reaches a connecting socket at once; for an ICMP error it may wait for its next attempt.
@@ -208,108 +272,65 @@ impl Planner<'_> {
     }
 
     fn service(&self, route: &Route<'_>, table: &mut Table) {
-        let (ip, port, suffix) = (self.ip(), route.port, route.name());
-        for (kind, targets) in [("cluster", &route.cluster), ("local", &route.local)] {
-            if !targets.is_empty() {
-                let rules = match route.affinity {
-                    Some(seconds) => {
-                        affinity::spread(self.family, &suffix, port.protocol, seconds, targets, table)
-                    }
-                    None => vec![self.spread(port.protocol, targets)],
-                };
-                chain(table, &format!("{kind}/{suffix}"), rules);
-            }
-        }
         for address in &route.hairpin {
             element(table, HAIRPIN, format!("{address} . {address}"), String::new());
         }
-        element(table, CLUSTER_IPS, port.cluster_ip.to_string(), String::new());
-        if route.has_endpoints && port.externally_accessible() {
-            chain(table, &format!("external/{suffix}"), self.external(route, &suffix));
+        element(table, CLUSTER_IPS, route.port.cluster_ip.to_string(), String::new());
+        for frontend in route.frontends.iter().filter(|it| route.targets(it.policy).is_empty()) {
+            let set = Entrance::of(frontend).name(if route.has_endpoints { DROPPED } else { REFUSED });
+            element(table, &set, frontend_key(route, frontend), String::new());
         }
-        let sources = self.ranges(&port.load_balancer_sources);
-        if let Some(sources) =
-            sources.as_ref().filter(|_| route.has_endpoints && !port.load_balancer_ips.is_empty())
-        {
-            let rules = vec![format!("{ip} saddr != {sources} drop"), format!("goto external/{suffix}")];
-            chain(table, &format!("firewall/{suffix}"), rules);
+        if !route.has_endpoints {
+            return;
+        }
+        if self.layout == Layout::OwnChains || !shared_maps::can_serve(route) {
+            return self.serve_with_own_chains(route, table);
         }
         for frontend in &route.frontends {
-            let key = format!("{} . {}", port.protocol, frontend.port);
-            let (key, served, unserved) = match frontend.address {
-                Some(address) => (format!("{address} . {key}"), SERVICE_IPS, NO_ENDPOINT_IPS),
-                None => (key, SERVICE_NODE_PORTS, NO_ENDPOINT_NODE_PORTS),
-            };
-            let has_targets = !route.targets(frontend.policy).is_empty();
-            if !has_targets {
-                let verdict = if route.has_endpoints { "drop" } else { "goto refuse" };
-                element(table, unserved, key.clone(), verdict.to_owned());
-            }
-            let verdict = match frontend.kind {
-                FrontendKind::ClusterIp if has_targets => balance(frontend.policy, &suffix),
-                FrontendKind::ClusterIp => continue,
-                _ if !route.has_endpoints => continue,
-                FrontendKind::LoadBalancerIp if sources.is_some() => format!("goto firewall/{suffix}"),
-                _ => format!("goto external/{suffix}"),
-            };
-            element(table, served, key, verdict);
+            shared_maps::serve(route, frontend, frontend_key(route, frontend), table);
         }
     }
 
-    /// The rules for traffic to node ports, external IPs and load balancer IPs.
-    fn external(&self, route: &Route<'_>, suffix: &str) -> Vec<String> {
-        let (policy, mut rules) = (route.port.external, Vec::new());
+    /// The rules for traffic to node ports, external IPs and load balancer IPs. `cluster` and `local` are the
+    /// verdicts that lead to the endpoints of those policies.
+    fn external(&self, policy: Policy, cluster: &str, local: Option<&str>) -> Vec<String> {
         if policy == Policy::Cluster {
             // The endpoint may be on another node, and its reply must return through this one.
-            rules.push(self.set_masquerade_mark());
-        } else {
-            // The policy does not apply within the cluster, as if the traffic had gone through the load
-            // balancer.
-            let cluster = balance(Policy::Cluster, suffix);
-            if let Some(pods) = self.ranges(&self.config.cluster_cidrs) {
-                rules.push(format!("{} saddr {pods} {cluster}", self.ip()));
-            }
-            rules.push(format!("fib saddr type local {}", self.set_masquerade_mark()));
-            rules.push(format!("fib saddr type local {cluster}"));
+            return vec![self.set_masquerade_mark(), cluster.to_owned()];
         }
-        if !route.targets(policy).is_empty() {
-            rules.push(balance(policy, suffix));
-        }
+        // The policy does not apply within the cluster, as if the traffic had gone through the load balancer.
+        let pods = self.ranges(&self.config.cluster_cidrs);
+        let mut rules = Vec::from_iter(pods.map(|pods| format!("{} saddr {pods} {cluster}", self.ip())));
+        rules.push(format!("fib saddr type local {}", self.set_masquerade_mark()));
+        rules.push(format!("fib saddr type local {cluster}"));
+        rules.extend(local.map(str::to_owned));
         rules
-    }
-
-    /// One rule that translates to a random one of `targets`.
-    fn spread(&self, protocol: Protocol, targets: &[SocketAddr]) -> String {
-        let ip = self.ip();
-        if let [target] = targets {
-            return format!("meta l4proto {protocol} dnat to {target}");
-        }
-        let entries = targets
-            .iter()
-            .enumerate()
-            .map(|(i, target)| format!("{i} : {} . {}", target.ip(), target.port()));
-        format!(
-            "meta l4proto {protocol} dnat {ip} addr . port to numgen random mod {} map {{ {} }}",
-            targets.len(),
-            Vec::from_iter(entries).join(", ")
-        )
     }
 }
 
-fn balance(policy: Policy, suffix: &str) -> String {
-    format!("goto {}/{suffix}", if policy == Policy::Local { "local" } else { "cluster" })
+fn frontend_key(route: &Route<'_>, frontend: &Frontend) -> String {
+    match frontend.address {
+        Some(address) => format!("{address} . {} . {}", route.port.protocol, frontend.port),
+        None => format!("{} . {}", route.port.protocol, frontend.port),
+    }
+}
+
+fn declare(table: &mut Table, name: String, declaration: String) {
+    table.sets.insert(name, Set { declaration, ..Set::default() });
 }
 
 fn chain(table: &mut Table, name: &str, rules: Vec<String>) {
     table.chains.insert(name.to_owned(), Chain { hook: None, rules });
 }
 
-fn element(table: &mut Table, set: &str, key: String, verdict: String) {
+fn element(table: &mut Table, set: &str, key: String, value: String) {
     if let Some(set) = table.sets.get_mut(set) {
-        set.elements.insert(key, verdict);
+        set.elements.insert(key, value);
     }
 }
 
 mod affinity;
+mod own_chains;
+mod shared_maps;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,6 @@
 //! An in-memory model of nftables tables, diffed by name and written as one transaction.
 
-use linux::nftables::{Family, Listing};
-use std::borrow::Cow;
+use linux::nftables::{Batch, ElementChanges, Family, Listing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -59,16 +58,38 @@ pub struct Chain {
     pub rules: Vec<String>,
 }
 
-/// A set, or a map from keys to verdicts.
+/// A set or a map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Set {
-    /// `type ipv4_addr . inet_service`, for a map with ` : verdict`.
-    pub declaration: Cow<'static, str>,
-    pub is_map: bool,
+    /// `type ipv4_addr . inet_service`, for a map with ` : ` and the type of its values.
+    pub declaration: String,
     /// Whether the kernel fills the set from packets. We do not manage its elements then.
     pub dynamic: bool,
-    /// Key to verdict, which is empty in a set.
+    /// Key to value, which is empty in a set.
     pub elements: BTreeMap<String, String>,
+}
+
+impl Set {
+    fn keyword(&self) -> &'static str {
+        if self.declaration.contains(" : ") { "map" } else { "set" }
+    }
+
+    /// The elements that `other` lacks, or has with another value.
+    fn beyond<'a>(&'a self, other: Option<&'a Set>) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let differs = move |(key, value): &(&String, &String)| {
+            other.and_then(|it| it.elements.get(*key)) != Some(*value)
+        };
+        self.elements.iter().filter(differs).map(|(key, value)| (key.as_str(), value.as_str()))
+    }
+
+    fn changes<'a>(&'a self, name: &'a str, old: Option<&'a Set>) -> ElementChanges<'a> {
+        ElementChanges {
+            set: name,
+            data_type: self.declaration.split_once(' ').unwrap_or_default().1,
+            deleted: old.into_iter().flat_map(|old| old.beyond(Some(self))).map(|(key, _)| key).collect(),
+            added: self.beyond(old).collect(),
+        }
+    }
 }
 
 /// An atomic change.
@@ -76,6 +97,8 @@ pub struct Set {
 pub struct Transaction {
     /// nft's syntax; empty when nothing changes.
     pub text: String,
+    /// The same change, if it needs no `nft`.
+    pub batch: Option<Batch>,
     /// Chains that nothing refers to any more and that are empty now. Before Linux 6.2 the kernel notices
     /// only a moment later that the last reference is gone, so they are deleted by [`sweep`] in a transaction
     /// of their own.
@@ -84,7 +107,8 @@ pub struct Transaction {
 
 /// The transaction from `old` to `new`, with only the chains and elements that differ.
 pub fn diff(old: &Ruleset, new: &Ruleset) -> Transaction {
-    let mut tx = Transaction::default();
+    let has_same_tables = old.tables.keys().eq(new.tables.keys());
+    let mut tx = Transaction { batch: has_same_tables.then(Batch::default), ..Transaction::default() };
     let empty = Table::default();
     for name in old.tables.keys().filter(|n| !new.tables.contains_key(*n)) {
         let _ = writeln!(tx.text, "delete table {}", words(name));
@@ -106,7 +130,7 @@ pub fn replace(new: &Ruleset) -> Transaction {
         let _ = writeln!(text, "add table {0}\ndelete table {0}", words(name));
     }
     text.push_str(&diff(&Ruleset::default(), new).text);
-    Transaction { text, retired: BTreeSet::new() }
+    Transaction { text, ..Transaction::default() }
 }
 
 /// Restores the addresses that were `found` in the dynamic sets of a replaced table. Their timeouts restart.
@@ -116,7 +140,8 @@ pub fn refill(name: &TableName, table: &Table, found: &Listing) -> String {
     let fits = |key: &&String| key.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv4() == (name.0 == Family::Ip));
     for (set, _) in table.sets.iter().filter(|(_, set)| set.dynamic) {
         let keys = found.sets.get(set).into_iter().flatten().filter(fits);
-        elements(&mut text, "add", &words(name), set, keys.map(|key| (key.as_str(), "")));
+        let added = keys.map(|key| (key.as_str(), "")).collect();
+        text += &ElementChanges { set, added, ..ElementChanges::default() }.script(&words(name));
     }
     text
 }
@@ -137,10 +162,10 @@ fn words((family, name): &TableName) -> String {
 fn diff_table(name: &TableName, old: &Table, new: &Table, tx: &mut Transaction) {
     let table = words(name);
     let out = &mut tx.text;
+    tx.batch.take_if(|_| old.chains != new.chains || !old.sets.keys().eq(new.sets.keys()));
     // A chain or set whose type changed would have to be recreated, but ours have a fixed type per name.
     for (set_name, set) in new.sets.iter().filter(|(n, _)| !old.sets.contains_key(*n)) {
-        let kind = if set.is_map { "map" } else { "set" };
-        let _ = writeln!(out, "add {kind} {table} {set_name} {{ {}; }}", set.declaration);
+        let _ = writeln!(out, "add {} {table} {set_name} {{ {}; }}", set.keyword(), set.declaration);
     }
     for (chain_name, chain) in &new.chains {
         match old.chains.get(chain_name) {
@@ -156,12 +181,6 @@ fn diff_table(name: &TableName, old: &Table, new: &Table, tx: &mut Transaction) 
             Some(_) => {}
         }
     }
-    let no_set = Set::default();
-    for (set_name, set) in &new.sets {
-        let old_set = old.sets.get(set_name).unwrap_or(&no_set);
-        let gone = old_set.elements.iter().filter(|(k, v)| set.elements.get(*k) != Some(*v));
-        elements(out, "delete", &table, set_name, gone.map(|(k, _)| (k.as_str(), "")));
-    }
     for (chain_name, chain) in &new.chains {
         if old.chains.get(chain_name).is_none_or(|o| o.rules != chain.rules) {
             for rule in &chain.rules {
@@ -170,32 +189,16 @@ fn diff_table(name: &TableName, old: &Table, new: &Table, tx: &mut Transaction) 
         }
     }
     for (set_name, set) in &new.sets {
-        let old_set = old.sets.get(set_name).unwrap_or(&no_set);
-        let added = set.elements.iter().filter(|(k, v)| old_set.elements.get(*k) != Some(*v));
-        elements(out, "add", &table, set_name, added.map(|(k, v)| (k.as_str(), v.as_str())));
+        let changes = set.changes(set_name, old.sets.get(set_name));
+        *out += &changes.script(&table);
+        tx.batch = tx.batch.take().and_then(|batch| batch.with_elements(name.0, &name.1, &changes));
     }
     for chain_name in old.chains.keys().filter(|n| !new.chains.contains_key(*n)) {
         let _ = writeln!(out, "flush chain {table} {chain_name}");
         tx.retired.insert((name.clone(), chain_name.clone()));
     }
-    for set_name in old.sets.keys().filter(|n| !new.sets.contains_key(*n)) {
-        let kind = if old.sets.get(set_name).is_some_and(|s| s.is_map) { "map" } else { "set" };
-        let _ = writeln!(out, "delete {kind} {table} {set_name}");
-    }
-}
-
-fn elements<'a>(
-    out: &mut String,
-    verb: &str,
-    table: &str,
-    set: &str,
-    pairs: impl Iterator<Item = (&'a str, &'a str)>,
-) {
-    let list: Vec<String> = pairs
-        .map(|(key, verdict)| if verdict.is_empty() { key.to_owned() } else { format!("{key} : {verdict}") })
-        .collect();
-    if !list.is_empty() {
-        let _ = writeln!(out, "{verb} element {table} {set} {{ {} }}", list.join(", "));
+    for (set_name, set) in old.sets.iter().filter(|(n, _)| !new.sets.contains_key(*n)) {
+        let _ = writeln!(out, "delete {} {table} {set_name}", set.keyword());
     }
 }
 

@@ -1,8 +1,9 @@
 //! Tracks the ruleset that was applied to the kernel, and applies changes to it.
 
+use super::Layout;
 use super::ruleset::{self, Ruleset, TableName};
 use crate::Check;
-use linux::nftables;
+use linux::nftables::{self, Batch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -10,6 +11,8 @@ use tokio::time::Instant;
 /// The proxy's record of its kernel tables. Each table must have only one owner at a time.
 #[derive(Debug, Default)]
 pub struct Tables {
+    /// That of the applied ruleset, which updates must keep.
+    pub(crate) layout: Layout,
     /// `None` when unknown: the next change replaces everything.
     applied: Option<Ruleset>,
     /// Unused chains, with the time at which they became unused.
@@ -75,8 +78,7 @@ impl Tables {
         }
         let before = nftables::generation().ok();
         let undisturbed = self.applied.is_none() || self.generation == before;
-        let text = self.with_new_version(change.text, desired);
-        nftables::apply(&text).await.inspect_err(|_| self.applied = None)?;
+        self.send(change.text, change.batch, desired).await.inspect_err(|_| self.applied = None)?;
         self.retired.retain(|(table, chain), _| {
             desired.tables.get(table).is_some_and(|t| !t.chains.contains_key(chain))
         });
@@ -89,16 +91,20 @@ impl Tables {
         Ok(true)
     }
 
-    /// Makes a transaction replace the version chain, so it also fails on an older copy of the tables.
-    fn with_new_version(&mut self, text: String, desired: &Ruleset) -> String {
+    /// Each transaction replaces the version chain, so it also fails on an older copy of the tables.
+    async fn send(&mut self, text: String, batch: Option<Batch>, desired: &Ruleset) -> linux::Result<()> {
         let old = self.version.take().filter(|_| self.applied.is_some());
         let chain = nftables::version_chain(&(old.as_ref().map(|(_, chain)| chain), &text));
-        self.version = desired.tables.keys().next().map(|table| (table.clone(), chain));
+        self.version = desired.tables.keys().next().map(|table| (table.clone(), chain.clone()));
+        if let (Some(mut batch), Some(((family, table), old))) = (batch, &old) {
+            batch.replace_version(*family, table, old, &chain);
+            return batch.apply().await;
+        }
         let line = |verb: &str, version: &Option<(TableName, String)>| match version {
             Some(((family, table), chain)) => format!("{verb} chain {} {table} {chain}\n", family.name()),
             None => String::new(),
         };
-        [line("delete", &old), text, line("add", &self.version)].concat()
+        nftables::apply(&[line("delete", &old), text, line("add", &self.version)].concat()).await
     }
 
     /// Checks whether the kernel still has the applied ruleset. It costs one small message as long as no

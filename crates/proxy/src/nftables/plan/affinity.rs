@@ -29,7 +29,7 @@ pub fn spread(
         let name = format!("{service}/{}/{}", endpoint.ip().to_string().replace(':', "."), endpoint.port());
         // A set's timeout cannot be changed, so it is part of the name.
         let (to, clients) = (format!("endpoint/{name}"), format!("clients-{seconds}/{name}"));
-        let declaration = format!("type {addresses}; flags dynamic,timeout; timeout {seconds}s").into();
+        let declaration = format!("type {addresses}; flags dynamic,timeout; timeout {seconds}s");
         table.sets.insert(clients.clone(), Set { declaration, dynamic: true, ..Set::default() });
         let translate = format!("meta l4proto {protocol} dnat to {endpoint}");
         chain(table, &to, vec![format!("update @{clients} {{ {ip} saddr }}"), translate]);

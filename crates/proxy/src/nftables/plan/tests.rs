@@ -1,9 +1,10 @@
 use super::*;
 use crate::ruleset::{self, diff, replace};
 use crate::stale_flows::StaleFlows;
-use crate::testing::{service, slice};
+use crate::testing::{endpoint, port, service, slice};
 use crate::{NodePortAddresses, observe};
 use linux::conntrack::Flow;
+use std::net::IpAddr;
 use tree::{Value, json};
 
 fn config() -> Config {
@@ -61,7 +62,7 @@ fn with(mut spec: Value, more: Value) -> Value {
     spec
 }
 
-/// The Service-specific parts of a ruleset: chains with a slash in their name, and set elements.
+/// The Service-specific parts of a ruleset: the chains of ports, and set elements.
 fn particulars(ruleset: &Ruleset) -> String {
     let mut out = String::new();
     for ((family, _), table) in &ruleset.tables {
@@ -71,7 +72,7 @@ fn particulars(ruleset: &Ruleset) -> String {
                 out.push('\n');
             }
         }
-        for (name, chain) in table.chains.iter().filter(|(n, _)| n.contains('/')) {
+        for (name, chain) in table.chains.iter().filter(|(n, _)| n.contains("/n/")) {
             for rule in &chain.rules {
                 out += &format!("{} {name}: {rule}\n", family.name());
             }
@@ -80,14 +81,94 @@ fn particulars(ruleset: &Ruleset) -> String {
     out
 }
 
+fn plan(config: &Config, node: &Node, ports: &[ServicePort]) -> Ruleset {
+    plan_with(Layout::OwnChains, config, node, ports)
+}
+
 fn check(spec: Value, endpoints: &[&str], want: &str) {
     assert_eq!(particulars(&plan(&config(), &node(), &ports(spec, endpoints))), want);
+}
+
+fn shared(ports: &[ServicePort]) -> Ruleset {
+    plan_with(Layout::SharedMaps, &config(), &node(), ports)
+}
+
+#[test]
+fn shared_maps_have_the_endpoints_of_each_frontend() {
+    let more = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 30080}], "externalTrafficPolicy": "Local"});
+    let endpoints = ["10.244.3.5@here", "10.244.4.6@there", "10.244.4.7@there"];
+    assert_eq!(
+        particulars(&shared(&ports(with(cluster_ip(), more), &endpoints))),
+        "\
+ip cluster-ips: 10.96.0.9
+ip endpoints-ips: 10.96.0.9 . tcp . 80 . 4 10.244.3.5 . 8080
+ip endpoints-ips: 10.96.0.9 . tcp . 80 . 5 10.244.4.6 . 8080
+ip endpoints-ips: 10.96.0.9 . tcp . 80 . 6 10.244.4.7 . 8080
+ip endpoints-nodeports: tcp . 30080 . 4 10.244.3.5 . 8080
+ip endpoints-nodeports: tcp . 30080 . 5 10.244.4.6 . 8080
+ip endpoints-nodeports: tcp . 30080 . 6 10.244.4.7 . 8080
+ip hairpin: 10.244.3.5 . 10.244.3.5
+ip internal-ips: 10.96.0.9 . tcp . 80
+ip local-endpoints-nodeports: tcp . 30080 . 1 10.244.3.5 . 8080
+ip local-nodeports: tcp . 30080
+"
+    );
+}
+
+/// A port with this many external IPs and endpoints.
+fn sized(number: u16, external_ips: u16, endpoints: u16) -> ServicePort {
+    let address = |network: u8, host: u16| IpAddr::from([10, network, (host >> 8) as u8, host as u8]);
+    ServicePort {
+        external_ips: (0..external_ips).map(|host| address(2, host)).collect(),
+        endpoints: (0..endpoints).map(|host| endpoint(address(244, host), false)).collect(),
+        ..port(&format!("s{number}"), address(96, number))
+    }
+}
+
+#[test]
+fn only_ports_that_need_them_have_chains() {
+    let has_chains = |port: ServicePort| particulars(&shared(&[port])).contains("goto ");
+    let load_balancer = || ServicePort { load_balancer_ips: vec![[192, 0, 2, 1].into()], ..sized(1, 0, 2) };
+    for port in [sized(1, 0, 4096), sized(1, 7, 100), sized(1, 100, 8), load_balancer()] {
+        assert!(!has_chains(port));
+    }
+    let load_balancer_sources = vec!["198.51.100.0/24".parse().unwrap()];
+    let restricted = ServicePort { load_balancer_sources, ..load_balancer() };
+    for port in
+        [sized(1, 0, 4097), sized(1, 20, 20), ServicePort { affinity: Some(1), ..sized(1, 0, 2) }, restricted]
+    {
+        assert!(has_chains(port));
+    }
+}
+
+/// What `nft` reads back and the kernel validates are chains, rules, sets, and the elements that lead to chains.
+#[test]
+fn services_add_nothing_to_read_back_and_change_without_nft() {
+    let measure = |count: u16| {
+        let mut ports = Vec::from_iter((0..count).map(|number| sized(number, 0, number % 10)));
+        let mut before = shared(&ports);
+        let table = before.tables.values().next().unwrap();
+        let rules: usize = table.chains.values().map(|chain| chain.rules.len()).sum();
+        let jumps =
+            table.sets.values().flat_map(|set| set.elements.values()).filter(|it| it.contains("goto"));
+        let mut counts = vec![table.chains.len(), rules, table.sets.len(), jumps.count()];
+        for endpoints in [1, 2, 5, 4, 0] {
+            ports[0] = sized(0, 1, endpoints);
+            let after = shared(&ports);
+            let change = diff(&before, &after);
+            assert!(change.batch.is_some());
+            counts.push(change.text.len());
+            before = after;
+        }
+        counts
+    };
+    assert_eq!(measure(20), measure(200));
 }
 
 #[test]
 fn whole_ruleset() {
     let ports = ports(cluster_ip(), &["10.244.3.5@here", "10.244.4.6@there"]);
-    insta::assert_snapshot!("replace", replace(&plan(&config(), &node(), &ports)).text);
+    insta::assert_snapshot!("replace", replace(&shared(&ports)).text);
     let bare = Config { ipv6: true, loopback_node_ports: false, ..Config::new("here") };
     insta::assert_snapshot!("bare", replace(&plan(&bare, &Node::default(), &[])).text);
 }
@@ -118,7 +199,7 @@ ip cluster/n/web/tcp/80: meta l4proto tcp dnat to 10.244.3.8:8080
     check(
         cluster_ip(),
         &["10.244.3.7@here!ready"],
-        "ip cluster-ips: 10.96.0.9\nip no-endpoint-ips: 10.96.0.9 . tcp . 80 goto refuse\n",
+        "ip cluster-ips: 10.96.0.9\nip refused-ips: 10.96.0.9 . tcp . 80\n",
     );
 }
 
@@ -195,7 +276,7 @@ fn ports_and_protocols() {
         &["10.244.4.6@there"],
         "\
 ip cluster-ips: 10.96.0.9
-ip no-endpoint-ips: 10.96.0.9 . tcp . 7 goto refuse
+ip refused-ips: 10.96.0.9 . tcp . 7
 ip service-ips: 10.96.0.9 . tcp . 80 goto cluster/n/web/tcp/80
 ip service-ips: 10.96.0.9 . udp . 5353 goto cluster/n/web/udp/5353
 ip cluster/n/web/tcp/80: meta l4proto tcp dnat to 10.244.4.6:8080
@@ -228,9 +309,9 @@ ip external/n/web/tcp/80: goto cluster/n/web/tcp/80
         &[],
         "\
 ip cluster-ips: 10.96.0.9
-ip no-endpoint-ips: 10.96.0.9 . tcp . 80 goto refuse
-ip no-endpoint-ips: 203.0.113.7 . tcp . 80 goto refuse
-ip no-endpoint-nodeports: tcp . 30080 goto refuse
+ip refused-ips: 10.96.0.9 . tcp . 80
+ip refused-ips: 203.0.113.7 . tcp . 80
+ip refused-nodeports: tcp . 30080
 ",
     );
     // Only remote endpoints: external traffic gets no reply, and the policy does not apply to internal
@@ -240,7 +321,7 @@ ip no-endpoint-nodeports: tcp . 30080 goto refuse
         &["10.244.4.6@there"],
         "\
 ip cluster-ips: 10.96.0.9
-ip no-endpoint-nodeports: tcp . 30080 drop
+ip dropped-nodeports: tcp . 30080
 ip service-ips: 10.96.0.9 . tcp . 80 goto cluster/n/web/tcp/80
 ip service-nodeports: tcp . 30080 goto external/n/web/tcp/80
 ip cluster/n/web/tcp/80: meta l4proto tcp dnat to 10.244.4.6:8080
@@ -268,7 +349,7 @@ ip local/n/web/tcp/80: meta l4proto tcp dnat to 10.244.3.5:8080
     check(
         with(cluster_ip(), json!({"internalTrafficPolicy": "Local"})),
         &["10.244.4.6@there"],
-        "ip cluster-ips: 10.96.0.9\nip no-endpoint-ips: 10.96.0.9 . tcp . 80 drop\n",
+        "ip cluster-ips: 10.96.0.9\nip dropped-ips: 10.96.0.9 . tcp . 80\n",
     );
 }
 
@@ -381,8 +462,8 @@ fn node_port_addresses() {
     let find = |config: &Config| {
         let ruleset = plan(config, &node(), &[]);
         let table = ruleset.tables.values().next().unwrap();
-        let rule = table.chains["services"].rules.iter().find(|r| r.contains("@service-nodeports"));
-        rule.map(|r| r.replace(" meta l4proto . th dport vmap @service-nodeports", "")).unwrap_or_default()
+        let rule = table.chains["services"].rules.iter().find(|r| r.contains("node-ports"));
+        rule.map(|r| r.replace(" goto node-ports", "")).unwrap_or_default()
     };
     let within =
         NodePortAddresses::Within(vec!["192.0.2.0/24".parse().unwrap(), "fd00::/8".parse().unwrap()]);
@@ -445,8 +526,8 @@ add rule ip corten-0 cluster/n/web/tcp/80 meta l4proto tcp dnat ip addr . port t
         &empty,
         "\
 delete element ip corten-0 hairpin { 10.244.3.5 . 10.244.3.5 }
+add element ip corten-0 refused-ips { 10.96.0.9 . tcp . 80 }
 delete element ip corten-0 service-ips { 10.96.0.9 . tcp . 80 }
-add element ip corten-0 no-endpoint-ips { 10.96.0.9 . tcp . 80 : goto refuse }
 flush chain ip corten-0 cluster/n/web/tcp/80
 ",
         &["cluster/n/web/tcp/80"],
@@ -460,8 +541,8 @@ flush chain ip corten-0 cluster/n/web/tcp/80
         "\
 add chain ip corten-0 local/n/web/tcp/80
 flush chain ip corten-0 local/n/web/tcp/80
-delete element ip corten-0 service-ips { 10.96.0.9 . tcp . 80 }
 add rule ip corten-0 local/n/web/tcp/80 meta l4proto tcp dnat to 10.244.3.5:8080
+delete element ip corten-0 service-ips { 10.96.0.9 . tcp . 80 }
 add element ip corten-0 service-ips { 10.96.0.9 . tcp . 80 : goto local/n/web/tcp/80 }
 flush chain ip corten-0 cluster/n/web/tcp/80
 ",
