@@ -5,6 +5,7 @@ mod backup;
 mod cluster;
 mod dashboard;
 pub mod etcd;
+mod fleet;
 mod history;
 mod import;
 mod kubectl;
@@ -71,7 +72,7 @@ fn program_or_build(benchmark: &str, words: &[String]) -> Result<PathBuf> {
     }
 }
 
-/// Runs the named benchmarks, or all; after `backup`, `clusters`, `dashboard`, `etcd`, `import`, `kubectl`, `kubelet`, `proxy`, `runtime`,
+/// Runs the named benchmarks, or all; after `backup`, `clusters`, `dashboard`, `etcd`, `fleet`, `import`, `kubectl`, `kubelet`, `proxy`, `runtime`,
 /// `servers` or `traffic`, that module's. `--no-build` uses the programs in `target/release` as they are, and
 /// `--dist` uses the one that [`crate::dist`] has built.
 pub fn run(words: &[String]) -> Result<()> {
@@ -80,6 +81,7 @@ pub fn run(words: &[String]) -> Result<()> {
         [first, rest @ ..] if first == "clusters" => return test_clusters::run(rest),
         [first, rest @ ..] if first == "dashboard" => return dashboard::run(rest),
         [first, rest @ ..] if first == "etcd" => return etcd::run(rest),
+        [first, rest @ ..] if first == "fleet" => return fleet::run(rest),
         [first, rest @ ..] if first == "import" => return import::run(rest),
         [first, rest @ ..] if first == "kubectl" => return kubectl::run(rest),
         [first, rest @ ..] if first == "kubelet" => return nodes::kubelet::run(rest),

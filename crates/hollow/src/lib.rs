@@ -1,7 +1,7 @@
 //! Hollow nodes, as in upstream's kubemark: they act like kubelets towards the API server, but run nothing.
 //!
 //! Every Node with the label [`node::SIMULATED_LABEL`] is one. [`register`] creates them, and [`start`] keeps them
-//! and their pods, with one watch for each kind however many there are. The plans are `lifecycle` for pods and
+//! and their pods, with one watch for each kind however many there are. The plans are [`lifecycle`] for pods and
 //! [`node`] for nodes. A [`Script`] says what a pod pretends to do.
 //!
 //! **Invariant.** All state is in the objects' statuses, and every status is written at the resourceVersion that it
@@ -11,7 +11,7 @@ mod addresses;
 mod conditions;
 mod containers;
 mod context;
-mod lifecycle;
+pub mod lifecycle;
 mod load_balancers;
 pub mod node;
 mod node_sync;

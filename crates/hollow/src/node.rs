@@ -1,14 +1,15 @@
-//! The Node object of a hollow node: its labels, status and taints. Pure.
+//! The Node object of a hollow node: its labels, status, taints and Lease. Pure.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use api::coordination::v1::{Lease, LeaseSpec};
 use api::core::v1::{
     DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec, NodeStatus,
     NodeSystemInfo, Taint,
 };
-use api::meta::v1::{ObjectMeta, Time};
+use api::meta::v1::{MicroTime, ObjectMeta, OwnerReference, Time};
 use api::resource::Quantity;
 use jiff::Timestamp;
 use kinds::volume_binding::annotation;
@@ -24,7 +25,8 @@ pub const DOWN: &str = "down";
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// How often the kubelet reports an unchanged status.
-pub(crate) const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(300);
+pub const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(300);
+pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The features without which the scheduler places some pods nowhere, and the API server refuses some resizes. Sorted.
 const DECLARED_FEATURES: [&str; 3] = [
@@ -179,6 +181,30 @@ pub(crate) fn taints(node: &Node, now: Timestamp) -> Option<Vec<Taint>> {
         }
     }
     (desired != current).then_some(desired)
+}
+
+/// The Lease of a node that renews it at this interval.
+pub fn lease(name: &str, node_uid: &str, interval: Duration, now: Timestamp) -> Lease {
+    let owner = OwnerReference {
+        api_version: "v1".into(),
+        kind: "Node".into(),
+        name: name.into(),
+        uid: node_uid.into(),
+        ..OwnerReference::default()
+    };
+    let metadata = ObjectMeta {
+        name: Some(name.into()),
+        namespace: Some(LEASE_NAMESPACE.into()),
+        owner_references: Some(vec![owner]),
+        ..ObjectMeta::default()
+    };
+    let spec = LeaseSpec {
+        holder_identity: Some(name.into()),
+        lease_duration_seconds: i32::try_from(4 * interval.as_secs()).ok(),
+        renew_time: Some(MicroTime(now)),
+        ..LeaseSpec::default()
+    };
+    Lease { metadata, spec: Some(spec) }
 }
 
 #[cfg(test)]

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api::coordination::v1::{Lease, LeaseSpec};
+use api::coordination::v1::Lease;
 use api::core::v1::Node;
-use api::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
 use client::{Client, Event, Informer, Key, Kind as _, Patch, Store, WorkQueue, key_of};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tree::json;
@@ -14,9 +13,8 @@ use tree::json;
 use crate::Scope;
 use crate::addresses::AddressPool;
 use crate::context::{Context, lock, pool_of, uid};
-use crate::node::{self, STATUS_REPORT_INTERVAL, is_down, is_hollow};
+use crate::node::{self, LEASE_NAMESPACE, STATUS_REPORT_INTERVAL, is_down, is_hollow};
 
-const LEASES: &str = "kube-node-lease";
 /// The kubelet's, in seconds.
 const LEASE_RENEW_INTERVAL: usize = 10;
 /// With more nodes, each renews less often, so that an idle cluster stays idle.
@@ -103,31 +101,13 @@ impl NodeSync {
             return Ok(());
         };
         let interval = LEASE_RENEW_INTERVAL.max(self.nodes.len() / MAX_RENEWALS_PER_SECOND);
-        self.leases.add_after(key.clone(), Duration::from_secs(interval as u64));
-        let spec = LeaseSpec {
-            holder_identity: Some(key.name.clone()),
-            lease_duration_seconds: i32::try_from(4 * interval).ok(),
-            renew_time: Some(MicroTime(self.context.clock.now())),
-            ..LeaseSpec::default()
-        };
-        let (client, patch) = (&self.context.client, Patch::Merge(json!({"spec": spec})));
-        match client.patch_without_response::<Lease>(LEASES, &key.name, &patch, "").await {
-            Err(error) if error.is_not_found() => {}
-            result => return result,
+        let interval = Duration::from_secs(interval as u64);
+        self.leases.add_after(key.clone(), interval);
+        let lease = node::lease(&key.name, uid(&*node), interval, self.context.clock.now());
+        let (client, patch) = (&self.context.client, Patch::Merge(json!({"spec": lease.spec})));
+        match client.patch_without_response::<Lease>(LEASE_NAMESPACE, &key.name, &patch, "").await {
+            Err(error) if error.is_not_found() => client.create_without_response(&lease).await,
+            result => result,
         }
-        let owner = OwnerReference {
-            api_version: "v1".into(),
-            kind: "Node".into(),
-            name: key.name.clone(),
-            uid: uid(&*node).into(),
-            ..OwnerReference::default()
-        };
-        let metadata = ObjectMeta {
-            name: Some(key.name),
-            namespace: Some(LEASES.into()),
-            owner_references: Some(vec![owner]),
-            ..ObjectMeta::default()
-        };
-        client.create_without_response(&Lease { metadata, spec: Some(spec) }).await
     }
 }

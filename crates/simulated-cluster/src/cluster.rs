@@ -96,6 +96,11 @@ impl SimulatedCluster {
         Credentials { ca: ca.certificate, certificate: admin.certificate, key: admin.key }
     }
 
+    /// The CA with its key, for clients that need identities of their own.
+    pub fn ca(&self) -> pki::issue::CertKeyPair {
+        lock(&self.record).ca.clone()
+    }
+
     /// Saves the objects, the keys and the clock's offset.
     pub fn snapshot(&self, empty_directory: &Path) -> Result<()> {
         Snapshot::write(empty_directory, &lock(&self.record), &self.instance()?.store.handle)

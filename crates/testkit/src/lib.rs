@@ -13,6 +13,8 @@
 //!
 //! [`keys`] is load on an etcd, Corten's or upstream's (`bin/keys.rs`).
 //!
+//! [`fleet`] is the life of a large cluster, on hollow nodes with their own identities (`bin/fleet.rs`).
+//!
 //! [`binding`] measures the scheduler and the API server in one process (`bin/binding.rs`).
 //!
 //! [`hollow`] has hollow nodes, and a proxy that cuts connections (`cargo xtask swap`). [`simulation`] runs
@@ -26,6 +28,7 @@ pub mod collections;
 pub mod connection;
 pub mod csi_driver;
 pub mod custom_resources;
+pub mod fleet;
 pub mod hollow;
 pub mod keys;
 pub mod nodes;

@@ -28,7 +28,7 @@ pub enum Step {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// `None` if nothing is to be done now.
     pub step: Option<Step>,
     /// The status to write, if it differs.
@@ -38,7 +38,7 @@ pub(crate) struct Plan {
 }
 
 /// Where a pod runs. Each list has one address for each IP family.
-pub(crate) struct Placement<'a> {
+pub struct Placement<'a> {
     pub node_ips: &'a [IpAddr],
     pub pod_ips: &'a [IpAddr],
 }
@@ -57,7 +57,7 @@ pub(crate) fn needs_addresses(pod: &Pod) -> bool {
 }
 
 /// The plan for a pod on a node that is up. `now` is in whole seconds.
-pub(crate) fn plan(pod: &Pod, script: &Script, placement: &Placement<'_>, now: Timestamp) -> Plan {
+pub fn plan(pod: &Pod, script: &Script, placement: &Placement<'_>, now: Timestamp) -> Plan {
     let old = pod.status.clone().unwrap_or_default();
     let change = |step, status| Plan { step: Some(step), status: Some(status), wake: None };
     if pod.metadata.deletion_timestamp.is_some() {

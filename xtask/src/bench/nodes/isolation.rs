@@ -6,9 +6,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{FIGURES_FILE, Figures};
+use super::FIGURES_FILE;
 use crate::run::{command, output, run as execute};
 
 pub const NODE_IP: &str = "10.180.62.1";
@@ -23,7 +25,7 @@ const KERNEL_SETTINGS: [&str; 6] = [
 ];
 
 /// Runs xtask's own command line again for one side, whose temporary directory is a new one.
-pub fn measure(side: &str, shared: &Path) -> Result<Figures> {
+pub fn measure<Figures: DeserializeOwned>(side: &str, shared: &Path) -> Result<Figures> {
     let directory = tempfile::Builder::new().prefix("bench").tempdir()?;
     let mut unshare = command("unshare", &["--mount", "--net", "--pid", "--kill-child", "--mount-proc"]);
     // The shell stays as PID 1, and reaps orphans.
@@ -39,7 +41,7 @@ pub fn measure(side: &str, shared: &Path) -> Result<Figures> {
 }
 
 /// The other half of [`measure`]: prepares the namespaces, and stores the figures.
-pub fn run_side(measure: impl FnOnce() -> Result<Figures>) -> Result<()> {
+pub fn run_side<Figures: Serialize>(measure: impl FnOnce() -> Result<Figures>) -> Result<()> {
     anyhow::ensure!(
         std::os::unix::process::parent_id() == 1 && std::process::id() == 2,
         "--side is for xtask's own use"

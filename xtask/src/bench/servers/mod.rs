@@ -1,7 +1,7 @@
 //! `cargo xtask bench servers`: three servers of Corten and then upstream's, idle, writing and failing over.
 
 pub mod lan;
-mod upstream;
+pub mod upstream;
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -83,7 +83,7 @@ fn succeeds(mut command: Command) -> bool {
 }
 
 /// Runs the command until it succeeds.
-fn until(what: &str, timeout: Duration, command: impl Fn() -> Command) -> Result<()> {
+pub fn until(what: &str, timeout: Duration, command: impl Fn() -> Command) -> Result<()> {
     let start = Instant::now();
     while !succeeds(command()) {
         ensure!(start.elapsed() < timeout, "waited {timeout:?} for {what}");
@@ -106,30 +106,35 @@ fn write(lan: &Lan, host: usize, file: &str) -> Command {
     lan.kubectl(host, &["create", ATTEMPT_TIMEOUT, "--raw=/api/v1/namespaces/default/configmaps", "-f", file])
 }
 
+/// Joins the machine as a server to the cluster of the first.
+pub fn join_server(lan: &Lan, host: usize, flags: &[&str]) -> Result<()> {
+    let (line, name) =
+        (lan.corten(0, &["token", "create", "--control-plane"])?, format!("--node-name=s{host}"));
+    let words = line.split_whitespace().skip(1).chain(["--detach", &name]).chain(flags.iter().copied());
+    lan.corten(host, &Vec::from_iter(words)).map(drop)
+}
+
+/// Waits until all three servers vote.
+pub fn wait_for_voters(lan: &Lan) -> Result<()> {
+    let start = Instant::now();
+    loop {
+        let status: Value = serde_json::from_str(&lan.corten(0, &["status", "-o", "json"])?)?;
+        if HOSTS.iter().all(|host| status["servers"][host]["voter"] == true) {
+            return Ok(());
+        }
+        ensure!(start.elapsed() < FAILOVER_TIMEOUT, "the new servers were not promoted");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
 /// Starts one server and joins two. Returns the longest time between two writes at the first, in seconds.
 fn grow(lan: &Lan) -> Result<f64> {
     lan.corten(0, &["up", "--detach", "--node-name=s0", "--node-ip", &address(0)])?;
     let (one, grown) = (file(lan, "one.json", [config_map()])?, AtomicBool::new(false));
-    let join = |host: usize| {
-        let line = lan.corten(0, &["token", "create", "--control-plane"])?;
-        let name = format!("--node-name=s{host}");
-        lan.corten(host, &Vec::from_iter(line.split_whitespace().skip(1).chain(["--detach", &name])))
-            .map(drop)
-    };
-    let are_voters = || {
-        let status: Value = serde_json::from_str(&lan.corten(0, &["status", "-o", "json"])?)?;
-        anyhow::Ok(HOSTS.iter().all(|host| status["servers"][host]["voter"] == true))
-    };
     std::thread::scope(|scope| {
         let joins = scope.spawn(|| {
-            let joined = join(1).and_then(|()| join(2)).and_then(|()| {
-                let start = Instant::now();
-                while !are_voters()? {
-                    ensure!(start.elapsed() < FAILOVER_TIMEOUT, "the new servers were not promoted");
-                    std::thread::sleep(Duration::from_millis(200));
-                }
-                Ok(())
-            });
+            let joined = HOSTS[1..].iter().try_for_each(|host| join_server(lan, *host, &[]));
+            let joined = joined.and_then(|()| wait_for_voters(lan));
             grown.store(true, Ordering::Relaxed);
             joined
         });

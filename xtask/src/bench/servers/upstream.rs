@@ -12,6 +12,7 @@ use super::until;
 use crate::bench::testbed::Process;
 use crate::run::output;
 
+pub const LOG: &str = "upstream.log";
 const CLIENT_URL: &str = "http://127.0.0.1:2379";
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -26,13 +27,7 @@ impl Upstream {
     pub fn start(&self, lan: &Lan) -> Result<[Vec<Process>; 3]> {
         let mut processes = [Vec::new(), Vec::new(), Vec::new()];
         let mut spawn = |host: usize, program: &Path, flags: &[(&str, String)]| {
-            let log = File::options().create(true).append(true).open(lan.path(host, "upstream.log"))?;
-            let mut command = lan.on(host, program);
-            command.args(flags.iter().map(|(flag, value)| format!("--{flag}={value}")));
-            let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn();
-            processes[host]
-                .push(Process::new(child.with_context(|| format!("starting {}", program.display()))?));
-            anyhow::Ok(())
+            spawn(lan, host, program, flags).map(|process| processes[host].push(process))
         };
         for host in HOSTS {
             spawn(host, &self.etcd, &etcd_flags(lan, host))?;
@@ -58,6 +53,15 @@ impl Upstream {
         lead_etcd(lan)?;
         Ok(processes)
     }
+}
+
+/// Starts a program on a machine. It appends to the machine's [`LOG`].
+pub fn spawn(lan: &Lan, host: usize, program: &Path, flags: &[(&str, String)]) -> Result<Process> {
+    let log = File::options().create(true).append(true).open(lan.path(host, LOG))?;
+    let mut command = lan.on(host, program);
+    command.args(flags.iter().map(|(flag, value)| format!("--{flag}={value}")));
+    let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn();
+    Ok(Process::new(child.with_context(|| format!("starting {}", program.display()))?))
 }
 
 fn lead_etcd(lan: &Lan) -> Result<()> {
@@ -91,7 +95,7 @@ fn etcd_flags(lan: &Lan, host: usize) -> Vec<(&'static str, String)> {
     ]
 }
 
-fn api_server_flags(lan: &Lan, host: usize) -> Vec<(&'static str, String)> {
+pub fn api_server_flags(lan: &Lan, host: usize) -> Vec<(&'static str, String)> {
     vec![
         ("etcd-servers", CLIENT_URL.to_owned()),
         ("advertise-address", address(host)),
