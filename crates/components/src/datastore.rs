@@ -23,7 +23,7 @@ use tokio::net::UnixListener;
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::executor::WORKERS;
+use crate::executor::{WORKERS, prefer_this_thread};
 use crate::world::World;
 
 /// How long to wait for a failed store to report its error.
@@ -131,7 +131,10 @@ pub fn open(directory: &Path, world: &World) -> Result<Datastore> {
 fn start(store: Store, writer: etcd::Writer) -> Result<Datastore> {
     let begin = Instant::now();
     start_thread(store, move || {
-        writer.run_gathering(move || begin.elapsed(), || WORKERS.wait_for_idle(MAX_BATCH_DELAY))
+        writer.run_gathering(
+            move || begin.elapsed(),
+            |may_wait| WORKERS.wait_for_idle(MAX_BATCH_DELAY, may_wait),
+        )
     })
 }
 
@@ -142,7 +145,10 @@ fn start_thread(
     run: impl FnOnce() -> Option<etcd::Error> + Send + 'static,
 ) -> Result<Datastore> {
     let (sender, ended) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("store".to_owned()).spawn(move || _ = sender.send(run()));
+    let thread = std::thread::Builder::new().name("store".to_owned()).spawn(move || {
+        prefer_this_thread();
+        let _ = sender.send(run());
+    });
     let failure = ended.map(|ended| match ended {
         Ok(Some(error)) => StoreFailure::Store(error),
         Ok(None) | Err(_) => StoreFailure::Other("the store's thread has exited".to_owned()),

@@ -1,8 +1,8 @@
-//! The process's tokio runtime: its creation, its shutdown signals, and a way to wait until one of its
-//! workers is idle.
+//! The process's tokio runtimes: their creation, the shutdown signals, and a way to wait until a worker is idle.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread::Thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use tasks::{Registry, Tasks};
@@ -15,12 +15,40 @@ pub(crate) static WORKERS: Workers = Workers::new();
 /// Builds a runtime with one worker per CPU, up to eight.
 pub fn runtime() -> Result<Runtime> {
     Builder::new_multi_thread()
-        .worker_threads(std::thread::available_parallelism().map_or(2, |cores| cores.get().min(8)))
+        .worker_threads(cpus())
         .on_thread_park(|| WORKERS.park())
         .on_thread_unpark(|| WORKERS.unpark())
         .enable_all()
         .build()
         .context("starting the runtime")
+}
+
+fn cpus() -> usize {
+    std::thread::available_parallelism().map_or(2, |cores| cores.get().min(8))
+}
+
+/// Gives `tasks` the process's runtime for heartbeats, and starts that if needed. It has one worker for two CPUs, and
+/// runs until the process exits.
+pub fn start_urgent_runtime(tasks: &Tasks) -> Result<()> {
+    static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
+    let runtime = RUNTIME.get_or_init(|| {
+        Builder::new_multi_thread()
+            .worker_threads((cpus() / 2).max(1))
+            .thread_name("urgent")
+            .on_thread_start(prefer_this_thread)
+            .enable_all()
+            .build()
+    });
+    let runtime = runtime.as_ref().context("starting the runtime for heartbeats")?;
+    tasks.set_urgent_runtime(runtime.handle().clone());
+    Ok(())
+}
+
+/// For the threads on a heartbeat's path. Where the kernel refuses, they still have their own queues.
+pub(crate) fn prefer_this_thread() {
+    if let Err(error) = linux::sched::prefer_this_thread() {
+        tracing::debug!("{}", error.chain());
+    }
 }
 
 /// Runs a program with its own runtime and tasks. It fails if `main` or a vital task does.
@@ -65,35 +93,43 @@ pub async fn cancel_on_signal(shutdown: CancellationToken) {
     shutdown.cancel();
 }
 
-pub struct Workers {
-    state: Mutex<State>,
-    parked: Condvar,
-}
+pub struct Workers(Mutex<State>);
 
 struct State {
     idle: usize,
-    /// Whether a thread is waiting. Notifying costs a system call even if none is.
-    awaited: bool,
+    /// The thread that waits for an idle worker.
+    waiter: Option<Thread>,
 }
 
 impl Workers {
     const fn new() -> Workers {
-        Workers { state: Mutex::new(State { idle: 0, awaited: false }), parked: Condvar::new() }
+        Workers(Mutex::new(State { idle: 0, waiter: None }))
     }
 
-    /// Blocks until a worker has run out of work, or for `limit`.
-    pub(crate) fn wait_for_idle(&self, limit: Duration) {
+    /// Parks the thread until a worker has run out of work, for at most `limit`, and only while it `may_wait`.
+    pub(crate) fn wait_for_idle(&self, limit: Duration, may_wait: &dyn Fn() -> bool) {
         let mut state = self.state();
-        state.awaited = state.idle == 0;
-        drop(self.parked.wait_timeout_while(state, limit, |state| state.awaited));
+        if state.idle > 0 {
+            return;
+        }
+        state.waiter = Some(std::thread::current());
+        drop(state);
+        let began = Instant::now();
+        while let Some(left) = limit.checked_sub(began.elapsed())
+            && may_wait()
+            && self.state().waiter.is_some()
+        {
+            std::thread::park_timeout(left);
+        }
+        self.state().waiter = None;
     }
 
     fn park(&self) {
         let mut state = self.state();
         state.idle += 1;
-        if std::mem::take(&mut state.awaited) {
+        if let Some(waiter) = state.waiter.take() {
             drop(state);
-            self.parked.notify_all();
+            waiter.unpark();
         }
     }
 
@@ -102,7 +138,7 @@ impl Workers {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -114,13 +150,14 @@ mod tests {
     #[test]
     fn waiting_ends_with_an_idle_worker_or_at_its_limit() {
         let workers = Workers::new();
-        workers.wait_for_idle(Duration::from_millis(1));
+        workers.wait_for_idle(Duration::from_millis(1), &|| true);
+        workers.wait_for_idle(Duration::MAX, &|| false);
         workers.park();
-        workers.wait_for_idle(Duration::MAX);
+        workers.wait_for_idle(Duration::MAX, &|| true);
         workers.unpark();
         std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| workers.wait_for_idle(Duration::MAX));
-            while !workers.state().awaited {
+            let waiting = scope.spawn(|| workers.wait_for_idle(Duration::MAX, &|| true));
+            while workers.state().waiter.is_none() {
                 assert!(!waiting.is_finished());
             }
             // However briefly the worker parks.

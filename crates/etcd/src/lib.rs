@@ -84,6 +84,7 @@ pub use log::end_mark::END_MARK;
 pub use log::quarantine::{QUARANTINE_DIR, quarantine_store};
 pub use member::{Member, MemberChange, Status, validate_member_url};
 pub use populate::populate;
+pub use queue::urgently;
 pub use replay::{ReplayError, replay_upstream_requests};
 pub use settings::SettingsChange;
 pub use store::{Config, Hash, Store};

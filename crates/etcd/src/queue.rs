@@ -1,8 +1,12 @@
 //! The queue of requests for the writer. Requests that arrive during a sync form the next batch.
+//!
+//! Urgent requests have a queue and a limit of their own. Each batch takes from both queues, so neither starves the
+//! other.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, PoisonError};
+use std::sync::{Condvar, OnceLock, PoisonError};
+use std::thread::Thread;
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
@@ -10,8 +14,19 @@ use tokio::sync::{Notify, oneshot};
 use crate::error::Error;
 use crate::mvcc::sequence::{Reply, Request};
 
+tokio::task_local! {
+    static IS_URGENT: bool;
+}
+
+/// If `is_urgent`, the requests that `work` makes of any store go ahead of those that are queued. This is for
+/// heartbeats, whose rate the caller limits.
+pub fn urgently<F: Future>(is_urgent: bool, work: F) -> impl Future<Output = F::Output> {
+    IS_URGENT.scope(is_urgent, work)
+}
+
 pub(crate) struct Proposal {
     pub request: Request,
+    pub is_urgent: bool,
     pub reply: oneshot::Sender<Result<Reply, Error>>,
 }
 
@@ -20,13 +35,16 @@ pub(crate) struct Queue {
     /// Wake-ups for a blocking writer, and for one that is an async task.
     arrived: Condvar,
     notify: Notify,
+    /// The writer's thread, if it parks to gather requests. An urgent request unparks it.
+    pub gatherer: OnceLock<Thread>,
     max: usize,
     failures: AtomicU64,
 }
 
 #[derive(Default)]
 struct State {
-    proposals: VecDeque<Proposal>,
+    urgent: VecDeque<Proposal>,
+    ordinary: VecDeque<Proposal>,
     closed: Option<Error>,
     /// The writer is waiting.
     waiting: bool,
@@ -35,12 +53,23 @@ struct State {
     stopping: bool,
 }
 
+impl State {
+    fn len(&self) -> usize {
+        self.urgent.len() + self.ordinary.len()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
 impl Queue {
     pub(crate) fn new(max: usize) -> Self {
         Queue {
             state: Default::default(),
             arrived: Condvar::new(),
             notify: Notify::new(),
+            gatherer: OnceLock::new(),
             max,
             failures: AtomicU64::new(0),
         }
@@ -76,11 +105,16 @@ impl Queue {
         if let Some(error) = &state.closed {
             return Err(error.clone());
         }
-        if state.proposals.len() >= self.max {
+        let is_urgent = IS_URGENT.try_get().unwrap_or(false);
+        let proposals = if is_urgent { &mut state.urgent } else { &mut state.ordinary };
+        if proposals.len() >= self.max {
             return Err(Error::TooManyRequests);
         }
-        state.proposals.push_back(Proposal { request, reply });
+        proposals.push_back(Proposal { request, is_urgent, reply });
         self.ring(state);
+        if is_urgent && let Some(gatherer) = self.gatherer.get() {
+            gatherer.unpark();
+        }
         Ok(response)
     }
 
@@ -89,25 +123,34 @@ impl Queue {
         self.failures.load(Ordering::Relaxed)
     }
 
-    /// Moves up to `max` proposals to `into`, or fewer if they exceed `max_bytes`.
+    /// Moves up to `max` urgent proposals to `into`, and then as many ordinary ones; of each, fewer if they exceed
+    /// `max_bytes`.
     pub(crate) fn take(&self, max: usize, max_bytes: usize, into: &mut Vec<Proposal>) {
-        let mut state = self.lock();
-        let mut bytes = 0;
-        while bytes <= max_bytes
-            && into.len() < max
-            && let Some(proposal) = state.proposals.pop_front()
-        {
-            bytes += proposal.request.size();
-            into.push(proposal);
+        let State { urgent, ordinary, .. } = &mut *self.lock();
+        for proposals in [urgent, ordinary] {
+            let (mut bytes, end) = (0, into.len().saturating_add(max));
+            while bytes <= max_bytes
+                && into.len() < end
+                && let Some(proposal) = proposals.pop_front()
+            {
+                bytes += proposal.request.size();
+                into.push(proposal);
+            }
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.lock().proposals.len()
+        self.lock().len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().proposals.is_empty()
+        self.lock().is_empty()
+    }
+
+    /// Whether the next batch has no urgent request, and space for more than is queued.
+    pub(crate) fn may_gather(&self, max: usize) -> bool {
+        let state = self.lock();
+        state.urgent.is_empty() && state.ordinary.len() < max
     }
 
     /// Wakes a waiting writer, even without a proposal.
@@ -129,7 +172,7 @@ impl Queue {
     /// Blocks until there is work, or for `timeout`. Returns false when the writer should stop.
     pub(crate) fn wait(&self, timeout: Option<Duration>) -> bool {
         let mut state = self.lock();
-        let nothing = state.proposals.is_empty() && !std::mem::take(&mut state.woken);
+        let nothing = state.is_empty() && !std::mem::take(&mut state.woken);
         if nothing && !state.stopping && timeout != Some(Duration::ZERO) {
             state.waiting = true;
             state = match timeout {
@@ -152,7 +195,7 @@ impl Queue {
                 if state.stopping {
                     return false;
                 }
-                if !state.proposals.is_empty() {
+                if !state.is_empty() {
                     return true;
                 }
                 state.waiting = true;
@@ -177,7 +220,8 @@ impl Queue {
     /// Rejects all new and queued requests.
     pub(crate) fn close(&self, error: Error) {
         self.refuse(error.clone());
-        let refused = std::mem::take(&mut self.lock().proposals);
+        let mut refused = Vec::new();
+        self.take(self.max, usize::MAX, &mut refused);
         for proposal in refused {
             // The caller may have stopped waiting.
             let _ = proposal.reply.send(Err(error.clone()));

@@ -18,9 +18,10 @@ use crate::store::{Config, Store, StoreInner, UpkeepProgress};
 use crate::upkeep::{SnapshotPoint, Upkeep};
 use crate::watch::{self, Batch};
 
-/// The maximum number of requests, and of bytes, per sync.
-const MAX_BATCH: usize = 4096;
-const MAX_BATCH_BYTES: usize = 4 << 20;
+/// The maximum number of ordinary requests, and of their bytes, per sync. An urgent request waits for at most the
+/// batch in progress and its own.
+const MAX_BATCH: usize = 256;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// The delay before lease expiry is retried after a write ran out of space.
 const RETRY: Duration = Duration::from_secs(1);
@@ -80,15 +81,22 @@ impl Writer {
 
     /// Blocks until [`Store::stop`], or until the disk fails. `now` is a monotonic clock.
     pub fn run(self, now: impl FnMut() -> Duration) {
-        self.run_gathering(now, || {});
+        self.run_gathering(now, |_| {});
     }
 
-    /// Like [`Writer::run`]. `gather` is called before each batch, and may wait for more requests to share
-    /// the sync. Returns the failure that stopped the writer; only a restart shows what the disk has kept.
-    pub fn run_gathering(mut self, mut now: impl FnMut() -> Duration, gather: impl Fn()) -> Option<Error> {
+    /// Like [`Writer::run`]. `gather` is called before each batch, and may park the thread to wait for more
+    /// requests, as long as its argument returns true. An urgent request unparks it.
+    ///
+    /// Returns the failure that stopped the writer; only a restart shows what the disk has kept.
+    pub fn run_gathering(
+        mut self,
+        mut now: impl FnMut() -> Duration,
+        gather: impl Fn(&dyn Fn() -> bool),
+    ) -> Option<Error> {
+        self.shared.queue.gatherer.get_or_init(std::thread::current);
         loop {
             if !self.shared.queue.is_empty() {
-                gather();
+                gather(&|| self.shared.queue.may_gather(MAX_BATCH));
             }
             let time = now();
             let step = self.step(time);
@@ -179,7 +187,7 @@ impl Writer {
         self.shared.queue.take(MAX_BATCH, MAX_BATCH_BYTES, &mut proposals);
         *handled += proposals.len();
         let shared = &*self.shared;
-        for Proposal { request, reply } in proposals {
+        for Proposal { request, reply, .. } in proposals {
             // Versions that this group has just overwritten are not in the log yet.
             let load = |revision, key: &Bytes| match watch::version(&group.batches, revision, key) {
                 Some(kv) => Ok(kv),

@@ -8,14 +8,17 @@ mod it {
     mod damage;
     mod deltas;
     mod directory;
+    mod failover;
     mod full_disk;
     mod golden_files;
     mod index;
+    mod members;
     mod mirror;
     mod model;
     mod random;
     mod server;
     mod spares;
+    mod urgent;
     mod v2;
     mod watch;
     mod watch_resume;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{Backlog, listen, setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
 /// Upstream's keepalive settings: the idle time in seconds before the first probe, the interval between
@@ -23,6 +23,8 @@ const HEAD_START: Duration = Duration::from_millis(300);
 /// Binds a listener with keepalive. On Linux, accepted sockets inherit the listener's options.
 pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address).await?;
+    // As in Go. With tokio's 128, nodes that reconnect together would wait seconds for a retransmitted SYN.
+    listen(&listener, Backlog::MAXALLOWABLE)?;
     keep_alive(&listener, KEEPALIVE_IDLE)?;
     Ok(listener)
 }

@@ -115,7 +115,10 @@ impl<'a> Startup<'a> {
     fn open_store(&self) -> Opening<'a> {
         let &Startup { directory, settings, progress, tasks, .. } = self;
         let world = self.world.clone();
-        Box::pin(async move { store::open(directory, settings, &world, progress, tasks).await })
+        Box::pin(async move {
+            components::executor::start_urgent_runtime(tasks)?;
+            store::open(directory, settings, &world, progress, tasks).await
+        })
     }
 
     /// Returns the unfinished wait for the store, if the node is to run from its saved state meanwhile.

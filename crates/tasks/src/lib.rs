@@ -12,6 +12,8 @@
 //!
 //! While no task fails, supervision has no timer and wakes nothing.
 //!
+//! Heartbeats must not wait behind other tasks, so they run on a runtime of their own: see [`Tasks::urgent`].
+//!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() {
@@ -30,10 +32,12 @@ mod failure;
 mod injection;
 mod registry;
 mod supervise;
+mod urgent;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures::FutureExt as _;
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -52,6 +56,9 @@ pub struct Tasks {
     shutdown: CancellationToken,
     tracker: TaskTracker,
     is_graceful: bool,
+    is_urgent: bool,
+    /// Shared by all handles of the process.
+    urgent_runtime: Arc<OnceLock<Handle>>,
 }
 
 /// What fails with a vital task: the process, or one run of a restarting task.
@@ -84,6 +91,8 @@ impl Tasks {
             shutdown,
             tracker: TaskTracker::new(),
             is_graceful: false,
+            is_urgent: false,
+            urgent_runtime: Arc::default(),
         }
     }
 

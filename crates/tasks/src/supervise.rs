@@ -28,7 +28,7 @@ pub(crate) fn vital(tasks: &Tasks, name: &str, task: BoxFuture<'static, Outcome>
     let policy = if tasks.owner.parent.is_some() { Policy::RestartOwner } else { Policy::Exit };
     let mut registration = tasks.registry.register(tasks.full_name(name), policy);
     let own = tasks.clone();
-    tasks.tracker.spawn(async move {
+    tasks.spawn(async move {
         let stop = (!own.is_graceful).then_some(&own.shutdown);
         let Err(failure) = run_once(&registration, stop, task).await else { return };
         if failure.is_panic() || !own.is_stopping() {
@@ -57,7 +57,7 @@ pub(crate) fn restarting(tasks: &Tasks, name: &str, mut start: Start) -> JoinHan
     let mut run = new_run(tasks, &registration);
     let mut first = Some(start(run.clone()));
     let own = tasks.clone();
-    tasks.tracker.spawn(async move {
+    tasks.spawn(async move {
         let mut backoff = Backoff::new(FIRST_DELAY, MAX_DELAY);
         loop {
             let (began, stop_run) = (Instant::now(), run.shutdown.drop_guard_ref());
@@ -108,6 +108,8 @@ fn new_run(parent: &Tasks, registration: &Registration) -> Tasks {
         shutdown,
         tracker: TaskTracker::new(),
         is_graceful: false,
+        is_urgent: false,
+        urgent_runtime: parent.urgent_runtime.clone(),
     }
 }
 

@@ -127,7 +127,8 @@ impl Peers {
         if !self.skip_san_verification {
             wire = wire.with_san_verification(crate::world::for_etcd().spawn_blocking);
         }
-        let shutdown = tasks.shutdown();
+        crate::executor::start_urgent_runtime(tasks)?;
+        let (shutdown, tasks) = (tasks.shutdown(), tasks.urgent());
         // It ends with the member's thread.
         tasks.job("peer-messages", wire.clone().send(outgoing, shutdown.clone()));
         for (listener, tls) in self.listeners {

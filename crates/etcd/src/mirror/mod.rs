@@ -251,7 +251,7 @@ impl Mirror {
                     }
                     let mut proposals = Vec::new();
                     self.shared.queue.take(MAX_RUNNING, usize::MAX, &mut proposals);
-                    for Proposal { request, reply } in proposals {
+                    for Proposal { request, reply, .. } in proposals {
                         match request {
                             Request::Barrier => barriers.push(reply),
                             Request::Compact(revision) => {

@@ -1,6 +1,7 @@
 //! The inbox for messages from other members.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::message::Message;
 use super::transfer::IncomingSnapshot;
@@ -15,6 +16,7 @@ pub(super) enum InboxItem {
     Snapshot(u64, Message, Box<IncomingSnapshot>),
     /// Whether a snapshot reached the given member.
     Sent(u64, bool),
+    Down(u64),
 }
 
 #[derive(Default)]
@@ -28,6 +30,8 @@ pub(super) struct Inbox {
 pub struct Mailbox {
     pub(super) shared: Arc<StoreInner>,
     pub(super) inbox: Arc<Mutex<Inbox>>,
+    /// The leader's heartbeat interval.
+    pub(super) heartbeat: Duration,
 }
 
 impl Mailbox {
@@ -59,6 +63,11 @@ impl Mailbox {
         let Some(read) = Message::read(message) else { return false };
         self.push(InboxItem::Snapshot(from, read, Box::new(incoming)), message.len());
         true
+    }
+
+    /// Reports that a peer is silent and accepts no connections.
+    pub fn report_down(&self, peer: u64) {
+        self.push(InboxItem::Down(peer), 0);
     }
 
     /// Reports whether a snapshot was delivered.

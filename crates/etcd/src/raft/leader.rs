@@ -10,7 +10,7 @@ use raft::{ProgressState, StateRole};
 
 use super::members::{self, Health};
 use super::message::{Call, Message};
-use super::reads::{Caller, Read, ReplyResult, ReplyTo};
+use super::reads::{Caller, Read, Recipient, ReplyResult, ReplyTo};
 use super::replica::{Replica, extract};
 use crate::error::Error;
 use crate::log::codec::{put_bytes, put_entry};
@@ -88,6 +88,14 @@ impl Replica {
                 last_contact.max(now.saturating_sub(election_timeout)).saturating_add(election_timeout);
             self.calls.values_mut().for_each(|caller| caller.deadline = caller.deadline.min(soon));
         }
+        if leader != 0 && self.failover.take().is_some_and(|failover| failover.leader != leader) {
+            // A majority has found the old leader down.
+            self.calls.values_mut().for_each(|caller| caller.deadline = now);
+        }
+    }
+
+    pub(super) fn recipient(&self) -> Recipient {
+        (self.leader, self.node.store().standing.term)
     }
 
     fn lose(&mut self, lost: LeaderState, now: Duration) {
@@ -124,8 +132,9 @@ impl Replica {
         } else if self.leader != 0 {
             self.forward();
         }
+        let recipient = self.recipient();
         if self.leader != 0
-            && let Some(context) = self.reads.ask(self.session, now, self.config.heartbeat * 3)
+            && let Some(context) = self.reads.ask(self.session, recipient, now, self.config.heartbeat * 3)
         {
             self.node.read_index(context);
         }
@@ -152,9 +161,9 @@ impl Replica {
     /// Accepts a forwarded request. It runs at most once: numbers must increase, and a request for another
     /// term is rejected.
     pub(super) fn take_call(&mut self, from: u64, term: u64, call: Call, request: Request, now: Duration) {
-        let refusal = self.refusal();
+        let refusal = self.refusal(self.waiting.len());
         let deadline = now.saturating_add(self.config.request_timeout);
-        let caller = Caller { reply: ReplyTo::Member(from, call), deadline };
+        let caller = Caller { reply: ReplyTo::Member(from, call), deadline, cost: 0 };
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else {
             return self.send_reply(caller, Err(Error::LeaderChanged), 0);
         };

@@ -6,6 +6,7 @@
 //! like a standalone store. Each group commit is one Raft entry, which holds outcomes, so followers apply it
 //! without deciding anything. `tail` keeps recent entries for lagging members, `transfer` sends snapshots to
 //! those further behind, `reads` implements linearizable reads, and `members` validates membership changes.
+//! `backlog` keeps urgent requests ahead of a flood, and `failover` replaces a leader whose machine is down.
 //!
 //! **Invariants.** Nothing is visible on any member before it is committed. A reply that depends on the state
 //! is sent only after the leader has confirmed that it was still the leader when the request arrived. A
@@ -14,8 +15,10 @@
 //! nothing depends on Raft's own randomness.
 
 mod apply;
+mod backlog;
 mod disk_fault;
 mod election;
+mod failover;
 mod inbox;
 mod leader;
 mod members;

@@ -61,6 +61,7 @@ impl Replica {
                 }
             }
             InboxItem::Snapshot(..) => {}
+            InboxItem::Down(peer) => self.on_peer_down(peer, now),
             InboxItem::Sent(to, arrived) => {
                 let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.node.report_snapshot(to, status);

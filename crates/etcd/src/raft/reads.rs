@@ -17,6 +17,8 @@ pub(super) type ReplyResult = Result<Reply, Error>;
 pub(super) struct Caller {
     pub reply: ReplyTo,
     pub deadline: Duration,
+    /// How much of this member's [window](super::backlog) the request takes.
+    pub cost: usize,
 }
 
 pub(super) enum ReplyTo {
@@ -41,7 +43,12 @@ struct Round {
     context: Vec<u8>,
     reads: Vec<Read>,
     retry: Duration,
+    /// The recipient of the last request.
+    recipient: Recipient,
 }
+
+/// The leader, and the term of the last applied entry. A new leader ignores requests until it has committed an entry.
+pub(super) type Recipient = (u64, u64);
 
 #[derive(Default)]
 pub(super) struct Reads {
@@ -64,16 +71,28 @@ impl Reads {
     }
 
     /// The context of the read index request to send now, if any. An unanswered round is retried, because its
-    /// recipient may be down.
-    pub(super) fn ask(&mut self, session: u64, now: Duration, retry_after: Duration) -> Option<Vec<u8>> {
+    /// recipient may be down, and at once if there is a new one.
+    pub(super) fn ask(
+        &mut self,
+        session: u64,
+        recipient: Recipient,
+        now: Duration,
+        retry_after: Duration,
+    ) -> Option<Vec<u8>> {
         if self.round.is_none() && !self.waiting.is_empty() {
             self.rounds += 1;
             let context = [session.to_le_bytes(), self.rounds.to_le_bytes()].concat();
-            self.round = Some(Round { context, reads: std::mem::take(&mut self.waiting), retry: now });
+            self.round =
+                Some(Round { context, reads: std::mem::take(&mut self.waiting), retry: now, recipient });
         }
-        let round = self.round.as_mut().filter(|round| round.retry <= now)?;
-        round.retry = now.saturating_add(retry_after);
+        let round = self.round.as_mut().filter(|round| round.retry <= now || round.recipient != recipient)?;
+        (round.retry, round.recipient) = (now.saturating_add(retry_after), recipient);
         Some(round.context.clone())
+    }
+
+    /// Whether the round in progress was sent to another recipient.
+    pub(super) fn is_misdirected(&self, recipient: Recipient) -> bool {
+        self.round.as_ref().is_some_and(|round| round.recipient != recipient)
     }
 
     /// Handles a read index response: `index` covers everything acknowledged before the round started.

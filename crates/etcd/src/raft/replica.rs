@@ -8,6 +8,7 @@ use std::time::Duration;
 use raft::RawNode;
 use raft::eraftpb::HardState;
 
+use super::failover::Failover;
 use super::inbox::Mailbox;
 use super::leader::{LeaderState, Outcome};
 use super::message::Call;
@@ -22,15 +23,11 @@ use crate::log::recovery::{self, RecoveredState};
 use crate::log::{Log, no_space};
 use crate::member::{self, Member, Status};
 use crate::mvcc::sequence::{Core, Request};
-use crate::queue::Proposal;
 use crate::random::Random;
 use crate::snapshot::{Content, SnapshotWriter};
 use crate::store::{self, Store, StoreInner, UpkeepProgress};
 use crate::upkeep::{SnapshotPoint, Upkeep};
 
-/// The maximum number of requests, and of bytes, per batch.
-const MAX_BATCH: usize = 4096;
-const MAX_BATCH_BYTES: usize = 4 << 20;
 /// The number of upkeep steps to run while no commit is pending.
 const UPKEEP_STEPS: usize = 16;
 
@@ -56,7 +53,10 @@ pub struct Replica {
     pub(super) leading: Option<LeaderState>,
     /// The target of a leadership transfer, and the caller that waits for it to complete.
     pub(super) moved: Option<(u64, Caller)>,
-    /// Requests that have been neither sequenced nor forwarded.
+    pub(super) failover: Option<Failover>,
+    /// This member's ordinary requests that wait for space in its window.
+    pub(super) backlog: VecDeque<(Request, Caller)>,
+    /// Other requests that have been neither sequenced nor forwarded.
     pub(super) waiting: VecDeque<(Request, Caller)>,
     /// Requests forwarded to the leader, by number.
     pub(super) calls: BTreeMap<u64, Caller>,
@@ -154,7 +154,11 @@ impl Replica {
         let mut replica = Replica {
             id,
             core: Core::new(recovered.view, Duration::ZERO),
-            mailbox: Mailbox { shared: Arc::clone(&shared), inbox: Arc::default() },
+            mailbox: Mailbox {
+                shared: Arc::clone(&shared),
+                inbox: Arc::default(),
+                heartbeat: cluster.heartbeat,
+            },
             conf_index: node.store().standing.index,
             session: random.next(),
             shared,
@@ -168,6 +172,8 @@ impl Replica {
             leader: 0,
             leading: None,
             moved: None,
+            failover: None,
+            backlog: VecDeque::new(),
             waiting: VecDeque::new(),
             calls: BTreeMap::new(),
             next_call: 0,
@@ -266,6 +272,7 @@ impl Replica {
             }
         }
         self.take_requests(now);
+        self.fill_window();
         // Tick at most once per step: a process that was paused must read its peers' messages before it times
         // them out.
         let ticks = now >= self.next_tick;
@@ -281,6 +288,7 @@ impl Replica {
                 self.tick(now);
             }
             self.notice(now);
+            self.campaign_if_leader_is_down(now);
             if !self.is_introduced && self.node.raft.leader_id != 0 {
                 self.introduce(now);
             }
@@ -296,32 +304,24 @@ impl Replica {
         self.shared.steps.fetch_add(1, Ordering::Release);
         let leading = self.leading.as_ref().filter(|leading| leading.ready);
         let leases = leading.and(self.core.next_expiry());
-        let deadlines = leases.into_iter().chain(self.log.mark_end(now));
+        let campaign = self.failover.as_ref().and_then(|failover| failover.next_campaign);
+        let deadlines = leases.into_iter().chain(self.log.mark_end(now)).chain(campaign);
         let next = deadlines.fold(self.next_tick, Duration::min).max(self.retry);
         // Requests that did not fit into the last group.
         let more = !self.waiting.is_empty() && leading.is_some_and(|leading| leading.groups.is_empty());
+        // Requests for which replies have made space, or reads that a new leader can serve now.
+        let can_serve = self.ended.is_none() && self.unwritten.is_none() && self.leader != 0;
+        let more =
+            more || self.can_fill_window() || (can_serve && self.reads.is_misdirected(self.recipient()));
         Step { busy: busy || more || !self.shared.queue.is_empty(), next, ended: self.ended.is_some() }
     }
 
-    fn take_requests(&mut self, now: Duration) {
-        let mut proposals = Vec::new();
-        self.shared.queue.take(MAX_BATCH, MAX_BATCH_BYTES, &mut proposals);
-        let deadline = now.saturating_add(self.config.request_timeout);
-        for Proposal { request, reply } in proposals {
-            let caller = Caller { reply: ReplyTo::Local(reply), deadline };
-            match self.refusal() {
-                Some(error) => self.send_reply(caller, Err(error), 0),
-                None => self.waiting.push_back((request, caller)),
-            }
-        }
-    }
-
-    /// The error for new requests, if none can be accepted now.
-    pub(super) fn refusal(&self) -> Option<Error> {
+    /// The error for new requests, if none can be accepted now behind `queued` others.
+    pub(super) fn refusal(&self, queued: usize) -> Option<Error> {
         if self.unwritten.is_some() {
             return Some(Error::NoSpace);
         }
-        if self.waiting.len() >= self.shared.config.max_queue {
+        if queued >= self.shared.config.max_queue {
             return Some(Error::TooManyRequests);
         }
         self.ended.clone().or_else(|| self.is_removed().then_some(Error::Removed))
@@ -331,18 +331,23 @@ impl Replica {
         self.ticks += 1;
         self.node.tick();
         if election::is_due(&self.node.raft, &self.node.store().standing.conf.voters) {
-            self.node.raft.election_elapsed = 0;
-            // A single voter becomes leader at once, and Raft requires everything to be persisted by then.
-            if self.advance(now) {
-                // Raft does not campaign while a membership change waits to be applied.
-                let _ = self.node.campaign();
-            }
+            self.campaign(now);
         }
         self.steady();
         if self.ticks.is_multiple_of(u64::from(self.config.election)) {
             self.introduce(now);
             self.ask_around(now);
         }
+    }
+
+    pub(super) fn campaign(&mut self, now: Duration) {
+        self.node.raft.election_elapsed = 0;
+        // A single voter becomes leader at once, and Raft requires everything to be persisted by then.
+        if self.advance(now) {
+            // Raft does not campaign while a membership change waits to be applied.
+            let _ = self.node.campaign();
+        }
+        self.steady();
     }
 
     /// A member that hears from no peer and does not campaign may have been removed, so it asks the others.
@@ -384,8 +389,8 @@ impl Replica {
                 expect: vec![(key.clone(), Some(known.clone()))],
                 changes: vec![(key, Some(desired.write()))],
             };
-            let caller =
-                Caller { reply: ReplyTo::Discard, deadline: now.saturating_add(self.config.request_timeout) };
+            let deadline = now.saturating_add(self.config.request_timeout);
+            let caller = Caller { reply: ReplyTo::Discard, deadline, cost: 0 };
             self.waiting.push_back((Request::Set(change), caller));
         }
     }
@@ -409,11 +414,10 @@ impl Replica {
     /// Times out the requests that are past their deadline.
     fn expire(&mut self, now: Duration) {
         let mut late: Vec<Caller> = Vec::new();
-        late.extend(
-            extract(&mut self.waiting, |(_, caller)| caller.deadline <= now)
-                .into_iter()
-                .map(|(_, caller)| caller),
-        );
+        for queue in [&mut self.backlog, &mut self.waiting] {
+            let expired = extract(queue, |(_, caller)| caller.deadline <= now);
+            late.extend(expired.into_iter().map(|(_, caller)| caller));
+        }
         late.extend(self.calls.extract_if(.., |_, caller| caller.deadline <= now).map(|(_, caller)| caller));
         late.extend(
             self.reads.remove(|read| read.caller.deadline <= now).into_iter().map(|read| read.caller),
@@ -481,7 +485,7 @@ impl Replica {
     pub(super) fn end(&mut self, error: Error) {
         tracing::error!(%error, cause = std::error::Error::source(&error), "this member has stopped");
         self.shared.queue.close(error.clone());
-        let waiting: Vec<_> = self.waiting.drain(..).collect();
+        let waiting: Vec<_> = self.waiting.drain(..).chain(self.backlog.drain(..)).collect();
         self.ended = Some(error.clone());
         waiting.into_iter().for_each(|(_, caller)| self.send_reply(caller, Err(error.clone()), 0));
     }

@@ -33,7 +33,7 @@ use super::inbox::Mailbox;
 use super::origin::{self, SpawnBlocking};
 use super::peer_metrics::PeerTraffic;
 use super::transfer::{IncomingSnapshot, Transfer};
-use super::{DiskFault, OutgoingMessage};
+use super::{DiskFault, OutgoingMessage, failover};
 use crate::member::{Member, validate_member_url};
 use crate::server::Tls;
 use crate::store::Store;
@@ -284,14 +284,18 @@ impl Wire {
             .body(body)
     }
 
-    async fn connect(&self, to: u64, silence: Duration) -> Result<Http2<RequestBody>, TransportError> {
+    fn urls(&self, peer: u64) -> Vec<String> {
         let members = self.store.members();
-        let listed = members.into_iter().find(|member| member.id == to).map(|member| member.peer_urls);
-        let met = self.met.lock().get(&to).filter(|_| self.follows_moves || listed.is_none()).cloned();
+        let listed = members.into_iter().find(|member| member.id == peer).map(|member| member.peer_urls);
+        let met = self.met.lock().get(&peer).filter(|_| self.follows_moves || listed.is_none()).cloned();
         let mut urls = Vec::from_iter(met.into_iter().chain(listed).flatten());
         urls.dedup();
+        urls
+    }
+
+    async fn connect(&self, to: u64, silence: Duration) -> Result<Http2<RequestBody>, TransportError> {
         let mut lost: TransportError = "the peer has no known URL".into();
-        for url in urls {
+        for url in self.urls(to) {
             match timeout(CONNECT_TIMEOUT, connect(&url, self.tls.as_ref(), silence)).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => lost = error,
@@ -323,6 +327,8 @@ impl Wire {
                         None => wire.drive(stream, &usage).await,
                         Some(config) => match timeout(CONNECT_TIMEOUT, tls::accept(&config, stream)).await {
                             Ok(Ok(stream)) => wire.admit(stream, from.ip(), &usage).await,
+                            // A follower has checked whether this machine is up.
+                            Ok(Err(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => {}
                             Ok(Err(error)) => tracing::warn!(%error, "peer TLS handshake failed"),
                             Err(_) => {}
                         },
@@ -423,7 +429,12 @@ impl Wire {
                     return respond(StatusCode::MISDIRECTED_REQUEST, "this is another member".into());
                 }
                 let taken = match path.as_str() {
-                    MESSAGES => self.take_messages(from, request.into_body()).await,
+                    MESSAGES => {
+                        let taken = self.take_messages(from, request.into_body()).await;
+                        // In a task of its own, because this one may end with the connection.
+                        tokio::spawn(async move { self.check_leader(from).await });
+                        taken
+                    }
                     _ => self.take_snapshot(from, request.into_body()).await,
                 };
                 match taken {
@@ -445,12 +456,36 @@ impl Wire {
 
     async fn take_messages(&self, from: u64, body: Body) -> Result<(), TransportError> {
         let mut pieces = ChunkReader { body, there: BytesMut::new(), traffic: self.traffic(from) };
-        while let Some(piece) = pieces.next().await? {
+        loop {
+            let piece = tokio::select! {
+                biased;
+                piece = pieces.next() => piece?,
+                never = self.watch_silence(from) => match never {},
+            };
+            let Some(piece) = piece else { return Ok(()) };
             if !self.mailbox.deliver(from, &piece) {
                 return Err("malformed message".into());
             }
         }
-        Ok(())
+    }
+
+    /// Runs between two messages of a peer. If that is the leader and stays silent, it checks whether it is down.
+    async fn watch_silence(&self, peer: u64) -> Infallible {
+        while self.store.status().leader == peer {
+            tokio::time::sleep(failover::silence_before_probe(self.mailbox.heartbeat)).await;
+            self.check_leader(peer).await;
+        }
+        std::future::pending().await
+    }
+
+    async fn check_leader(&self, peer: u64) {
+        if self.store.status().leader != peer {
+            return;
+        }
+        let addresses = self.urls(peer).iter().filter_map(|url| address_of(&url.parse().ok()?)).collect();
+        if failover::is_down(addresses, self.mailbox.heartbeat).await {
+            self.mailbox.report_down(peer);
+        }
     }
 
     async fn take_snapshot(&self, from: u64, body: Body) -> Result<(), TransportError> {
@@ -522,21 +557,26 @@ fn members(store: &Store) -> String {
     serde_json::Value::from_iter(members).to_string()
 }
 
+/// The host and port of a peer URL.
+fn address_of(url: &http::Uri) -> Option<(String, u16)> {
+    let host = url.host()?.trim_start_matches('[').trim_end_matches(']');
+    Some((host.to_owned(), url.port_u16().unwrap_or(2380)))
+}
+
 /// Opens an HTTP/2 connection to a peer URL. It is closed if a ping gets no response within `silence`.
 async fn connect<B>(url: &str, tls: Option<&ClientTls>, silence: Duration) -> Result<Http2<B>, TransportError>
 where
     B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
 {
     let uri: http::Uri = url.parse()?;
-    let host = uri.host().ok_or("the URL has no host")?.trim_start_matches('[').trim_end_matches(']');
+    let (host, port) = address_of(&uri).ok_or("the URL has no host")?;
     let secure = uri.scheme_str() == Some("https");
-    let port = uri.port_u16().unwrap_or(2380);
-    let stream = linux::tcp::connect(host, port).await?;
+    let stream = linux::tcp::connect(&host, port).await?;
     if !secure {
         return handshake(stream, silence).await;
     }
     let tls = tls.ok_or("no peer certificate is configured")?;
-    let name = rustls::pki_types::ServerName::try_from(host.to_owned())?;
+    let name = rustls::pki_types::ServerName::try_from(host)?;
     handshake(tokio_rustls::TlsConnector::from(tls()).connect(name, stream).await?, silence).await
 }
 

@@ -103,13 +103,16 @@ pub async fn open(
     let tasks = tasks.independent().named("store");
     let peers_stop = tasks.shutdown().clone();
     // It ends with the member's thread.
-    tasks.job("peer-messages", wire.clone().send(outgoing, peers_stop.clone()));
+    tasks.urgent().job("peer-messages", wire.clone().send(outgoing, peers_stop.clone()));
     let hints = replication.peers.clone();
     tasks.vital(
         "peer-urls",
         relocation::run(store.clone(), wire.clone(), client.clone(), own_url.clone(), hints),
     );
-    tasks.graceful().vital("peer-listener", wire.serve(listener, Some(tls.server()), peers_stop.clone()));
+    tasks
+        .urgent()
+        .graceful()
+        .vital("peer-listener", wire.serve(listener, Some(tls.server()), peers_stop.clone()));
     tasks.vital("peer-certificate", tls.clone().keep_renewed());
     Ok((datastore::start_member(store, replica, peers_stop)?, tls))
 }
