@@ -24,6 +24,7 @@ mod external_auth;
 #[path = "../../client/tests/it/frames.rs"]
 mod frames;
 mod gates;
+mod heartbeats;
 mod hooks;
 mod indexes;
 mod kubectl;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use api::coordination::v1::{Lease, LeaseSpec};
 use api::meta::v1::{MicroTime, ObjectMeta};
 use apimachinery::clock::{Clock, Entropy};
+use tasks::Tasks;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -66,12 +67,14 @@ impl LeaderConfig {
 /// **Invariant:** at most one candidate leads at a time, as long as their clocks run at about the same rate;
 /// clock offsets do not matter. The leader measures from before it sent its last successful renewal, the
 /// others from when they saw it.
+#[derive(Clone)]
 pub struct LeaderElector {
     config: LeaderConfig,
     client: Client,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     recorder: Option<Recorder>,
+    tasks: Tasks,
     /// The lease as last seen, and the local time at which it was seen to change. Other clocks are not
     /// trusted.
     seen: Option<(Lease, Instant)>,
@@ -85,7 +88,7 @@ impl LeaderElector {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> LeaderElector {
-        LeaderElector { config, client, clock, entropy, recorder: None, seen: None }
+        LeaderElector { config, client, clock, entropy, recorder: None, tasks: Tasks::default(), seen: None }
     }
 
     /// Records an Event on the lease when leadership changes.
@@ -93,27 +96,51 @@ impl LeaderElector {
         LeaderElector { recorder: Some(recorder), ..self }
     }
 
+    /// Acquires and renews the lease on the urgent runtime of `tasks`, so that the process's own load cannot make it
+    /// lose the lease. A client on the network should have a connection of its own, which then runs there too.
+    pub fn with_urgent_runtime(self, tasks: &Tasks) -> LeaderElector {
+        LeaderElector { tasks: tasks.clone(), ..self }
+    }
+
     /// Acquires the lease, then runs `lead` while renewing it. Returns when `lead` is done; when the lease is
     /// lost (`lead`'s token is cancelled, and `lead` is no longer awaited); or after `shutdown`, once `lead`
     /// has ended and the lease is released.
-    pub async fn run<F>(mut self, shutdown: CancellationToken, lead: impl FnOnce(CancellationToken) -> F)
+    pub async fn run<F>(self, shutdown: CancellationToken, lead: impl FnOnce(CancellationToken) -> F)
     where
         F: Future<Output = ()>,
     {
-        let begun = loop {
+        let tasks = self.tasks.clone();
+        if let Some((leader, begun)) = tasks.run_urgently(self.acquire(shutdown.clone())).await {
+            leader.lead(begun, shutdown, lead).await;
+        }
+    }
+
+    /// Returns the time before the successful attempt, or `None` after `shutdown`.
+    async fn acquire(mut self, shutdown: CancellationToken) -> Option<(LeaderElector, Instant)> {
+        loop {
             let begun = Instant::now();
             // A request in flight at shutdown may acquire the lease, so wait for it and release the lease
             // afterwards.
             if self.attempt(self.request_timeout()).await {
-                break begun;
+                return Some((self, begun));
             }
             let pause = apimachinery::clock::jitter(self.config.retry_period, JITTER, self.entropy.as_ref());
             tokio::select! {
                 biased;
-                () = shutdown.cancelled() => return,
+                () = shutdown.cancelled() => return None,
                 () = tokio::time::sleep(pause) => {}
             }
-        };
+        }
+    }
+
+    async fn lead<F>(
+        self,
+        begun: Instant,
+        shutdown: CancellationToken,
+        lead: impl FnOnce(CancellationToken) -> F,
+    ) where
+        F: Future<Output = ()>,
+    {
         tracing::info!(lease = %self.config.name, "became leader");
         self.report("became leader");
         let leading = shutdown.child_token();
@@ -122,7 +149,7 @@ impl LeaderElector {
         let stopped = tokio::select! {
             biased;
             () = &mut work => true,
-            () = self.renew(begun) => false,
+            () = self.tasks.run_urgently(self.clone().renew(begun)) => false,
         };
         leading.cancel();
         self.report("stopped leading");
@@ -140,7 +167,7 @@ impl LeaderElector {
 
     /// Renews until the renew deadline has passed without success, measured from before the last successful
     /// renewal was sent.
-    async fn renew(&mut self, mut renewed: Instant) {
+    async fn renew(mut self, mut renewed: Instant) {
         loop {
             let end = renewed + self.config.renew_deadline;
             let next = Instant::now() + self.config.retry_period;

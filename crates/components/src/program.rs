@@ -73,10 +73,15 @@ pub(crate) fn client_of(kubeconfig: &Path, agent: &str) -> Result<Client> {
     Ok(Client::new(Arc::new(transport), agent))
 }
 
+/// A client with a connection of its own.
+fn connect(access: &Access, agent: &str) -> Result<Client> {
+    let transport = HttpTransport::new(access.clone()).context("creating the API client")?;
+    Ok(Client::new(Arc::new(transport), agent))
+}
+
 /// A client with request metrics, and their registry.
 pub(crate) fn measured(access: &Access, agent: &str) -> Result<(Client, Registry)> {
-    let transport = HttpTransport::new(access.clone()).context("creating the API client")?;
-    let client = Client::new(Arc::new(transport), agent);
+    let client = connect(access, agent)?;
     let (metrics, mut registry) = (client::Metrics::default(), Registry::default());
     metrics.register(&mut registry);
     Ok((client.with_metrics(&metrics, crate::client_metrics::host_of(&access.server)), registry))
@@ -114,7 +119,7 @@ impl LeaderElectionFlags {
     pub(crate) async fn run<F>(
         &self,
         (name, author): (&str, &str),
-        client: Client,
+        (client, access): (Client, &Access),
         world: &World,
         tasks: &Tasks,
         leads: &AtomicBool,
@@ -129,6 +134,8 @@ impl LeaderElectionFlags {
         }
         let host = nix::unistd::gethostname().unwrap_or_default();
         let identity = format!("{}_{}", host.to_string_lossy(), apiserver::meta::uid(&*world.entropy));
+        // On the component's connection, a renewal would wait behind its watch events.
+        let own_client = connect(access, name)?.with_metrics_of(&client);
         let name = self.leader_elect_resource_name.as_deref().unwrap_or(name);
         let config = LeaderConfig {
             lease_duration: self.leader_elect_lease_duration,
@@ -140,12 +147,14 @@ impl LeaderElectionFlags {
             bail!("--leader-elect-*: {fault}");
         }
         // Not tied to the shutdown: it ends with the elector, so that the last event is still sent.
-        let recorder = Recorder::start(client.clone(), author, "", world.clock.clone(), &tasks.independent());
+        let recorder = Recorder::start(client, author, "", world.clock.clone(), &tasks.independent());
         let lead = |token| {
             leads.store(true, Ordering::Relaxed);
             work(tasks.until(token))
         };
-        LeaderElector::new(config, client, world.clock.clone(), world.entropy.clone())
+        crate::executor::start_urgent_runtime(tasks)?;
+        LeaderElector::new(config, own_client, world.clock.clone(), world.entropy.clone())
+            .with_urgent_runtime(tasks)
             .with_recorder(recorder)
             .run(tasks.shutdown().clone(), lead)
             .await;

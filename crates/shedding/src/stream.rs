@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,6 +10,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::{Admission, Request, Usage};
@@ -39,6 +41,15 @@ impl Stream {
 
     pub fn socket(&self) -> &TcpStream {
         &self.socket
+    }
+
+    /// From now on `runtime` reports the socket's readiness. A pending read or write must be polled again. After an
+    /// error, nothing has changed.
+    pub fn move_to(&mut self, runtime: &Handle) -> io::Result<()> {
+        let duplicate = self.socket.as_fd().try_clone_to_owned()?;
+        let _entered = runtime.enter();
+        self.socket = TcpStream::from_std(duplicate.into())?;
+        Ok(())
     }
 
     pub fn peer(&self) -> SocketAddr {

@@ -65,7 +65,8 @@ fn elect(
         async move {
             while !tasks.shutdown().is_cancelled() {
                 let elector =
-                    LeaderElector::new(config.clone(), client.clone(), clock.clone(), entropy.clone());
+                    LeaderElector::new(config.clone(), client.clone(), clock.clone(), entropy.clone())
+                        .with_urgent_runtime(&tasks);
                 tokio::select! {
                     biased;
                     true = async { tasks.shutdown().cancelled().await; is_kept() } => {}

@@ -7,7 +7,7 @@
 //!
 //! A list takes seats in proportion to its size ([`estimate`]), and so does a watch during its initial
 //! events. Requests wait in shuffle-sharded queues ([`queues`]). Other long-running requests (logs, exec)
-//! take no seat.
+//! take no seat. A [`heartbeat`] waits only for the other heartbeats of its level.
 //!
 //! Two things are simpler than upstream: levels lend idle seats immediately instead of every ten seconds, and
 //! a write takes no seats for its watchers.
@@ -15,6 +15,7 @@
 mod classify;
 mod dump;
 mod estimate;
+mod heartbeat;
 mod levels;
 mod queues;
 mod retry;
@@ -31,7 +32,7 @@ use std::{
 
 use apimachinery::clock::Clock;
 use arc_swap::ArcSwap;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
+use http::{HeaderName, HeaderValue, Method, Response, header};
 use tree::Value;
 
 use self::{
@@ -45,6 +46,7 @@ use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
 use crate::storage::Storage;
 
+pub use self::heartbeat::Heartbeat;
 pub use self::levels::Refusal;
 pub use self::seat_hold::busy;
 
@@ -88,6 +90,7 @@ pub struct Permit {
     priority_level_uid: Option<HeaderValue>,
     /// `Retry-After` in seconds, if a level rejected the request.
     retry_after: Option<i64>,
+    heartbeat: Option<Heartbeat>,
     _seat: Option<Seat>,
     _counted: Option<InFlightGuard>,
 }
@@ -101,13 +104,21 @@ impl Drop for InFlightGuard {
 }
 
 impl Permit {
-    /// Adds the headers with the UIDs of the request's flow schema and priority level.
-    pub fn mark(&self, headers: &mut HeaderMap) {
+    pub fn is_heartbeat(&self) -> bool {
+        self.heartbeat.is_some()
+    }
+
+    /// Adds the headers with the UIDs of the request's flow schema and priority level, and marks the response to a
+    /// heartbeat.
+    pub fn mark(&self, response: &mut Response<Body>) {
+        if let Some(heartbeat) = self.heartbeat {
+            response.extensions_mut().insert(heartbeat);
+        }
         let marks =
             [(FLOW_SCHEMA_UID, &self.flow_schema_uid), (PRIORITY_LEVEL_UID, &self.priority_level_uid)];
         for (name, uid) in marks {
             if let Some(uid) = uid {
-                headers.insert(name, uid.clone());
+                response.headers_mut().insert(name, uid.clone());
             }
         }
     }
@@ -147,7 +158,7 @@ impl FlowControl {
         &self,
         context: &Context<'_>,
         user: &UserInfo,
-        info: &RequestInfo,
+        (method, info): (&Method, &RequestInfo),
         query: &Query,
         timeout: Option<Duration>,
     ) -> Result<Permit, (Permit, Refusal)> {
@@ -164,6 +175,8 @@ impl FlowControl {
         let mut admitted = Permit {
             flow_schema_uid: class.schema.uid.clone(),
             priority_level_uid: class.level.uid.clone(),
+            heartbeat: Heartbeat::shape_of(method, &info.path)
+                .filter(|shape| shape.has_priority_in(&class.level.name)),
             ..Permit::default()
         };
         let is_limited = class.level.limited.is_some();
@@ -171,7 +184,15 @@ impl FlowControl {
         let (level, flow) = (class.level.name.clone(), class.flow(user, &info.namespace));
         let schema = class.schema.name.clone();
         drop(rules);
-        let claim = Claim { level: &level, schema: &schema, flow, width, user, info };
+        let claim = Claim {
+            level: &level,
+            schema: &schema,
+            flow,
+            width,
+            is_heartbeat: admitted.is_heartbeat(),
+            user,
+            info,
+        };
         match self.levels.enter(claim, timeout.map_or(self.time_limit, |all| all / 4)).await {
             Ok(seat) => {
                 admitted._seat = Some(seat);
@@ -280,6 +301,6 @@ pub fn handle(
 pub fn refused(admitted: &Permit) -> Response<Body> {
     let mut response = response::text(429, "Too many requests, please try again later.");
     response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(admitted.retry_after.unwrap_or(1)));
-    admitted.mark(response.headers_mut());
+    admitted.mark(&mut response);
     response
 }

@@ -1,7 +1,7 @@
 //! The HTTPS listener: accepts connections, runs TLS, serves HTTP/1.1 or HTTP/2, and shuts down gracefully.
 //!
-//! A connection and all its streams are one task (`Turns`), so an event for 100 watches wakes it once. The
-//! task yields after 2 ms.
+//! A connection and all its streams are one task (`ConnectionTask`), so an event for 100 watches wakes it once. The
+//! task yields after 2 ms. Heartbeats have a second task, on the urgent runtime (`heartbeat_router`).
 
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -26,6 +26,7 @@ use tokio_util::{
 };
 
 use super::{
+    heartbeat_router::HeartbeatRouter,
     pipeline::MAX_HEADERS,
     rapid_reset::{RapidResetGuard, UnauthenticatedClient},
     streams::Streams,
@@ -218,14 +219,15 @@ async fn serve_requests(
         .collect();
     let peer = Peer::Tls { address, certificates };
     let (wire, begun) = (CoalescingStream::new(stream), StreamExecutor::default());
-    let noted = conduct.clone();
+    let (noted, router) = (conduct.clone(), HeartbeatRouter::new(begun.clone()));
+    let urgent_runtime = server.tasks.urgent_runtime().cloned();
     let service = service_fn(move |request: http::Request<Incoming>| {
         let is_http2 = request.version() == http::Version::HTTP_2;
         if is_http2 && server.wants_goaway() {
             noted.goaway.cancel();
         }
         let (in_flight, in_use) = (noted.begin_request(is_http2), usage.request());
-        let (long, head) = (takes_long(&request), Head::of(&request));
+        let (long, head, candidate) = (takes_long(&request), Head::of(&request), router.route(&request));
         let response = server.handle(peer.clone(), request.map(response::incoming));
         async move {
             let completed = if long {
@@ -237,6 +239,9 @@ async fn serve_requests(
             in_flight.complete(
                 completed.as_ref().is_ok_and(|it| it.extensions().get::<UnauthenticatedClient>().is_some()),
             );
+            if let (Some(candidate), Ok(response)) = (candidate, &completed) {
+                candidate.complete(response);
+            }
             completed
                 .map(|response| in_use.until_sent(head.fit(response)))
                 .inspect_err(|error| tracing::error!(%error, "a request panicked"))
@@ -262,9 +267,10 @@ async fn serve_requests(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(PING)
         .keep_alive_timeout(PING);
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(wire.clone()), service);
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(wire.clone()), service).into_owned();
     // Requests in flight still get their responses.
-    let turns = ConnectionTask::new(connection, wire, begun);
+    let turns = ConnectionTask::new(connection, wire, begun)
+        .with_urgent_runtime(urgent_runtime, |tls, runtime| tls.get_mut().0.get_mut().move_to(runtime));
     let ending = async {
         tokio::select! {
             biased;

@@ -221,23 +221,25 @@ impl ApiServer {
             Ok(user) => user,
             Err(status) => return Ok(refusal(&status, output)),
         };
+        let method = request.method().clone();
         let context =
             flowcontrol::Context { storage: &self.storage, catalog: &self.catalog, clock: &*self.clock };
-        let admitted = match self.flow.admit(&context, &user, info, query, arrived.time_limit).await {
-            Ok(admitted) => admitted,
-            Err((admitted, _)) => return Ok(terminated(flowcontrol::refused(&admitted))),
-        };
+        let admitted =
+            match self.flow.admit(&context, &user, (&method, info), query, arrived.time_limit).await {
+                Ok(admitted) => admitted,
+                Err((admitted, _)) => return Ok(terminated(flowcontrol::refused(&admitted))),
+            };
         let _in_flight = request_metrics::in_flight(self, info);
         let revoked = self.subscribe_to_revocation(&sender, info, &mut request);
         // Pinned in place: each move would copy the future, and need its size again.
         let dispatched = std::pin::pin!(self.dispatch(&sender, &user, info, query, request, arrived));
-        let dispatched = until(arrived.deadline, dispatched).await;
+        let dispatched = until(arrived.deadline, etcd::urgently(admitted.is_heartbeat(), dispatched)).await;
         let dispatched = dispatched.unwrap_or_else(|late| Ok(terminated(response::status(&late, output))));
         let mut response = dispatched.unwrap_or_else(|status| response::status(&status, output));
         if let Some(revoked) = revoked.filter(|_| info.is_long_running() && response.status().is_success()) {
             response = response.map(|content| until_cancelled(content, revoked.0, REVOKED));
         }
-        admitted.mark(response.headers_mut());
+        admitted.mark(&mut response);
         admitted.release_after(&mut response, arrived.deadline);
         Ok(response)
     }

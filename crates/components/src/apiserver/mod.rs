@@ -296,6 +296,7 @@ pub fn run(
     companion: Option<Box<dyn Companion>>,
 ) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, tasks| async move {
+        crate::executor::start_urgent_runtime(&tasks)?;
         flags.other.warn_of_ignored();
         let shown = ClientCredentials::read(&flags)?;
         let advertised = advertise_address(&flags).await?;

@@ -148,7 +148,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
                 .context("configuring the controllers")?;
         if flags.use_service_account_credentials {
             let counted = client.clone();
-            let accounts = ServiceAccounts::new(client.clone(), access, world.clone())?;
+            let accounts = ServiceAccounts::new(client.clone(), access.clone(), world.clone())?;
             controllers = controllers.with_identities(move |account| {
                 accounts.client(account, &format!("{NAME}/{account}")).with_metrics_of(&counted)
             });
@@ -163,7 +163,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         flags.serving.start(NAME, 10257, handler, &world, &tasks).await?;
         flags
             .leadership
-            .run((NAME, NAME), client, &world, &tasks, &leads, |leading| controllers.run(leading))
+            .run((NAME, NAME), (client, &access), &world, &tasks, &leads, |leading| controllers.run(leading))
             .await
     })
 }

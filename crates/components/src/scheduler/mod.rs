@@ -55,7 +55,8 @@ pub fn run(WithParsedFlags(mut flags, given): WithParsedFlags<Flags>) -> Result<
             let kubeconfig = load(path, &mut config, &mut flags.leadership, &given)?;
             flags.kubeconfig = flags.kubeconfig.or(kubeconfig);
         }
-        let (client, mut registry) = measured(&flags.master.access(flags.kubeconfig.as_deref())?, NAME)?;
+        let access = flags.master.access(flags.kubeconfig.as_deref())?;
+        let (client, mut registry) = measured(&access, NAME)?;
         // As upstream, the source of leader election events is the first profile's scheduler name.
         let author = config.profiles.first().and_then(|first| first.scheduler_name.clone());
         let author = author.unwrap_or_else(|| "default-scheduler".to_owned());
@@ -76,7 +77,7 @@ pub fn run(WithParsedFlags(mut flags, given): WithParsedFlags<Flags>) -> Result<
         flags.serving.start(NAME, 10259, handler, &world, &tasks).await?;
         flags
             .leadership
-            .run((NAME, &author), client, &world, &tasks, &leads, |leading| scheduler.run(leading))
+            .run((NAME, &author), (client, &access), &world, &tasks, &leads, |leading| scheduler.run(leading))
             .await
     })
 }

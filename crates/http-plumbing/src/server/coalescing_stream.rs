@@ -13,7 +13,7 @@ use std::{
     io,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
 };
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -44,6 +44,8 @@ struct State<S> {
     /// Detected from the first byte written: an HTTP/1 response begins with `HTTP/1`, and HTTP/2 with `PRI`
     /// or a zero.
     is_http1: Option<bool>,
+    /// If set, arriving data wakes this, and not the task that polled last.
+    reader: Option<Waker>,
 }
 
 impl<S> Clone for CoalescingStream<S> {
@@ -54,7 +56,8 @@ impl<S> Clone for CoalescingStream<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> CoalescingStream<S> {
     pub fn new(stream: S) -> Self {
-        let state = State { stream, buffer: Vec::new(), sent: 0, unflushed: false, is_http1: None };
+        let state =
+            State { stream, buffer: Vec::new(), sent: 0, unflushed: false, is_http1: None, reader: None };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -65,6 +68,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> CoalescingStream<S> {
     /// Sends the buffered bytes.
     pub fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.lock().poll_flush(cx)
+    }
+
+    pub(super) fn with_inner<T>(&self, access: impl FnOnce(&mut S) -> T) -> T {
+        access(&mut self.lock().stream)
+    }
+
+    pub(super) fn set_reader(&self, reader: Waker) {
+        self.lock().reader = Some(reader);
     }
 }
 
@@ -102,7 +113,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> State<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for CoalescingStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.lock().stream).poll_read(cx, buf)
+        let State { stream, reader, .. } = &mut *self.lock();
+        Pin::new(stream).poll_read(&mut Context::from_waker(reader.as_ref().unwrap_or(cx.waker())), buf)
     }
 }
 

@@ -9,7 +9,6 @@
 
 use std::{
     future::Future,
-    panic::AssertUnwindSafe,
     pin::Pin,
     sync::{
         Arc, Mutex, PoisonError,
@@ -19,47 +18,28 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, Stream, stream::FuturesUnordered, task::AtomicWaker};
+use futures::{Stream, stream::FuturesUnordered, task::AtomicWaker};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{self, AsyncRead, AsyncWrite},
+    runtime::Handle,
     time::Instant,
 };
 
-use super::{BoxError, CoalescingStream};
+use super::stream_executor::Work;
+use super::urgent_lane::{LaneOpener, SharedConnection, UrgentLane};
+use super::{BoxError, CoalescingStream, StreamExecutor};
 
 /// After this many rounds in one turn, the task flushes and yields the thread.
-const MAX_ROUNDS: usize = 8;
+pub(super) const MAX_ROUNDS: usize = 8;
 /// The time limit of a turn. The remaining streams run first in the next turn.
 const TIME_SLICE: Duration = Duration::from_millis(2);
 
-type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-/// The executor given to hyper: it queues new streams until the connection's task takes them.
-#[derive(Clone, Default)]
-pub struct StreamExecutor(Arc<Mutex<Vec<Work>>>);
-
-impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
-    fn execute(&self, future: F) {
-        // As with a task per stream, a panic aborts only this request.
-        let caught = AssertUnwindSafe(future).catch_unwind().map(|ended| {
-            if ended.is_err() {
-                tracing::error!("a request panicked");
-            }
-        });
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::pin(caught));
-    }
-}
-
-impl StreamExecutor {
-    fn take(&self) -> Vec<Work> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
-
 /// A waker that flags one part (the connection, the streams or shutdown) as ready. During a turn the task
 /// checks the flags itself, so it is not woken.
-struct ReadyFlag {
+pub(super) struct ReadyFlag {
     rung: AtomicBool,
+    /// The urgent lane is taking a turn, and checks this flag itself.
+    pub is_watched: AtomicBool,
     task: Arc<Task>,
 }
 
@@ -108,7 +88,7 @@ impl Wake for ReadyFlag {
 
     fn wake_by_ref(self: &Arc<Self>) {
         self.rung.store(true, SeqCst);
-        if !self.task.in_turn.load(SeqCst) {
+        if !self.task.in_turn.load(SeqCst) && !self.is_watched.load(SeqCst) {
             self.task.waker.wake();
         }
     }
@@ -116,14 +96,14 @@ impl Wake for ReadyFlag {
 
 impl ReadyFlag {
     fn new(task: &Arc<Task>) -> Arc<Self> {
-        Arc::new(Self { rung: AtomicBool::new(true), task: task.clone() })
+        Arc::new(Self { rung: AtomicBool::new(true), is_watched: AtomicBool::new(false), task: task.clone() })
     }
 
-    fn take_ring(&self) -> bool {
+    pub(super) fn take_ring(&self) -> bool {
         self.rings() && self.rung.swap(false, SeqCst)
     }
 
-    fn rings(&self) -> bool {
+    pub(super) fn rings(&self) -> bool {
         self.rung.load(SeqCst)
     }
 }
@@ -131,13 +111,13 @@ impl ReadyFlag {
 /// The task of a connection. `C` is hyper's connection over the [`CoalescingStream`], with the
 /// [`StreamExecutor`] as its executor.
 pub struct ConnectionTask<C, S> {
-    connection: Pin<Box<C>>,
-    wire: CoalescingStream<S>,
-    begun: StreamExecutor,
+    shared: Arc<SharedConnection<C, S>>,
     streams: FuturesUnordered<TimeSlicedStream>,
     task: Arc<Task>,
     connection_bell: Arc<ReadyFlag>,
     streams_bell: Arc<ReadyFlag>,
+    opener: Option<LaneOpener<C, S>>,
+    urgent_lane: Option<UrgentLane>,
     /// The connection's result, held while its last bytes are flushed.
     ended: Option<Result<(), BoxError>>,
 }
@@ -149,16 +129,31 @@ where
 {
     pub fn new(connection: C, wire: CoalescingStream<S>, begun: StreamExecutor) -> Self {
         let task = Arc::<Task>::default();
+        let (connection_bell, streams_bell) = (ReadyFlag::new(&task), ReadyFlag::new(&task));
         Self {
-            connection: Box::pin(connection),
-            wire,
-            begun,
+            shared: SharedConnection::new(connection, wire, begun, &connection_bell, &streams_bell),
             streams: FuturesUnordered::new(),
-            connection_bell: ReadyFlag::new(&task),
-            streams_bell: ReadyFlag::new(&task),
+            connection_bell,
+            streams_bell,
             task,
+            opener: None,
+            urgent_lane: None,
             ended: None,
         }
+    }
+
+    /// Lets [`StreamExecutor::open_urgent_lane`] start a second task on `runtime`. `move_socket` must make that
+    /// runtime report the socket's readiness.
+    pub fn with_urgent_runtime(
+        self,
+        runtime: Option<Handle>,
+        move_socket: fn(&mut S, &Handle) -> io::Result<()>,
+    ) -> Self
+    where
+        C: Send + 'static,
+        S: Send + 'static,
+    {
+        Self { opener: runtime.map(|runtime| LaneOpener::new(runtime, move_socket)), ..self }
     }
 
     /// Runs until the connection ends. Once `ending` is ready, `end` is called to start a graceful shutdown.
@@ -179,7 +174,7 @@ where
             if ended.is_pending()
                 && let Some(end) = end.take_if(is_time)
             {
-                end(self.connection.as_mut());
+                self.shared.with_connection(|connection| end(connection.future.as_mut()));
                 self.connection_bell.wake_by_ref();
             }
             ended
@@ -210,16 +205,18 @@ where
     fn turn(&mut self, connection_waker: &Waker) -> bool {
         let streams_waker = Waker::from(self.streams_bell.clone());
         for _ in 0..MAX_ROUNDS {
-            let is_late = self.streams_bell.take_ring() && self.run_streams(&streams_waker);
+            let is_late = self.streams_bell.take_ring() && {
+                let begun = std::mem::take(&mut self.shared.begun.lock().ordinary);
+                begun.into_iter().for_each(|stream| self.add(stream));
+                self.run_streams(&streams_waker)
+            };
             if self.connection_bell.take_ring() {
-                let cx = &mut Context::from_waker(connection_waker);
-                if let Poll::Ready(ended) = self.connection.as_mut().poll(cx) {
-                    self.ended = Some(ended);
+                self.ended = self.shared.with_connection(|connection| {
+                    self.shared.poll_connection(connection, connection_waker);
+                    connection.result.take()
+                });
+                if self.ended.is_some() {
                     return false;
-                }
-                for stream in self.begun.take() {
-                    self.add(stream);
-                    self.streams_bell.rung.store(true, SeqCst);
                 }
             }
             if is_late || (!self.streams_bell.rings() && !self.connection_bell.rings()) {
@@ -247,9 +244,17 @@ where
             is_late = this.turn(&waker);
             if this.ended.is_some() {
                 this.streams.clear();
+                this.urgent_lane = None;
             }
         }
-        let sent = this.wire.poll_send(&mut Context::from_waker(&waker));
+        let sent =
+            this.shared.with_connection(|_| this.shared.wire.poll_send(&mut Context::from_waker(&waker)));
+        if this.ended.is_none()
+            && this.urgent_lane.is_none()
+            && let Some(opener) = &this.opener
+        {
+            this.urgent_lane = opener.open_if_requested(&this.shared);
+        }
         this.task.in_turn.store(false, SeqCst);
         if let Poll::Ready(Err(error)) = sent {
             return Poll::Ready(Err(error.into()));
@@ -272,6 +277,7 @@ where
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
     use hyper::rt::Executor as _;
 
     use super::*;

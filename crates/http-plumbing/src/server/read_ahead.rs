@@ -33,6 +33,10 @@ impl<S> ReadAhead<S> {
     pub fn new(stream: S) -> Self {
         Self { stream, buffer: Vec::new(), unread: 0..0 }
     }
+
+    pub fn get_mut(&mut self) -> &mut S {
+        &mut self.stream
+    }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {

@@ -133,7 +133,7 @@ pub async fn run(context: Arc<Context>, port: u16, tasks: Tasks) {
             let _ = tokio::time::timeout_at(deadline, readiness.wait_for(is_ready)).await;
         }
     }
-    tasks.vital("lease", lease::run(context.clone()));
+    tasks.urgent().vital("lease", lease::run(context.clone()));
     tasks.job("csi-node", crate::csi::create_csi_node(context.clone()));
     let mut reported = None;
     loop {

@@ -2,6 +2,9 @@
 //!
 //! A level may use its nominal seats (its share of the total), and may borrow lendable seats that other
 //! levels leave idle. Other requests wait in the level's [`Queues`].
+//!
+//! Heartbeats have as many seats again. A level's other requests hold theirs while they wait for a thread, so after a
+//! restart the nodes' watches would otherwise fill the queues of their own leases.
 
 mod metrics;
 mod request_dump;
@@ -65,6 +68,8 @@ struct LevelState {
     /// Seats in use.
     executing: u32,
     requests: u32,
+    /// The heartbeats that execute on seats of their own.
+    heartbeats: u32,
     waiting: usize,
     queues: Queues,
     schemas: BTreeMap<Arc<str>, SchemaCounts>,
@@ -90,6 +95,7 @@ pub struct Seat {
     level: Arc<str>,
     schema: Arc<str>,
     width: u32,
+    is_heartbeat_seat: bool,
     /// Set if the request was queued, with the time of its dispatch.
     turn: Option<(Turn, Instant)>,
 }
@@ -99,6 +105,7 @@ impl Drop for Seat {
         let mut state = self.levels.lock();
         state.vacate(&self.level, |room| {
             room.leave(&self.schema, self.width);
+            room.heartbeats -= u32::from(self.is_heartbeat_seat);
             if let Some((turn, began)) = self.turn.take() {
                 room.queues.end(turn, began.elapsed());
             }
@@ -114,6 +121,7 @@ pub struct Claim<'a> {
     pub flow: String,
     /// The number of seats; a level may grant fewer.
     pub width: u32,
+    pub is_heartbeat: bool,
     /// The user and the request, for the debug dump of queued requests.
     pub user: &'a UserInfo,
     pub info: &'a RequestInfo,
@@ -141,8 +149,21 @@ impl Levels {
     /// Acquires seats in a level, queuing if necessary.
     pub async fn enter(&self, claim: Claim<'_>, time_limit: Duration) -> Result<Seat, Refusal> {
         let (level, schema) = (claim.level, claim.schema);
+        let seat = |width, is_heartbeat_seat, turn| Seat {
+            levels: self.clone(),
+            level: level.clone(),
+            schema: schema.clone(),
+            width,
+            is_heartbeat_seat,
+            turn,
+        };
         let (turn, width) = {
             let mut state = self.lock();
+            if claim.is_heartbeat
+                && state.levels.get_mut(level).is_some_and(|room| room.begin_heartbeat(schema))
+            {
+                return Ok(seat(0, true, None));
+            }
             match state.enter(claim) {
                 Ok(turn) => turn,
                 Err(refusal) => {
@@ -151,9 +172,7 @@ impl Levels {
                 }
             }
         };
-        let seat =
-            |turn| Seat { levels: self.clone(), level: level.clone(), schema: schema.clone(), width, turn };
-        let Some(mut turn) = turn else { return Ok(seat(None)) };
+        let Some(mut turn) = turn else { return Ok(seat(width, false, None)) };
         // If the client disconnects while queued, it leaves a stale waiter, or seats that were just granted.
         // `abandoned` cleans up both.
         let mut abandoned = WaitGuard { levels: self, level, schema, width, turn: &mut turn, late: false };
@@ -165,7 +184,7 @@ impl Levels {
         match waited {
             Ok(Ok(turn)) => {
                 std::mem::forget(abandoned);
-                Ok(seat(Some((turn, Instant::now()))))
+                Ok(seat(width, false, Some((turn, Instant::now()))))
             }
             _ => {
                 abandoned.late = true;
@@ -280,7 +299,7 @@ impl Drop for WaitGuard<'_> {
 
 impl LevelState {
     fn stays(&self) -> bool {
-        self.current || self.executing > 0 || self.waiting > 0
+        self.current || self.requests > 0 || self.waiting > 0
     }
 
     fn leave(&mut self, schema: &str, width: u32) {
@@ -299,6 +318,16 @@ impl LevelState {
         seated.dispatched += 1;
         seated.seats += width;
         seated.requests += 1;
+    }
+
+    /// Takes one of the heartbeats' seats, if one is free.
+    fn begin_heartbeat(&mut self, schema: &Arc<str>) -> bool {
+        let is_free = self.heartbeats < self.nominal;
+        if is_free {
+            self.heartbeats += 1;
+            self.begin(schema, 0);
+        }
+        is_free
     }
 
     /// The most seats for one request: 15% of the nominal seats, and at most the nominal seats divided by the
@@ -446,7 +475,7 @@ mod tests {
     fn claim<'a>(level: &'a Arc<str>, schema: &'a Arc<str>) -> Claim<'a> {
         static USER: LazyLock<UserInfo> = LazyLock::new(UserInfo::default);
         static INFO: LazyLock<RequestInfo> = LazyLock::new(RequestInfo::default);
-        Claim { level, schema, flow: String::new(), width: 1, user: &USER, info: &INFO }
+        Claim { level, schema, flow: String::new(), width: 1, is_heartbeat: false, user: &USER, info: &INFO }
     }
 
     fn counts(levels: &Levels, name: &str) -> (u32, usize) {
@@ -463,6 +492,25 @@ mod tests {
         let enter = || crate::metrics::with_waits(levels.enter(claim(&only.name, &only.name), TIMEOUT));
         let (_seat, first) = enter().await;
         assert_eq!((first, enter().await.1), (Duration::ZERO, TIMEOUT));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn heartbeats_wait_only_for_heartbeats() {
+        let levels = Levels::new(2);
+        let only = level("only", 1, 0, Some(Queuing { queues: 1, hand: 1, length: 1 }));
+        levels.set([&only].into_iter());
+        let enter =
+            |is_heartbeat| levels.enter(Claim { is_heartbeat, ..claim(&only.name, &only.name) }, TIMEOUT);
+        let _others = (enter(false).await.ok().unwrap(), enter(false).await.ok().unwrap());
+        let mut queued = Box::pin(enter(false));
+        assert!(futures::poll!(&mut queued).is_pending());
+        assert_eq!(enter(false).await.err(), Some(Refusal::QueueFull));
+
+        let (first, _second) = (enter(true).await.ok().unwrap(), enter(true).await.ok().unwrap());
+        assert_eq!(enter(true).await.err(), Some(Refusal::QueueFull), "they have a limit too");
+        drop(first);
+        assert!(enter(true).await.is_ok());
+        assert_eq!(counts(&levels, "only"), (2, 1));
     }
 
     #[tokio::test]
@@ -551,6 +599,7 @@ mod tests {
                 level: "a".into(),
                 schema: "a".into(),
                 width: 1,
+                is_heartbeat_seat: false,
                 turn: None,
             });
         }

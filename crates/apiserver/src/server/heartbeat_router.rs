@@ -1,0 +1,50 @@
+//! Chooses which requests of an HTTP/2 connection run in its urgent lane.
+//!
+//! That is decided before a request is authenticated, so it follows from the connection's earlier requests. Its first
+//! heartbeat opens the lane. A client that has sent none never reaches the urgent runtime.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use http::{Request, Response, Version};
+use http_plumbing::server::StreamExecutor;
+
+use crate::flowcontrol::Heartbeat;
+
+pub(super) struct HeartbeatRouter {
+    executor: StreamExecutor,
+    /// For each shape, whether the last request was no heartbeat. A proxy's connection carries several users.
+    is_demoted: [AtomicBool; 2],
+}
+
+/// A request with a heartbeat's shape that has no response yet.
+pub(super) struct Candidate(Arc<HeartbeatRouter>, Heartbeat);
+
+impl HeartbeatRouter {
+    pub(super) fn new(executor: StreamExecutor) -> Arc<Self> {
+        Arc::new(Self { executor, is_demoted: Default::default() })
+    }
+
+    /// Call it from hyper's service, for each request.
+    pub(super) fn route<B>(self: &Arc<Self>, request: &Request<B>) -> Option<Candidate> {
+        let shape = Heartbeat::shape_of(request.method(), request.uri().path())?;
+        if request.version() != Version::HTTP_2 {
+            return None;
+        }
+        if !self.is_demoted[shape as usize].load(Relaxed) {
+            self.executor.mark_urgent();
+        }
+        Some(Candidate(self.clone(), shape))
+    }
+}
+
+impl Candidate {
+    pub(super) fn complete<B>(self, response: &Response<B>) {
+        let Candidate(router, shape) = self;
+        let is_heartbeat = response.extensions().get::<Heartbeat>().is_some();
+        router.is_demoted[shape as usize].store(!is_heartbeat, Relaxed);
+        if is_heartbeat {
+            router.executor.open_urgent_lane();
+        }
+    }
+}
