@@ -1,15 +1,21 @@
 //! The node lifecycle controller. It marks a node's conditions as Unknown when its heartbeats stop, and
 //! taints unhealthy nodes to keep pods away or evict them. `tainteviction` does the evicting.
+//!
+//! Informer events update the `tracker`. A periodic pass visits the nodes that have changed, are unhealthy or have
+//! fallen silent. `stall` keeps it from blaming nodes for a slow control plane.
 
 mod plan;
 mod rate;
+mod stall;
+mod tracker;
+mod writes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use api::coordination::v1::Lease;
-use api::core::v1::{Node, ObjectReference, Taint};
-use client::{Client, Event, EventType, Key, ListParams, Patch, Recorder, Store, WorkQueue, key_of};
+use api::core::v1::Node;
+use client::{Client, Event, Key, ListParams, Patch, Recorder, Store, WorkQueue, key_of};
 use futures::{StreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::Instant;
@@ -21,13 +27,13 @@ use crate::error::ErrorContext;
 use crate::metrics::Metric;
 use crate::pods::BY_NODE;
 use crate::{Result, pods};
-use plan::{Health, NoExecuteAction, Zone};
+use plan::{NoExecuteAction, Zone};
 use rate::ZoneState;
+use tracker::{Tracker, ZoneCounts};
 
 const WORKERS: usize = 8;
-const LEASES: &str = "kube-node-lease";
-/// The number of attempts to write a node's taints on conflicts.
-const MAX_WRITE_ATTEMPTS: u32 = 5;
+const NODE_LEASES: &str = "kube-node-lease";
+const CONTROL_PLANE_LEASES: &str = "kube-system";
 
 const ZONE_HEALTH: Metric =
     Metric::gauge("node_collector_zone_health", "Percentage of ready nodes per zone.");
@@ -53,6 +59,11 @@ pub(crate) fn start(context: &Context) {
     let leases = context.informers.get::<Lease>();
     let all_pods = context.informers.get::<Pod>();
     pods::index_by_node(&all_pods);
+    let started = (context.clock.now(), Instant::now());
+    let [grace, startup_grace] =
+        [context.config.node_monitor_grace_period, context.config.node_startup_grace_period]
+            .map(|period| SignedDuration::try_from(period).unwrap_or(SignedDuration::MAX));
+    let tracker = Tracker::new(grace, startup_grace, started.0);
     let controller = Arc::new(Controller {
         client: context.client.clone(),
         context: context.clone(),
@@ -60,15 +71,18 @@ pub(crate) fn start(context: &Context) {
         nodes: nodes.store().clone(),
         leases: leases.store().clone(),
         pods: all_pods.store().clone(),
-        state: Mutex::default(),
-        started: (context.clock.now(), Instant::now()),
+        state: Mutex::new(State { tracker, zones: BTreeMap::new(), all_lost: false }),
+        started,
     });
+    let this = controller.clone();
+    leases.add_handler(move |event| this.on_lease(event));
     let queue = WorkQueue::new();
-    let (into, of) = (queue.clone(), context.clone());
+    let (into, this) = (queue.clone(), controller.clone());
     nodes.add_handler(move |event| {
+        this.on_node(event);
         let node = &**event.object();
         // Heartbeats arrive every few seconds, and most need no sync.
-        if plan::taints(node, true, NoExecuteAction::Leave, &of.now()).is_some()
+        if plan::taints(node, true, NoExecuteAction::Leave, &this.context.now()).is_some()
             || !plan::labels(node).is_empty()
         {
             into.add(key_of(node));
@@ -81,14 +95,15 @@ pub(crate) fn start(context: &Context) {
     });
     // A pod that is bound to an already not-ready node was not marked with the others.
     let bound = WorkQueue::new();
-    let into = bound.clone();
+    let (into, this) = (bound.clone(), controller.clone());
     all_pods.add_handler(move |event| {
         let moved = match event {
             Event::Added(_) => true,
             Event::Updated { old, new } => pods::node_name(old) != pods::node_name(new),
             Event::Deleted(_) => false,
         };
-        if moved && !pods::node_name(event.object()).is_empty() {
+        // The pod is in the store by now, so it is found if its node is lost later.
+        if moved && this.is_on_lost_node(event.object()) {
             into.add(key_of(&**event.object()));
         }
     });
@@ -102,6 +117,7 @@ pub(crate) fn start(context: &Context) {
         if !wait.wait_for_sync().await {
             return;
         }
+        controller.state().tracker.stalls.start(controller.steady_now());
         loop {
             let next = Instant::now() + wait.config.node_monitor_period;
             let mut lost = controller.monitor().await;
@@ -125,13 +141,8 @@ struct Controller {
     started: (Timestamp, Instant),
 }
 
-#[derive(Default)]
 struct State {
-    health: BTreeMap<String, Health>,
-    /// Uids of the nodes known so far.
-    known: BTreeMap<String, String>,
-    /// Nodes whose pods may not all have been marked as not ready.
-    unmarked: BTreeSet<String>,
+    tracker: Tracker,
     zones: BTreeMap<String, ZoneState>,
     /// No node in any zone is ready. It is more likely that this process is cut off.
     all_lost: bool,
@@ -147,6 +158,54 @@ impl Controller {
     fn steady_now(&self) -> Timestamp {
         let (began, since) = self.started;
         began.saturating_add(since.elapsed()).unwrap_or(began)
+    }
+
+    fn observe(&self, tracker: &mut Tracker, node: &Node) {
+        let renewed = self.leases.get(NODE_LEASES, name(node)).and_then(|lease| plan::renewed(&lease));
+        tracker.observe(node, renewed, self.steady_now());
+    }
+
+    fn on_node(&self, event: &Event<Node>) {
+        let node = &**event.object();
+        let (name, uid) = (name(node), uid(node));
+        if let Event::Deleted(_) = event {
+            self.state().tracker.forget(name);
+            return self.event(
+                name,
+                uid,
+                "RemovingNode",
+                format!("Node {name} event: Removing Node {name} from Controller"),
+            );
+        }
+        self.observe(&mut self.state().tracker, node);
+        if let Event::Added(_) = event {
+            self.event(
+                name,
+                uid,
+                "RegisteredNode",
+                format!("Node {name} event: Registered Node {name} in Controller"),
+            );
+        }
+    }
+
+    fn on_lease(&self, event: &Event<Lease>) {
+        let (lease, now) = (&**event.object(), self.steady_now());
+        let (renewed, tracker) = (plan::renewed(lease), &mut self.state().tracker);
+        if let Event::Updated { old, .. } = event
+            && let (Some(before), Some(renewed)) = (plan::renewed(old), renewed)
+            && before != renewed
+        {
+            let own_interval =
+                (namespace(lease) == CONTROL_PLANE_LEASES).then(|| renewed.duration_since(before));
+            if tracker.stalls.record_renewal(own_interval, now) {
+                tracing::warn!(
+                    "no Lease was seen to change for a while; nodes get more time to renew theirs"
+                );
+            }
+        }
+        if namespace(lease) == NODE_LEASES && !matches!(event, Event::Deleted(_)) {
+            tracker.observe_lease(name(lease), renewed, now);
+        }
     }
 
     /// Syncs the NoSchedule taints, which follow conditions at once, and the deprecated labels.
@@ -167,54 +226,71 @@ impl Controller {
         }
     }
 
-    async fn sync_pod(&self, key: Key) -> Result<()> {
-        let Some(pod) = self.pods.get_key(&key) else { return Ok(()) };
-        let node = pods::node_name(&pod);
-        let is_known = self.state().health.contains_key(node);
-        let Some(node) = self.nodes.get("", node).filter(|_| is_known) else { return Ok(()) };
-        match plan::ready(&node) {
-            None | Some("True") => Ok(()),
-            Some(_) => self.mark_pod(&pod).await,
-        }
+    fn is_on_lost_node(&self, pod: &Pod) -> bool {
+        let node = self.nodes.get("", pods::node_name(pod));
+        node.is_some_and(|node| !matches!(plan::ready(&node), None | Some("True")))
     }
 
-    /// Checks all nodes. Returns those that need a NoExecute taint and do not have it yet.
-    async fn monitor(&self) -> Vec<Node> {
+    async fn sync_pod(&self, key: Key) -> Result<()> {
+        let Some(pod) = self.pods.get_key(&key) else { return Ok(()) };
+        if pods::is_ready(&pod)
+            && self.is_on_lost_node(&pod)
+            && self.is_still_lost(pods::node_name(&pod)).await?
+        {
+            self.mark_pod(&pod).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks the nodes that are due. Returns those that need a NoExecute taint and do not have it yet.
+    async fn monitor(&self) -> Vec<Arc<Node>> {
         let begun = Instant::now();
-        let nodes = self.nodes.list();
-        self.note_membership(&nodes);
-        let checks = stream::iter(nodes).map(|node| async move {
-            let begun = Instant::now();
-            let checked = self.check(&node).await;
-            self.context.metrics.took(&CHECK_TIME, &[], begun);
-            if let Err(error) = &checked {
-                tracing::warn!(node = name(&*node), error = %error.chain(), "failed to update the node's health");
-            }
-            checked.ok()
-        });
-        let seen: Vec<Node> = checks.buffered(WORKERS).filter_map(std::future::ready).collect().await;
-        let (entered, left) = self.judge_zones(&seen);
-        if entered {
-            tracing::info!("no node is ready; pausing evictions until one is");
-        }
-        if left {
-            let now = self.steady_now();
-            self.state().health.values_mut().for_each(|health| health.at = now);
-        }
+        let due = self.state().tracker.due(self.steady_now());
+        let checks = stream::iter(due).map(|node| self.timed_check(node));
+        let seen: Vec<Arc<Node>> = checks.buffered(WORKERS).filter_map(std::future::ready).collect().await;
+        let execute = if self.judge_zones() {
+            NoExecuteAction::Remove
+        } else {
+            NoExecuteAction::Follow { may_add: false }
+        };
         for node in &seen {
-            let execute = if self.state().all_lost {
-                NoExecuteAction::Remove
-            } else {
-                NoExecuteAction::Follow { may_add: false }
-            };
+            tokio::task::consume_budget().await;
             self.taint(node, execute).await;
         }
         self.context.metrics.took(&PASS_TIME, &[], begun);
-        seen.into_iter().filter(plan::wants_new_taint).collect()
+        seen.into_iter().filter(|node| plan::wants_new_taint(node)).collect()
+    }
+
+    /// Returns the node's newest known state, unless it is gone, needs nothing more, or could not be checked.
+    async fn timed_check(&self, node: Arc<str>) -> Option<Arc<Node>> {
+        tokio::task::consume_budget().await;
+        let begun = Instant::now();
+        let checked = self.check(self.refresh(&node)?).await;
+        self.context.metrics.took(&CHECK_TIME, &[], begun);
+        checked.inspect_err(|error| tracing::warn!(node = &*node, error = %error.chain(), "failed to update the node's health")).ok()
+    }
+
+    /// Brings a node's record up to date with the cache, and lets a healthy node rest. Returns any other.
+    fn refresh(&self, node: &str) -> Option<Arc<Node>> {
+        // Under one lock, so that this never overwrites what a handler has recorded later.
+        let tracker = &mut self.state().tracker;
+        let cached = self.nodes.get("", node)?;
+        self.observe(tracker, &cached);
+        let remove = NoExecuteAction::Remove;
+        let is_healthy = plan::ready(&cached) == Some("True")
+            && !tracker.is_unresponsive(node, self.steady_now())
+            && plan::taints(&cached, false, remove, &self.context.now()).is_none();
+        if is_healthy {
+            tracker.rest(node);
+        }
+        (!is_healthy).then_some(cached)
     }
 
     /// Taints unhealthy nodes at the rate that their zones allow. Returns when the next one may be tainted.
-    async fn taint_lost(&self, lost: &mut Vec<Node>) -> Option<Instant> {
+    async fn taint_lost(&self, lost: &mut Vec<Arc<Node>>) -> Option<Instant> {
+        if !self.state().tracker.stalls.may_taint(self.steady_now()) {
+            return None;
+        }
         let mut next: BTreeMap<String, Option<Instant>> = BTreeMap::new();
         let mut left = Vec::new();
         for node in std::mem::take(lost) {
@@ -242,164 +318,73 @@ impl Controller {
         next.into_values().flatten().min()
     }
 
-    /// Updates the NoExecute taints, retrying on the latest state if the node has changed.
-    async fn taint(&self, node: &Node, execute: NoExecuteAction) {
-        let mut node = node.clone();
-        for _ in 0..MAX_WRITE_ATTEMPTS {
-            let Some(taints) = plan::taints(&node, false, execute, &self.context.now()) else { return };
-            let error = match self.write_taints(&node, taints).await {
-                Ok(()) => return,
-                Err(error) => error,
-            };
-            match self.client.get::<Node>("", name(&node)).await {
-                Ok(newest) if error.is_conflict() => node = newest,
-                _ => {
-                    let node = name(&node);
-                    tracing::debug!(node, error = %error.chain(), "failed to write the node's taints; retrying in the next pass");
-                    return;
-                }
-            }
-        }
-    }
-
-    fn note_membership(&self, nodes: &[Arc<Node>]) {
-        let mut state = self.state();
-        let now: BTreeMap<String, String> =
-            nodes.iter().map(|node| (name(&**node).to_owned(), uid(&**node).to_owned())).collect();
-        let before = std::mem::replace(&mut state.known, now.clone());
-        state.health.retain(|name, _| now.get(name).is_some_and(|uid| before.get(name) == Some(uid)));
-        state.unmarked.retain(|name| now.contains_key(name));
-        drop(state);
-        for (name, uid) in now.iter().filter(|(name, _)| !before.contains_key(*name)) {
-            self.event(
-                name,
-                uid,
-                "RegisteredNode",
-                format!("Node {name} event: Registered Node {name} in Controller"),
-            );
-        }
-        for (name, uid) in before.iter().filter(|(name, _)| !now.contains_key(*name)) {
-            self.event(
-                name,
-                uid,
-                "RemovingNode",
-                format!("Node {name} event: Removing Node {name} from Controller"),
-            );
-        }
-    }
-
-    /// Updates one node's health record and its conditions.
-    async fn check(&self, node: &Node) -> Result<Node> {
-        let now = self.steady_now();
-        let renewed = self.leases.get(LEASES, name(node)).and_then(|lease| plan::renewed(&lease));
-        let health = {
-            let mut state = self.state();
-            // The previous leader may have stopped after marking the node but before marking its pods.
-            if !state.health.contains_key(name(node)) && plan::ready(node) == Some("Unknown") {
-                state.unmarked.insert(name(node).to_owned());
-            }
-            let health = plan::observe(state.health.get(name(node)), node, renewed, now);
-            state.health.insert(name(node).to_owned(), health.clone());
-            health
-        };
-        let config = &self.context.config;
-        let grace = match plan::ready(node) {
-            None => config.node_startup_grace_period,
-            Some(_) => config.node_monitor_grace_period,
-        };
-        let grace = SignedDuration::try_from(grace).unwrap_or(SignedDuration::MAX);
-        let was_ready = plan::ready(node) == Some("True");
-        let mut node = node.clone();
-        if plan::is_unresponsive(&health, grace, now)
+    /// Marks a node that has fallen silent, and its pods.
+    async fn check(&self, mut node: Arc<Node>) -> Result<Arc<Node>> {
+        let is_unresponsive =
+            |node: &Node| self.state().tracker.is_unresponsive(name(node), self.steady_now());
+        let set_unmarked = |node: &Node, value| self.state().tracker.set_unmarked_pods(name(node), value);
+        let was_ready = plan::ready(&node) == Some("True");
+        if is_unresponsive(&node)
             && let Some(status) = plan::unknown(&node, &self.context.now())
-            && !self.has_renewed_unseen(name(&node)).await?
+            && !self.has_renewed_unseen(name(&*node)).await?
+            // Again, since a stall may have begun during that request.
+            && is_unresponsive(&node)
         {
-            node.status = Some(status);
             // A failed write may still have been applied, and then no later pass sees the transition from
             // ready.
             if was_ready {
-                self.state().unmarked.insert(name(&node).to_owned());
+                set_unmarked(&node, true);
             }
-            node = self.client.update_status(&node).await.doing(|| "writing the node's status".into())?;
+            node = Arc::new(self.write_conditions(&node, status).await?);
+            // The zones are judged in this pass, before the informer has the write.
+            let tracker = &mut self.state().tracker;
+            if tracker.knows(name(&*node)) {
+                self.observe(tracker, &node);
+            }
         }
-        let lost = was_ready && plan::ready(&node) != Some("True");
-        if lost {
-            let message = format!("Node {} status is now: NodeNotReady", name(&node));
-            self.event(name(&node), uid(&node), "NodeNotReady", message);
+        if plan::ready(&node) == Some("True") {
+            return Ok(node);
+        }
+        if was_ready {
+            let message = format!("Node {} status is now: NodeNotReady", name(&*node));
+            self.event(name(&*node), uid(&*node), "NodeNotReady", message);
         }
         // A kubelet that itself reports its node as not ready still updates its own pods.
-        let again = self.state().unmarked.remove(name(&node)) && plan::ready(&node) != Some("True");
-        if (lost || again) && !self.mark_pods(&node).await {
-            self.state().unmarked.insert(name(&node).to_owned());
+        if set_unmarked(&node, false)
+            && let Err(error) = self.mark_pods(name(&*node), was_ready).await
+        {
+            tracing::warn!(node = name(&*node), error = %error.chain(), "failed to mark pods as not ready; retrying in the next pass");
+            set_unmarked(&node, true);
         }
         Ok(node)
     }
 
-    /// Reads the node's Lease from the API server, in case this process missed the renewals. It uses the
-    /// informers' client and a list, because upstream's RBAC roles allow nothing else.
-    async fn has_renewed_unseen(&self, node: &str) -> Result<bool> {
-        let named = ListParams::fields(format!("metadata.name={node}"));
-        let found = self.context.informers.client().list::<Lease>(LEASES, &named).await;
-        let renewed =
-            found.doing(|| "getting the node's lease".into())?.items.first().and_then(plan::renewed);
-        Ok(self
-            .state()
-            .health
-            .get_mut(node)
-            .is_some_and(|health| health.is_revived_by(renewed, self.steady_now())))
-    }
-
-    /// Marks the pods of an unreachable node as not ready. Returns false if some could not be marked.
-    async fn mark_pods(&self, node: &Node) -> bool {
-        let mut all = true;
-        for pod in self.pods.by_index(BY_NODE, name(node)) {
-            if let Err(error) = self.mark_pod(&pod).await {
-                tracing::warn!(pod = name(&*pod), error = %error.chain(), "failed to mark the pod as not ready; retrying in the next pass");
-                all = false;
+    /// Marks the pods of an unreachable node as not ready. After a failure it goes on, and returns the first.
+    async fn mark_pods(&self, node: &str, was_just_marked: bool) -> Result<()> {
+        let mut ready = self.pods.by_index(BY_NODE, node);
+        ready.retain(|pod| pods::is_ready(pod));
+        let mut result = Ok(());
+        if was_just_marked || (!ready.is_empty() && self.is_still_lost(node).await?) {
+            for pod in ready {
+                result = result.and(self.mark_pod(&pod).await);
             }
         }
-        all
+        result
     }
 
-    async fn mark_pod(&self, pod: &Pod) -> Result<()> {
-        if !pods::is_ready(pod) {
-            return Ok(());
-        }
-        let change = json!({"metadata": {"uid": uid(pod)}, "status": {"conditions": [
-            {"type": "Ready", "status": "False", "lastTransitionTime": self.context.now()}]}});
-        match self.client.patch_status::<Pod>(namespace(pod), name(pod), &Patch::Strategic(change)).await {
-            Ok(_) => {
-                self.recorder.event(pod, EventType::Warning, "NodeNotReady", "Node is not ready");
-                Ok(())
-            }
-            Err(error) if error.is_not_found() => Ok(()),
-            Err(error) => Err(error).doing(|| format!("marking pod {} as not ready", name(pod))),
-        }
-    }
-
-    /// Computes the zones' states. Returns whether the cluster has just entered full disruption, and whether
-    /// it has just left it.
-    fn judge_zones(&self, nodes: &[Node]) -> (bool, bool) {
-        let mut counts: BTreeMap<String, (usize, usize)> = BTreeMap::new();
-        for node in nodes {
-            // A zone gets a rate limiter even if all its nodes are excluded.
-            let count = counts.entry(plan::zone_of(node)).or_default();
-            let labels = node.metadata.labels.as_ref();
-            if labels.is_some_and(|l| l.contains_key("node.kubernetes.io/exclude-disruption")) {
-                continue;
-            }
-            if plan::ready(node) == Some("True") { count.0 += 1 } else { count.1 += 1 }
-        }
+    /// Sets the zones' eviction rates. Returns whether the cluster is in full disruption.
+    fn judge_zones(&self) -> bool {
         let config = &self.context.config;
-        let mut state = self.state();
-        for gone in state.zones.keys().filter(|zone| !counts.contains_key(*zone)) {
+        let State { tracker, zones, all_lost: was_all_lost } = &mut *self.state();
+        let counts = &tracker.zones;
+        for gone in zones.keys().filter(|zone| !counts.contains_key(*zone)) {
             self.show_zone(gone, 0, 0);
         }
-        state.zones.retain(|zone, _| counts.contains_key(zone));
-        let all_lost = counts.values().all(|(ready, _)| *ready == 0)
-            && counts.values().any(|(_, not_ready)| *not_ready > 0);
-        for (zone, (ready, not_ready)) in counts {
-            self.show_zone(&zone, ready, not_ready);
+        zones.retain(|zone, _| counts.contains_key(zone));
+        let all_lost =
+            counts.values().all(|zone| zone.ready == 0) && counts.values().any(|zone| zone.not_ready > 0);
+        for (zone, &ZoneCounts { ready, not_ready, .. }) in counts {
+            self.show_zone(zone, ready, not_ready);
             let judged = plan::zone(ready, not_ready, config.unhealthy_zone_threshold);
             let rate = match judged {
                 _ if all_lost => 0.0,
@@ -410,10 +395,14 @@ impl Controller {
                 Zone::Partial => 0.0,
             };
             let now = Instant::now();
-            state.zones.entry(zone).or_insert_with(|| ZoneState::new(now)).set_rate(rate, now);
+            zones.entry(zone.clone()).or_insert_with(|| ZoneState::new(now)).set_rate(rate, now);
         }
-        let before = std::mem::replace(&mut state.all_lost, all_lost);
-        (all_lost && !before, before && !all_lost)
+        match (std::mem::replace(was_all_lost, all_lost), all_lost) {
+            (false, true) => tracing::info!("no node is ready; pausing evictions until one is"),
+            (true, false) => tracker.stalls.record_end_of_disruption(self.steady_now()),
+            _ => {}
+        }
+        all_lost
     }
 
     fn show_zone(&self, zone: &str, ready: usize, not_ready: usize) {
@@ -423,27 +412,5 @@ impl Controller {
         self.context.metrics.set(&ZONE_SIZE, &labels, size as f64);
         self.context.metrics.set(&UNHEALTHY, &labels, not_ready as f64);
         self.context.metrics.add(&EVICTIONS, &labels, 0);
-    }
-
-    async fn write_taints(&self, node: &Node, taints: Vec<Taint>) -> Result<()> {
-        let taints = if taints.is_empty() { json!(null) } else { json!(taints) };
-        // Taints are an atomic list, so the patch is conditional on the observed resourceVersion.
-        let change = json!({"metadata": {"resourceVersion": node.metadata.resource_version, "uid": uid(node)},
-            "spec": {"taints": taints}});
-        match self.client.patch::<Node>("", name(node), &Patch::Merge(change)).await {
-            Err(error) if error.is_not_found() => Ok(()),
-            result => result.map(|_| ()).doing(|| format!("tainting node {}", name(node))),
-        }
-    }
-
-    fn event(&self, name: &str, uid: &str, reason: &str, message: String) {
-        let about = ObjectReference {
-            api_version: Some("v1".into()),
-            kind: Some("Node".into()),
-            name: Some(name.into()),
-            uid: Some(uid.into()),
-            ..ObjectReference::default()
-        };
-        self.recorder.record(about, EventType::Normal, reason, message);
     }
 }

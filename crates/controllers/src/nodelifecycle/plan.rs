@@ -36,6 +36,16 @@ pub(super) struct Health {
 }
 
 impl Health {
+    /// Records the Lease's renew time as the informer has it. Returns whether it is a new heartbeat.
+    pub(super) fn renew(&mut self, renewed: Option<Timestamp>, now: Timestamp) -> bool {
+        // An earlier time is a renewal too: the node's clock was set back.
+        let is_news = renewed.is_some() && renewed != self.renewed;
+        if is_news {
+            (self.renewed, self.unseen, self.at) = (renewed, None, now);
+        }
+        is_news
+    }
+
     /// Records the Lease's renew time as read from the API server. Returns whether it is a new heartbeat.
     pub(super) fn is_revived_by(&mut self, renewed: Option<Timestamp>, now: Timestamp) -> bool {
         let is_news = ![None, self.renewed, self.unseen].contains(&renewed);
@@ -65,10 +75,12 @@ pub(super) fn observe(
 ) -> Health {
     let heartbeat =
         condition(node.status.as_ref(), "Ready").and_then(|ready| ready.last_heartbeat_time.clone());
-    // An earlier time is a renewal too: the node's clock was set back.
-    let same_lease = |before: &Health| renewed.is_none() || before.renewed == renewed;
     match before {
-        Some(before) if before.heartbeat == heartbeat && same_lease(before) => before.clone(),
+        Some(before) if before.heartbeat == heartbeat => {
+            let mut health = before.clone();
+            health.renew(renewed, now);
+            health
+        }
         // For a node that has never reported, the startup grace period counts from its creation.
         None if heartbeat.is_none() && renewed.is_none() => {
             let created = node.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
