@@ -178,6 +178,17 @@ impl Cluster {
         }
     }
 
+    /// Tells most members that `id` is down, whether or not it is.
+    pub fn report_down(&mut self, id: u64) {
+        self.log(format!("{id:x} is reported down"));
+        for (_, node) in self.nodes.iter_mut().filter(|(other, _)| **other != id) {
+            if let Some(running) = node.running.as_mut().filter(|_| !self.random.one_in(4)) {
+                running.mailbox.report_down(id);
+                running.awake = true;
+            }
+        }
+    }
+
     /// Advances time by one step.
     pub fn step(&mut self) -> Result<(), String> {
         self.now += STEP;

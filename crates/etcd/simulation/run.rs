@@ -158,6 +158,9 @@ impl World {
             Some(leader) if self.random.one_in(3) => leader,
             _ => *self.random.pick(&ids),
         };
+        if self.random.one_in(2) {
+            self.cluster.report_down(id);
+        }
         let pause = Duration::from_millis(self.random.below(4000));
         let now = self.cluster.now;
         let random = &mut self.random;
