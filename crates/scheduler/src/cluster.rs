@@ -1,6 +1,7 @@
 //! The scheduler's cache of the cluster: nodes with their pods, including assumed pods whose binding the API
 //! server has not confirmed yet.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use crate::census::{Census, CountHandle, CountQuery};
 use crate::node::{Node, NodeId, NodeInfo};
 use crate::nominator::Nominator;
+use crate::plugins::node_affinity::possible_nodes;
 use crate::pod::{PodInfo, Uid, Volume};
 use crate::topology::{Topology, TopologyKey};
 
@@ -33,6 +35,8 @@ pub struct Cluster {
     claims: Map<(Box<str>, Box<str>), usize>,
     /// By reference.
     images: Map<Box<str>, Image>,
+    /// The number of placed pods for each priority.
+    priorities: BTreeMap<i32, usize>,
     changes: Changes,
 }
 
@@ -51,10 +55,14 @@ struct Placement {
     assumed: bool,
 }
 
+fn existing<'a>(nodes: impl Iterator<Item = &'a NodeInfo>) -> impl Iterator<Item = &'a NodeInfo> {
+    nodes.inspect(|_| crate::work::visit()).filter(|node| node.exists)
+}
+
 impl Cluster {
     /// The nodes that exist.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeInfo> {
-        self.nodes.iter().filter(|node| node.exists)
+        existing(self.nodes.iter())
     }
 
     /// How many nodes exist.
@@ -72,6 +80,7 @@ impl Cluster {
     }
 
     pub fn node(&self, id: NodeId) -> &NodeInfo {
+        crate::work::visit();
         &self.nodes[id.index()]
     }
 
@@ -96,7 +105,7 @@ impl Cluster {
         match self.topology.find(label) {
             Some(key) => key,
             None => {
-                let nodes = self.nodes.iter().filter(|node| node.exists);
+                let nodes = existing(self.nodes.iter());
                 self.topology.add(label, nodes.map(|node| (node.id, &*node.node)))
             }
         }
@@ -118,7 +127,23 @@ impl Cluster {
 
     /// Registers a query, whose count is kept up to date from now on.
     pub fn count(&mut self, question: CountQuery) -> CountHandle {
-        self.census.count(question, &self.nodes, &self.topology)
+        if let Some(known) = self.census.find(&question) {
+            return known;
+        }
+        let lists = question.nodes.chooser().and_then(|template| possible_nodes(template, self));
+        let Cluster { nodes, census, topology, .. } = self;
+        match lists {
+            Some(lists) => {
+                let ids = (0..lists.len()).filter_map(|position| lists.get(position));
+                census.register(question, existing(ids.map(|id| &nodes[id.index()])), nodes.len(), topology)
+            }
+            None => census.register(question, existing(nodes.iter()), nodes.len(), topology),
+        }
+    }
+
+    /// The lowest priority of any placed pod.
+    pub fn lowest_priority(&self) -> Option<i32> {
+        self.priorities.keys().next().copied()
     }
 
     /// Sets the labels of a namespace. `None` removes it.
@@ -220,12 +245,19 @@ impl Cluster {
     fn pod_added(&mut self, id: NodeId, pod: &PodInfo) {
         self.census.pod_changed(id, pod, 1);
         self.count_claims(pod, true);
+        *self.priorities.entry(pod.template.priority).or_default() += 1;
         self.changes.add(id);
     }
 
     fn pod_removed(&mut self, id: NodeId, pod: &PodInfo) {
         self.census.pod_changed(id, pod, -1);
         self.count_claims(pod, false);
+        if let Entry::Occupied(mut pods) = self.priorities.entry(pod.template.priority) {
+            *pods.get_mut() -= 1;
+            if *pods.get() == 0 {
+                pods.remove();
+            }
+        }
         self.changes.add(id);
     }
 
@@ -243,7 +275,7 @@ impl Cluster {
             self.images.entry(image.clone()).or_insert(Image { size: *size, nodes: 0 }).nodes += 1;
         }
         self.topology.set_node(id, after);
-        self.census.node_changed(id, after, &self.topology);
+        self.census.node_changed(&self.nodes[id.index()], &self.topology);
         self.changes.add(id);
     }
 

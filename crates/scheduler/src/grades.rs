@@ -48,10 +48,6 @@ impl Grades {
         Grades { columns, scores, grades, table: Vec::new(), order, top: 0, highest, stale: false }
     }
 
-    pub fn clear(&mut self) {
-        *self = Grades::new(std::mem::take(&mut self.columns));
-    }
-
     /// The number of grades, including those without nodes.
     pub fn len(&self) -> usize {
         self.grades.len()

@@ -7,15 +7,17 @@
 //!
 //! # Caches
 //!
-//! A decision costs only what has changed since the last similar one.
+//! A decision costs only what has changed since the last similar one, and no more in a large cluster than in
+//! one of 1,000 nodes. `cycle/growth_tests.rs` counts that.
 //!
-//! - Each plugin declares what it reads ([`framework::Reach`]). [`ranking`] caches the results of single-node
-//!   plugins per pod template, in two bytes per node, and recomputes them only for changed nodes.
-//! - `census` counts pods per topology domain incrementally.
+//! - Each plugin declares what it reads ([`framework::Reach`]). `ranking` caches the results of single-node
+//!   plugins per pod template, for the nodes that it has evaluated, and recomputes them only for changed nodes.
+//! - [`census`] counts pods per topology domain incrementally.
 //! - For devices, the DynamicResources plugin's `pools` caches what a node can reach, and `ledger` what is in
 //!   use.
 //!
-//! **Invariant:** the caches change no decision. A fresh scheduler finds an equally good node.
+//! **Invariant:** the caches change no decision. A fresh scheduler rejects a pod with the same message, or finds
+//! an equally good node. If more nodes fit than are scored, either finds the best of a sample.
 
 pub mod advice;
 pub mod advisor;
@@ -40,6 +42,10 @@ pub mod trial;
 mod metrics;
 mod ranking;
 mod scheduler;
+mod sparse_vec;
+mod walk;
+mod window;
+mod work;
 
 pub use config::Config;
 pub use scheduler::{Error, Scheduler, View};

@@ -40,6 +40,11 @@ impl Nominator {
         self.nodes.get(&uid).map(|node| &**node)
     }
 
+    /// The names of the nodes that have nominated pods.
+    pub fn nodes(&self) -> impl Iterator<Item = &str> {
+        self.by_node.keys().map(|node| &**node)
+    }
+
     pub fn on(&self, node: &str) -> &[Arc<PodInfo>] {
         if self.by_node.is_empty() {
             return &[];

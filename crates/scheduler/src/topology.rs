@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
 
 use crate::node::{Node, NodeId};
 
@@ -18,6 +19,36 @@ pub struct Domain(pub u32);
 impl Domain {
     pub fn index(self) -> usize {
         self.0 as usize
+    }
+}
+
+/// Some nodes, as a snapshot that copies none of them. A node may occur twice.
+#[derive(Clone, Debug, Default)]
+pub struct NodeLists {
+    /// Each list with the number of nodes up to its end.
+    lists: Vec<(usize, Arc<Vec<NodeId>>)>,
+}
+
+impl NodeLists {
+    pub(crate) fn len(&self) -> usize {
+        self.lists.last().map_or(0, |(end, _)| *end)
+    }
+
+    pub(crate) fn get(&self, position: usize) -> Option<NodeId> {
+        let (end, list) = self.lists.get(self.lists.partition_point(|(end, _)| *end <= position))?;
+        Some(list[position + list.len() - end])
+    }
+
+    pub(crate) fn into_lists(self) -> impl Iterator<Item = Arc<Vec<NodeId>>> {
+        self.lists.into_iter().map(|(_, list)| list)
+    }
+}
+
+impl FromIterator<Arc<Vec<NodeId>>> for NodeLists {
+    fn from_iter<I: IntoIterator<Item = Arc<Vec<NodeId>>>>(lists: I) -> NodeLists {
+        let mut all = NodeLists::default();
+        lists.into_iter().for_each(|list| all.lists.push((all.len() + list.len(), list)));
+        all
     }
 }
 
@@ -38,45 +69,54 @@ pub struct Topology {
 #[derive(Debug, Default)]
 struct Key {
     domains: HashMap<Box<str>, Domain, BuildHasherDefault<DefaultHasher>>,
-    /// For each domain its value, and how many nodes are in it.
-    values: Vec<(Box<str>, usize)>,
+    /// For each domain its value and its nodes.
+    values: Vec<(Box<str>, Arc<Vec<NodeId>>)>,
     /// The domains without nodes.
     free: Vec<Domain>,
-    of_node: Vec<Option<Domain>>,
+    /// Each node's domain, and its position among the nodes of that.
+    of_node: Vec<Option<(Domain, u32)>>,
 }
 
 impl Key {
     fn set(&mut self, id: NodeId, value: Option<&str>) {
-        let domain = value.map(|value| self.enter(value));
+        let before = self.of_node.get(id.index()).copied().flatten();
+        if before.map(|(domain, _)| &*self.values[domain.index()].0) == value {
+            return;
+        }
         if self.of_node.len() <= id.index() {
-            if domain.is_none() {
-                return;
-            }
             self.of_node.resize(id.index() + 1, None);
         }
-        if let Some(before) = std::mem::replace(&mut self.of_node[id.index()], domain) {
-            self.leave(before);
+        let after = value.map(|value| self.enter(id, value));
+        if let Some((domain, position)) = before {
+            self.leave(domain, position);
         }
+        self.of_node[id.index()] = after;
     }
 
-    fn enter(&mut self, value: &str) -> Domain {
+    fn enter(&mut self, id: NodeId, value: &str) -> (Domain, u32) {
         if let Some(&domain) = self.domains.get(value) {
-            self.values[domain.index()].1 += 1;
-            return domain;
+            let nodes = Arc::make_mut(&mut self.values[domain.index()].1);
+            nodes.push(id);
+            return (domain, nodes.len() as u32 - 1);
         }
-        let domain = self.free.pop().unwrap_or_else(|| {
-            self.values.push(("".into(), 0));
-            Domain(u32::try_from(self.values.len() - 1).unwrap_or(u32::MAX))
-        });
-        self.values[domain.index()] = (value.into(), 1);
+        let entry = (value.into(), Arc::new(vec![id]));
+        let domain = self.free.pop().unwrap_or(Domain(self.values.len() as u32));
+        match self.values.get_mut(domain.index()) {
+            Some(free) => *free = entry,
+            None => self.values.push(entry),
+        }
         self.domains.insert(value.into(), domain);
-        domain
+        (domain, 0)
     }
 
-    fn leave(&mut self, domain: Domain) {
+    fn leave(&mut self, domain: Domain, position: u32) {
         let (value, nodes) = &mut self.values[domain.index()];
-        *nodes -= 1;
-        if *nodes == 0 {
+        let nodes = Arc::make_mut(nodes);
+        nodes.swap_remove(position as usize);
+        if let Some(moved) = nodes.get(position as usize) {
+            self.of_node[moved.index()] = Some((domain, position));
+        }
+        if nodes.is_empty() {
             self.domains.remove(&std::mem::take(value));
             self.free.push(domain);
         }
@@ -129,7 +169,13 @@ impl Topology {
 
     /// The domain that a node is in; `None` when it does not have the label.
     pub fn domain(&self, key: TopologyKey, node: NodeId) -> Option<Domain> {
-        *self.keys[key.0 as usize].of_node.get(node.index())?
+        self.keys[key.0 as usize].of_node.get(node.index())?.map(|(domain, _)| domain)
+    }
+
+    /// The nodes with this value of the key, if there are any.
+    pub(crate) fn nodes_with(&self, key: TopologyKey, value: &str) -> Option<Arc<Vec<NodeId>>> {
+        let key = &self.keys[key.0 as usize];
+        key.domains.get(value).map(|domain| key.values[domain.index()].1.clone())
     }
 
     /// How many numbers there are for the domains of the key, in use or not.

@@ -154,6 +154,11 @@ impl Change {
         self.after::<PodInfo>().is_some_and(|after| after.uid == pod.uid)
     }
 
+    /// The changed pod in its latest state, if the object is a pod.
+    pub(crate) fn pod(&self) -> Option<&PodInfo> {
+        self.after().or(self.before())
+    }
+
     /// The object as it was; absent when it is new.
     pub fn before<K: Any>(&self) -> Option<&K> {
         self.before.as_ref()?.downcast_ref()

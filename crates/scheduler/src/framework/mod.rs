@@ -2,27 +2,32 @@
 //!
 //! Everything up to Permit is synchronous and sees the current state of the cluster. Binding is asynchronous.
 
+mod diagnosis;
 mod event;
 mod handle;
 mod profile;
 mod rejection;
 mod state;
+mod verdicts;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 
+pub use diagnosis::Diagnosis;
 pub use event::{Action, Change, ClusterEvent, Resource};
 pub use handle::{Handle, WaitingPods};
 pub(crate) use handle::{has_unknown_outcome, is_retryable};
 pub use profile::{EnabledPlugin, Profile, Profiles};
-pub use rejection::{Code, Diagnosis, Rejection};
+pub use rejection::{Code, Rejection};
 pub use state::CycleState;
+pub(crate) use verdicts::{Verdict, Verdicts};
 
 use crate::cluster::Cluster;
 use crate::node::{NodeId, NodeInfo};
 use crate::pod::PodInfo;
+use crate::topology::NodeLists;
 
 /// The highest score a plugin gives; the lowest is 0.
 pub const MAX_NODE_SCORE: i64 = 100;
@@ -187,6 +192,23 @@ pub trait Plugin: Send + Sync {
     /// Whether one of [`Plugin::events`] really may help this pod (upstream's queueing hint).
     fn hint(&self, _pod: &PodInfo, _change: &Change) -> bool {
         true
+    }
+
+    /// Whether Filter and [`Plugin::hint`] give the same results for all pods with one template and group,
+    /// except a hint about the pod itself. One pod can then stand for all that wait.
+    fn judges_by_workload(&self) -> bool {
+        self.reach() == Reach::Node
+    }
+
+    /// The name of a node, if Filter rejects the pod on all others whatever changes.
+    fn only_node<'a>(&self, _pod: &'a PodInfo) -> Option<&'a str> {
+        None
+    }
+
+    /// For a [`Reach::Node`] plugin: some nodes that include all which Filter accepts now. Other nodes are
+    /// evaluated only to explain a failure.
+    fn possible_nodes(&self, _pod: &PodInfo, _cluster: &mut Cluster) -> Option<NodeLists> {
+        None
     }
 
     /// Whether the pod may enter the queue of pods to be scheduled.

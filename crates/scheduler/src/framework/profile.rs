@@ -150,7 +150,12 @@ impl Profile {
         }
     }
 
-    fn plugin(&self, name: &str) -> Option<&dyn Plugin> {
+    /// The only node that the pod can ever run on, if it names one.
+    pub(crate) fn only_node<'a>(&self, pod: &'a PodInfo) -> Option<&'a str> {
+        self.at(Point::Filter).find_map(|plugin| plugin.only_node(pod))
+    }
+
+    pub(crate) fn plugin(&self, name: &str) -> Option<&dyn Plugin> {
         let known = self.plugins.iter().find(|enabled| enabled.plugin.name() == name);
         known.map(|enabled| &*enabled.plugin)
     }
@@ -184,6 +189,7 @@ impl Profiles {
 
     /// Whether a change can help a pod that a plugin has rejected.
     pub(crate) fn may_help(&self, plugin: &str, pod: &PodInfo, change: &Change) -> bool {
+        crate::work::visit();
         let known = self.find(pod).and_then(|(_, profile)| profile.plugin(plugin));
         known.is_none_or(|plugin| {
             plugin.events().iter().any(|event| event.covers(change.event)) && plugin.hint(pod, change)

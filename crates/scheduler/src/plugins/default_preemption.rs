@@ -1,7 +1,6 @@
 //! DefaultPreemption: when a pod fits no node, evicts lower-priority pods to free one (upstream's
 //! `framework/preemption`).
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api::core::v1::Pod;
@@ -13,6 +12,7 @@ use tree::json;
 use super::budgets::Budgets;
 use super::dry_run_cache::DryRunCache;
 use crate::cluster::Cluster;
+use crate::cycle::MAX_SAMPLED_CLUSTER;
 use crate::extender::Candidate;
 use crate::framework::{
     Code, CycleState, Diagnosis, Handle, Plugin, Point, PostFilter, Profile, Reach, Rejection,
@@ -20,6 +20,7 @@ use crate::framework::{
 };
 use crate::node::{NodeId, NodeInfo};
 use crate::pod::PodInfo;
+use crate::walk::Walk;
 
 const NAME: &str = "DefaultPreemption";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
@@ -29,13 +30,25 @@ const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Args {
-    min_candidate_nodes_percentage: usize,
+    min_candidate_nodes_percentage: Option<usize>,
     min_candidate_nodes_absolute: usize,
 }
 
 impl Default for Args {
     fn default() -> Args {
-        Args { min_candidate_nodes_percentage: 10, min_candidate_nodes_absolute: 100 }
+        Args { min_candidate_nodes_percentage: None, min_candidate_nodes_absolute: 100 }
+    }
+}
+
+impl Args {
+    /// The number of candidates to find. Upstream's default of 10 % applies to no more nodes than the sample
+    /// for scoring does.
+    fn limit(&self, eligible: usize) -> usize {
+        let share = match self.min_candidate_nodes_percentage {
+            Some(percentage) => eligible * percentage / 100,
+            None => eligible.min(MAX_SAMPLED_CLUSTER) / 10,
+        };
+        share.max(self.min_candidate_nodes_absolute)
     }
 }
 
@@ -147,18 +160,12 @@ impl DefaultPreemption {
     /// starts at a different offset for each pod.
     fn candidates(&self, unfit: &UnschedulablePod<'_>, why_not: &mut Diagnosis) -> Vec<Arc<Victims>> {
         let UnschedulablePod { pod, cluster, diagnosis, profile, state } = *unfit;
-        let nodes: Vec<NodeId> = match &diagnosis.pre_filter {
-            Some(rejection) if rejection.code == Code::Unschedulable => {
-                cluster.nodes().map(|node| node.id).collect()
-            }
-            Some(_) => Vec::new(),
-            None => {
-                let may_help = |(_, why): &(NodeId, &Rejection)| why.code == Code::Unschedulable;
-                diagnosis.nodes_refused().filter(may_help).map(|(node, _)| node).collect()
-            }
-        };
-        let limit = (nodes.len() * self.args.min_candidate_nodes_percentage / 100)
-            .max(self.args.min_candidate_nodes_absolute);
+        let (eligible, nodes) = eligible_nodes(diagnosis, cluster, pod.uid.spread(cluster.slots()));
+        if cluster.lowest_priority().is_none_or(|lowest| lowest >= pod.template.priority) {
+            why_not.add_unnamed(eligible, &Rejection::unresolvable(NAME, NO_VICTIMS));
+            return Vec::new();
+        }
+        let limit = self.args.limit(eligible);
         let version = self.budgets.version();
         let rehearse = |node: &NodeInfo| -> Outcome {
             if !node.pods.iter().any(|other| other.template.priority < pod.template.priority) {
@@ -172,15 +179,14 @@ impl DefaultPreemption {
             .slots(Point::Filter)
             .all(|(slot, enabled)| state.skips(slot) || enabled.plugin.reach() == Reach::Node);
         let mut rehearsals = self.rehearsals.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = if alone { rehearsals.of(&pod.template, version, cluster) } else { &mut [] };
-        let from = pod.uid.spread(nodes.len());
+        let mut known = alone.then(|| rehearsals.of(&pod.template, version, cluster));
         let mut found: Vec<Arc<Victims>> = Vec::new();
         let mut harmless = false;
-        for id in nodes[from..].iter().chain(&nodes[..from]) {
-            let node = cluster.node(*id);
-            let outcome = match known.get_mut(id.index()) {
+        for id in nodes.take(eligible) {
+            let node = cluster.node(id);
+            let outcome = match &mut known {
                 Some(known) if cluster.nominated().on(&node.name).is_empty() => {
-                    known.get_or_insert_with(|| rehearse(node)).clone()
+                    known.entry(id.index()).get_or_insert_with(|| rehearse(node)).clone()
                 }
                 _ => rehearse(node),
             };
@@ -189,7 +195,7 @@ impl DefaultPreemption {
                     harmless |= victims.violations == 0;
                     found.push(victims);
                 }
-                Err(rejection) => why_not.add(*id, &rejection),
+                Err(rejection) => why_not.add(id, &rejection),
             }
             if harmless && found.len() >= limit {
                 break;
@@ -232,6 +238,22 @@ impl DefaultPreemption {
         };
         PostFilter { later: Some(Box::pin(later)), ..PostFilter::default() }
     }
+}
+
+/// The number of nodes where removing pods may help, and those nodes in an order that depends on `start`.
+fn eligible_nodes<'a>(
+    diagnosis: &'a Diagnosis,
+    cluster: &'a Cluster,
+    start: usize,
+) -> (usize, Box<dyn Iterator<Item = NodeId> + 'a>) {
+    let may_help = |why: &Rejection| why.code == Code::Unschedulable;
+    if diagnosis.pre_filter.as_ref().is_some_and(may_help) {
+        let slots = Walk::new(cluster.slots(), start).all().map(|slot| NodeId(slot as u32));
+        return (cluster.len(), Box::new(slots.filter(|id| cluster.node(*id).exists())));
+    }
+    let count = diagnosis.counts().filter(|(why, _)| may_help(why)).map(|(_, nodes)| nodes).sum();
+    let nodes = diagnosis.nodes_refused_from(start).filter(move |(_, why)| may_help(why));
+    (count, Box::new(nodes.map(|(node, _)| node)))
 }
 
 /// Deletes the victims, and clears the nominations of lower-priority pods for the node.
@@ -301,8 +323,7 @@ fn ineligible(unfit: &UnschedulablePod<'_>) -> Option<&'static str> {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
     let node = cluster.find(&pod.nominated_node_name)?;
-    let hopeless = |(id, why): (NodeId, &Rejection)| id == node.id && why.code == Code::Unresolvable;
-    if diagnosis.nodes_refused().any(hopeless) {
+    if diagnosis.rejection_of(node.id).is_some_and(|why| why.code == Code::Unresolvable) {
         return None;
     }
     let leaving = |other: &Arc<PodInfo>| {
@@ -331,11 +352,8 @@ impl Plugin for DefaultPreemption {
             return self.ask(pod, found, cluster);
         }
         let Some(best) = found.into_iter().min_by_key(|victims| victims.price) else {
-            let tried: BTreeSet<NodeId> = why_not.nodes_refused().map(|(node, _)| node).collect();
             let useless = Rejection::unresolvable(NAME, "Preemption is not helpful for scheduling");
-            for node in cluster.nodes().filter(|node| !tried.contains(&node.id)) {
-                why_not.add(node.id, &useless);
-            }
+            why_not.add_unnamed(why_not.unexplained(), &useless);
             let message = format!("preemption: {why_not}");
             return PostFilter { nominated: Some(Box::default()), message, ..PostFilter::default() };
         };
@@ -413,6 +431,15 @@ mod tests {
             }
             None => plugin.post_filter(&unfit).message,
         }
+    }
+
+    #[test]
+    fn only_a_given_percentage_of_candidates_grows_with_the_cluster() {
+        let limits =
+            |args: Value| [500, 1_000, 10_000].map(|nodes| Args::deserialize(&args).unwrap().limit(nodes));
+        assert_eq!(limits(json!({})), [100, 100, 100]);
+        assert_eq!(limits(json!({"minCandidateNodesAbsolute": 1})), [50, 100, 100]);
+        assert_eq!(limits(json!({"minCandidateNodesPercentage": 10})), [100, 100, 1_000]);
     }
 
     /// A node's cached result is valid only until the node changes.

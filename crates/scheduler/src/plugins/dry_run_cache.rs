@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::cluster::Cluster;
 use crate::node::NodeId;
 use crate::pod::Template;
+use crate::sparse_vec::SparseVec;
 
 /// The number of cached templates.
 const CACHE_SIZE: usize = 8;
@@ -18,7 +19,7 @@ struct CacheEntry<T> {
     version: u64,
     /// The position in the cluster's change log that it is up to date with.
     position: u64,
-    nodes: Vec<Option<T>>,
+    nodes: SparseVec<Option<T>>,
 }
 
 impl<T> Default for DryRunCache<T> {
@@ -30,27 +31,24 @@ impl<T> Default for DryRunCache<T> {
 impl<T: Clone> DryRunCache<T> {
     /// The template's valid entries by [`NodeId::index`], for the caller to read and fill. `version` covers
     /// everything else that the outcomes depend on.
-    pub fn of(&mut self, template: &Arc<Template>, version: u64, cluster: &Cluster) -> &mut [Option<T>] {
-        let known = self.0.iter().position(|known| Arc::ptr_eq(&known.template, template));
-        let mut known = match known {
-            Some(at) => self.0.remove(at),
-            None => CacheEntry { template: template.clone(), version, position: 0, nodes: Vec::new() },
-        };
+    pub fn of(
+        &mut self,
+        template: &Arc<Template>,
+        version: u64,
+        cluster: &Cluster,
+    ) -> &mut SparseVec<Option<T>> {
         let changes = cluster.changes();
-        match changes.since(known.position).filter(|_| known.version == version) {
-            Some(changed) => changed.for_each(|id: NodeId| {
-                if let Some(outcome) = known.nodes.get_mut(id.index()) {
-                    *outcome = None;
-                }
-            }),
-            None => known.nodes.clear(),
-        }
-        (known.version, known.position) = (version, changes.position());
-        known.nodes.resize(cluster.slots(), None);
+        let known = self.0.iter().position(|known| Arc::ptr_eq(&known.template, template));
+        let known = known.map(|at| self.0.remove(at)).filter(|known| known.version == version);
+        let valid = known.and_then(|mut known| {
+            changes.since(known.position)?.for_each(|id: NodeId| known.nodes.reset(id.index()));
+            Some(known.nodes)
+        });
+        let nodes = valid.unwrap_or_else(|| SparseVec::new(cluster.slots()));
         if self.0.len() == CACHE_SIZE {
             self.0.remove(0);
         }
-        self.0.push(known);
-        self.0.last_mut().map(|known| &mut *known.nodes).unwrap_or_default()
+        let entry = CacheEntry { template: template.clone(), version, position: changes.position(), nodes };
+        &mut self.0.push_mut(entry).nodes
     }
 }

@@ -17,8 +17,7 @@ use serde::Deserialize;
 
 use super::plans::Plans;
 use super::{MAX_TERMS, few_enough};
-use crate::census::has_terms;
-use crate::census::{ByAddress, Census, CountHandle, CountQuery, Host, Namespaces, Nodes, Pods, Selection};
+use crate::census::{Census, CountHandle, CountQuery, Namespaces, Nodes, Pods, Selection};
 use crate::cluster::Cluster;
 use crate::framework::{
     Action, Change, ClusterEvent, CycleState, Handle, MAX_NODE_SCORE, Normalization, Plugin, Point,
@@ -82,7 +81,6 @@ impl Plan {
 #[derive(Clone)]
 struct FilterState {
     plan: Arc<Plan>,
-    namespaces: Arc<Namespaces>,
     tried: Vec<(PodInfo, NodeId, i64)>,
 }
 
@@ -135,6 +133,12 @@ fn selection(term: &PodAffinityTerm, namespace: &str) -> Selection {
         namespace_selector: selector(term.namespace_selector.as_ref()),
         selector: selector(term.label_selector.as_ref()),
     }
+}
+
+/// The pods that each of a template's terms selects.
+pub(crate) fn selections(template: &Template, namespace: &str) -> impl Iterator<Item = Selection> {
+    let required = affinity(template).iter().chain(anti_affinity(template));
+    required.chain(preferred(template).map(|(_, term)| term)).map(move |term| selection(term, namespace))
 }
 
 /// The pods that match all of these terms.
@@ -206,10 +210,9 @@ impl InterPodAffinity {
         }
         let is_relevant = !self.args.ignore_preferred_terms_of_existing_pods || !plan.preferred.is_empty();
         // A pod with more terms cannot have been scheduled here, so it named its node itself.
-        for host in
-            cluster.census().hosts().to_vec().into_iter().filter(|host| terms(&host.template) <= MAX_TERMS)
-        {
-            let like = || Pods::Like(ByAddress(host.template.clone()), host.namespace.clone());
+        let hosts = cluster.census().hosts().near(pod);
+        for host in hosts.into_iter().filter(|host| terms(&host.template) <= MAX_TERMS) {
+            let like = || host.pods.clone();
             let meant =
                 |term: &PodAffinityTerm| selection(term, &host.namespace).takes(&pod.group, &namespaces);
             for term in anti_affinity(&host.template).iter().filter(|term| meant(term)) {
@@ -234,7 +237,7 @@ impl FilterState {
         let count = census.of(counted);
         let domain = count.place(node)?;
         let tried = self.tried.iter().filter(|(pod, at, _)| {
-            count.place(*at) == Some(domain) && count.question.includes(pod, &self.namespaces)
+            count.place(*at) == Some(domain) && count.question.includes(pod, census.namespaces())
         });
         Some(i64::from(count.in_domain(domain)) + tried.map(|(.., more)| more).sum::<i64>())
     }
@@ -242,7 +245,7 @@ impl FilterState {
     fn total(&self, counted: &CountHandle, census: &Census) -> i64 {
         let count = census.of(counted);
         let tried = self.tried.iter().filter(|(pod, at, _)| {
-            count.place(*at).is_some() && count.question.includes(pod, &self.namespaces)
+            count.place(*at).is_some() && count.question.includes(pod, census.namespaces())
         });
         i64::try_from(count.total()).unwrap_or(i64::MAX) + tried.map(|(.., more)| more).sum::<i64>()
     }
@@ -263,13 +266,7 @@ impl FilterState {
     /// Whether a simulated pod has anti-affinity to `pod` although no pod like it is placed, so that no count
     /// exists for its terms.
     fn is_refused_by_first(&self, pod: &PodInfo, node: &NodeInfo, cluster: &Cluster) -> bool {
-        let hosts = cluster.census().hosts();
-        let is_first = |other: &PodInfo| {
-            let like = |host: &Host| {
-                Arc::ptr_eq(&host.template, &other.template) && host.namespace == other.namespace()
-            };
-            !hosts.iter().any(like)
-        };
+        let is_first = |other: &PodInfo| !cluster.census().hosts().has_like(other);
         let mut first = self.tried.iter().filter(|(other, _, more)| *more > 0 && is_first(other));
         first.any(|(other, at, _)| {
             let there = &cluster.node(*at).node;
@@ -277,7 +274,7 @@ impl FilterState {
                 let domain = node.node.label(&term.topology_key);
                 domain.is_some()
                     && domain == there.label(&term.topology_key)
-                    && selection(term, other.namespace()).takes(&pod.group, &self.namespaces)
+                    && selection(term, other.namespace()).takes(&pod.group, cluster.census().namespaces())
             })
         })
     }
@@ -301,6 +298,10 @@ impl Plugin for InterPodAffinity {
             ClusterEvent::new(Resource::Pod, Action::ADD | Action::UPDATE_POD_LABEL | Action::DELETE),
             ClusterEvent::new(Resource::Node, Action::ADD | Action::UPDATE_NODE_LABEL),
         ]
+    }
+
+    fn judges_by_workload(&self) -> bool {
+        true
     }
 
     fn hint(&self, pod: &PodInfo, change: &Change) -> bool {
@@ -339,7 +340,7 @@ impl Plugin for InterPodAffinity {
         few_enough(terms(&pod.template), "affinity terms")
             .map_err(|why| Rejection::unresolvable(self.name(), why))?;
         self.follow(cluster);
-        if cluster.census().hosts().is_empty() && !has_terms(&pod.template) {
+        if cluster.census().hosts().is_empty() && pod.template.pod_terms.is_none() {
             return Ok(PreFilter::Skip);
         }
         let plan = self.plan(pod, cluster);
@@ -348,7 +349,7 @@ impl Plugin for InterPodAffinity {
         if !plan.filters() || !refused && plan.affinity.is_empty() && plan.anti_affinity.is_empty() {
             return Ok(PreFilter::Skip);
         }
-        state.set(FilterState { plan, namespaces: census.namespaces().clone(), tried: Vec::new() });
+        state.set(FilterState { plan, tried: Vec::new() });
         Ok(PreFilter::All)
     }
 
@@ -390,7 +391,7 @@ impl Plugin for InterPodAffinity {
     }
 
     fn interested(&self, pod: &PodInfo, cluster: &mut Cluster) -> bool {
-        if cluster.census().hosts().is_empty() && !has_terms(&pod.template) {
+        if cluster.census().hosts().is_empty() && pod.template.pod_terms.is_none() {
             return false;
         }
         let plan = self.plan(pod, cluster);

@@ -8,7 +8,7 @@ mod default_preemption;
 mod dry_run_cache;
 pub(crate) mod dynamic_resources;
 mod image_locality;
-mod inter_pod_affinity;
+pub(crate) mod inter_pod_affinity;
 pub(crate) mod node_affinity;
 mod node_declared_features;
 mod node_name;

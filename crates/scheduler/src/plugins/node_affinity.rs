@@ -1,8 +1,9 @@
 //! NodeAffinity: `nodeSelector`, required and preferred node affinity.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use api::core::v1::{NodeAffinity as Affinity, NodeSelectorTerm, PreferredSchedulingTerm};
+use api::core::v1::{NodeAffinity as Affinity, NodeSelector, NodeSelectorTerm, PreferredSchedulingTerm};
 use kinds::pod::scheduling::{selector_matches, term_matches};
 use serde::Deserialize;
 
@@ -13,6 +14,10 @@ use crate::framework::{
 };
 use crate::node::{Node, NodeId, NodeInfo};
 use crate::pod::{PodInfo, Template};
+use crate::topology::NodeLists;
+
+/// In a cluster up to this size, an index of nodes by label is not worth its memory.
+const MAX_UNINDEXED_NODES: usize = 100;
 
 /// Holds the affinity that the profile adds to every pod (`NodeAffinityArgs`).
 #[derive(Default, Deserialize)]
@@ -37,6 +42,56 @@ pub(crate) fn accepts_node(template: &Template, node: &Node) -> bool {
 
 pub(crate) fn has_required_affinity(template: &Template, node: &Node) -> bool {
     requires(template.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref()), node)
+}
+
+/// The template's required node affinity.
+pub(crate) fn required_by(template: &Template) -> Option<&NodeSelector> {
+    let affinity = template.affinity.as_ref()?.node_affinity.as_ref()?;
+    affinity.required_during_scheduling_ignored_during_execution.as_ref()
+}
+
+/// At most half of the nodes, which include all that [`accepts_node`]. `None` if the template's labels and
+/// names do not narrow them that far.
+pub(crate) fn possible_nodes(template: &Template, cluster: &mut Cluster) -> Option<NodeLists> {
+    if cluster.len() <= MAX_UNINDEXED_NODES {
+        return None;
+    }
+    let by_affinity = required_by(template).and_then(|required| {
+        let terms = required.node_selector_terms.iter().map(|term| possible_for_term(term, cluster));
+        let terms: Vec<NodeLists> = terms.collect::<Option<_>>()?;
+        Some(terms.into_iter().flat_map(NodeLists::into_lists).collect())
+    });
+    let by_selector = template.node_selector.iter().map(|(key, value)| labelled(key, [value], cluster));
+    let fewest = by_selector.chain(by_affinity).min_by_key(NodeLists::len);
+    fewest.filter(|nodes| nodes.len() <= cluster.len() / 2)
+}
+
+fn possible_for_term(term: &NodeSelectorTerm, cluster: &mut Cluster) -> Option<NodeLists> {
+    if let Some(names) = named(term) {
+        return Some(NodeLists::from_iter([Arc::new(existing(names, cluster))]));
+    }
+    let lists = term.match_expressions.iter().flatten().filter(|requirement| requirement.operator == "In");
+    lists.map(|list| labelled(&list.key, list.values.iter().flatten(), cluster)).min_by_key(NodeLists::len)
+}
+
+fn labelled<'a>(
+    label: &str,
+    values: impl IntoIterator<Item = &'a String>,
+    cluster: &mut Cluster,
+) -> NodeLists {
+    let key = cluster.topology_key(label);
+    values.into_iter().filter_map(|value| cluster.topology().nodes_with(key, value)).collect()
+}
+
+fn existing(names: BTreeSet<&str>, cluster: &Cluster) -> Vec<NodeId> {
+    names.into_iter().filter_map(|name| Some(cluster.find(name)?.id)).collect()
+}
+
+/// The nodes that the template's required affinity names, if each of its terms names some.
+fn all_named(template: &Template) -> Option<BTreeSet<&str>> {
+    let terms = &required_by(template)?.node_selector_terms;
+    let names: Vec<BTreeSet<&str>> = terms.iter().map(named).collect::<Option<_>>()?;
+    (!terms.is_empty()).then(|| names.into_iter().flatten().collect())
 }
 
 fn requires(affinity: Option<&Affinity>, node: &Node) -> bool {
@@ -85,6 +140,14 @@ impl Plugin for NodeAffinity {
         })
     }
 
+    fn only_node<'a>(&self, pod: &'a PodInfo) -> Option<&'a str> {
+        all_named(&pod.template).filter(|names| names.len() == 1)?.pop_first()
+    }
+
+    fn possible_nodes(&self, pod: &PodInfo, cluster: &mut Cluster) -> Option<NodeLists> {
+        possible_nodes(&pod.template, cluster)
+    }
+
     /// If every term names its nodes by `metadata.name`, only those are candidates. Daemon pods thus evaluate
     /// one node.
     fn pre_filter(
@@ -93,29 +156,17 @@ impl Plugin for NodeAffinity {
         pod: &PodInfo,
         cluster: &mut Cluster,
     ) -> Result<PreFilter, Rejection> {
-        let required = |affinity: &Affinity| {
-            affinity
-                .required_during_scheduling_ignored_during_execution
-                .as_ref()
-                .map(|it| it.node_selector_terms.clone())
-        };
-        let terms = of_pod(pod).and_then(required);
-        let added = self.added_affinity.as_ref().and_then(required);
-        let Some(terms) = terms else {
-            let skip = added.is_none() && pod.template.node_selector.is_empty();
-            return Ok(if skip { PreFilter::Skip } else { PreFilter::All });
-        };
-        let names: Option<Vec<BTreeSet<&str>>> = terms.iter().map(named).collect();
-        match names.map(|names| names.into_iter().flatten().collect::<BTreeSet<_>>()) {
-            Some(names) if !terms.is_empty() => {
-                if names.is_empty() {
-                    return Err(Rejection::unresolvable(self.name(), "pod affinity terms conflict"));
-                }
-                Ok(PreFilter::Only(
-                    names.into_iter().filter_map(|name| Some(cluster.find(name)?.id)).collect(),
-                ))
+        let is_added = |added: &Affinity| added.required_during_scheduling_ignored_during_execution.is_some();
+        let chooses = required_by(&pod.template).is_some()
+            || !pod.template.node_selector.is_empty()
+            || self.added_affinity.as_ref().is_some_and(is_added);
+        match all_named(&pod.template) {
+            Some(names) if names.is_empty() => {
+                Err(Rejection::unresolvable(self.name(), "pod affinity terms conflict"))
             }
-            _ => Ok(PreFilter::All),
+            Some(names) => Ok(PreFilter::Only(existing(names, cluster))),
+            None if chooses => Ok(PreFilter::All),
+            None => Ok(PreFilter::Skip),
         }
     }
 

@@ -29,11 +29,12 @@ impl<T> Default for Plans<T> {
 impl<T> Plans<T> {
     /// The plan for pods like this one, if it was computed at this `version` of its dependencies.
     pub fn find(&self, pod: &PodInfo, version: u64) -> Option<Arc<T>> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = known.iter().rev().find(|known| {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = known.iter().rposition(|known| {
             Arc::ptr_eq(&known.template, &pod.template) && Arc::ptr_eq(&known.group, &pod.group)
-        });
-        found.filter(|known| known.version == version).map(|known| known.plan.clone())
+        })?;
+        known[at..].rotate_left(1);
+        known.last().filter(|known| known.version == version).map(|known| known.plan.clone())
     }
 
     pub fn add(&self, pod: &PodInfo, version: u64, plan: T) -> Arc<T> {

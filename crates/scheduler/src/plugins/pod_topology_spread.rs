@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 use super::inter_pod_affinity::selector;
 use super::plans::Plans;
-use crate::census::{ByAddress, CountHandle, CountQuery, Namespaces, Nodes, Pods, Selection};
+use crate::census::{CountHandle, CountQuery, Namespaces, Nodes, Pods, Selection};
 use crate::cluster::Cluster;
 use crate::framework::{
     Action, Change, ClusterEvent, CycleState, Handle, MAX_NODE_SCORE, Normalization, Plugin, Point,
@@ -24,6 +24,7 @@ use crate::framework::{
 use crate::node::{Node, NodeId, NodeInfo};
 use crate::owners::{ReplicaSet, ReplicationController, StatefulSet};
 use crate::pod::PodInfo;
+use crate::sparse_vec::SparseVec;
 use crate::topology::{Domain, TopologyKey};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -45,7 +46,9 @@ pub struct PodTopologySpread {
     /// Whether the system defaults apply. Nodes without a zone are then scored by their own pods alone.
     system: bool,
     owners: Owners,
-    plans: Plans<Plan>,
+    /// They are separate, because a pod that fits only one node needs no counts for its soft constraints.
+    hard_plans: Plans<Plan>,
+    soft_plans: Plans<Plan>,
 }
 
 /// The Services and workloads whose selectors define the default groups of pods.
@@ -70,11 +73,10 @@ struct Constraint {
     counted: CountHandle,
 }
 
-#[derive(Default)]
+/// A pod's hard constraints, or its soft ones.
 struct Plan {
-    hard: Vec<Constraint>,
-    soft: Vec<Constraint>,
-    /// Nodes that lack a key of the soft constraints are not scored.
+    constraints: Vec<Constraint>,
+    /// Nodes that lack one of the keys are not counted or scored.
     all_keys: bool,
 }
 
@@ -187,7 +189,13 @@ impl PodTopologySpread {
         };
         let defaults = if system { vec![over(HOSTNAME, 3), over(ZONE, 5)] } else { args.default_constraints };
         let owners = Owners::new(&handle.informers);
-        Ok(PodTopologySpread { defaults, system, owners, plans: Plans::default() })
+        Ok(PodTopologySpread {
+            defaults,
+            system,
+            owners,
+            hard_plans: Plans::default(),
+            soft_plans: Plans::default(),
+        })
     }
 
     /// The constraints for a pod, with the pods that each spreads.
@@ -212,15 +220,17 @@ impl PodTopologySpread {
         selected.map(|constraint| (constraint, selector.clone())).collect()
     }
 
-    fn plan(&self, pod: &PodInfo, cluster: &mut Cluster) -> Arc<Plan> {
-        let version = self.owners.version.load(Ordering::Acquire);
-        if let Some(plan) = self.plans.find(pod, version) {
+    fn plan(&self, pod: &PodInfo, action: &str, cluster: &mut Cluster) -> Arc<Plan> {
+        let plans = if action == HARD { &self.hard_plans } else { &self.soft_plans };
+        let has_own = !pod.template.topology_spread_constraints.is_empty();
+        // Only the default constraints depend on Services and owners.
+        let version = if has_own { 0 } else { self.owners.version.load(Ordering::Acquire) };
+        if let Some(plan) = plans.find(pod, version) {
             return plan;
         }
-        let all_keys = !pod.template.topology_spread_constraints.is_empty() || !self.system;
-        let hard = count_all(self.constraints(pod, HARD), pod, cluster, true);
-        let soft = count_all(self.constraints(pod, SOFT), pod, cluster, all_keys);
-        self.plans.add(pod, version, Plan { hard, soft, all_keys })
+        let all_keys = action == HARD || has_own || !self.system;
+        let constraints = count_all(self.constraints(pod, action), pod, cluster, all_keys);
+        plans.add(pod, version, Plan { constraints, all_keys })
     }
 }
 
@@ -232,14 +242,8 @@ fn count_all(
 ) -> Vec<Constraint> {
     let keys: Vec<TopologyKey> =
         constraints.iter().map(|(constraint, _)| cluster.topology_key(&constraint.topology_key)).collect();
-    let template = &pod.template;
-    let node_affinity = template.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-    let chooses = !template.node_selector.is_empty() || node_affinity.is_some();
     let mut counted = Vec::new();
     for ((constraint, selector), key) in constraints.into_iter().zip(&keys) {
-        let by_affinity = chooses && honors(constraint.node_affinity_policy.as_ref(), true);
-        let by_taints = honors(constraint.node_taints_policy.as_ref(), false);
-        let same = |is_needed: bool| is_needed.then(|| ByAddress(template.clone()));
         let own = i64::from(selector.matches_map(Some(&pod.group.labels)));
         let pods = Pods::Selected(Arc::new(vec![Selection {
             namespaces: [pod.namespace().to_owned()].into(),
@@ -247,11 +251,13 @@ fn count_all(
             // Upstream counts no pods for a selector that matches everything.
             selector: if selector.is_everything() { Selector::nothing() } else { selector },
         }]));
-        let nodes = Nodes {
-            with: if all_keys { keys.clone() } else { Vec::new() },
-            accepted_by: same(by_affinity),
-            tolerated_by: same(by_taints),
-        };
+        let mut nodes = Nodes::with(if all_keys { keys.clone() } else { Vec::new() });
+        if honors(constraint.node_affinity_policy.as_ref(), true) {
+            nodes = nodes.accepted_by(&pod.template);
+        }
+        if honors(constraint.node_taints_policy.as_ref(), false) {
+            nodes = nodes.tolerated_by(&pod.template);
+        }
         counted.push(Constraint {
             key: *key,
             is_hostname: constraint.topology_key == HOSTNAME,
@@ -292,6 +298,10 @@ impl Plugin for PodTopologySpread {
         let pods = Action::ADD | Action::UPDATE_POD_LABEL | Action::UPDATE_POD_TOLERATION | Action::DELETE;
         let nodes = Action::ADD | Action::DELETE | Action::UPDATE_NODE_LABEL | Action::UPDATE_NODE_TAINT;
         vec![ClusterEvent::new(Resource::Pod, pods), ClusterEvent::new(Resource::Node, nodes)]
+    }
+
+    fn judges_by_workload(&self) -> bool {
+        true
     }
 
     fn hint(&self, pod: &PodInfo, change: &Change) -> bool {
@@ -338,11 +348,12 @@ impl Plugin for PodTopologySpread {
     ) -> Result<PreFilter, Rejection> {
         super::few_enough(pod.template.topology_spread_constraints.len(), "topology spread constraints")
             .map_err(|why| Rejection::unresolvable(self.name(), why))?;
-        let plan = self.plan(pod, cluster);
-        if plan.hard.is_empty() {
+        let plan = self.plan(pod, HARD, cluster);
+        if plan.constraints.is_empty() {
             return Ok(PreFilter::Skip);
         }
-        let least = plan.hard.iter().map(|constraint| FilterState::least(constraint, &[], cluster)).collect();
+        let least =
+            plan.constraints.iter().map(|constraint| FilterState::least(constraint, &[], cluster)).collect();
         state.set(FilterState { plan, tried: Vec::new(), least });
         Ok(PreFilter::All)
     }
@@ -368,7 +379,7 @@ impl Plugin for PodTopologySpread {
         cluster: &Cluster,
     ) -> Result<(), Rejection> {
         let Some(noted) = state.get::<FilterState>() else { return Ok(()) };
-        for (constraint, least) in noted.plan.hard.iter().zip(&noted.least) {
+        for (constraint, least) in noted.plan.constraints.iter().zip(&noted.least) {
             let Some(domain) = cluster.topology().domain(constraint.key, node.id) else {
                 let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
                 return Err(Rejection::unresolvable(self.name(), reason));
@@ -389,7 +400,7 @@ impl Plugin for PodTopologySpread {
     }
 
     fn interested(&self, pod: &PodInfo, cluster: &mut Cluster) -> bool {
-        !self.plan(pod, cluster).soft.is_empty()
+        !self.plan(pod, SOFT, cluster).constraints.is_empty()
     }
 
     /// Weights each constraint by the number of its domains (upstream's `topologyNormalizingWeight`).
@@ -400,24 +411,22 @@ impl Plugin for PodTopologySpread {
         nodes: &[NodeId],
         cluster: &mut Cluster,
     ) -> bool {
-        let plan = self.plan(pod, cluster);
-        if plan.soft.is_empty() {
+        let plan = self.plan(pod, SOFT, cluster);
+        if plan.constraints.is_empty() {
             return false;
         }
         let topology = cluster.topology();
         let left_out: Vec<bool> = nodes.iter().map(|node| plan.ignores(*node, cluster)).collect();
         let ranked = nodes.iter().zip(&left_out).filter(|(_, left_out)| !**left_out).map(|(node, _)| node);
-        let weights = plan.soft.iter().map(|constraint| {
+        let weights = plan.constraints.iter().map(|constraint| {
             let size = if constraint.is_hostname {
                 ranked.clone().count()
             } else {
                 // Nodes without the label are a domain of their own here.
-                let mut seen = vec![false; topology.domains(constraint.key) + 1];
-                for node in ranked.clone() {
-                    let domain = topology.domain(constraint.key, *node);
-                    seen[domain.map_or(0, |domain| domain.index() + 1)] = true;
-                }
-                seen.into_iter().filter(|seen| *seen).count()
+                let mut seen = SparseVec::new(topology.domains(constraint.key) + 1);
+                let domains = ranked.clone().map(|node| topology.domain(constraint.key, *node));
+                let indexes = domains.map(|domain| domain.map_or(0, |domain| domain.index() + 1));
+                indexes.filter(|index| !std::mem::replace(seen.entry(*index), true)).count()
             };
             (size as f64 + 2.0).ln()
         });
@@ -433,7 +442,7 @@ impl Plugin for PodTopologySpread {
             return 0;
         }
         let mut score = 0.0;
-        for (constraint, weight) in plan.soft.iter().zip(weights) {
+        for (constraint, weight) in plan.constraints.iter().zip(weights) {
             let Some(domain) = cluster.topology().domain(constraint.key, node.id) else { continue };
             let count = cluster.census().of(&constraint.counted);
             let pods = if constraint.is_hostname { count.on(node.id) } else { count.in_domain(domain) };
@@ -466,7 +475,10 @@ impl Plan {
     /// Whether a node lacks a key of the soft constraints, and is not scored.
     fn ignores(&self, node: NodeId, cluster: &Cluster) -> bool {
         self.all_keys
-            && self.soft.iter().any(|constraint| cluster.topology().domain(constraint.key, node).is_none())
+            && self
+                .constraints
+                .iter()
+                .any(|constraint| cluster.topology().domain(constraint.key, node).is_none())
     }
 }
 

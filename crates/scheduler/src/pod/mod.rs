@@ -107,6 +107,11 @@ impl PodInfo {
             && other.resizing.is_none()
     }
 
+    /// Whether its requests may differ from those of its template.
+    pub(crate) fn is_resizing(&self) -> bool {
+        self.resizing.is_some()
+    }
+
     pub fn is_terminating(&self) -> bool {
         self.meta.deletion_timestamp.is_some()
     }

@@ -43,6 +43,9 @@ pub struct Parts {
     pub containers: usize,
     pub node_selector: BTreeMap<String, String>,
     pub affinity: Option<Box<Affinity>>,
+    /// Its pod affinity and anti-affinity as JSON, if it has either. Templates with the same text repel and
+    /// attract other pods alike.
+    pub pod_terms: Option<Arc<str>>,
     pub tolerations: Vec<Toleration>,
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
     /// Only the volumes that not every node can mount: claims and inline disks.
@@ -112,6 +115,7 @@ impl Parts {
         let requests = resources::requests(&spec);
         Parts {
             features: features(&spec),
+            pod_terms: spec.affinity.as_ref().and_then(pod_terms),
             ranked: Resources::new(&resources::requests(&with_defaults(&spec, missing(&spec, &requests)))),
             ranked_new: Resources::new(&resources::requests(&PodSpec {
                 resources: None,
@@ -138,6 +142,14 @@ impl Parts {
             resource_claims: spec.resource_claims.unwrap_or_default(),
             gates: spec.scheduling_gates.into_iter().flatten().map(|gate| gate.name.into()).collect(),
         }
+    }
+}
+
+fn pod_terms(affinity: &Affinity) -> Option<Arc<str>> {
+    match (&affinity.pod_affinity, &affinity.pod_anti_affinity) {
+        (None, None) => None,
+        // Serializing API types cannot fail.
+        terms => Some(serde_json::to_string(&terms).unwrap_or_default().into()),
     }
 }
 

@@ -4,6 +4,7 @@
 mod events;
 #[cfg(test)]
 mod tests;
+mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -14,6 +15,7 @@ use crate::framework::{Change, ClusterEvent, Profiles};
 use crate::pod::{PodInfo, Uid};
 use apimachinery::clock::Backoff;
 use events::Events;
+use waiting::{Listing, WaitingIndex, Workload};
 
 /// The time after which an unschedulable pod is retried without an event (upstream's
 /// `DefaultPodMaxInUnschedulablePodsDuration`), and how often to check for such pods.
@@ -59,6 +61,10 @@ pub struct QueuedPod {
     plugins: Plugins,
     /// The rejecting plugins that are waiting for an operation that they started.
     pending: Plugins,
+    /// Whether it had a nominated node after its last attempt.
+    nominated: bool,
+    /// Where it is in [`Queue::waiting`], or was last.
+    listing: Listing,
     gated: Option<&'static str>,
     /// While it is held: the strongest queueing strategy of the events since.
     held: Option<QueueingStrategy>,
@@ -72,6 +78,8 @@ pub struct RequeueReason {
     pub plugins: Plugins,
     /// The plugins that are waiting for an operation that they started.
     pub pending: Plugins,
+    /// Whether a node is nominated for it.
+    pub nominated: bool,
 }
 
 /// How an event requeues a pod (upstream's `queueingStrategy`).
@@ -109,8 +117,9 @@ pub struct Queue {
     /// The unschedulable pods that are not gated, ordered by requeue time, to find those that have waited too
     /// long.
     unschedulable: BTreeSet<(Duration, u64, Uid)>,
-    /// Pods by the plugins that rejected them, to find those that an event may help.
-    refused: BTreeMap<&'static str, BTreeSet<(u64, Uid)>>,
+    waiting: WaitingIndex,
+    /// The workloads whose next pod is woken, because a woken one has not failed in the same way again.
+    turns: Vec<Workload>,
     gated: usize,
     events: Events,
     numbers: u64,
@@ -131,7 +140,8 @@ impl Queue {
             backoff: BTreeMap::new(),
             errors: BTreeMap::new(),
             unschedulable: BTreeSet::new(),
-            refused: BTreeMap::new(),
+            waiting: WaitingIndex::default(),
+            turns: Vec::new(),
             gated: 0,
             events: Events::default(),
             numbers: 0,
@@ -159,6 +169,8 @@ impl Queue {
                 errors: 0,
                 plugins: Plugins::new(),
                 pending: Plugins::new(),
+                nominated: false,
+                listing: Listing::default(),
                 gated: None,
                 held: None,
                 place: Place::Binding,
@@ -189,7 +201,7 @@ impl Queue {
     /// Removes a pod that is bound, was deleted, or is for another scheduler.
     pub fn remove(&mut self, uid: Uid) {
         if self.entries.contains_key(&uid) {
-            self.put(uid, Place::Binding);
+            self.binding(uid);
             self.entries.remove(&uid);
         }
     }
@@ -197,6 +209,12 @@ impl Queue {
     /// The next pod to schedule. If the active queue is empty, a pod in back-off may be popped early, as
     /// upstream does since 1.33.
     pub fn pop(&mut self, now: Duration) -> Option<Arc<PodInfo>> {
+        self.cause = Cause::Queue("ForceActivate");
+        while let Some(workload) = self.turns.pop() {
+            if let Some(uid) = self.waiting.next_deferred(workload) {
+                self.requeue(uid, QueueingStrategy::AfterBackoff, now);
+            }
+        }
         self.flush(now);
         let uid = match self.active.first_key_value() {
             Some((_, uid)) => *uid,
@@ -215,9 +233,14 @@ impl Queue {
 
     /// Marks a popped pod as being bound, so that events are no longer kept for it.
     pub fn binding(&mut self, uid: Uid) {
-        if self.entries.contains_key(&uid) {
-            self.put(uid, Place::Binding);
-        }
+        self.put(uid, Place::Binding);
+        self.pass_turn(uid);
+    }
+
+    /// Lets the next pod of this one's workload try, because this one has a node or is gone.
+    pub fn pass_turn(&mut self, uid: Uid) {
+        let workload = self.entries.get_mut(&uid).and_then(|entry| entry.listing.workload.take());
+        self.turns.extend(workload.filter(|workload| self.waiting.next_deferred(*workload).is_some()));
     }
 
     /// Requeues a popped pod that got no node or could not be bound.
@@ -227,7 +250,8 @@ impl Queue {
         if !matches!(entry.place, Place::InFlight(_) | Place::Binding) {
             return;
         }
-        (entry.plugins, entry.pending) = (refused.plugins, refused.pending);
+        (entry.plugins, entry.pending, entry.nominated) =
+            (refused.plugins, refused.pending, refused.nominated);
         let error = entry.plugins.is_empty() && entry.pending.is_empty();
         if error {
             entry.errors += 1;
@@ -250,9 +274,13 @@ impl Queue {
     /// Handles a cluster event. Pods that may fit now are requeued, subject to their back-off.
     pub fn event(&mut self, change: &Change, now: Duration) {
         self.cause = Cause::Event(change.event);
-        let interested = |plugin: &&'static str| self.profiles.wants(plugin, change.event);
-        let waiting = self.refused.iter().filter(|(plugin, _)| interested(plugin));
-        let waiting: BTreeSet<(u64, Uid)> = waiting.flat_map(|(_, pods)| pods.iter().copied()).collect();
+        let helps = |plugin: &str, uid: Uid| {
+            self.entries.get(&uid).is_some_and(|entry| self.profiles.may_help(plugin, &entry.pod, change))
+        };
+        let mut waiting = self.waiting.affected(change, &self.profiles, helps);
+        let changed = change.pod().and_then(|pod| self.entries.get(&pod.uid));
+        let changed = changed.filter(|entry| entry.place == Place::Unschedulable);
+        waiting.extend(changed.map(|entry| (entry.number, entry.pod.uid)));
         for (_, uid) in waiting {
             let worth = self.worth(uid, change);
             if worth > QueueingStrategy::Nothing {
@@ -452,7 +480,6 @@ impl Queue {
         let Some(entry) = self.entries.get_mut(&uid) else { return };
         let before = std::mem::replace(&mut entry.place, place);
         let key = (entry.since, entry.number, uid);
-        let plugins = || entry.plugins.iter().chain(&entry.pending).copied();
         match before {
             Place::Active(order) => {
                 self.active.remove(&order);
@@ -467,11 +494,7 @@ impl Queue {
                 if !self.unschedulable.remove(&key) {
                     self.gated -= 1;
                 }
-                for plugin in plugins() {
-                    if let Some(pods) = self.refused.get_mut(plugin) {
-                        pods.remove(&(entry.number, uid));
-                    }
-                }
+                self.waiting.remove(&entry.listing, (entry.number, uid));
             }
             Place::InFlight(position) => self.events.end(position),
             Place::Binding => {}
@@ -494,6 +517,7 @@ impl Queue {
             }
             Place::Error(until, order) => {
                 self.errors.insert((until, order), uid);
+                self.pass_turn(uid);
             }
             Place::Unschedulable => {
                 if entry.gated.is_none() {
@@ -501,9 +525,10 @@ impl Queue {
                 } else {
                     self.gated += 1;
                 }
-                for plugin in plugins() {
-                    self.refused.entry(plugin).or_default().insert((entry.number, uid));
-                }
+                let listing = Listing::of(entry, &self.profiles);
+                self.waiting.insert(&listing, (entry.number, uid));
+                let before = std::mem::replace(&mut entry.listing, listing).workload;
+                self.turns.extend(before.filter(|_| before != entry.listing.workload));
             }
             Place::InFlight(_) | Place::Binding => {}
         }

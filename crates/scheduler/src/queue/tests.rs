@@ -1,5 +1,3 @@
-use std::collections::BTreeSet;
-
 use tree::json;
 
 use super::*;
@@ -78,7 +76,7 @@ fn pop(queue: &mut Queue, seconds: u32) -> String {
 }
 
 fn by(plugins: &[&'static str]) -> RequeueReason {
-    RequeueReason { plugins: plugins.iter().copied().collect(), pending: BTreeSet::new() }
+    RequeueReason { plugins: plugins.iter().copied().collect(), ..RequeueReason::default() }
 }
 
 fn node(action: Action) -> Change {

@@ -201,7 +201,8 @@ impl SchedulerState {
             return Outcome::Skipped;
         }
         diagnosis.post_filter = done.message;
-        let mut refused = RequeueReason { plugins: diagnosis.plugins(), pending: diagnosis.pending() };
+        let mut refused =
+            RequeueReason { plugins: diagnosis.plugins(), pending: diagnosis.pending(), nominated: false };
         refused.plugins.extend(also_by);
         if diagnosis.is_empty() {
             // Any new node could help, and this plugin registers for all of them.
@@ -215,6 +216,7 @@ impl SchedulerState {
                 self.end_nomination(core, &other, "");
             }
         }
+        refused.nominated = core.cluster.nominated().node_of(pod.uid).is_some();
         core.queue.hold(pod.uid);
         core.queue.failed(pod.uid, refused, self.now());
         let unfit = SchedulingFailure::unfit(&diagnosis);
@@ -264,8 +266,9 @@ impl SchedulerState {
         let plugins: BTreeSet<&'static str> = waits.iter().map(|(plugin, _)| *plugin).collect();
         let permit = (!plugins.is_empty()).then(|| self.handle.waiting.add(pod.clone(), plugins));
         self.end_nomination(core, pod, &name);
-        if permit.is_none() {
-            core.queue.binding(pod.uid);
+        match permit {
+            None => core.queue.binding(pod.uid),
+            Some(_) => core.queue.pass_turn(pod.uid),
         }
         Ok(Reservation { node: name, state, waits, permit, nominated: false })
     }

@@ -184,6 +184,8 @@ impl SchedulerState {
 
     fn pod_deleted(&self, core: &mut Core, pod: &Arc<PodInfo>) {
         core.queue.remove(pod.uid);
+        // It may be the turn of the next pod of its workload.
+        self.wake.notify_one();
         if core.cluster.is_assumed(pod.uid) {
             self.assumed_pod_deleted(core, pod);
         } else if core.cluster.remove_pod(pod.uid).is_some() {

@@ -80,7 +80,7 @@ impl SchedulerState {
             }
         }
         let FeasibleNodes { refused, state, .. } = feasible;
-        Some(self.make_room(&next.pod, profile, Box::new(refused), &state, Some(extender::NAME)).await)
+        Some(self.make_room(&next.pod, profile, refused, &state, Some(extender::NAME)).await)
     }
 
     /// Runs PostFilter, whose preemption the extenders may have to accept. `refused_by` is an additional

@@ -139,6 +139,26 @@ async fn what_does_not_fit_gets_a_reason_and_is_retried() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn many_waiting_pods_of_a_workload_get_all_the_space_that_appears() {
+    let api = Api::default();
+    let names: Vec<String> = (0..30).map(|number| format!("p{number}")).collect();
+    let bound = || names.iter().filter(|name| !node_of(&api, name).is_empty()).count();
+    api.put("nodes", node("first", "1"));
+    api.put("pods", pod("large", "1"));
+    let _shutdown = start(&api).drop_guard();
+    pass(1).await;
+    names.iter().for_each(|name| api.put("pods", pod(name, "250m")));
+    pass(1).await;
+    assert_eq!(bound(), 0);
+    api.delete("pods", "large");
+    pass(1).await;
+    assert_eq!(bound(), 4);
+    api.put("nodes", node("second", "2"));
+    pass(1).await;
+    assert_eq!(bound(), 12);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_binding_that_fails_frees_the_place() {
     let api = Api::default();
     api.put("nodes", node("one", "1"));
