@@ -33,6 +33,8 @@ pub(crate) struct AddressPool {
     held: BTreeMap<String, Vec<IpAddr>>,
     /// Clients may write any address into a status, so one can have several holders.
     holders: BTreeMap<IpAddr, usize>,
+    /// The keys of `holders`, so that a search skips any number of them in one step.
+    taken: Ranges,
     /// Where the next search in each CIDR starts, so that a released address is not reused at once.
     cursors: BTreeMap<IpNet, u128>,
 }
@@ -42,7 +44,10 @@ impl AddressPool {
     pub fn observe(&mut self, uid: &str, addresses: Vec<IpAddr>) {
         if !addresses.is_empty() {
             self.release(uid);
-            addresses.iter().for_each(|address| *self.holders.entry(*address).or_default() += 1);
+            for address in &addresses {
+                *self.holders.entry(*address).or_default() += 1;
+                self.taken.insert(number(*address));
+            }
             self.held.insert(uid.to_owned(), addresses);
         }
     }
@@ -51,7 +56,7 @@ impl AddressPool {
         for address in self.held.remove(uid).unwrap_or_default() {
             match self.holders.remove(&address) {
                 Some(count) if count > 1 => drop(self.holders.insert(address, count - 1)),
-                _ => {}
+                _ => self.taken.remove(number(address)),
             }
         }
     }
@@ -75,15 +80,55 @@ impl AddressPool {
         let size = 1u128 << (cidr.max_prefix_len() - cidr.prefix_len()).min(64);
         // The first two are the network's and its gateway's, and the last is for broadcasts.
         let (first, count) = if size < 4 { (0, size) } else { (2, size - 3) };
-        let address = |index: u128| match cidr.network() {
-            IpAddr::V4(base) => IpAddr::from(Ipv4Addr::from_bits(base.to_bits() + (first + index) as u32)),
-            IpAddr::V6(base) => IpAddr::from(Ipv6Addr::from_bits(base.to_bits() + first + index)),
+        let (base, cursor) = (number(cidr.network()) + first, self.cursors.entry(cidr).or_default());
+        let free_from = |index: u128| {
+            let free = self.taken.first_missing_from(base.checked_add(index)?)? - base;
+            (free < count).then_some(free)
         };
-        let cursor = self.cursors.entry(cidr).or_default();
-        let mut indexes = (0..count).map(|step| (*cursor + step) % count);
-        let free = indexes.find(|index| !self.holders.contains_key(&address(*index)))?;
+        let free = free_from(*cursor).or_else(|| free_from(0))?;
         *cursor = free + 1;
-        Some(address(free))
+        Some(match cidr {
+            IpNet::V4(_) => Ipv4Addr::from_bits((base + free) as u32).into(),
+            IpNet::V6(_) => Ipv6Addr::from_bits(base + free).into(),
+        })
+    }
+}
+
+/// An IPv4 address has the number of its IPv4-mapped form.
+fn number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+/// A set of numbers, as the first and the last of each range. No two ranges touch.
+#[derive(Default)]
+struct Ranges(BTreeMap<u128, u128>);
+
+impl Ranges {
+    fn containing(&self, number: u128) -> Option<(u128, u128)> {
+        let (first, last) = self.0.range(..=number).next_back()?;
+        (number <= *last).then_some((*first, *last))
+    }
+
+    fn first_missing_from(&self, number: u128) -> Option<u128> {
+        self.containing(number).map_or(Some(number), |(_, last)| last.checked_add(1))
+    }
+
+    fn insert(&mut self, number: u128) {
+        if self.containing(number).is_none() {
+            let before = number.checked_sub(1).and_then(|previous| self.containing(previous));
+            let last = number.checked_add(1).and_then(|next| self.0.remove(&next));
+            self.0.insert(before.map_or(number, |(first, _)| first), last.unwrap_or(number));
+        }
+    }
+
+    fn remove(&mut self, number: u128) {
+        let Some((first, last)) = self.containing(number) else { return };
+        self.0.remove(&first);
+        self.0.extend((first < number).then(|| (first, number - 1)));
+        self.0.extend((number < last).then(|| (number + 1, last)));
     }
 }
 
@@ -93,7 +138,45 @@ pub(crate) fn parse_all<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<IpAd
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
     use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
+        #[test]
+        fn ranges_agree_with_a_plain_set(changes in prop::collection::vec((any::<bool>(), 0..24_u128), 0..60)) {
+            // Half of the numbers are the largest that there are.
+            let numbers: Vec<u128> = (0..24_u128).map(|index| index.wrapping_sub(12)).collect();
+            let (mut ranges, mut plain) = (Ranges::default(), BTreeSet::new());
+            for (is_insert, index) in changes {
+                let number = numbers[index as usize];
+                if is_insert {
+                    ranges.insert(number);
+                    plain.insert(number);
+                } else {
+                    ranges.remove(number);
+                    plain.remove(&number);
+                }
+                for from in &numbers {
+                    let expected = (*from..=u128::MAX).find(|number| !plain.contains(number));
+                    prop_assert_eq!(ranges.first_missing_from(*from), expected);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_full_cidr_of_any_size_is_one_range_to_skip() {
+        for (cidr, size) in [("10.0.0.0/24", 253), ("10.0.0.0/20", 4093)] {
+            let mut pool = AddressPool::default();
+            let given = (0..).take_while(|uid| !allocate(&mut pool, &uid.to_string(), cidr, "").is_empty());
+            assert_eq!((given.count(), pool.taken.0.len()), (size, 1));
+        }
+    }
 
     fn cidrs(text: &str) -> Vec<IpNet> {
         text.split_whitespace().map(|cidr| cidr.parse().unwrap()).collect()
