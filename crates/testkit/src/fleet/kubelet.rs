@@ -161,11 +161,12 @@ impl Kubelet {
         let mut restarts = 0;
         loop {
             sleep_until(next_renewal).await;
-            let start = Instant::now();
-            statistics.record(Latency::Lag, start - next_renewal);
+            statistics.record(Latency::Lag, next_renewal.elapsed());
+            statistics.begin_renewal(self.index);
             // Boxed, since every node would pay for its size all the time.
-            self.report(Box::pin(self.renew_lease(&node_uid, &mut lease_version)).await.map(|()| {
-                statistics.record(Latency::Lease, start.elapsed());
+            let renewed = Box::pin(self.renew_lease(&node_uid, &mut lease_version)).await;
+            statistics.end_renewal(self.index);
+            self.report(renewed.map(|()| {
                 let mut progress = statistics.progress();
                 if std::mem::replace(&mut restarts, progress.restarts) != progress.restarts {
                     progress.renewed_leases += 1;

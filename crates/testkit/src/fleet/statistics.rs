@@ -53,6 +53,8 @@ struct Period {
 pub struct Statistics {
     progress: Mutex<Progress>,
     period: Mutex<Period>,
+    /// When each renewal in progress began, by its node's index.
+    renewals: Mutex<BTreeMap<usize, Instant>>,
 }
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -78,6 +80,15 @@ impl Statistics {
 
     pub fn record(&self, latency: Latency, duration: Duration) {
         lock(&self.period).latencies.entry(latency).or_default().push(micros(duration));
+    }
+
+    pub fn begin_renewal(&self, node: usize) {
+        lock(&self.renewals).insert(node, Instant::now());
+    }
+
+    pub fn end_renewal(&self, node: usize) {
+        let start = lock(&self.renewals).remove(&node);
+        start.inspect(|start| self.record(Latency::Lease, start.elapsed()));
     }
 
     pub fn record_failure(&self, describe: impl FnOnce() -> String) {
@@ -116,6 +127,8 @@ impl Statistics {
 
     /// Ends the period. Of the calls and of the lists, the report has the kind with the worst p99.
     pub fn take_report(&self) -> Value {
+        // A renewal that still waits counts with its time so far, or the slowest would be missing.
+        lock(&self.renewals).values().for_each(|start| self.record(Latency::Lease, start.elapsed()));
         let period = std::mem::take(&mut *lock(&self.period));
         let mut report = json!({
             "failures": period.failures,
@@ -150,6 +163,16 @@ impl Statistics {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_renewal_counts_in_each_phase_in_which_it_waits() {
+        let statistics = Statistics::default();
+        let count = || statistics.take_report().pointer("/lease/count").and_then(Value::as_u64);
+        statistics.begin_renewal(7);
+        assert_eq!(count(), Some(1));
+        statistics.end_renewal(7);
+        assert_eq!([count(), count()], [Some(1), None]);
+    }
 
     #[test]
     fn many_quick_calls_do_not_hide_a_slow_kind() {

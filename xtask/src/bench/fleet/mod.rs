@@ -63,12 +63,15 @@ fn measure(options: &Options, run: Run) -> Result<RunResult> {
     let mut result =
         RunResult { run, nodes_per_connection: generator.nodes_per_connection, phases: Vec::new() };
     println!("{}", result.heading());
+    // The end of its start is no cost of the first phase.
+    settle(&meter, Some(0.0), run)?;
     for name in options.phases(run) {
         let (before, start) = (meter.read()?, Instant::now());
-        if name == "restart" {
-            control_plane.restart_first_server()?;
-        }
-        let completion = generator.run(name)?;
+        let restarted = if name == "restart" { control_plane.restart_first_server() } else { Ok(()) };
+        let completion = match restarted {
+            Ok(()) => generator.run(name)?,
+            Err(error) => Completion::Unfinished { unfinished: format!("because of this error: {error:#}") },
+        };
         let seconds = start.elapsed().as_secs_f64();
         let cost = match completion {
             Completion::Unfinished { unfinished } => Err(unfinished),
@@ -99,6 +102,7 @@ fn measure(options: &Options, run: Run) -> Result<RunResult> {
         }
     }
     println!("\n{}", result.summary());
+    println!("- the load generator has {:.0} MiB", testbed::memory_mib(generator.pid())?.0);
     if !result.is_finished() {
         println!("{}", control_plane.end_of_log());
     }

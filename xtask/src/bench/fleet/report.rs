@@ -247,7 +247,12 @@ pub fn targets(results: &[RunResult]) -> String {
         let find = |run: Run| results.iter().find(|other| other.run == run);
         let compare_cpu = |other: &RunResult, phase, is_less_idle| {
             let less = if is_less_idle { ", less idle" } else { "" };
-            let measure = format!("CPU per pod in {phase}{less}: {} to {}", own.run, other.run);
+            let mut measure = format!("CPU per pod in {phase}{less}: {} to {}", own.run, other.run);
+            if let [one, another] = [own, other].map(|result| result.nodes_per_connection)
+                && one != another
+            {
+                measure += &format!(" ({one} and {another} on a connection)");
+            }
             (measure, (own.cpu_each(phase, is_less_idle), other.cpu_each(phase, is_less_idle)))
         };
         if let Some(smaller) = find(Run { nodes: own.run.nodes / 10, ..own.run }) {
