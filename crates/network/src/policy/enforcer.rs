@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use apimachinery::clock::Entropy;
@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::DropGuard;
 
 use super::Config;
-use super::endpoints::Snapshot;
+use super::endpoints::Cluster;
 use super::handle::{Handle, Outcome, SharedState, TableSummary};
 use super::interlock::Interlock;
 use super::kernel::KernelTable;
 use super::objects::{self, Namespace, NetworkPolicy, Node, Pod};
-use super::plan::plan;
+use super::tracker::{Changes, Tracker, Update};
 use crate::status::{Failure, Part, Status};
 
 /// After this time, informers that have not synced are reported.
@@ -34,11 +34,11 @@ pub struct Enforcer {
     entropy: Arc<dyn Entropy>,
 }
 
-/// The informers that run only while there are policies.
-struct PeerInformers {
-    pods: Informer<Pod>,
-    namespaces: Informer<Namespace>,
-    nodes: Informer<Node>,
+/// What exists only while there are policies.
+struct Peers {
+    tracker: Tracker,
+    /// What the informers of pods, namespaces and nodes have noted.
+    changes: Arc<Mutex<Changes>>,
     _stop: DropGuard,
 }
 
@@ -47,11 +47,29 @@ impl Enforcer {
     /// Nodes.
     pub fn build(config: Config, client: Client, status: Status, entropy: Arc<dyn Entropy>) -> Enforcer {
         let wake = Arc::new(Notify::new());
+        let needs_plan = Arc::new(AtomicBool::new(false));
+        let flag = needs_plan.clone();
         // No update is skipped: `Handle::admit` may wait for its version.
-        let policies = informer::<NetworkPolicy>(&client, &entropy, &wake, |_, _| false);
+        let policies = informer::<NetworkPolicy>(
+            &client,
+            &entropy,
+            &wake,
+            |_, _| false,
+            move |_| flag.store(true, Ordering::SeqCst),
+        );
         let (claims, requests, outcome, dns_port, unprotected) = Default::default();
-        let shared =
-            SharedState { config, client, policies, claims, requests, wake, outcome, dns_port, unprotected };
+        let shared = SharedState {
+            config,
+            client,
+            policies,
+            claims,
+            requests,
+            needs_plan,
+            wake,
+            outcome,
+            dns_port,
+            unprotected,
+        };
         Enforcer { shared: Arc::new(shared), status, entropy }
     }
 
@@ -81,20 +99,24 @@ impl Enforcer {
             if shared.policies.store().is_empty() {
                 peers = None;
             } else if peers.is_none() {
+                kernel.forget_content();
                 peers = self.start_peer_informers(&tasks).await;
             }
             let begin = Instant::now();
             if begin >= next_check {
-                kernel.check().await;
+                kernel.check(peers.as_ref().map(|peers| peers.tracker.members())).await;
                 next_check = begin + shared.config.check_interval;
             }
             // Read before the caches, so that the pass includes whatever preceded these requests.
             let requests = shared.requests.load(Ordering::SeqCst);
-            let policies = shared.policies.store().list();
-            let result = match &peers {
-                _ if policies.is_empty() => self.remove(&mut kernel, &mut interlock).await.map(|()| None),
+            let result = match &mut peers {
+                _ if shared.policies.store().is_empty() => {
+                    // Its sets go with the table.
+                    peers = None;
+                    self.remove(&mut kernel, &mut interlock).await.map(|()| None)
+                }
                 Some(peers) => {
-                    self.apply(&mut kernel, &mut interlock, self.snapshot(policies, peers)).await.map(Some)
+                    self.apply(&mut kernel, &mut interlock, self.update(peers, requests)).await.map(Some)
                 }
                 None => continue,
             };
@@ -120,7 +142,7 @@ impl Enforcer {
         }
     }
 
-    async fn first_lists(&self, tasks: &Tasks) -> Option<PeerInformers> {
+    async fn first_lists(&self, tasks: &Tasks) -> Option<Peers> {
         let policies = &self.shared.policies;
         self.wait_for_lists("NetworkPolicies", policies.wait_for_sync(tasks.shutdown())).await;
         if policies.store().is_empty() { None } else { self.start_peer_informers(tasks).await }
@@ -141,55 +163,68 @@ impl Enforcer {
     }
 
     /// Returns when the informers have synced, or `None` when the last policy is deleted before that.
-    async fn start_peer_informers(&self, tasks: &Tasks) -> Option<PeerInformers> {
+    async fn start_peer_informers(&self, tasks: &Tasks) -> Option<Peers> {
         let (SharedState { client, wake, policies, .. }, entropy) = (&*self.shared, &self.entropy);
-        let pods = informer::<Pod>(client, entropy, wake, |old, new| {
-            (&old.spec, &old.status, &old.metadata.labels, &old.metadata.deletion_timestamp)
-                == (&new.spec, &new.status, &new.metadata.labels, &new.metadata.deletion_timestamp)
-        });
-        let namespaces = informer::<Namespace>(client, entropy, wake, |old, new| {
-            old.metadata.labels == new.metadata.labels
-        });
-        let nodes = informer::<Node>(client, entropy, wake, |old, new| {
-            old.spec == new.spec && old.metadata.labels == new.metadata.labels
-        });
+        let (changes, node_name) = (Arc::<Mutex<Changes>>::default(), &self.shared.config.node_name);
+        let is_same_pod = |old: &Pod, new: &Pod| {
+            (
+                &old.spec,
+                &old.status,
+                &old.metadata.labels,
+                &old.metadata.deletion_timestamp,
+                &old.metadata.uid,
+            ) == (
+                &new.spec,
+                &new.status,
+                &new.metadata.labels,
+                &new.metadata.deletion_timestamp,
+                &new.metadata.uid,
+            )
+        };
+        let pods =
+            informer(client, entropy, wake, is_same_pod, note_in(&changes, node_name, Changes::note_pod));
+        let is_same_namespace = |old: &Namespace, new: &Namespace| old.metadata.labels == new.metadata.labels;
+        let note = note_in(&changes, node_name, Changes::note_namespace);
+        let namespaces = informer(client, entropy, wake, is_same_namespace, note);
+        let is_same_node =
+            |old: &Node, new: &Node| old.spec == new.spec && old.metadata.labels == new.metadata.labels;
+        let nodes =
+            informer(client, entropy, wake, is_same_node, note_in(&changes, node_name, Changes::note_node));
         let (tasks, stop) = tasks.scoped();
-        let peers = PeerInformers { pods, namespaces, nodes, _stop: stop };
         let lists = async {
             tokio::select! {
-                _ = async { tokio::join!(start(&peers.pods, &tasks), start(&peers.namespaces, &tasks), start(&peers.nodes, &tasks)) } => true,
+                _ = async { tokio::join!(start(&pods, &tasks), start(&namespaces, &tasks), start(&nodes, &tasks)) } => true,
                 () = async { while !policies.store().is_empty() { wake.notified().await } } => false,
             }
         };
-        let has_synced = self.wait_for_lists("Pods, Namespaces or Nodes", lists).await;
-        has_synced.then_some(peers)
+        self.wait_for_lists("Pods, Namespaces or Nodes", lists).await.then(|| {
+            let cluster =
+                Cluster::new(node_name, policies.store(), pods.store(), namespaces.store(), nodes.store());
+            Peers { tracker: Tracker::new(cluster), changes, _stop: stop }
+        })
     }
 
-    fn snapshot(&self, policies: Vec<Arc<NetworkPolicy>>, peers: &PeerInformers) -> Snapshot {
-        Snapshot {
-            policies,
-            claims: self
-                .shared
-                .claims()
-                .iter()
-                .map(|(address, (claim, _))| (*address, claim.clone()))
-                .collect(),
-            pods: peers.pods.store().list(),
-            namespaces: peers.namespaces.store().list(),
-            nodes: peers.nodes.store().list(),
-        }
+    fn update<'a>(&self, peers: &'a mut Peers, requests: u64) -> Update<'a> {
+        let shared = &*self.shared;
+        let mut changes = std::mem::take(&mut *peers.changes.lock().unwrap_or_else(PoisonError::into_inner));
+        // A request may concern a policy that is in the cache, although its handler has not run yet.
+        changes.needs_plan |=
+            shared.needs_plan.swap(false, Ordering::SeqCst) || requests != shared.outcome.borrow().requests;
+        let dns_port = Some(shared.dns_port.load(Ordering::SeqCst)).filter(|port| *port != 0);
+        let claims = shared.claims().iter().map(|(address, (claim, _))| (*address, claim.clone())).collect();
+        peers.tracker.update(&Config { dns_port, ..shared.config.clone() }, claims, changes)
     }
 
     async fn apply(
         &self,
         kernel: &mut KernelTable,
         interlock: &mut Interlock,
-        snapshot: Snapshot,
+        update: Update<'_>,
     ) -> Result<TableSummary, String> {
-        let dns_port = Some(self.shared.dns_port.load(Ordering::SeqCst)).filter(|port| *port != 0);
-        let plan = plan(&Config { dns_port, ..self.shared.config.clone() }, &snapshot);
-        let summary = TableSummary { addresses: plan.addresses, counters: plan.table.counters.clone() };
-        let applied = kernel.apply(plan.table).await;
+        let plan = update.plan;
+        let summary =
+            TableSummary { addresses: plan.addresses.clone(), counters: plan.table.counters.clone() };
+        let applied = kernel.apply(&update).await;
         let is_bridge_filtered = crate::cni::has_bridge_netfilter();
         let can_filter = is_bridge_filtered && (applied.is_ok() || !linux::nftables::is_unsupported());
         self.set_unprotected(plan.isolated.iter().copied().filter(|_| !can_filter).collect());
@@ -206,7 +241,7 @@ impl Enforcer {
             self.status.report(Part::NetworkPolicy, Some(Failure::error(message, remedy)));
             return Err(message.to_owned());
         }
-        if let Err(error) = interlock.apply(plan.isolation).await {
+        if let Err(error) = interlock.apply(plan.isolation.clone()).await {
             let message = format!("pods would not stay isolated in a firewall reload: {}", error.chain());
             let remedy = "install the kernel modules sch_ingress and cls_bpf, and run `corten restart`";
             self.status.report(Part::NetworkPolicy, Some(Failure::error(&message, remedy)));
@@ -239,19 +274,35 @@ impl Enforcer {
     }
 }
 
-/// An informer that notifies `wake` of each change, except for updates that `is_equivalent` accepts.
+fn note_in<K>(
+    changes: &Arc<Mutex<Changes>>,
+    node_name: &str,
+    note: fn(&mut Changes, &str, &K),
+) -> impl Fn(&K) + use<K> {
+    let (changes, node_name) = (changes.clone(), node_name.to_owned());
+    move |object| note(&mut changes.lock().unwrap_or_else(PoisonError::into_inner), &node_name, object)
+}
+
+/// An informer that passes each changed object to `note`, as it was and as it is, and notifies `wake`. It skips the
+/// updates that `is_equivalent` accepts.
 fn informer<K: Kind>(
     client: &Client,
     entropy: &Arc<dyn Entropy>,
     wake: &Arc<Notify>,
     is_equivalent: fn(&K, &K) -> bool,
+    note: impl Fn(&K) + Send + 'static,
 ) -> Informer<K> {
     let trim = |object: &mut K| objects::trim(object.metadata_mut());
     let informer = Informer::compact(client.clone(), K::gvr(), ListParams::default(), trim, entropy.clone());
     let wake = wake.clone();
-    informer.add_handler(move |event: &Event<K>| match event {
-        Event::Updated { old, new } if is_equivalent(old, new) => {}
-        _ => wake.notify_one(),
+    informer.add_handler(move |event: &Event<K>| {
+        match event {
+            Event::Updated { old, new } if is_equivalent(old, new) => return,
+            Event::Updated { old, .. } => note(old),
+            _ => {}
+        }
+        note(event.object());
+        wake.notify_one();
     });
     informer
 }

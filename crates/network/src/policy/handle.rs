@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ pub(super) struct SharedState {
     pub claims: Mutex<BTreeMap<IpAddr, (Claim, bool)>>,
     /// The number of passes that [`Handle::admit`] has requested.
     pub requests: AtomicU64,
+    /// Set after a change of a policy or of `dns_port`.
+    pub needs_plan: Arc<AtomicBool>,
     pub wake: Arc<Notify>,
     pub outcome: watch::Sender<Outcome>,
     /// 0 until the DNS listens.
@@ -112,6 +114,7 @@ impl Handle {
     /// Tells on which port of the gateway the DNS listens, so that policies apply to queries that bypass its Service.
     pub fn set_dns_port(&self, port: u16) {
         self.0.dns_port.store(port, Ordering::SeqCst);
+        self.0.needs_plan.store(true, Ordering::SeqCst);
         self.0.wake.notify_one();
     }
 

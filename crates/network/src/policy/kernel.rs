@@ -1,13 +1,16 @@
 //! Applies the planned table, checks it, and reads its counters.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
-use std::{fs, io};
 
-use linux::nftables::{self, Family, Watch};
+use linux::nftables::{self, Batch, Family, Watch};
 use tree::Value;
 
+use super::checkpoint::Checkpoint;
+use super::members::Members;
 use super::table::{Chain, Table};
+use super::tracker::Update;
 
 /// A chain that a reload of the firewall removes, and that changes of pods and policies leave alone.
 const HOOK_CHAIN: &str = "forward-ingress";
@@ -15,8 +18,7 @@ const HOOK_CHAIN: &str = "forward-ingress";
 /// The table in the kernel.
 pub struct KernelTable {
     name: String,
-    /// Holds a comment with the version chain, and the transaction that creates the table.
-    checkpoint: Option<PathBuf>,
+    checkpoint: Option<Checkpoint>,
     content: Content,
     /// The ruleset's generation at the last check.
     checked: Option<u32>,
@@ -26,11 +28,18 @@ enum Content {
     /// From an earlier run, or changed by another program.
     Unknown,
     Absent,
-    Present(Table),
+    /// The planned table, and the name of the version chain.
+    Present(Table, String),
+}
+
+fn with_version(mut table: Table, version: &str) -> Table {
+    table.chains.insert(version.to_owned(), Chain::default());
+    table
 }
 
 impl KernelTable {
     pub fn new(name: &str, checkpoint: Option<PathBuf>) -> KernelTable {
+        let checkpoint = checkpoint.map(Checkpoint::new);
         KernelTable { name: name.to_owned(), checkpoint, content: Content::Unknown, checked: None }
     }
 
@@ -41,14 +50,13 @@ impl KernelTable {
 
     /// Keeps the previous run's table in the kernel, until the future is dropped.
     pub async fn maintain_checkpoint(&self, reloads: &mut Watch) {
-        let script = self.checkpoint.as_ref().and_then(|path| fs::read_to_string(path).ok());
-        let Some(script) = script else { return std::future::pending().await };
-        let version = script.lines().next().unwrap_or_default().trim_start_matches("# ");
+        let saved = self.checkpoint.as_ref().and_then(Checkpoint::read);
+        let Some((version, script)) = saved else { return std::future::pending().await };
         loop {
             let found =
                 nftables::list_table(Family::Inet, &self.name).await.ok().flatten().unwrap_or_default();
             let has_rules = found.chains.get(HOOK_CHAIN).is_some_and(|rules| *rules > 0);
-            let is_intact = has_rules && !found.has_flags && found.chains.contains_key(version);
+            let is_intact = has_rules && !found.has_flags && found.chains.contains_key(&version);
             if !is_intact && let Err(error) = nftables::apply(&script).await {
                 tracing::warn!("the last known NetworkPolicy rules could not be restored: {}", error.chain());
             }
@@ -56,35 +64,22 @@ impl KernelTable {
         }
     }
 
-    fn write_checkpoint(&self, version: &str, table: &Table) {
-        let Some(path) = &self.checkpoint else { return };
-        let script = format!("# {version}\n{}", table.replacement(&self.name, &BTreeMap::new()));
-        if let Err(error) = linux::file::replace_unsynced(path, script.as_bytes(), 0o600) {
-            tracing::warn!(file = %path.display(), %error, "failed to save the NetworkPolicy rules for the next start");
-            self.remove_checkpoint();
-        }
-    }
-
-    fn remove_checkpoint(&self) {
-        if let Some(path) = &self.checkpoint {
-            let _ = fs::remove_file(path);
+    /// It comes before the kernel, so that the next start never goes back to older rules.
+    fn rewrite_checkpoint(&mut self, version: &str, whole: impl FnOnce() -> Table) {
+        if let Some(checkpoint) = &mut self.checkpoint {
+            checkpoint
+                .rewrite(version, &with_version(whole(), version).replacement(&self.name, &BTreeMap::new()));
         }
     }
 
     /// Changes the table atomically. After an error, the rules are as they were.
-    pub async fn apply(&mut self, mut table: Table) -> linux::Result<()> {
-        let version = nftables::version_chain(&table);
-        table.chains.insert(version.clone(), Chain::default());
-        if !matches!(&self.content, Content::Present(old) if old.chains.contains_key(&version)) {
-            // First, so that the next start never goes back to older rules.
-            self.write_checkpoint(&version, &table);
-        }
-        if let Content::Present(old) = std::mem::replace(&mut self.content, Content::Unknown) {
-            let changes = table.difference(&old, &self.name);
-            let result = if changes.is_empty() { Ok(()) } else { nftables::apply(&changes).await };
-            match result {
-                Ok(()) => {
-                    self.content = Content::Present(table);
+    pub async fn apply(&mut self, update: &Update<'_>) -> linux::Result<()> {
+        let planned = &update.plan.table;
+        if let Content::Present(old, version) = std::mem::replace(&mut self.content, Content::Unknown) {
+            match self.change(&old, version, update).await {
+                Ok(version) => {
+                    self.content =
+                        Content::Present(if old == *planned { old } else { planned.clone() }, version);
                     return Ok(());
                 }
                 // Another program has changed it, or the kernel is one of those before 6.2 that cannot delete
@@ -92,16 +87,53 @@ impl KernelTable {
                 Err(error) => tracing::debug!("replacing the NetworkPolicy table: {}", error.chain()),
             }
         }
+        let whole = update.members.fill(planned);
+        let version = nftables::version_chain(&whole);
+        self.rewrite_checkpoint(&version, || whole.clone());
         // There are no counters if there is no table.
         let counts = denied_packets(&self.name).await.unwrap_or_default();
-        nftables::apply(&table.replacement(&self.name, &counts)).await?;
-        self.content = Content::Present(table);
+        nftables::apply(&with_version(whole, &version).replacement(&self.name, &counts)).await?;
+        self.content = Content::Present(planned.clone(), version);
         Ok(())
+    }
+
+    /// Writes only what differs, and returns the version chain after that.
+    async fn change(&mut self, old: &Table, version: String, update: &Update<'_>) -> linux::Result<String> {
+        let (planned, table) = (&update.plan.table, format!("inet {}", self.name));
+        let of_plan = if old == planned { String::new() } else { planned.difference(old, &self.name) };
+        let of_members: String = update.member_changes.of(planned).map(|it| it.script(&table)).collect();
+        if of_plan.is_empty() && of_members.is_empty() {
+            return Ok(version);
+        }
+        let next = nftables::version_chain(&(&version, &of_plan, &of_members));
+        let script =
+            format!("delete chain {table} {version}\n{of_plan}{of_members}add chain {table} {next}\n");
+        // The checkpoint is one transaction, which an old kernel may refuse if it deletes a chain that was in use.
+        let checkpoint = self.checkpoint.as_mut().filter(|_| planned.keeps_objects_of(old));
+        if checkpoint.is_none_or(|checkpoint| checkpoint.append(&next, &script).is_err()) {
+            self.rewrite_checkpoint(&next, || update.members.fill(planned));
+        }
+        let batch = update.member_changes.of(planned).try_fold(Batch::default(), |batch, changes| {
+            batch.with_elements(Family::Inet, &self.name, &changes)
+        });
+        match batch.filter(|_| of_plan.is_empty()) {
+            Some(mut batch) => {
+                batch.replace_version(Family::Inet, &self.name, &version, &next);
+                batch.apply().await?;
+            }
+            None => nftables::apply(&script).await?,
+        }
+        Ok(next)
+    }
+
+    /// Call it before the first update of another tracker, which does not know the elements of the last one.
+    pub fn forget_content(&mut self) {
+        self.content = Content::Unknown;
     }
 
     pub async fn remove(&mut self) -> linux::Result<()> {
         if !matches!(self.content, Content::Absent) {
-            self.remove_checkpoint();
+            self.checkpoint.iter_mut().for_each(Checkpoint::remove);
             cleanup(&self.name).await?;
             self.content = Content::Absent;
         }
@@ -109,10 +141,10 @@ impl KernelTable {
     }
 
     /// Makes the next [`KernelTable::apply`] replace the table if another program has changed it, and the next
-    /// [`KernelTable::remove`] look for one that another program has loaded.
-    pub async fn check(&mut self) {
+    /// [`KernelTable::remove`] look for one that another program has loaded. `members` are those of the last update.
+    pub async fn check(&mut self, members: Option<&Members>) {
         let generation = nftables::generation().ok();
-        let Content::Present(table) = &self.content else {
+        let (Content::Present(planned, version), Some(members)) = (&self.content, members) else {
             self.content = Content::Unknown;
             return;
         };
@@ -120,7 +152,9 @@ impl KernelTable {
             return;
         }
         match nftables::list_table(Family::Inet, &self.name).await {
-            Ok(Some(found)) if table.matches(&found) => self.checked = generation,
+            Ok(Some(found)) if with_version(members.fill(planned), version).matches(&found) => {
+                self.checked = generation
+            }
             Ok(_) => {
                 tracing::warn!("another program changed the NetworkPolicy rules; restoring them");
                 self.content = Content::Unknown;

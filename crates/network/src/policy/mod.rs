@@ -1,7 +1,7 @@
 //! Enforces NetworkPolicy for the pods on this node's bridge, in one nftables table.
 //!
-//! [`Enforcer`] observes the cluster, `plan` turns a snapshot of it into the table, and `kernel` applies the
-//! difference. The kubelet calls [`Handle::admit`] between creating a sandbox and starting its containers.
+//! [`Enforcer`] observes the cluster. `plan` turns this node's pods and their policies into the table, whose sets of
+//! peers `members` fills. `tracker` redoes only what a change touches, and `kernel` applies the difference. The kubelet calls [`Handle::admit`] between creating a sandbox and starting its containers.
 //!
 //! **Invariants.**
 //! - Without a policy in the cluster there is no table, and nothing but policies is watched.
@@ -10,15 +10,18 @@
 //! - While the table exists, an address on the bridge that belongs to no known pod gets no connection.
 //! - While the table is missing, no packet passes in a direction in which its pod is isolated (`interlock`).
 
+mod checkpoint;
 mod endpoints;
 mod enforcer;
 mod handle;
 mod interlock;
 mod kernel;
+mod members;
 mod objects;
 mod plan;
 mod rules;
 mod table;
+mod tracker;
 
 use std::net::IpAddr;
 use std::path::PathBuf;

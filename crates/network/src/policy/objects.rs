@@ -77,7 +77,17 @@ pub struct PodStatus {
     pub pod_ips: Option<Vec<PodIP>>,
 }
 
+impl Node {
+    pub fn serves_ingress(&self) -> bool {
+        self.metadata.labels.as_ref().is_some_and(super::serves_ingress)
+    }
+}
+
 impl Pod {
+    pub fn is_on_node(&self, name: &str) -> bool {
+        self.spec.node_name.as_deref() == Some(name)
+    }
+
     /// Whether it can have an address of its own. A pod that has finished keeps its address in its status,
     /// although another pod may have it by now.
     pub fn is_on_pod_network(&self) -> bool {

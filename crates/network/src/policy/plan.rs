@@ -12,22 +12,26 @@
 //! endpoint. Packets that stay on the bridge pass the forward hook through `br_netfilter`.
 //!
 //! Pods with the same policies share a chain, and rules with the same selectors share a set, so a further
-//! replica changes only set elements. Policies that select no pod of this node are left out.
+//! replica changes only set elements. Policies that select no pod of this node are left out. The sets that can have
+//! endpoints of other nodes are only declared here, each with its [`Membership`].
 //!
 //! Both IP families share the chains. A set for IPv6 has the name of that for IPv4, with `-ipv6` appended.
 
 mod marks;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use client::{Object as _, key_of};
 use sha2::{Digest as _, Sha256};
 
-use super::endpoints::{DNS_PORT, Endpoint, Endpoints, Snapshot};
+use super::endpoints::{Cluster, Endpoint, LocalEndpoints, SYSTEM_NAMESPACE};
 use super::interlock::Isolation;
+use super::members::{Membership, Memberships};
 use super::objects::NetworkPolicy;
-use super::rules::{Direction, Range, Rule};
+use super::rules::{Direction, Range, Rule, allows_query};
 use super::table::{Chain, Set, Table};
 use super::{Config, INGRESS_PRIORITY, TRAFFIC_USER};
 use crate::Protocol;
@@ -37,7 +41,9 @@ use crate::ip_family::IpFamily;
 const MAX_NAME: usize = 200;
 
 pub struct Plan {
+    /// The sets of `memberships` are empty.
     pub table: Table,
+    pub memberships: Memberships,
     /// The addresses of this node's pods.
     pub addresses: Vec<IpAddr>,
     /// Those that a policy isolates.
@@ -45,37 +51,39 @@ pub struct Plan {
     pub isolation: Isolation,
 }
 
-/// The whole table, from scratch. Pure.
-pub fn plan(config: &Config, snapshot: &Snapshot) -> Plan {
-    let endpoints = Endpoints::of(config, snapshot);
-    let mut policies: BTreeMap<&str, Vec<&NetworkPolicy>> = BTreeMap::new();
-    for policy in &snapshot.policies {
-        policies.entry(policy.namespace()).or_default().push(policy);
-    }
+/// Reads only this node's endpoints, and the policies of their namespaces. Pure.
+pub fn plan(config: &Config, cluster: &Cluster) -> Plan {
+    let endpoints = cluster.local_endpoints();
+    let namespaces =
+        BTreeSet::from_iter(endpoints.pods.iter().map(Endpoint::namespace).chain([SYSTEM_NAMESPACE]));
+    let policies =
+        &namespaces.into_iter().map(|name| (name, cluster.policies.list_namespace(name))).collect();
     let has_ipv6 = config.cluster_cidrs.iter().any(|cidr| cidr.addr().is_ipv6());
     let families = if has_ipv6 { &IpFamily::ALL[..] } else { &[IpFamily::V4] };
-    let mut planner = Planner { config, families, endpoints: &endpoints, policies, table: Table::default() };
+    let (table, memberships) = Default::default();
+    let mut planner = Planner { config, families, endpoints: &endpoints, policies, table, memberships };
     planner.hooks();
     planner.dns();
     planner.built_in_ingress();
     let [ingress, egress] = [Direction::Ingress, Direction::Egress].map(|direction| planner.pods(direction));
     planner.marks(&ingress, &egress);
-    let addresses = Vec::from_iter(endpoints.local_pods().map(|pod| pod.address));
+    let addresses = Vec::from_iter(endpoints.pods.iter().map(|pod| pod.address));
     let isolated = &ingress | &egress;
     let open = addresses.iter().copied().filter(|address| !ingress.contains(address));
     let allowed_destinations = (!ingress.is_empty()).then(|| open.collect());
     let gateways = endpoints.gateways.iter().copied().filter(|_| !egress.is_empty()).collect();
     let isolation = Isolation { denied_sources: egress, gateways, allowed_destinations };
-    Plan { table: planner.table, addresses, isolated, isolation }
+    Plan { table: planner.table, memberships: planner.memberships, addresses, isolated, isolation }
 }
 
 struct Planner<'a> {
     config: &'a Config,
     families: &'a [IpFamily],
-    endpoints: &'a Endpoints<'a>,
+    endpoints: &'a LocalEndpoints,
     /// By namespace.
-    policies: BTreeMap<&'a str, Vec<&'a NetworkPolicy>>,
+    policies: &'a BTreeMap<&'a str, Vec<Arc<NetworkPolicy>>>,
     table: Table,
+    memberships: Memberships,
 }
 
 impl<'a> Planner<'a> {
@@ -93,6 +101,20 @@ impl<'a> Planner<'a> {
 
     fn map(&mut self, name: &str, data_type: String, elements: BTreeMap<String, String>) {
         self.table.sets.insert(name.to_owned(), Set { data_type, elements });
+    }
+
+    /// Declares a set whose keys are an address and `more_types`, and returns its name. `identity` must tell
+    /// apart all memberships that differ.
+    fn member_set(
+        &mut self,
+        (kind, identity): (&str, &dyn Debug),
+        (family, more_types): (IpFamily, &str),
+        membership: impl FnOnce() -> Membership,
+    ) -> String {
+        let name = set_name(&format!("{kind}/{}", digest(&format!("{identity:?}"))), family);
+        self.set(&name, format!("{}{more_types}", address_type(family)), std::iter::empty());
+        self.memberships.entry(name.clone()).or_insert_with(|| (family, membership()));
+        name
     }
 
     /// What does not depend on policies. Packets from the node itself, such as probes, meet none of this.
@@ -113,7 +135,7 @@ impl<'a> Planner<'a> {
         self.chain("known-flows", known_flows.map(str::to_owned).to_vec());
         // A pod always reaches itself, also through a Service.
         for &family in self.families {
-            let pods = endpoints.local_pods().filter(|pod| family.has(pod.address));
+            let pods = endpoints.pods.iter().filter(|pod| family.has(pod.address));
             let pairs = pods.map(|pod| format!("{0} . {0}", pod.address));
             self.set(&set_name("hairpin", family), format!("{0} . {0}", address_type(family)), pairs);
         }
@@ -132,7 +154,7 @@ impl<'a> Planner<'a> {
         };
         let mut rules = vec![first.to_owned(), "jump known-flows".to_owned()];
         for &family in self.families {
-            let pods = endpoints.local_pods().filter(|pod| family.has(pod.address));
+            let pods = endpoints.pods.iter().filter(|pod| family.has(pod.address));
             let mut verdicts = BTreeMap::new();
             for pod in pods {
                 let verdict = self.verdict(direction, pod);
@@ -169,18 +191,15 @@ impl<'a> Planner<'a> {
         if !family.has(dns.address) {
             return;
         }
-        // The pods of other nodes can query this node's port too. Their own nodes filter their egress.
-        let clients = endpoints.all_pods().filter(|pod| pod.is_local || !of_dns.is_empty());
-        for pod in clients.filter(|pod| family.has(pod.address)) {
-            let of_pod = if pod.is_local { self.isolating(Direction::Egress, pod) } else { Vec::new() };
+        for pod in endpoints.pods.iter().filter(|pod| family.has(pod.address)) {
+            let of_pod = self.isolating(Direction::Egress, pod);
             for protocol in [Protocol::Tcp, Protocol::Udp] {
                 let sides = [(Direction::Egress, &of_pod, dns), (Direction::Ingress, &of_dns, pod)];
                 let denial = sides.into_iter().find(|(direction, policies, peer)| {
-                    let mut rules = policies.iter().flat_map(|policy| policy.rules(*direction));
                     !policies.is_empty()
-                        && !rules.any(|it| {
-                            it.matches_port(dns, protocol, DNS_PORT) && it.matches_peer(endpoints, peer)
-                        })
+                        && !policies
+                            .iter()
+                            .any(|policy| allows_query(policy, *direction, peer, dns, protocol))
                 });
                 let verdict = match denial {
                     Some((direction, policies, _)) => self.denial(direction, policies),
@@ -190,6 +209,15 @@ impl<'a> Planner<'a> {
             }
         }
         self.map("dns-clients", format!("{} . inet_proto : verdict", address_type(family)), verdicts);
+        let mut lookups = vec!["vmap @dns-clients".to_owned()];
+        // The pods of other nodes can query this node's port too. Their own nodes filter their egress.
+        if !of_dns.is_empty() {
+            let specs = Vec::from_iter(of_dns.iter().map(|policy| &policy.spec));
+            let policies = || of_dns.iter().copied().cloned().collect();
+            let membership = || Membership::DeniedQueries { policies: policies(), dns: dns.clone() };
+            let set = self.member_set(("denied-queries", &specs), (family, " . inet_proto"), membership);
+            lookups.push(format!("@{set} {}", self.denial(Direction::Ingress, &of_dns)));
+        }
         let ip = family.keyword();
         let query = format!(
             "iifname \"{}\" {ip} daddr {} ct original {ip} daddr {service}",
@@ -198,7 +226,9 @@ impl<'a> Planner<'a> {
         let direct = self.config.dns_port.map(|port| format!("{ip} daddr {} th dport {port}", dns.address));
         if let Some(input) = self.table.chains.get_mut("input") {
             for query in direct.into_iter().chain([query]) {
-                input.rules.insert(0, format!("{query} {ip} saddr . meta l4proto vmap @dns-clients"));
+                let rules =
+                    lookups.iter().map(|lookup| format!("{query} {ip} saddr . meta l4proto {lookup}"));
+                input.rules.splice(..0, rules);
             }
         }
     }
@@ -213,7 +243,7 @@ impl<'a> Planner<'a> {
             let (family, ip) = (IpFamily::of(gateway), IpFamily::of(gateway).keyword());
             let from_ingress = format!("{ip} saddr {gateway} {socket}");
             to_pods.push(format!("{from_ingress} oifname \"{bridge}\" jump ingress"));
-            let Some(ingress) = endpoints.ingresses.iter().find(|it| it.is_local) else { continue };
+            let Some(ingress) = &endpoints.ingress else { continue };
             let verdict = self.verdict(Direction::Egress, ingress);
             egress.extend([format!("{from_ingress} jump known-flows"), format!("{from_ingress} {verdict}")]);
             // Other nodes know the Ingress by the gateway's address, but the host's connections to cluster IPs
@@ -236,13 +266,13 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn isolating(&self, direction: Direction, endpoint: &Endpoint<'_>) -> Vec<&'a NetworkPolicy> {
-        let policies = self.policies.get(endpoint.namespace).into_iter().flatten().copied();
-        policies.filter(|policy| policy.selects(endpoint.labels) && policy.isolates(direction)).collect()
+    fn isolating(&self, direction: Direction, endpoint: &Endpoint) -> Vec<&'a Arc<NetworkPolicy>> {
+        let policies = self.policies.get(endpoint.namespace()).into_iter().flatten();
+        policies.filter(|policy| policy.selects(endpoint.labels()) && policy.isolates(direction)).collect()
     }
 
     /// The verdict for an endpoint's packets. Adds the chains that it leads to.
-    fn verdict(&mut self, direction: Direction, endpoint: &Endpoint<'_>) -> String {
+    fn verdict(&mut self, direction: Direction, endpoint: &Endpoint) -> String {
         let policies = self.isolating(direction, endpoint);
         if policies.is_empty() {
             return "accept".to_owned();
@@ -258,12 +288,12 @@ impl<'a> Planner<'a> {
     }
 
     /// The verdict that drops a packet. None of the policies has allowed it, so it counts for each.
-    fn denial(&mut self, direction: Direction, policies: &[&NetworkPolicy]) -> String {
+    fn denial(&mut self, direction: Direction, policies: &[&Arc<NetworkPolicy>]) -> String {
         let mut rules = Vec::new();
         for policy in policies {
             let counter = policy_name(direction, policy);
             rules.push(format!("counter name \"{counter}\""));
-            self.table.counters.insert(counter, (key_of(*policy), direction));
+            self.table.counters.insert(counter, (key_of::<NetworkPolicy>(policy), direction));
         }
         rules.push("drop".to_owned());
         let name = format!("deny/{}", group_name(direction, policies));
@@ -303,19 +333,12 @@ impl<'a> Planner<'a> {
         if !selectors.is_empty() {
             let scope =
                 selectors.iter().any(|peer| peer.namespace_selector.is_none()).then_some(rule.namespace);
-            let name = format!("peers/{}", digest(&format!("{:?}", (direction, scope, selectors))));
-            let name = set_name(&name, family);
-            if !self.table.sets.contains_key(&name) {
-                let all = self.endpoints;
-                let mut peers: Vec<IpAddr> =
-                    all.pods.iter().flat_map(|(namespace, pods)| rule.select(all, namespace, pods)).collect();
-                // As a destination, the Ingress's address would open every port of its node.
-                if let (Direction::Ingress, Some(first)) = (direction, all.ingresses.first()) {
-                    peers.extend(rule.select(all, first.namespace, &all.ingresses));
-                }
-                peers.retain(|address| family.has(*address));
-                self.set(&name, address_type(family).to_owned(), peers.iter().map(IpAddr::to_string));
-            }
+            let membership = || Membership::Peers {
+                direction,
+                namespace: rule.namespace.to_owned(),
+                peers: rule.selectors().cloned().collect(),
+            };
+            let name = self.member_set(("peers", &(direction, scope, selectors)), (family, ""), membership);
             matches.push(format!("{ip} {peer_address} @{name} "));
         }
         if !ranges.is_empty() {
@@ -338,23 +361,9 @@ impl<'a> Planner<'a> {
             matches.push(format!("meta l4proto {} th dport {ports} ", protocol.number()));
         }
         for (port_name, protocol) in rule.port_names() {
-            let name = format!("ports/{}", digest(&format!("{:?}", (direction, port_name, protocol))));
-            let name = set_name(&name, family);
-            if !self.table.sets.contains_key(&name) {
-                let mut keys = Vec::new();
-                let pods = self.endpoints.all_pods().filter(|pod| family.has(pod.address));
-                for pod in pods.filter(|pod| pod.is_local || direction == Direction::Egress) {
-                    let ports = pod.named_ports.iter().filter(|it| (it.0, it.1) == (port_name, protocol));
-                    keys.extend(
-                        ports.map(|it| format!("{} . {} . {}", pod.address, protocol.number(), it.2)),
-                    );
-                }
-                self.set(
-                    &name,
-                    format!("{} . inet_proto . inet_service", address_type(family)),
-                    keys.into_iter(),
-                );
-            }
+            let membership = || Membership::NamedPort { direction, name: port_name.to_owned(), protocol };
+            let (identity, more_types) = ((direction, port_name, protocol), " . inet_proto . inet_service");
+            let name = self.member_set(("ports", &identity), (family, more_types), membership);
             matches.push(format!("{} daddr . meta l4proto . th dport @{name} ", family.keyword()));
         }
         matches
@@ -386,7 +395,7 @@ fn policy_name(direction: Direction, policy: &NetworkPolicy) -> String {
     format!("{}/{}", direction.name(), if is_plain { key } else { digest(&key) })
 }
 
-fn group_name(direction: Direction, policies: &[&NetworkPolicy]) -> String {
+fn group_name(direction: Direction, policies: &[&Arc<NetworkPolicy>]) -> String {
     digest(&Vec::from_iter(policies.iter().map(|policy| policy_name(direction, policy))).join(" "))
 }
 
@@ -400,4 +409,4 @@ mod interpreter;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -8,7 +8,7 @@ use api::meta::v1::LabelSelector;
 use api::networking::v1::{IPBlock, NetworkPolicyPeer, NetworkPolicyPort};
 use client::Object as _;
 
-use super::endpoints::{Endpoint, Endpoints};
+use super::endpoints::{DNS_PORT, Endpoint};
 use super::objects::{Labels, NetworkPolicy};
 use crate::Protocol;
 use crate::ip_family::{IpFamily, to_number};
@@ -74,24 +74,19 @@ impl<'a> Rule<'a> {
         self.peers.iter().filter(|peer| peer.pod_selector.is_some() || peer.namespace_selector.is_some())
     }
 
-    /// Those of `candidates`, which are all in `namespace`, that its selectors match.
-    pub fn select(&self, all: &Endpoints<'_>, namespace: &str, candidates: &[Endpoint<'_>]) -> Vec<IpAddr> {
-        let mut found = Vec::new();
-        for peer in self.selectors() {
+    /// Whether one of its selectors matches.
+    pub fn selects(&self, endpoint: &Endpoint) -> bool {
+        self.selectors().any(|peer| {
             let is_in_scope = match &peer.namespace_selector {
-                None => namespace == self.namespace,
+                None => endpoint.namespace() == self.namespace,
                 // A namespace that is not known yet must not pass for one without labels.
                 Some(selector) => {
-                    all.namespace_labels.get(namespace).is_some_and(|it| matches(selector, *it))
+                    let namespace = endpoint.namespace_object.as_ref();
+                    namespace.is_some_and(|it| matches(selector, it.metadata.labels.as_ref()))
                 }
             };
-            if is_in_scope {
-                let selector = peer.pod_selector.as_ref();
-                let pods = candidates.iter().filter(|pod| selector.is_none_or(|it| matches(it, pod.labels)));
-                found.extend(pods.map(|pod| pod.address));
-            }
-        }
-        found
+            is_in_scope && peer.pod_selector.as_ref().is_none_or(|it| matches(it, endpoint.labels()))
+        })
     }
 
     /// The addresses of one family in its `ipBlock`s.
@@ -130,15 +125,15 @@ impl<'a> Rule<'a> {
         named.collect()
     }
 
-    pub fn matches_peer(&self, all: &Endpoints<'_>, peer: &Endpoint<'_>) -> bool {
+    fn matches_peer(&self, peer: &Endpoint) -> bool {
         self.peers.is_empty()
             || contains(&self.address_ranges(IpFamily::of(peer.address)), to_number(peer.address))
-            || !self.select(all, peer.namespace, std::slice::from_ref(peer)).is_empty()
+            || self.selects(peer)
     }
 
-    pub fn matches_port(&self, destination: &Endpoint<'_>, protocol: Protocol, port: u16) -> bool {
+    fn matches_port(&self, destination: &Endpoint, protocol: Protocol, port: u16) -> bool {
         let is_named = |(name, of): (&str, Protocol)| {
-            of == protocol && destination.named_ports.contains(&(name, protocol, port))
+            of == protocol && destination.named_ports().contains(&(name, protocol, port))
         };
         self.ports.is_empty()
             || self.port_ranges().get(&protocol).is_some_and(|ranges| contains(ranges, port.into()))
@@ -146,9 +141,23 @@ impl<'a> Rule<'a> {
     }
 }
 
+/// Whether a policy lets a query reach the `dns`. `peer` is the end that the policy does not select.
+pub fn allows_query(
+    policy: &NetworkPolicy,
+    direction: Direction,
+    peer: &Endpoint,
+    dns: &Endpoint,
+    protocol: Protocol,
+) -> bool {
+    policy
+        .rules(direction)
+        .iter()
+        .any(|rule| rule.matches_port(dns, protocol, DNS_PORT) && rule.matches_peer(peer))
+}
+
 /// `apimachinery`'s selectors refuse the invalid label values that an old policy may still have, and such a
 /// policy must keep isolating its pods.
-fn matches(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
+pub fn matches(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
     let label = |key: &String| labels.and_then(|all| all.get(key));
     selector.match_labels.iter().flatten().all(|(key, value)| label(key) == Some(value))
         && selector.match_expressions.iter().flatten().all(|expression| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use client::Key;
-use linux::nftables::Listing;
+use linux::nftables::{ElementChanges, Listing};
 
 use super::rules::Direction;
 
@@ -37,9 +37,11 @@ impl Set {
     }
 
     /// The elements that `other` lacks, or has with another verdict.
-    fn beyond<'a>(&'a self, other: Option<&'a Set>) -> impl Iterator<Item = (&'a String, &'a String)> {
-        let elements = self.elements.iter();
-        elements.filter(move |(key, verdict)| other.and_then(|it| it.elements.get(*key)) != Some(*verdict))
+    fn beyond<'a>(&'a self, other: Option<&'a Set>) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let elements = self.elements.iter().map(|(key, verdict)| (key.as_str(), verdict.as_str()));
+        elements.filter(move |(key, verdict)| {
+            other.and_then(|it| it.elements.get(*key)).is_none_or(|it| it != verdict)
+        })
     }
 }
 
@@ -54,6 +56,13 @@ impl Table {
     /// The transaction that leads here from `old`.
     pub fn difference(&self, old: &Table, name: &str) -> String {
         self.changes(old, name, &BTreeMap::new())
+    }
+
+    /// Whether it has all chains, sets and counters of `old`.
+    pub fn keeps_objects_of(&self, old: &Table) -> bool {
+        missing_in(&self.chains, &old.chains).next().is_none()
+            && missing_in(&self.sets, &old.sets).next().is_none()
+            && missing_in(&self.counters, &old.counters).next().is_none()
     }
 
     /// Objects are created before whatever refers to them, and deleted after it.
@@ -80,16 +89,11 @@ impl Table {
         }
         for (name, set) in &self.sets {
             let before = old.sets.get(name);
-            let deleted = before.into_iter().flat_map(|it| it.beyond(Some(set))).map(|(key, _)| key.clone());
-            let added = set.beyond(before).map(|(key, verdict)| match verdict.as_str() {
-                "" => key.clone(),
-                _ => format!("{key} : {verdict}"),
-            });
-            for (verb, elements) in [("delete", Vec::from_iter(deleted)), ("add", Vec::from_iter(added))] {
-                if !elements.is_empty() {
-                    lines.push(format!("{verb} element {table} {name} {{ {} }}", elements.join(", ")));
-                }
-            }
+            let deleted =
+                before.into_iter().flat_map(|it| it.beyond(Some(set))).map(|(key, _)| key).collect();
+            let added = set.beyond(before).collect();
+            let changes = ElementChanges { set: name, data_type: &set.data_type, deleted, added };
+            lines.extend(changes.script(&table).lines().map(str::to_owned));
         }
         for (name, set) in missing_in(&self.sets, &old.sets) {
             lines.push(format!("delete {} {table} {name}", set.keyword()));

@@ -9,14 +9,16 @@ use linux::nftables::{self, Family};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
-use proptest::test_runner::TestRunner;
+use proptest::test_runner::{RngSeed, TestRunner};
 use proptest::{option, sample::select};
 use serde_json::{Value, json};
 
 use super::interpreter::{Packet, Verdict, filter};
-use super::plan;
 use super::tests::{BRIDGE, DNS, config, snapshot};
+use crate::policy::endpoints::Claim;
+use crate::policy::kernel::KernelTable;
 use crate::policy::table::Table;
+use crate::policy::tracker::tests::Objects;
 
 const NAMESPACES: [&str; 3] = ["x", "y", "kube-system"];
 const PROTOCOLS: [(&str, u8); 3] = [("TCP", 6), ("UDP", 17), ("SCTP", 132)];
@@ -202,7 +204,7 @@ impl Cluster {
     }
 
     fn table(&self, node: &str) -> Table {
-        plan(&config(node), &snapshot(&self.namespaces, &self.pods, &self.policies)).table
+        snapshot(&self.namespaces, &self.pods, &self.policies).table(&config(node))
     }
 }
 
@@ -278,6 +280,87 @@ proptest! {
             prop_assert_eq!(send(&tables, from, to, number, port), expected, "{} to {} {}/{}", from, to, protocol, port);
         }
     }
+}
+
+/// Changes one object, with the help of another cluster's. Few addresses and names recur, so they often collide.
+fn change(objects: &mut Objects, other: &Cluster, [kind, which, detail]: [u8; 3]) {
+    let pick = |all: &[Value]| {
+        let mut object = all[usize::from(which) % all.len()].clone();
+        object["deleted"] = json!(detail % 5 == 0);
+        object
+    };
+    let address = Ipv4Addr::new(10, 244, detail % 2, 1 + detail % 7);
+    let mut pod = pick(&other.pods);
+    match kind % 8 {
+        0 => objects.set_policy(&pick(&other.policies)),
+        1 => objects.set_namespace(&pick(&other.namespaces)),
+        2 => {
+            let labels = (detail % 2 == 0).then(|| json!({"node-role.kubernetes.io/control-plane": ""}));
+            objects.set_node(&json!({"metadata": {"name": format!("node{}", which % 2), "labels": labels},
+                "spec": {"podCIDR": format!("10.244.{}.0/24", detail % 3)}, "deleted": detail % 7 == 0}));
+        }
+        3 if detail % 3 == 0 => _ = objects.claims.pop_first(),
+        3 => {
+            let [namespace, name] = ["namespace", "name"].map(|key| pod["metadata"][key].as_str().unwrap());
+            objects
+                .claims
+                .insert(address.into(), Claim { pod: client::Key::new(namespace, name), uid: None });
+        }
+        _ => {
+            pod["status"]["podIP"] = json!(address);
+            objects.set_pod(&pod);
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn updates_lead_to_the_table_from_scratch(
+        (first, other) in (cluster(), cluster()),
+        batches in vec(vec(any::<[u8; 3]>(), 1..3), 1..25),
+    ) {
+        let (mut objects, config) = (snapshot(&first.namespaces, &first.pods, &first.policies), config("node0"));
+        let mut tracker = objects.tracker(&config);
+        for batch in batches {
+            for step in batch {
+                change(&mut objects, if step[0] < 128 { &first } else { &other }, step);
+            }
+            let update = objects.update(&config, &mut tracker);
+            prop_assert_eq!(update.members.fill(&update.plan.table), objects.table(&config));
+        }
+    }
+}
+
+#[test]
+fn the_kernel_and_the_checkpoint_follow_every_update() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let mut runner = TestRunner::deterministic();
+    let strategy = (cluster(), vec(any::<[u8; 3]>(), 20));
+    let runs = Vec::from_iter((0..4).map(|_| strategy.new_tree(&mut runner).unwrap().current()));
+    let (directory, config) = (tempfile::tempdir().unwrap(), config("node0"));
+    let file = directory.path().join("rules.nft");
+    let listing = async || nftables::list_table(Family::Inet, "test").await.unwrap().unwrap();
+    let run_all = async || {
+        for (cluster, steps) in &runs {
+            let mut objects = snapshot(&cluster.namespaces, &cluster.pods, &cluster.policies);
+            let (mut tracker, mut kernel) =
+                (objects.tracker(&config), KernelTable::new("test", Some(file.clone())));
+            for step in steps {
+                change(&mut objects, cluster, *step);
+                kernel.apply(&objects.update(&config, &mut tracker)).await.unwrap();
+                let mut found = listing().await;
+                nftables::apply(&std::fs::read_to_string(&file).unwrap()).await.unwrap();
+                assert_eq!(listing().await, found);
+                found.chains.retain(|name, _| !name.starts_with("version-"));
+                assert!(objects.table(&config).matches(&found));
+            }
+        }
+    };
+    linux::netns::Namespace::new().unwrap().run_async(run_all).unwrap();
 }
 
 /// The tables name SCTP too, which this kernel need not support.

@@ -1,13 +1,12 @@
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 
 use client::Key;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::interpreter::{Packet, filter};
 use super::*;
 use crate::policy::endpoints::Claim;
+use crate::policy::tracker::tests::Objects;
 
 pub const BRIDGE: &str = "crt0";
 pub const DNS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10));
@@ -22,17 +21,18 @@ pub fn config(node: &str) -> Config {
 }
 
 /// The nodes are `node0`, which has the control plane, and `node1`.
-pub fn snapshot(namespaces: &[Value], pods: &[Value], policies: &[Value]) -> Snapshot {
-    fn read<T: DeserializeOwned>(objects: &[Value]) -> Vec<Arc<T>> {
-        objects.iter().map(|object| Arc::new(T::deserialize(object).unwrap())).collect()
-    }
+pub fn snapshot(namespaces: &[Value], pods: &[Value], policies: &[Value]) -> Objects {
     let nodes = [
         json!({"metadata": {"name": "node0", "labels": {"node-role.kubernetes.io/control-plane": ""}},
             "spec": {"podCIDR": "10.244.0.0/24"}}),
         json!({"metadata": {"name": "node1"}, "spec": {"podCIDR": "10.244.1.0/24"}}),
     ];
-    let (namespaces, pods, policies) = (read(namespaces), read(pods), read(policies));
-    Snapshot { namespaces, pods, policies, nodes: read(&nodes), claims: BTreeMap::new() }
+    let mut objects = Objects::default();
+    nodes.iter().for_each(|node| objects.set_node(node));
+    namespaces.iter().for_each(|namespace| objects.set_namespace(namespace));
+    pods.iter().for_each(|pod| objects.set_pod(pod));
+    policies.iter().for_each(|policy| objects.set_policy(policy));
+    objects
 }
 
 fn pod(name: &str, app: &str, host: u8) -> Value {
@@ -62,8 +62,8 @@ fn packet(from: u8, to: u8) -> Packet {
     }
 }
 
-fn passes(snapshot: &Snapshot, from: u8, to: u8) -> bool {
-    filter(&plan(&config("node0"), snapshot).table, "forward", &packet(from, to)).is_ok()
+fn passes(snapshot: &Objects, from: u8, to: u8) -> bool {
+    filter(&snapshot.table(&config("node0")), "forward", &packet(from, to)).is_ok()
 }
 
 #[test]
@@ -75,8 +75,8 @@ fn an_address_has_the_identity_of_its_current_owner() {
     ] {
         let mut client = pod("client", "client", 3);
         *client.pointer_mut(field).unwrap() = change;
-        let cluster = snapshot(&[], &[pod("server", "server", 2), client], &[policy("p")]);
-        assert_eq!(passes(&cluster, 3, 2), passes_as_client, "{:?}", cluster.pods[1]);
+        let cluster = snapshot(&[], &[pod("server", "server", 2), client.clone()], &[policy("p")]);
+        assert_eq!(passes(&cluster, 3, 2), passes_as_client, "{client}");
     }
     // The client's status is stale, and the new pod's has no address yet.
     let mut new = pod("new", "other", 0);
@@ -93,7 +93,7 @@ fn an_address_has_the_identity_of_its_current_owner() {
 
 #[test]
 fn the_node_reaches_its_pods_unless_it_acts_as_the_ingress() {
-    let table = plan(&config("node0"), &snapshot(&[], &[pod("server", "server", 2)], &[policy("p")])).table;
+    let table = snapshot(&[], &[pod("server", "server", 2)], &[policy("p")]).table(&config("node0"));
     assert_eq!(filter(&table, "output", &packet(1, 2)), Ok(()));
     let marked = Packet { is_of_ingress: true, ..packet(1, 2) };
     assert_eq!(filter(&table, "output", &marked), Err(["ingress/x/p".to_owned()].into()));
@@ -118,7 +118,7 @@ fn a_dual_stack_pod_has_its_policies_in_both_families() {
     let cluster = snapshot(&[], &pods, &[policy]);
     let mut dual = config("node0");
     dual.cluster_cidrs.push("fd00::/56".parse().unwrap());
-    let (single, dual) = (plan(&config("node0"), &cluster).table, plan(&dual, &cluster).table);
+    let (single, dual) = (cluster.table(&config("node0")), cluster.table(&dual));
     // 9 belongs to no pod.
     for (from, to, port, expect) in [
         (3, 2, 80, [true, true]),
@@ -142,7 +142,7 @@ fn selecting_every_pod_opens_no_port_of_the_node() {
     let namespaces = ["x", "kube-system"].map(|name| json!({"metadata": {"name": name}}));
     let policy = json!({"metadata": {"namespace": "x", "name": "p"},
         "spec": {"egress": [{"to": [{"namespaceSelector": {}}]}]}});
-    let table = plan(&config("node0"), &snapshot(&namespaces, &[pod("a", "a", 2)], &[policy])).table;
+    let table = snapshot(&namespaces, &[pod("a", "a", 2)], &[policy]).table(&config("node0"));
     assert!(filter(&table, "input", &packet(2, 1)).is_err());
     assert!(filter(&table, "input", &Packet { original_destination: DNS, ..packet(2, 1) }).is_ok());
 }
@@ -150,7 +150,7 @@ fn selecting_every_pod_opens_no_port_of_the_node() {
 #[test]
 fn a_further_replica_changes_only_elements() {
     let pods = [pod("a", "server", 2), pod("b", "server", 3), pod("c", "client", 4)];
-    let table = |count: usize| plan(&config("node0"), &snapshot(&[], &pods[..count], &[policy("p")])).table;
+    let table = |count: usize| snapshot(&[], &pods[..count], &[policy("p")]).table(&config("node0"));
     let changes = table(3).difference(&table(1), "test");
     assert!(!changes.is_empty() && changes.lines().all(|line| line.starts_with("add element ")), "{changes}");
     assert_eq!(table(3).difference(&table(3), "test"), "");
@@ -159,7 +159,7 @@ fn a_further_replica_changes_only_elements() {
 #[test]
 fn no_name_can_break_a_transaction() {
     for name in ["a".repeat(253), "a\" }; flush ruleset".to_owned()] {
-        let table = plan(&config("node0"), &snapshot(&[], &[pod("a", "server", 2)], &[policy(&name)])).table;
+        let table = snapshot(&[], &[pod("a", "server", 2)], &[policy(&name)]).table(&config("node0"));
         assert!(!table.replacement("test", &BTreeMap::new()).contains(&name));
         assert_eq!(
             Vec::from_iter(table.counters.into_values()),
@@ -178,7 +178,7 @@ fn policies_of_the_dns_apply_to_its_own_port() {
     let config = Config { dns_port: Some(40053), ..config("node0") };
     let from_other_node = Packet { source: [10, 244, 1, 2].into(), input: "eth0", ..packet(2, 1) };
     for (policy, is_allowed) in [(policy("p"), true), (shut, false)] {
-        let table = plan(&config, &snapshot(&[], &pods, &[policy])).table;
+        let table = snapshot(&[], &pods, &[policy]).table(&config);
         for packet in [packet(2, 1), from_other_node] {
             assert!(filter(&table, "input", &packet).is_ok());
             assert_eq!(filter(&table, "input", &Packet { port: 40053, ..packet }).is_ok(), is_allowed);
