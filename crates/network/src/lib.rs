@@ -21,7 +21,7 @@ pub mod routes;
 pub mod status;
 pub mod virtual_ip;
 
-pub use endpoint_slice::service_of;
+pub use endpoint_slice::{BY_SERVICE, service_of};
 pub use protocol::Protocol;
 
 #[cfg(test)]

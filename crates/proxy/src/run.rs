@@ -16,6 +16,7 @@ use exposition::Samples;
 use linux::conntrack;
 use linux::netlink::Netlink;
 use linux::nftables::Watch;
+use network::BY_SERVICE;
 use network::load_balancer::node_exposure;
 use network::status::{Failure, Part, Status};
 use std::collections::BTreeSet;
@@ -27,8 +28,6 @@ use tasks::Tasks;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
-/// The index of EndpointSlices by [`service_of`].
-const BY_SERVICE: &str = "proxy-service";
 const SWEEP_AFTER: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const NEVER: Duration = Duration::from_secs(86_400 * 365);

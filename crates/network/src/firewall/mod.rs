@@ -79,15 +79,28 @@ impl Config {
 /// # Errors
 /// Also if the table cannot be listed, although the bridge's traffic is then still allowed.
 pub async fn open(config: &Config) -> linux::Result<bool> {
-    let mut result = Ok(false);
+    insert_rules(config).await.map(|opened| opened.has_changed)
+}
+
+struct IptablesPass {
+    has_changed: bool,
+    /// Whether the rules would be others with other nodes.
+    depends_on_nodes: bool,
+}
+
+async fn insert_rules(config: &Config) -> linux::Result<IptablesPass> {
+    let (mut result, mut depends_on_nodes) = (Ok(false), false);
     for family in config.families() {
         let opened = match list(family).await {
-            Ok(listing) => apply(family, &plan::plan(config, family, &listing)).await,
+            Ok(listing) => {
+                depends_on_nodes |= plan::denies_forwarding(&listing);
+                apply(family, &plan::plan(config, family, &listing)).await
+            }
             Err(error) => native_nft::allow_forwarding(config, family).await.and(Err(error)),
         };
         result = result.and_then(|has_changed| Ok(opened? || has_changed));
     }
-    result
+    result.map(|has_changed| IptablesPass { has_changed, depends_on_nodes })
 }
 
 /// Opens every firewall once, within fifteen seconds.
@@ -119,13 +132,13 @@ pub async fn maintain(mut config: Config, node_name: &str, nodes: &Informer<Node
             let others = all.iter().filter(|node| node.name() != node_name);
             config.nodes = Some(others.flat_map(|node| node_ips(node)).collect());
         }
-        let (has_changed, ()) = tokio::join!(open_iptables(&config, status), tables.open(&config, status));
+        let (pass, ()) = tokio::join!(open_iptables(&config, status), tables.open(&config, status));
         // Our own change causes a notification too. If each pass finds work, another program is undoing it.
-        repairs = if has_changed { repairs + 1 } else { 0 };
+        repairs = if pass.has_changed { repairs + 1 } else { 0 };
         let pause = Backoff::new(SETTLE, CHECK_INTERVAL).delay(repairs);
         tokio::select! {
             () = reloads.changed() => sleep(pause).await,
-            Ok(()) = node_changes.changed() => {}
+            Ok(()) = node_changes.changed(), if pass.depends_on_nodes => {}
             _ = nodes.wait_for_sync(&never), if config.nodes.is_none() => {}
             () = sleep(CHECK_INTERVAL) => {}
         }
@@ -153,15 +166,14 @@ fn watch_node_ips(nodes: &Informer<Node>) -> watch::Receiver<()> {
     changes
 }
 
-/// Returns whether anything changed.
-async fn open_iptables(config: &Config, status: &Status) -> bool {
-    let opened = open(config).await;
-    let has_changed = matches!(opened, Ok(true));
-    if has_changed {
+async fn open_iptables(config: &Config, status: &Status) -> IptablesPass {
+    let opened = insert_rules(config).await;
+    status.report(Part::Iptables, opened.as_ref().err().map(|error| iptables_failure(config, error)));
+    let pass = opened.unwrap_or(IptablesPass { has_changed: false, depends_on_nodes: true });
+    if pass.has_changed {
         tracing::info!("updated the iptables rules for pod traffic");
     }
-    status.report(Part::Iptables, opened.err().map(|error| iptables_failure(config, &error)));
-    has_changed
+    pass
 }
 
 fn iptables_failure(Config { bridge, .. }: &Config, error: &linux::Error) -> Failure {

@@ -34,6 +34,13 @@ pub fn plan(config: &Config, family: IpFamily, listing: &str) -> String {
     table.change("INPUT", bridge, &input) + &table.change("FORWARD", bridge, &forward)
 }
 
+/// Whether `FORWARD` denies what no rule allows. Only then are there rules for other nodes.
+pub fn denies_forwarding(listing: &str) -> bool {
+    let table = Table::read(listing);
+    table.dropping.contains("FORWARD")
+        || table.rules("FORWARD").iter().any(|rule| table.refuses(rule) == DenyScope::All)
+}
+
 /// The lines that make `port` the one that is open for a tunnel's interface.
 pub fn udp_port(interface: &str, port: Option<u16>, listing: &str) -> String {
     let rule = port.map(|port| format!("-p udp -m udp --dport {port}"));

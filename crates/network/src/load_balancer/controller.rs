@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use super::announcers::{self, Candidates, Heartbeats};
 use super::plan::{self, Decision, Snapshot};
 use super::request::ignored_annotations;
-use super::{Pool, own_condition};
+use super::{Pool, objects, own_condition};
 
 /// The pause after a pass, during which changes are batched.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -87,6 +87,7 @@ impl Controller {
             overwrites: BTreeMap::new(),
             warnings: BTreeSet::new(),
         };
+        objects::index_services(controller.services.store());
         controller.add_handlers();
         controller
     }
@@ -94,8 +95,7 @@ impl Controller {
     fn add_handlers(&self) {
         let wake = self.wake.clone();
         self.services.add_handler(move |event| {
-            let matters =
-                |service: &Service| plan::is_load_balancer(service) || own_condition(service).is_some();
+            let matters = objects::is_relevant;
             if matters(event.object()) || matches!(event, Event::Updated { old, .. } if matters(old)) {
                 wake.notify_one();
             }
@@ -109,8 +109,10 @@ impl Controller {
             }
         });
         let (wake, is_active) = (self.wake.clone(), self.is_active.clone());
-        self.nodes.add_handler(move |_| {
-            if is_active.load(Relaxed) {
+        self.nodes.add_handler(move |event| {
+            if is_active.load(Relaxed)
+                && !matches!(event, Event::Updated { old, new } if plan::node_facts(old) == plan::node_facts(new))
+            {
                 wake.notify_one();
             }
         });
@@ -138,7 +140,7 @@ impl Controller {
     }
 
     fn observe(&mut self) -> Snapshot {
-        let services = self.services.store().list();
+        let services = objects::services(self.services.store());
         let balanced = || services.iter().filter(|service| plan::is_load_balancer(service));
         let uids = BTreeSet::from_iter(balanced().filter_map(|service| service.metadata.uid.as_ref()));
         self.overwrites.retain(|uid, _| uids.contains(uid));
@@ -155,7 +157,7 @@ impl Controller {
         let contested = self.overwrites.iter().filter(|(_, versions)| versions.len() >= MAX_OVERWRITES);
         let listening = self.config.pool.is_empty().then(linux::sockets::listening_ports).unwrap_or_default();
         Snapshot {
-            slices: self.slices.store().list(),
+            slices: objects::slices(self.slices.store(), &services),
             nodes: self.nodes.store().list(),
             host_ports: listening
                 .into_iter()

@@ -14,6 +14,7 @@ mod arp;
 mod controller;
 mod election;
 mod neighbour_discovery;
+mod objects;
 mod plan;
 mod pool;
 mod request;

@@ -50,7 +50,7 @@ fn pending(reason: &'static str, message: String) -> Decision {
     Decision::Pending { reason, message }
 }
 
-fn ingress(service: &Service) -> &[LoadBalancerIngress] {
+pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     status.and_then(|status| status.ingress.as_deref()).unwrap_or_default()
 }
@@ -89,7 +89,7 @@ pub fn is_ours(service: &Service) -> bool {
         && (ingress(service).is_empty() || has_our_addresses(service))
 }
 
-fn ports(service: &Service, number: fn(&api::core::v1::ServicePort) -> Option<i32>) -> Vec<Port> {
+pub fn ports(service: &Service, number: fn(&api::core::v1::ServicePort) -> Option<i32>) -> Vec<Port> {
     let all = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     all.filter_map(|port| Some((port.protocol.clone().unwrap_or_else(|| "TCP".into()), number(port)?)))
         .collect()
@@ -150,6 +150,15 @@ fn served_families(
 fn is_ready(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+/// All that a plan reads of a node.
+pub fn node_facts(node: &Node) -> impl PartialEq + '_ {
+    (is_ready(node), is_excluded(node), node.status.as_ref().map(|status| &status.addresses))
+}
+
+fn is_excluded(node: &Node) -> bool {
+    node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED))
 }
 
 /// Keeps the items that are `preferred`, unless none is.
@@ -280,9 +289,7 @@ impl<'a> Planner<'a> {
     /// The nodes that should get a Service's traffic. If none is ready, or has an endpoint, all stay listed, so
     /// that the addresses do not come and go.
     fn nodes(&self, service: &Service, family: IpFamily) -> Vec<(&'a Node, IpAddr)> {
-        let is_included =
-            |node: &&Node| !node.metadata.labels.as_ref().is_some_and(|it| it.contains_key(EXCLUDED));
-        let included = self.snapshot.nodes.iter().map(Arc::as_ref).filter(is_included);
+        let included = self.snapshot.nodes.iter().map(Arc::as_ref).filter(|node| !is_excluded(node));
         let mut nodes = Vec::from_iter(
             included.filter_map(|node| Some((node, node_addresses(node).find(|it| family.has(*it))?))),
         );
