@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use linux::netlink::{IpNet, IpNetExt as _, Link, Netlink};
 use linux::sysctl;
+use rtnetlink::packet_route::route::RouteMessage;
 use rtnetlink::{Handle, LinkUnspec, RouteMessageBuilder};
 
 use super::Config;
@@ -69,18 +70,28 @@ impl Kernel {
         Ok(())
     }
 
-    pub async fn set_route(&self, PodRoute { destination, gateway, tunnel }: PodRoute) -> linux::Result<()> {
-        let doing = || format!("setting the route to {destination}");
-        let builder = RouteMessageBuilder::<IpAddr>::new_static()
-            .destination_prefix(destination.addr(), destination.prefix_len())
-            .gateway(gateway);
-        let builder = match tunnel {
-            Some(index) if gateway.is_ipv4() => builder.output_interface(index).onlink(),
-            Some(index) => builder.output_interface(index),
-            None => builder,
-        };
-        self.handle.route().replace(builder.build()).execute().await.map_err(|error| explain(doing(), error))
+    pub async fn set_route(&self, route: PodRoute) -> linux::Result<()> {
+        let result = self.handle.route().replace(message(route)).execute().await;
+        result.map_err(|error| explain(format!("setting the route to {}", route.destination), error))
     }
+
+    /// Only one that [`Kernel::set_route`] has set. It lists no routes for that.
+    pub async fn delete_route(&self, route: PodRoute) -> linux::Result<()> {
+        let result = self.handle.route().del(message(route)).execute().await;
+        result.map_err(|error| explain(format!("removing the route to {}", route.destination), error))
+    }
+}
+
+fn message(PodRoute { destination, gateway, tunnel }: PodRoute) -> RouteMessage {
+    let builder = RouteMessageBuilder::<IpAddr>::new_static()
+        .destination_prefix(destination.addr(), destination.prefix_len())
+        .gateway(gateway);
+    let builder = match tunnel {
+        Some(index) if gateway.is_ipv4() => builder.output_interface(index).onlink(),
+        Some(index) => builder.output_interface(index),
+        None => builder,
+    };
+    builder.build()
 }
 
 pub fn explain(doing: impl Into<String>, error: rtnetlink::Error) -> linux::Error {

@@ -6,6 +6,8 @@
 //! act       vxlan or wireguard: the tunnel's interface and its peers; kernel: the routes
 //! ```
 //!
+//! After such a sync, `topology` plans the steps for each changed node alone, unless it affects others.
+//!
 //! **Invariants.**
 //! - Everything stays in place when the process stops, because pods outlive it.
 //! - Each route has a gateway, also through a tunnel. That tells ours from the bridge's.
@@ -15,27 +17,29 @@
 mod kernel;
 mod peers;
 mod plan;
+mod topology;
 mod vxlan;
 mod wireguard;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::core::v1::Node;
 use apimachinery::clock::{Clock, Entropy};
-use client::{Client, Informer, SharedInformers};
+use client::{Client, Event, Informer, Object as _, SharedInformers, Store};
 use linux::netlink::{IpNet, IpNetExt as _, RouteWatch};
 use linux::nftables::Watch;
 use tasks::Tasks;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use self::kernel::Kernel;
 pub(crate) use self::peers::Peer;
-use self::plan::{Path, PodRoute};
+use self::plan::PodRoute;
+use self::topology::{PeerChange, Topology, is_tunneled};
 use self::vxlan::Vxlan;
 use self::wireguard::WireGuard;
 pub use self::wireguard::key_file::remove as remove_saved_key;
@@ -124,16 +128,18 @@ pub fn start(
     tasks: &Tasks,
 ) {
     let nodes: Informer<Node> = informers.get();
-    let changed = Arc::new(Notify::new());
-    let (sender, mut known) = (changed.clone(), BTreeMap::new());
+    let changed = Arc::new(ChangedNodes::default());
+    let sender = changed.clone();
     nodes.add_handler(move |event| {
         // A Node's status changes all the time, and little of it matters.
-        let peer = Peer { is_ready: false, ..Peer::of(event.object()) };
-        let is_deleted = matches!(event, client::Event::Deleted(_));
-        let old =
-            if is_deleted { known.remove(&peer.name) } else { known.insert(peer.name.clone(), peer.clone()) };
-        if is_deleted || old != Some(peer) {
-            sender.notify_one();
+        let facts = |node: &Node| Peer { is_ready: false, ..Peer::of(node) };
+        if !matches!(event, Event::Updated { old, new } if facts(old) == facts(new)) {
+            sender
+                .names
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .insert(event.object().name().to_owned());
+            sender.added.notify_one();
         }
     });
     informers.start(tasks);
@@ -142,11 +148,23 @@ pub fn start(
     });
 }
 
+#[derive(Default)]
+struct ChangedNodes {
+    names: Mutex<BTreeSet<String>>,
+    added: Notify,
+}
+
+impl ChangedNodes {
+    fn take(&self) -> BTreeSet<String> {
+        std::mem::take(&mut *self.names.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
 async fn maintain(
     config: Config,
     keys: KeyEnvironment,
     status: Status,
-    (nodes, changed): (Informer<Node>, Arc<Notify>),
+    (nodes, changed): (Informer<Node>, Arc<ChangedNodes>),
     tasks: Tasks,
 ) {
     if !nodes.wait_for_sync(tasks.shutdown()).await {
@@ -158,27 +176,39 @@ async fn maintain(
         config,
         has_tunnel: false,
         firewall_checked: None,
+        topology: None,
         status,
     };
     let filter = controller.vxlan.table.clone();
-    let mut reloads =
-        Watch::open(move |change| change.table == filter || change.affects_built_in_chain("filter"));
+    let mut reloads = Watch::open(move |change| {
+        ["input", "forward"].iter().any(|chain| change.affects(&filter, chain))
+            || change.affects_built_in_chain("filter")
+    });
     loop {
-        let (watch, pause) = controller.pass(&nodes.store().list()).await;
-        tokio::select! {
-            biased;
-            () = changed.notified() => {}
-            () = routes_changed(watch) => {}
-            () = reloads.changed(), if controller.has_tunnel => controller.firewall_checked = None,
-            () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+        changed.take();
+        let (mut watch, pause) = controller.pass(&nodes.store().list()).await;
+        let (is_watched, mut next_sync) = (watch.is_some(), pause.map(|pause| Instant::now() + pause));
+        loop {
+            tokio::select! {
+                biased;
+                () = sleep_until(next_sync.unwrap_or_else(Instant::now)), if next_sync.is_some() => break,
+                () = controller.unexpected_route(watch.as_ref()) => {
+                    watch = None;
+                    next_sync = next_sync.into_iter().chain([Instant::now() + SETTLE]).min();
+                }
+                () = reloads.changed(), if controller.has_tunnel => {
+                    controller.firewall_checked = None;
+                    break;
+                }
+                () = changed.added.notified() => {
+                    let names = changed.take();
+                    if !names.is_empty() && !(is_watched && controller.change_peers(&names, nodes.store()).await) {
+                        break;
+                    }
+                }
+            }
         }
     }
-}
-
-async fn routes_changed(watch: Option<RouteWatch>) {
-    let Some(watch) = watch else { return std::future::pending().await };
-    watch.changed().await;
-    tokio::time::sleep(SETTLE).await;
 }
 
 struct Controller {
@@ -187,6 +217,8 @@ struct Controller {
     wireguard: WireGuard,
     has_tunnel: bool,
     firewall_checked: Option<Instant>,
+    /// `None` after a sync that has failed.
+    topology: Option<Topology>,
     status: Status,
 }
 
@@ -205,15 +237,60 @@ impl Controller {
         (watch, pause)
     }
 
+    /// Waits for a change of the machine's routes that is not one of ours.
+    async fn unexpected_route(&self, watch: Option<&RouteWatch>) {
+        let Some((watch, topology)) = watch.zip(self.topology.as_ref()) else {
+            return std::future::pending().await;
+        };
+        watch.changed_except(|route, exists| topology.expects(&self.config, route, exists)).await;
+    }
+
+    /// Returns `false` if a whole sync is needed, which also reports what has failed.
+    async fn change_peers(&mut self, names: &BTreeSet<String>, nodes: &Store<Node>) -> bool {
+        let (Some(mut topology), Ok(kernel)) = (self.topology.take(), Kernel::connect()) else {
+            return false;
+        };
+        for name in names {
+            let new = nodes.get("", name).map(|node| Peer::of(&node));
+            let Some(change) = topology.change(&self.config, name, new) else { return false };
+            if let Err(error) = self.change_peer(&kernel, &topology, change).await {
+                tracing::debug!("syncing all routes, after a change of the node {name}: {}", error.chain());
+                return false;
+            }
+        }
+        self.topology = Some(topology);
+        true
+    }
+
+    async fn change_peer(
+        &mut self,
+        kernel: &Kernel,
+        topology: &Topology,
+        change: PeerChange,
+    ) -> linux::Result<()> {
+        let peers = [change.old.as_ref(), change.new.as_ref()];
+        match (topology.tunnel, self.config.mode) {
+            (Some(index), Mode::WireGuard) => self.wireguard.change_peer(index, &topology.own, peers).await?,
+            (Some(index), _) => self.vxlan.change_peer(kernel, index, &topology.own, peers).await?,
+            (None, _) => {}
+        }
+        for route in change.deleted_routes {
+            kernel.delete_route(route).await?;
+        }
+        for route in change.set_routes {
+            kernel.set_route(route).await?;
+        }
+        Ok(())
+    }
+
     /// Returns a warning, if there is one. Neither a broken tunnel nor one unreachable node blocks other routes.
     async fn sync(&mut self, nodes: &[Arc<Node>]) -> Result<Option<Failure>, Failure> {
+        self.topology = None;
         let (own, peers) = peers::observe(&self.config, nodes);
         let kernel = Kernel::connect().map_err(unreachable_pods)?;
         let host = kernel.observe().await.map_err(unreachable_pods)?;
         let paths = plan::paths(&self.config, &own, &peers, &host);
-        let is_tunneled =
-            |peer: &&Peer| peer.pod_cidrs.iter().any(|cidr| paths.get(cidr) == Some(&Path::Tunnel));
-        let remote: Vec<&Peer> = peers.iter().filter(is_tunneled).collect();
+        let remote: Vec<&Peer> = peers.iter().filter(|peer| is_tunneled(peer, &paths)).collect();
 
         let (vxlan, wireguard) = (self.vxlan.interface.clone(), self.wireguard.interface.clone());
         let name = match self.config.mode {
@@ -245,6 +322,7 @@ impl Controller {
                 outcome = outcome.and(Err(self.route_failure(route, error)));
             }
         }
+        self.topology = outcome.is_ok().then(|| Topology::new(&self.config, own, peers, host, index));
         outcome
     }
 

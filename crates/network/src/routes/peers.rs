@@ -70,8 +70,14 @@ impl Peer {
     }
 }
 
-/// This node, and the others with the oldest first. A Node may claim any CIDR, and its route would replace the
-/// machine's own, even the default route. So CIDRs outside the cluster's, or overlapping ours, are left out.
+/// A Node may claim any CIDR, and its route would replace the machine's own, even the default route. So CIDRs outside
+/// the cluster's, or overlapping ours, are left out.
+pub fn restrict(config: &Config, own: &Peer, peer: &mut Peer) {
+    peer.pod_cidrs
+        .retain(|cidr| config.is_for_pods(cidr) && !own.pod_cidrs.iter().any(|own| own.overlaps(cidr)));
+}
+
+/// This node, and the others with the oldest first.
 pub fn observe(config: &Config, nodes: &[Arc<Node>]) -> (Peer, Vec<Peer>) {
     let (mut own, mut peers): (Vec<Peer>, Vec<Peer>) =
         nodes.iter().map(|node| Peer::of(node)).partition(|peer| peer.name == config.node_name);
@@ -79,10 +85,7 @@ pub fn observe(config: &Config, nodes: &[Arc<Node>]) -> (Peer, Vec<Peer>) {
     if own.internal_ips.is_empty() {
         own.internal_ips.push(config.node_ip);
     }
-    for peer in &mut peers {
-        peer.pod_cidrs
-            .retain(|cidr| config.is_for_pods(cidr) && !own.pod_cidrs.iter().any(|own| own.overlaps(cidr)));
-    }
+    peers.iter_mut().for_each(|peer| restrict(config, &own, peer));
     peers.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
     (own, peers)
 }

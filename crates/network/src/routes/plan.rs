@@ -56,7 +56,17 @@ pub fn pod_mtu(config: &Config, narrowest_link: Option<u32>) -> u32 {
     link.saturating_sub(overhead).max(if config.has_ipv6_pods() { MIN_IPV6_MTU } else { 68 })
 }
 
+/// Whether it is one of those that we own.
+pub fn is_pod_route(config: &Config, route: &Route) -> bool {
+    route.gateway.is_some() && config.is_for_pods(&route.destination)
+}
+
 impl Host {
+    pub fn without_pod_routes(&self, config: &Config) -> Host {
+        let routes = self.routes.iter().filter(|route| !is_pod_route(config, route));
+        Host { links: self.links.clone(), routes: routes.copied().collect() }
+    }
+
     /// Whether frames reach this address without a router. A VPN's interface has no MAC address, and forwards
     /// by the destination, so it would not deliver packets for pods.
     fn is_on_link(&self, address: IpAddr) -> bool {
@@ -70,7 +80,8 @@ impl Host {
 
 /// The path to each pod CIDR that has one.
 pub fn paths(config: &Config, own: &Peer, peers: &[Peer], host: &Host) -> BTreeMap<IpNet, Path> {
-    let mut paths = BTreeMap::new();
+    // Each peer has one of those, and would look at all.
+    let (mut paths, host) = (BTreeMap::new(), host.without_pod_routes(config));
     for peer in peers {
         let vxlan = vxlan_address(own, peer).map(|_| Path::Tunnel);
         for cidr in &peer.pod_cidrs {
@@ -118,7 +129,7 @@ pub fn routes(peers: &[Peer], paths: &BTreeMap<IpNet, Path>, tunnel: Option<u32>
 }
 
 pub fn changes(config: &Config, desired: &[PodRoute], present: &[Route]) -> Changes {
-    let ours = || present.iter().filter(|it| it.gateway.is_some() && config.is_for_pods(&it.destination));
+    let ours = || present.iter().filter(|route| is_pod_route(config, route));
     let found: BTreeMap<_, _> =
         ours().map(|route| ((route.destination, route.gateway), route.index)).collect();
     let is_present = |route: &PodRoute| {

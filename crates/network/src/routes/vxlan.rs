@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use futures::TryStreamExt as _;
 use linux::netlink::{Link, dump};
-use linux::nftables::{self, Family};
+use linux::nftables::{self, Batch, ElementChanges, Family};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo};
 use rtnetlink::packet_route::neighbour::{
@@ -23,14 +23,24 @@ use crate::status::Failure;
 
 pub const PORT: u16 = 8472;
 pub const PREFIX: &str = "cvx";
+/// The filter's set of node IPs.
+const PEERS: &str = "peers";
 
 pub struct Vxlan {
     pub interface: String,
     vni: u32,
     bridge: String,
     pub table: String,
-    /// The filter that was applied, and the ruleset's generation when it was last seen.
-    filter: Option<(String, Option<u32>)>,
+    filter: Option<Filter>,
+}
+
+/// The filter that was applied.
+struct Filter {
+    peers: BTreeSet<IpAddr>,
+    /// The name of its version chain.
+    version: String,
+    /// That of the ruleset when it was last seen.
+    generation: Option<u32>,
 }
 
 /// A neighbour maps a gateway to a MAC address, and a forwarding entry maps that to a node IP.
@@ -65,7 +75,7 @@ impl Vxlan {
         let link = self.ensure_link(kernel, own).await.map_err(failure)?;
         // Before the interface is up, and so has its socket.
         let addresses = peers.iter().filter_map(|peer| vxlan_address(own, peer)).collect();
-        let unfiltered = self.apply_filter(&addresses).await.err().map(|error| {
+        let unfiltered = self.apply_filter(addresses).await.err().map(|error| {
             Failure::warning(
                 format!("VXLAN packets are accepted from any address: {}", error.chain()),
                 format!("make `nft` work, or let a firewall limit the UDP port {PORT} to the nodes"),
@@ -74,6 +84,22 @@ impl Vxlan {
         kernel.configure(&link, mtu, &own.pod_cidrs).await.map_err(failure)?;
         sync_entries(kernel, link.index, &entries(own, peers)).await.map_err(failure)?;
         Ok(unfiltered)
+    }
+
+    /// Adds, changes or removes one peer after a [`Vxlan::sync`]. No other peer may have its addresses.
+    pub async fn change_peer(
+        &mut self,
+        kernel: &Kernel,
+        index: u32,
+        own: &Peer,
+        peers: [Option<&Peer>; 2],
+    ) -> linux::Result<()> {
+        let [old, new] = peers.map(|peer| vxlan_address(own, peer?));
+        if old != new {
+            self.change_filter(old, new).await?;
+        }
+        let [present, desired] = peers.map(|peer| entries(own, peer.as_slice()));
+        change_entries(kernel, index, &present, &desired).await
     }
 
     /// Creates the interface, or replaces it if the node has another address by now.
@@ -112,6 +138,7 @@ impl Vxlan {
         let Vxlan { table, bridge, vni, .. } = self;
         let ours = format!("udp dport {PORT} @th,96,24 {vni}");
         let family = if peers.iter().any(IpAddr::is_ipv6) { "ip6" } else { "ip" };
+        let data_type = address_type(peers.first());
         let version = nftables::version_chain(peers);
         let peers = Vec::from_iter(peers.iter().map(ToString::to_string)).join(", ");
         format!(
@@ -119,9 +146,10 @@ impl Vxlan {
              delete table inet {table}
              table inet {table} {{
                chain {version} {{}}
+               set {PEERS} {{ type {data_type}; elements = {{ {peers} }}; }}
                chain input {{
                  type filter hook input priority 0; policy accept;
-                 {ours} iifname != \"{bridge}\" {family} saddr {{ {peers} }} accept
+                 {ours} iifname != \"{bridge}\" {family} saddr @{PEERS} accept
                  {ours} drop
                }}
                chain forward {{
@@ -133,25 +161,47 @@ impl Vxlan {
         )
     }
 
-    async fn apply_filter(&mut self, peers: &BTreeSet<IpAddr>) -> linux::Result<()> {
-        let (script, generation) = (self.filter(peers), nftables::generation().ok());
-        let is_in_place = match self.filter.take().filter(|(applied, _)| *applied == script) {
-            Some((_, seen)) => (seen.is_some() && seen == generation) || self.is_filter_intact(peers).await?,
-            None => false,
-        };
-        if !is_in_place {
-            nftables::apply(&script).await?;
+    async fn apply_filter(&mut self, peers: BTreeSet<IpAddr>) -> linux::Result<()> {
+        let generation = nftables::generation().ok();
+        if let Some(filter) = self.filter.take().filter(|filter| filter.peers == peers)
+            && ((generation.is_some() && filter.generation == generation) || self.is_intact(&filter).await?)
+        {
+            self.filter = Some(Filter { generation, ..filter });
+            return Ok(());
         }
-        self.filter = Some((script, generation));
+        nftables::apply(&self.filter(&peers)).await?;
+        self.filter = Some(Filter { version: nftables::version_chain(&peers), peers, generation });
+        Ok(())
+    }
+
+    /// Without a filter it does nothing: that has been reported, and the next sync tries again.
+    async fn change_filter(&mut self, old: Option<IpAddr>, new: Option<IpAddr>) -> linux::Result<()> {
+        let Some(mut filter) = self.filter.take() else { return Ok(()) };
+        let [deleted, added] = [old, new].map(|address| address.map(|address| address.to_string()));
+        let changes = ElementChanges {
+            set: PEERS,
+            data_type: address_type(old.or(new).as_ref()),
+            deleted: Vec::from_iter(deleted.as_deref()),
+            added: Vec::from_iter(added.as_deref().map(|address| (address, ""))),
+        };
+        let batch = Batch::default().with_elements(Family::Inet, &self.table, &changes);
+        let mut batch =
+            batch.ok_or_else(|| linux::Error::new("encoding a node IP", ErrorKind::InvalidInput))?;
+        let version = nftables::version_chain(&(&filter.version, old, new));
+        batch.replace_version(Family::Inet, &self.table, &filter.version, &version);
+        batch.apply().await?;
+        old.iter().for_each(|address| _ = filter.peers.remove(address));
+        filter.peers.extend(new);
+        self.filter = Some(Filter { version, ..filter });
         Ok(())
     }
 
     /// A flush of the table leaves its chains, without their rules.
-    async fn is_filter_intact(&self, peers: &BTreeSet<IpAddr>) -> linux::Result<bool> {
+    async fn is_intact(&self, filter: &Filter) -> linux::Result<bool> {
         let found = nftables::list_table(Family::Inet, &self.table).await?.unwrap_or_default();
-        let is_current = found.chains.contains_key(&nftables::version_chain(peers));
-        Ok(is_current
+        Ok(found.chains.contains_key(&filter.version)
             && !found.has_flags
+            && found.sets.get(PEERS).is_some_and(|peers| peers.len() == filter.peers.len())
             && ["input", "forward"].iter().all(|chain| found.chains.get(*chain) == Some(&2)))
     }
 
@@ -166,6 +216,10 @@ impl Vxlan {
             Ok(())
         }
     }
+}
+
+fn address_type(address: Option<&IpAddr>) -> &'static str {
+    if address.is_some_and(IpAddr::is_ipv6) { "ipv6_addr" } else { "ipv4_addr" }
 }
 
 fn failure(error: linux::Error) -> Failure {
@@ -243,6 +297,15 @@ async fn sync_entries(kernel: &Kernel, index: u32, desired: &BTreeSet<Entry>) ->
             .filter(|it| it.header.ifindex == index && it.header.state == NeighbourState::Permanent);
         present.extend(own.filter_map(Entry::read));
     }
+    change_entries(kernel, index, &present, desired).await
+}
+
+async fn change_entries(
+    kernel: &Kernel,
+    index: u32,
+    present: &BTreeSet<Entry>,
+    desired: &BTreeSet<Entry>,
+) -> linux::Result<()> {
     for entry in present.difference(desired) {
         let deleted = kernel.handle.neighbour().del(entry.message(index));
         deleted
@@ -252,7 +315,7 @@ async fn sync_entries(kernel: &Kernel, index: u32, desired: &BTreeSet<Entry>) ->
     }
     // One peer with an unusable address must not block the others.
     let mut outcome = Ok(());
-    for entry in desired.difference(&present) {
+    for entry in desired.difference(present) {
         let added = kernel.handle.neighbour().replace(entry.message(index)).execute().await;
         outcome = outcome
             .and(added.map_err(|error| explain(format!("adding the VXLAN peer {}", entry.address), error)));

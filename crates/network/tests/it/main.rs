@@ -3,6 +3,7 @@
 //! skipped, but fail under `CI`.
 
 mod announcements;
+mod growth;
 mod host;
 mod loopback;
 mod names;

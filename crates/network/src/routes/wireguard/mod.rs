@@ -93,6 +93,23 @@ impl WireGuard {
         outcome.map(|warning| silent.or(warning).or(unsaved))
     }
 
+    /// Adds or removes one peer after a [`WireGuard::sync`]. No other peer may have its key or its CIDRs.
+    pub async fn change_peer(
+        &self,
+        index: u32,
+        own: &Peer,
+        [old, new]: [Option<&Peer>; 2],
+    ) -> linux::Result<()> {
+        let removal = old.and_then(plan::public_key).map(plan::Change::Remove);
+        let additions = plan::changes(own, new.as_slice(), &[], self.environment.clock.now());
+        let failed = |error| linux::Error::new("changing a WireGuard peer", error);
+        let device = Device::open(index).await.map_err(failed)?;
+        for change in removal.into_iter().chain(additions) {
+            device.change(&change).await.map_err(failed)?;
+        }
+        Ok(())
+    }
+
     async fn saved_key(&mut self) -> Option<Key> {
         if self.saved_key.is_none() {
             let path = self.environment.file.clone();
