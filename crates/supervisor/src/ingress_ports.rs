@@ -57,8 +57,8 @@ impl WorkerPorts {
             let _ = desired.changed().await;
             loop {
                 let addresses = nodes.borrow_and_update().get(&self.node_name).map(IngressNode::addresses);
-                let taken = diverted.of(&addresses.unwrap_or_default());
-                let failures = self.open(&desired.borrow_and_update(), &taken);
+                let ports = desired.borrow_and_update().clone();
+                let failures = self.open(&ports, &diverted.of(&addresses.unwrap_or_default(), &ports));
                 is_serving.send_replace(!failures.iter().any(|(port, _)| port.has_ingresses));
                 tokio::select! {
                     Ok(()) = desired.changed() => {}

@@ -28,7 +28,7 @@ impl ConfigMaps {
                 )
             });
         }
-        for (informer, _) in self.0.values() {
+        for (informer, _) in keys.iter().filter_map(|key| self.0.get(key)) {
             informer.wait_for_sync(tasks.shutdown()).await;
         }
     }

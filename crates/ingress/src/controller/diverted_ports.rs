@@ -1,29 +1,30 @@
 //! Follows the ports of a node that can be bound but get no connection, because they lead to a pod or a Service.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use api::core::v1::Service;
 use apimachinery::clock::Entropy;
-use client::{Client, Event, Informer, Key, Kind as _, ListParams, key_of};
+use client::{Client, Event, Informer, Kind as _, ListParams, Store};
 use tasks::Tasks;
 use tokio::sync::Notify;
 
 use super::host_ports::Pod;
 use super::proxy::TakenPorts;
-use crate::lock;
-use crate::model::TransportPort;
+use crate::model::{ListenPort, TransportPort};
 
 /// An index of pods, whose only value is empty.
 const WITH_HOST_PORTS: &str = "host-ports";
+/// An index of Services, by their [`ServicePorts`].
+const BY_PORT: &str = "diverted-port";
 
 /// The addresses and ports that a Service has as a load balancer. A node port has every address.
 type ServicePorts = Vec<(Option<IpAddr>, TransportPort)>;
 
 pub struct DivertedPorts {
     pods: Informer<Pod>,
-    services: Arc<Mutex<BTreeMap<Key, ServicePorts>>>,
+    services: Store<Service>,
 }
 
 impl DivertedPorts {
@@ -52,34 +53,43 @@ impl DivertedPorts {
             }
         });
         pods.start(tasks);
-        let ports = DivertedPorts { pods, services: Arc::default() };
-        // A shared informer keeps its handlers for good.
-        let all = Arc::downgrade(&ports.services);
+        index(services.store());
         services.add_handler(move |event| {
-            let Some(all) = all.upgrade() else { return };
-            let new =
-                if matches!(event, Event::Deleted(_)) { Vec::new() } else { of_service(event.object()) };
-            let (mut all, key) = (lock(&all), key_of::<Service>(event.object()));
-            let old = if new.is_empty() { all.remove(&key) } else { all.insert(key, new.clone()) };
-            if old.unwrap_or_default() != new {
+            let has_changed = match event {
+                Event::Updated { old, new } => of_service(old) != of_service(new),
+                _ => !of_service(event.object()).is_empty(),
+            };
+            if has_changed {
                 wake.notify_one();
             }
         });
-        ports
+        DivertedPorts { pods, services: services.store().clone() }
     }
 
-    /// Those of these addresses, each with what takes its connections.
-    pub fn of(&self, addresses: &[IpAddr]) -> TakenPorts {
-        let with_owner = |(address, port): &(Option<IpAddr>, TransportPort)| match address {
-            Some(address) => addresses.contains(address).then_some((*port, "a Service of type LoadBalancer")),
-            None => Some((*port, "a Service's nodePort")),
-        };
-        let mut ports = TakenPorts::from_iter(lock(&self.services).values().flatten().filter_map(with_owner));
+    /// Those of these addresses, each with what takes its connections. Ports that are not `desired` may be missing.
+    pub fn of(&self, addresses: &[IpAddr], desired: &[ListenPort]) -> TakenPorts {
+        let mut ports = of_services(&self.services, addresses, desired);
         for pod in self.pods.store().by_index(WITH_HOST_PORTS, "") {
             ports.extend(pod.host_ports(addresses).map(|port| (port, "a pod's hostPort")));
         }
         ports
     }
+}
+
+fn index(services: &Store<Service>) {
+    services.add_index(BY_PORT, |service| {
+        let ports = BTreeSet::from_iter(of_service(service).into_iter().map(|(_, port)| port));
+        ports.iter().map(TransportPort::to_string).collect()
+    });
+}
+
+fn of_services(services: &Store<Service>, addresses: &[IpAddr], desired: &[ListenPort]) -> TakenPorts {
+    let with_owner = |(address, port): (Option<IpAddr>, TransportPort)| match address {
+        Some(address) => addresses.contains(&address).then_some((port, "a Service of type LoadBalancer")),
+        None => Some((port, "a Service's nodePort")),
+    };
+    let found = services.by_index_any(BY_PORT, desired.iter().map(|port| port.transport_port().to_string()));
+    found.iter().flat_map(|service| of_service(service)).filter_map(with_owner).collect()
 }
 
 fn of_service(service: &Service) -> ServicePorts {
@@ -93,4 +103,35 @@ fn of_service(service: &Service) -> ServicePorts {
         taken.extend(port.node_port.and_then(with_number).map(|port| (None, port)));
     }
     taken
+}
+
+#[cfg(test)]
+mod tests {
+    use tree::json;
+
+    use super::*;
+    use crate::model::PortProtocol;
+
+    #[test]
+    fn only_the_services_on_a_desired_port_are_read() {
+        let reads = |count: u16| {
+            let services = Store::<Service>::new();
+            index(&services);
+            for number in 0..count {
+                let service = json!({"metadata": {"name": format!("s{number}")},
+                    "spec": {"ports": [{"port": 80 + number, "nodePort": 30000 + number}]},
+                    "status": {"loadBalancer": {"ingress": [{"ip": format!("192.0.2.{}", 1 + number % 2)}]}}});
+                services.put(Arc::new(tree::from_value(service).unwrap()));
+            }
+            let port = |number| ListenPort { number, protocol: PortProtocol::Http, has_ingresses: true };
+            let (before, desired) = (client::objects_read(), [80, 81, 30003, 20000].map(port));
+            let taken = of_services(&services, &[[192, 0, 2, 1].into()], &desired);
+            assert_eq!(
+                desired.map(|port| taken.contains_key(&port.transport_port())),
+                [true, false, true, false]
+            );
+            client::objects_read() - before
+        };
+        assert_eq!([reads(20), reads(200)], [3, 3]);
+    }
 }

@@ -113,6 +113,8 @@ pub struct Controller {
     /// The Ingresses whose owner could not be found out.
     undecided: BTreeSet<Key>,
     unreported: BTreeMap<Key, Ownership>,
+    /// Whether the warnings about Gateway API's objects may have changed.
+    has_unreported_gateways: bool,
 }
 
 impl Controller {
@@ -160,6 +162,7 @@ impl Controller {
             events: Events::new(recorder),
             undecided: BTreeSet::new(),
             unreported: BTreeMap::new(),
+            has_unreported_gateways: false,
             config,
             client,
             clock,
@@ -179,7 +182,10 @@ impl Controller {
                     () = sleep(RETRY), if needs_retry => {}
                     () = self.events.repeat() => {}
                     Some(lookup) = self.resolver.next_lookup() => self.lookups.push(lookup),
-                    Ok(()) = self.config.leads.changed() => self.observer.mark_all_changed(),
+                    Ok(()) = self.config.leads.changed() => {
+                        self.has_unreported_gateways = true;
+                        self.observer.mark_all_changed();
+                    }
                     Ok(()) = self.config.node_addresses.changed() => self.observer.mark_all_changed(),
                 }
             }
@@ -213,7 +219,9 @@ impl Controller {
         let config_maps = changes.ingresses.values().flatten().flat_map(|it| translate::config_maps_of(it));
         self.observer.load_config_maps(config_maps.collect(), &dirty).await;
         let mut affected = self.plan(changes, &dirty, objects.as_ref());
-        self.observer.retain_config_maps(|key| self.planner.uses_config_map(key));
+        if !dirty.ingresses.is_empty() {
+            self.observer.retain_config_maps(|key| self.planner.uses_config_map(key));
+        }
         affected.append(&mut dirty.ingresses);
         if !self.proxy.has_table() && !self.is_table_whole() {
             // Their owners are reported with the first table.
@@ -224,15 +232,18 @@ impl Controller {
         owners = std::mem::take(&mut self.unreported).into_iter().chain(owners).collect();
         // A LoadBalancer Service lists a node by its external IP, if it has one.
         let addresses = [self.config.addresses.clone(), self.public_addresses()].concat();
-        let diverted = self.observer.diverted_ports(&addresses);
-        if self.proxy.set_ports(&self.desired_ports(), [&self.config.reserved_ports, &diverted]) {
+        let desired = self.desired_ports();
+        let diverted = self.observer.diverted_ports(&addresses, &desired);
+        if self.proxy.set_ports(&desired, [&self.config.reserved_ports, &diverted]) {
             affected.extend(self.planner.keys().cloned());
             self.observer.replan_gateways();
         }
         for key in affected {
             self.report(&key, owners.get(&key).copied());
         }
-        self.report_gateways();
+        if std::mem::take(&mut self.has_unreported_gateways) {
+            self.report_gateways();
+        }
         !has_classes || !self.undecided.is_empty() || !self.proxy.failures().is_empty()
     }
 
@@ -309,7 +320,12 @@ impl Controller {
         changes.lookups = std::mem::take(&mut self.lookups);
         changes.node_addresses = Some(self.config.node_addresses.borrow().all.clone());
         let mut plan = self.planner.plan(changes, self.observer.references());
-        self.resolver.set_names(&self.planner.external_names());
+        if plan.has_other_external_names {
+            self.resolver.set_names(&self.planner.external_names());
+        }
+        self.has_unreported_gateways |= table.is_some()
+            || plan.has_other_gateway_warnings
+            || plan.update.hosts.iter().any(|(host, _)| self.gateways.named_hosts.contains_key(host));
         plan.update.gateways = table;
         plan.update.sources.extend(sources);
         (self.routing)(plan.update);

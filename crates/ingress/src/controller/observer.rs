@@ -17,6 +17,7 @@ use super::diverted_ports::DivertedPorts;
 use super::gateway_informers::GatewayInformers;
 use super::proxy::TakenPorts;
 use crate::lock;
+use crate::model::ListenPort;
 use crate::translate::gateway::{self, objects::Objects};
 use crate::translate::{Ingress, IngressClass, References, service_of, trim_secret};
 
@@ -220,8 +221,8 @@ impl Observer {
         Some(objects)
     }
 
-    pub fn diverted_ports(&self, addresses: &[IpAddr]) -> TakenPorts {
-        self.diverted_ports.as_ref().map(|ports| ports.of(addresses)).unwrap_or_default()
+    pub fn diverted_ports(&self, addresses: &[IpAddr], desired: &[ListenPort]) -> TakenPorts {
+        self.diverted_ports.as_ref().map(|ports| ports.of(addresses, desired)).unwrap_or_default()
     }
 }
 

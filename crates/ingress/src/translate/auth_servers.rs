@@ -92,17 +92,44 @@ impl Planner {
         ingresses: &BTreeSet<Key>,
         references: &References,
     ) -> Vec<Key> {
-        let namespaces = BTreeSet::from_iter(ingresses.iter().map(|key| &key.namespace));
-        let has_moved = |key: &Key| {
-            let (url, old) = self.ingresses.get(key)?.1.auth_server.as_ref()?;
-            let target = target(url, &self.config.cluster_domain)?;
-            let is_touched = match external_name(&target) {
-                Some(name) => outdated.hosts.contains(name) || outdated.backends.contains(&target),
-                None => services.contains(&target.service) || namespaces.contains(&target.service.namespace),
-            };
-            Some(is_touched && self.find_auth_server(&key.namespace, url, references) != *old)
+        let has_moved = |key: &&Key| {
+            let auth_server = self.ingresses.get(*key).and_then(|(_, it)| it.auth_server.as_ref());
+            auth_server
+                .is_some_and(|(url, old)| self.find_auth_server(&key.namespace, url, references) != *old)
         };
-        self.auth_users.iter().filter(|key| has_moved(key) == Some(true)).cloned().collect()
+        self.touched_auth_users(outdated, services, ingresses)
+            .into_iter()
+            .filter(has_moved)
+            .cloned()
+            .collect()
+    }
+
+    /// The Ingresses whose `auth-url` names something that has changed.
+    pub(super) fn touched_auth_users(
+        &self,
+        outdated: &Outdated,
+        services: &BTreeSet<Key>,
+        ingresses: &BTreeSet<Key>,
+    ) -> BTreeSet<&Key> {
+        let mut users = BTreeSet::new();
+        if self.auth_users.is_empty() {
+            return users;
+        }
+        let from =
+            |service: Key| self.auth_users.range(ServicePort { service, port: Port::Number(i32::MIN) }..);
+        for service in outdated.hosts.iter().map(|host| Key::new("", host)).chain(services.iter().cloned()) {
+            let found = from(service.clone()).take_while(|(target, _)| target.service == service);
+            users.extend(found.flat_map(|(_, users)| users.keys()));
+        }
+        for namespace in BTreeSet::from_iter(ingresses.iter().map(|key| &key.namespace)) {
+            let found =
+                from(Key::new(namespace, "")).take_while(|(it, _)| it.service.namespace == *namespace);
+            users.extend(found.flat_map(|(_, users)| users.keys()));
+        }
+        let external = outdated.backends.iter().filter(|target| external_name(target).is_some());
+        users
+            .extend(external.filter_map(|target| self.auth_users.get(target)).flat_map(|users| users.keys()));
+        users
     }
 
     /// Whether any client could send this request to the Service through an Ingress.

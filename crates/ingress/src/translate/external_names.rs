@@ -42,6 +42,8 @@ pub struct ExternalNames {
     /// Those of all nodes that serve the table.
     node_addresses: BTreeSet<IpAddr>,
     users: BTreeMap<ServicePort, String>,
+    /// Since the last [`ExternalNames::remove_unused`].
+    has_other_users: bool,
     resolutions: BTreeMap<String, Resolution>,
 }
 
@@ -56,10 +58,12 @@ impl ExternalNames {
     }
 
     pub fn set_name(&mut self, user: &ServicePort, name: Option<&str>) {
-        match name.filter(|_| self.policy.is_enabled) {
+        let name = name.filter(|_| self.policy.is_enabled);
+        let old = match name {
             Some(name) => self.users.insert(user.clone(), name.to_owned()),
             None => self.users.remove(user),
         };
+        self.has_other_users |= old.as_deref() != name;
     }
 
     /// Returns the backends that may have changed.
@@ -70,8 +74,11 @@ impl ExternalNames {
 
     /// Returns the backends that have the name.
     pub fn record(&mut self, name: String, lookup: Lookup) -> Vec<ServicePort> {
-        let users =
+        let users: Vec<_> =
             self.users.iter().filter(|(_, own)| **own == name).map(|(user, _)| user.clone()).collect();
+        if users.is_empty() {
+            return users;
+        }
         let resolution = self.resolutions.entry(name).or_default();
         match lookup {
             Ok(addresses) => *resolution = Resolution { addresses, error: None },
@@ -80,9 +87,13 @@ impl ExternalNames {
         users
     }
 
-    pub fn remove_unused(&mut self) {
-        let used = BTreeSet::from_iter(self.users.values());
-        self.resolutions.retain(|name, _| used.contains(name));
+    /// Returns whether the names may have changed since the last call.
+    pub fn remove_unused(&mut self) -> bool {
+        if self.has_other_users {
+            let used = BTreeSet::from_iter(self.users.values());
+            self.resolutions.retain(|name, _| used.contains(name));
+        }
+        std::mem::take(&mut self.has_other_users)
     }
 
     /// False only if names are not followed at all, or this one has nothing but refused addresses.

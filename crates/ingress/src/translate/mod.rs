@@ -78,10 +78,15 @@ pub struct Changes {
     pub node_addresses: Option<BTreeSet<IpAddr>>,
 }
 
+#[derive(Default)]
 pub struct Plan {
     pub update: TableUpdate,
     /// The Ingresses whose [`Planner::warnings`] may have changed.
     pub affected: BTreeSet<Key>,
+    /// Whether [`Planner::gateway_warnings`] may have changed, other than by new `gateway_backends`.
+    pub has_other_gateway_warnings: bool,
+    /// Whether [`Planner::external_names`] may have changed.
+    pub has_other_external_names: bool,
 }
 
 /// What the administrator has set.
@@ -110,8 +115,8 @@ pub struct Planner {
     config_maps: BTreeMap<Key, Users>,
     /// By host.
     canaries: BTreeMap<String, Users>,
-    /// The Ingresses that have an `auth-url`.
-    auth_users: BTreeSet<Key>,
+    /// The Ingresses that have an `auth-url`, by its target.
+    auth_users: BTreeMap<ServicePort, Users>,
     /// In `backends`, their user is the empty key.
     gateway_backends: BTreeSet<ServicePort>,
     /// The number of Ingresses that need the HTTPS port.
@@ -167,7 +172,7 @@ impl Planner {
         for user in of_secrets.chain(of_maps).flat_map(Users::keys) {
             ingresses.entry(user.clone()).or_insert_with(|| self.ingress(user).cloned());
         }
-        let mut plan = Plan { update: TableUpdate::default(), affected: BTreeSet::new() };
+        let mut plan = Plan::default();
         let mut outdated = Outdated::default();
         if let Some(addresses) = node_addresses {
             outdated.backends.extend(self.external_names.set_node_addresses(addresses));
@@ -200,9 +205,9 @@ impl Planner {
         for target in backends {
             self.plan_backend(target, references, &mut plan);
         }
-        self.external_names.remove_unused();
+        plan.has_other_external_names = self.external_names.remove_unused();
         self.plan_default_certificate(&secrets, references, &mut plan);
-        plan.affected.remove(&Key::default());
+        plan.has_other_gateway_warnings = plan.affected.remove(&Key::default());
         plan
     }
 
@@ -230,16 +235,14 @@ impl Planner {
             set_user(&mut self.backends, &translation.backends, &key, is_user);
             set_user(&mut self.secrets, &translation.secrets, &key, is_user);
             set_user(&mut self.config_maps, &translation.config_maps, &key, is_user);
+            let auth_url = translation.auth_server.as_ref().map(|(url, _)| url);
+            let auth_target = auth_url.and_then(|url| auth_servers::target(url, &self.config.cluster_domain));
+            set_user(&mut self.auth_users, &auth_target, &key, is_user);
             if translation.needs_tls {
                 self.tls_users = if is_user { self.tls_users + 1 } else { self.tls_users - 1 };
             }
             outdated.hosts.extend(translation.hosts.keys().chain(translation.canaries.keys()).cloned());
             outdated.backends.extend(translation.backends.iter().cloned());
-        }
-        if new.as_ref().is_some_and(|(_, translation)| translation.auth_server.is_some()) {
-            self.auth_users.insert(key.clone());
-        } else {
-            self.auth_users.remove(&key);
         }
         plan.affected.insert(key.clone());
         plan.update.sources.push((Source::ingress(key.clone()), new.is_some()));

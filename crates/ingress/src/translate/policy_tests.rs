@@ -228,3 +228,22 @@ fn an_invalid_rewrite_does_not_leave_its_requests_to_a_shorter_path() {
     cluster.add("Ingress", "n/admin", &annotated("rewrite-target=/$host/$2", &admin));
     cluster.check(&[("x.test/admin/a", "503"), ("x.test/a", "open")]);
 }
+
+#[test]
+fn a_changed_service_is_looked_at_only_for_the_ingresses_that_authenticate_with_it() {
+    let touched = |count: usize| {
+        let mut cluster = start(true, "http://sso.test/");
+        for number in 0..count {
+            let url = format!("auth-url=http://sso.n{number}.svc.c.local/");
+            let fields = annotated(&url, &simple(&format!("h{number}.test"), "Prefix:/=web"));
+            cluster.add("Ingress", &format!("n{number}/app"), &fields);
+        }
+        let services = BTreeSet::from([Key::new("n1", "sso"), Key::new("n2", "web")]);
+        let plan = cluster
+            .planner
+            .plan(Changes { services: services.clone(), ..Changes::default() }, &cluster.references);
+        assert!(!plan.has_other_external_names && !plan.has_other_gateway_warnings);
+        cluster.planner.touched_auth_users(&Outdated::default(), &services, &BTreeSet::new()).len()
+    };
+    assert_eq!([touched(5), touched(50)], [1, 1]);
+}
