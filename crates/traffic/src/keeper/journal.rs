@@ -28,13 +28,10 @@ impl Journal {
 
     pub fn read(&self) -> io::Result<Configuration> {
         let text = fs::read(self.directory.join(NAME))?;
+        let first_end = text.iter().position(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
+        let mut state = State::new(saved::decode(&text[..first_end])?);
         // No process has got a line that was cut off.
-        let mut lines = text.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
-        let mut state = State::new(saved::decode(lines.next().unwrap_or_default())?);
-        for line in lines {
-            let (section, changes) = serde_json::from_slice(line)?;
-            state.publish(section, false, changes);
-        }
+        saved::replay(&mut state, &text[first_end..])?;
         Ok(state.configuration)
     }
 
@@ -46,7 +43,7 @@ impl Journal {
     }
 
     fn try_append(&mut self, section: Section, changes: &Changes) -> io::Result<()> {
-        let line = serde_json::to_string(&(section, changes))? + "\n";
+        let line = saved::encode_line(section, changes)?;
         self.space = self.space.checked_sub(line.len()).ok_or(io::ErrorKind::FileTooLarge)?;
         File::options().append(true).open(self.directory.join(NAME))?.write_all(line.as_bytes())
     }

@@ -3,6 +3,7 @@
 mod journal;
 mod peer;
 mod saved;
+mod saver;
 mod sockets;
 mod state;
 mod succession;
@@ -20,7 +21,7 @@ use ingress::data_plane::AccessLog;
 use ingress::model::ListenPort;
 use tasks::Tasks;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::lock;
@@ -29,8 +30,6 @@ use journal::Journal;
 use peer::Peer;
 use state::State;
 
-/// The least time between two writes of the file, and so the most that a power cut loses. It limits flash wear.
-const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub type Reporter = Box<dyn Fn(Option<String>) + Send + Sync>;
@@ -103,7 +102,7 @@ impl Traffic {
         tasks.vital("process", succession::keep(traffic.clone(), predecessors, tasks.clone()));
         tasks
             .graceful()
-            .vital("save", traffic.clone().save_changes(saved_revision, tasks.shutdown().clone()));
+            .vital("save", saver::save_changes(traffic.clone(), saved_revision, tasks.shutdown().clone()));
         traffic
     }
 
@@ -200,7 +199,7 @@ impl Traffic {
         }
         if listeners != old {
             let mut state = lock(&self.0.state);
-            state.configuration.listeners = listeners;
+            (state.configuration.listeners, state.needs_rewrite) = (listeners, true);
             lock(&self.0.journal).rewrite(&state.configuration);
             drop(state);
             self.0.revision.send_modify(|revision| *revision += 1);
@@ -260,27 +259,6 @@ impl Traffic {
         };
         if timeout(METRICS_TIMEOUT, ask).await == Ok(true) { metrics.borrow().clone() } else { String::new() }
     }
-
-    /// Writes the file after changes, and at the shutdown. `saved` is the revision that it has.
-    async fn save_changes(self, mut saved: Option<u64>, shutdown: CancellationToken) {
-        let mut revision = self.0.revision.subscribe();
-        loop {
-            shutdown.run_until_cancelled(revision.wait_for(|now| Some(*now) != saved)).await;
-            // A start changes several things within a moment.
-            shutdown.run_until_cancelled(sleep(SAVE_INTERVAL / 10)).await;
-            let (is_last, now) = (shutdown.is_cancelled(), Some(*revision.borrow()));
-            if now != saved {
-                let (path, all) = (self.0.config.saved.clone(), lock(&self.0.state).configuration.clone());
-                let result = linux::run_blocking(move || saved::write(&path, &all)).await;
-                saved = if result.is_ok() { now } else { saved };
-                (self.0.config.report_saving)(result.err().map(|error| error.to_string()));
-            }
-            if is_last {
-                return;
-            }
-            shutdown.run_until_cancelled(sleep(SAVE_INTERVAL)).await;
-        }
-    }
 }
 
 fn is_dns(listener: &Listener) -> bool {
@@ -336,7 +314,10 @@ pub async fn stop(run_directory: &Path, saved: Option<&Path>) -> io::Result<()> 
     for peer in Peer::find(run_directory).await {
         peer.kill().await;
     }
-    let results = [std::fs::remove_dir_all(run_directory), saved.map_or(Ok(()), std::fs::remove_file)];
+    let files = saved.into_iter().flat_map(|path| [path.to_owned(), saved::changes_path(path)]);
+    let results = Vec::from_iter(
+        [std::fs::remove_dir_all(run_directory)].into_iter().chain(files.map(std::fs::remove_file)),
+    );
     let mut errors = results.into_iter().filter_map(Result::err);
     errors.find(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)
 }

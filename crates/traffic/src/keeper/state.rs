@@ -20,6 +20,8 @@ pub struct State {
     pub configuration: Configuration,
     /// The sections that have been published whole since the start. The others may be outdated.
     pub live: BTreeSet<Section>,
+    /// Whether a section was replaced or a listener has changed, since the saver last cleared this.
+    pub needs_rewrite: bool,
     /// By reader, its section and the keys that have changed. So a slow reader costs no more than the keys.
     unread: BTreeMap<u64, (Section, BTreeSet<String>)>,
     next_reader: u64,
@@ -44,6 +46,7 @@ impl State {
             unread.extend(changes.keys().cloned());
         }
         let has_changed = !changes.is_empty();
+        self.needs_rewrite |= has_changed && is_complete;
         for (key, value) in changes {
             match value {
                 Some(value) => entries.insert(key, value),

@@ -36,6 +36,27 @@ fn the_last_configuration_is_served_after_a_boot_until_a_stop() {
 }
 
 #[test]
+fn a_change_of_a_large_configuration_is_appended_and_merged_at_the_shutdown() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let node = Node::new();
+    let (root, [file, changes]) =
+        (node.start(), ["data/traffic.json", "data/traffic.json.changes"].map(|it| node.path(it)));
+    let has = |path: &std::path::Path, key: &str| {
+        std::fs::read_to_string(path).is_ok_and(|text| text.contains(key))
+    };
+    root.traffic.publish(Section::Node, false, vec![entry("large", Some("x".repeat(100_000)))]);
+    until("it is saved", || has(&file, "large"));
+    root.traffic.publish(Section::Node, false, vec![entry("latest", Some(1))]);
+    until("the change is saved", || has(&changes, "latest"));
+    assert!(!has(&file, "latest") && !has(&changes, "large"));
+    assert_eq!(changes.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    root.stop();
+    assert!(has(&file, "latest") && !changes.exists());
+}
+
+#[test]
 fn format_1_is_served() {
     if !prerequisites::has_root() {
         return;
