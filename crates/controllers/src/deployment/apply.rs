@@ -158,6 +158,7 @@ impl Controller {
             Err(error) if error.is_not_found() => return Ok(d),
             written => written.doing(doing)?,
         };
+        self.statuses.note(&written);
         match revision(&d) {
             desired @ Some(_) if revision(&written) != desired => {
                 let change = json!({"metadata": {"annotations": {(revision::REVISION): desired}}});

@@ -40,6 +40,7 @@ pub(crate) fn start(context: &Context) {
         pods: all_pods.store().clone(),
         queue: WorkQueue::new(),
         written: WriteTracker::default(),
+        statuses: WriteTracker::default(),
     });
     let queue = controller.queue.clone();
     deployments.add_handler(move |event| queue.add(key_of(&**event.object())));
@@ -69,6 +70,8 @@ struct Controller {
     queue: WorkQueue<Key>,
     /// Tracks writes of ReplicaSets, because their sizes are computed from one another.
     written: WriteTracker,
+    /// Tracks writes of Deployments. A sync of an older state would end in a conflict.
+    statuses: WriteTracker,
 }
 
 /// A Deployment and its ReplicaSets during one sync.
@@ -121,7 +124,7 @@ impl Controller {
     }
 
     async fn sync(&self, key: Key) -> Result<()> {
-        let Some(found) = self.deployments.get_key(&key) else { return Ok(()) };
+        let Some(found) = self.statuses.current(&self.deployments, &key)? else { return Ok(()) };
         let mut d = Deployment::clone(&found);
         let Some(spec) = d.spec.clone() else { return Ok(()) };
         if spec.selector == LabelSelector::default() {

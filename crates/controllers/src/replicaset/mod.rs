@@ -17,6 +17,7 @@ use crate::pacing::Pacer;
 use crate::pod_control::PodControl;
 use crate::replacement_backoff::ReplacementBackoff;
 use crate::workloads::ReplicaSet;
+use crate::write_tracker::WriteTracker;
 use crate::{Error, Result, owners, pods};
 use plan::Scale;
 use replica_owner::ReplicaOwner;
@@ -51,6 +52,7 @@ fn start_for<K: ReplicaOwner>(context: &Context, queue_name: &'static str, worke
         sets: sets.store().clone(),
         pods: all_pods.store().clone(),
         pacer: Pacer::new(&queue),
+        statuses: WriteTracker::default(),
         queue,
     });
     let this = controller.clone();
@@ -81,6 +83,8 @@ struct Controller<K> {
     pods: Store<Pod>,
     queue: WorkQueue<Key>,
     pacer: Pacer<Key>,
+    /// A sync of an older state would write the status again, after a conflict and a read.
+    statuses: WriteTracker,
 }
 
 impl<K: ReplicaOwner> Controller<K> {
@@ -102,7 +106,7 @@ impl<K: ReplicaOwner> Controller<K> {
     }
 
     async fn sync(&self, key: Key) -> Result<()> {
-        let Some(owner) = self.sets.get_key(&key) else {
+        let Some(owner) = self.statuses.current(&self.sets, &key)? else {
             self.control.expectations.forget(&key);
             return Ok(());
         };
@@ -143,7 +147,8 @@ impl<K: ReplicaOwner> Controller<K> {
         let status = K::of_its(plan::status(&set, &active, terminating, text.as_deref(), now));
         if set.status.as_ref() != Some(&status) {
             let own = K::own_status(status.clone());
-            write_status(&self.control.client, &*owner, owner.spec(), &own).await?;
+            let written = write_status(&self.control.client, &*owner, owner.spec(), &own).await?;
+            written.iter().for_each(|written| self.statuses.note(written));
         }
         if let Some(failure) = failure {
             return Err(failure);
