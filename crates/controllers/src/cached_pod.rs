@@ -10,7 +10,8 @@ use api::meta::v1::{ObjectMeta, Time};
 use apimachinery::codec::json::skim;
 use client::{ByLabels, Informer};
 use kinds::pod::references::{Kind, references};
-use serde::Deserialize;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use tree::{Value, json};
 
@@ -142,7 +143,17 @@ pub(crate) struct Container {
     pub(crate) name: Box<str>,
     pub(crate) restart_count: i32,
     pub(crate) state: Option<Box<ContainerState>>,
-    pub(crate) resources: Option<Box<ResourceRequirements>>,
+    #[serde(deserialize_with = "shared_resources")]
+    pub(crate) resources: Option<Arc<ResourceRequirements>>,
+}
+
+/// They take over a kilobyte, and are equal in all pods of one template.
+fn shared_resources<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Arc<ResourceRequirements>>, D::Error> {
+    let share =
+        |text: Box<RawValue>| shared(&RESOURCES, text.get().to_owned(), |text| serde_json::from_str(text));
+    Option::deserialize(from)?.map(share).transpose().map_err(D::Error::custom)
 }
 
 /// The claim that the scheduler created for extended resources.
@@ -341,6 +352,7 @@ impl<T> Default for Pool<T> {
 
 static SPECS: LazyLock<Mutex<Pool<Spec>>> = LazyLock::new(Mutex::default);
 static VOLUMES: LazyLock<Mutex<Pool<Volumes>>> = LazyLock::new(Mutex::default);
+static RESOURCES: LazyLock<Mutex<Pool<ResourceRequirements>>> = LazyLock::new(Mutex::default);
 static LABELS: LazyLock<Mutex<Pool<Labels>>> = LazyLock::new(Mutex::default);
 
 /// The interned value for this text. `read` creates it if it is missing.
@@ -401,6 +413,17 @@ mod tests {
         assert_eq!(one.spec.as_ref().unwrap().rest.volumes, None);
         assert!(size_of_val(one.volumes()) <= 2 * 128);
         assert!(pod(&json!({"volumes": null})).volumes().is_empty());
+    }
+
+    #[test]
+    fn the_resources_of_containers_are_shared() {
+        let [one, other, different] = ["1", "1", "2"].map(|cpu| {
+            let containers = json!([{"resources": {"requests": {"cpu": cpu}}}, {"resources": null}, {}]);
+            let pod = Pod::read(&json!({"status": {"containerStatuses": containers}}).to_string()).unwrap();
+            pod.status.unwrap().container_statuses.unwrap()[0].resources.clone().unwrap()
+        });
+        assert!(Arc::ptr_eq(&one, &other));
+        assert_eq!(different.requests.as_ref().unwrap()["cpu"].0, "2");
     }
 
     #[test]

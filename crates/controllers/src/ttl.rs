@@ -20,7 +20,7 @@ const STEPS: [(usize, usize, u32); 5] =
     [(0, 100, 0), (90, 500, 15), (450, 1000, 30), (900, 2000, 60), (1800, usize::MAX, 300)];
 
 pub(crate) fn start(context: &Context) {
-    let nodes = context.informers.get::<Node>();
+    let nodes = crate::nodes::informer(&context.informers);
     let queue: WorkQueue<Key> = WorkQueue::new();
     let step = Arc::new(AtomicUsize::new(0));
     let (into, now, mut count) = (queue.clone(), step.clone(), 0usize);

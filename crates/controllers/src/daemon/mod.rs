@@ -37,7 +37,7 @@ pub(crate) fn start(context: &Context) {
     let sets = context.informers.get::<DaemonSet>();
     let revisions = context.informers.get::<ControllerRevision>();
     let all_pods = context.informers.get::<Pod>();
-    let nodes = context.informers.get::<Node>();
+    let nodes = crate::nodes::informer(&context.informers);
     owners::index(all_pods.store());
     owners::index(revisions.store());
     pods::index_by_node(&all_pods);

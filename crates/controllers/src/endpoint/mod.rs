@@ -24,7 +24,7 @@ pub(crate) fn start(context: &Context) {
     let services = context.informers.get::<Service>();
     let pods = context.informers.get::<Pod>();
     let endpoints = context.informers.get::<Endpoints>();
-    let nodes = context.informers.get::<Node>();
+    let nodes = crate::nodes::informer(&context.informers);
     let queue = WorkQueue::new();
     let controller = Arc::new(Controller {
         client: context.client.clone(),

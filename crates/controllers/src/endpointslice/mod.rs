@@ -67,7 +67,7 @@ pub(crate) fn start(context: &Context) {
     let config = &context.config.endpoints;
     let services = context.informers.get::<Service>();
     let pods = context.informers.get::<Pod>();
-    let nodes = context.informers.get::<Node>();
+    let nodes = crate::nodes::informer(&context.informers);
     let all_slices = context.informers.get::<EndpointSlice>();
     all_slices.store().add_index(BY_SERVICE, |slice| {
         slices::service_of(slice, MANAGER).map(|key| key.to_string()).into_iter().collect()

@@ -6,11 +6,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use api::meta::v1::{ObjectMeta, OwnerReference};
-use client::{Event, Gvr};
+use client::{Event, Gvr, Kind};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-
-use crate::cached_pod::Pod;
 
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
 pub(super) const ORPHAN: &str = "orphan";
@@ -102,18 +100,17 @@ impl From<&ObjectMeta> for Object {
     }
 }
 
-/// Converts a pod event into a graph event. `None` if the change does not affect the graph.
-pub(super) fn of_pod(event: &Event<Pod>) -> Option<Event<Object>> {
-    let seen = |pod: &Pod| Arc::new(Object::from(&*pod.metadata));
+/// Converts a typed event into a graph event. `None` if the change does not affect the graph.
+pub(super) fn of_typed<K: Kind>(event: &Event<K>) -> Option<Event<Object>> {
+    let seen = |object: &K| Arc::new(Object::from(object.metadata()));
     Some(match event {
-        Event::Added(pod) => Event::Added(seen(pod)),
-        Event::Deleted(pod) => Event::Deleted(seen(pod)),
+        Event::Added(object) => Event::Added(seen(object)),
+        Event::Deleted(object) => Event::Deleted(seen(object)),
         Event::Updated { old, new } => {
-            fn parts(pod: &Pod) -> impl PartialEq + '_ {
-                let ObjectMeta { owner_references, deletion_timestamp, finalizers, .. } = &*pod.metadata;
-                (owner_references, deletion_timestamp, finalizers)
+            fn parts(meta: &ObjectMeta) -> impl PartialEq + '_ {
+                (&meta.owner_references, &meta.deletion_timestamp, &meta.finalizers)
             }
-            if parts(old) == parts(new) {
+            if parts(old.metadata()) == parts(new.metadata()) {
                 return None;
             }
             Event::Updated { old: seen(old), new: seen(new) }
@@ -231,7 +228,7 @@ impl Graph {
         let mut tasks = Vec::new();
         self.gone.remove(&**uid);
         let before = self.nodes.insert(uid.clone(), Node { gvr: gvr.clone(), object: object.clone() });
-        // Such as each renewal of a node's lease.
+        // Most updates are of this kind.
         if before.as_ref().is_some_and(|before| before.owners == object.owners && !object.deleting) {
             return tasks;
         }
@@ -379,6 +376,7 @@ pub(super) fn decide(meta: &ObjectMeta, owners: &[(String, OwnerState)], depende
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cached_pod::Pod;
     use tree::json;
 
     /// The object as deserialized from a response.
@@ -416,11 +414,11 @@ mod tests {
             Arc::new(tree::from_value::<Pod>(pod).unwrap())
         };
         let same = pod(json!({}));
-        let Some(Event::Added(seen)) = of_pod(&Event::Added(same.clone())) else { panic!() };
+        let Some(Event::Added(seen)) = of_typed(&Event::Added(same.clone())) else { panic!() };
         assert_eq!(*seen, *object(&same.metadata));
         let check = |change: tree::Value, expect: bool| {
             let event = Event::Updated { old: same.clone(), new: pod(change.clone()) };
-            assert_eq!(of_pod(&event).is_some(), expect, "{change}");
+            assert_eq!(of_typed(&event).is_some(), expect, "{change}");
         };
         check(json!({"resourceVersion": "2", "labels": {"a": "b"}}), false);
         check(json!({"ownerReferences": null}), true);

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use api::coordination::v1::Lease;
 use api::core::v1::ObjectReference;
 use api::meta::v1::{DeleteOptions, ObjectMeta, OwnerReference, Preconditions};
 use client::{
-    ApiResource, Client, DiscoveryResult, Event, EventType, Gvr, Kind as _, Patch, Recorder, SharedInformers,
-    WorkQueue,
+    ApiResource, Client, DiscoveryResult, Event, EventType, Gvr, Informer, Kind, Patch, Recorder,
+    SharedInformers, WorkQueue,
 };
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -26,7 +27,7 @@ use crate::context::Context;
 use crate::error::ErrorContext;
 use crate::metrics::Metric;
 use crate::pacing::Pacer;
-use crate::{Error, Result};
+use crate::{Error, Result, nodes};
 use followed_resources::{FollowedResources, InformerPlan, is_same};
 use graph::{FOREGROUND, Graph, Node, ORPHAN, Object, OwnerState, Task, Verdict, decide};
 use owner_lookups::OwnerLookups;
@@ -65,23 +66,20 @@ pub(crate) fn start(context: &Context) {
         collected: Mutex::new(OwnerCache(BTreeSet::new())),
         questions: OwnerLookups::default(),
     });
-    // Reuse the shared pod informer: pods are the most numerous kind, and other controllers watch them
-    // anyway.
-    let (pods, this) = (Arc::new(Pod::gvr()), controller.clone());
-    lock(&controller.followed).insert(pods.clone());
-    context.informers.get::<Pod>().add_handler(move |event| {
-        if let Some(event) = graph::of_pod(event) {
-            this.changed(&pods, &event);
-        }
-    });
+    // The kinds that change most often, and that other controllers watch anyway.
+    let shared = context.informers.scoped();
+    controller.reuse(&context.informers.get::<Pod>());
+    controller.reuse(&nodes::informer(&shared));
+    controller.reuse(&shared.get::<Lease>());
     // Use separate informers, so that a kind that cannot be listed blocks no other controller. They use the
     // same identity as the shared informers.
     let informers = SharedInformers::new(context.informers.client().clone(), context.entropy.clone());
     let run = context.clone();
     context.tasks.vital("discovery", async move {
         controller.follow(&informers, &run).await;
-        let synced =
-            tokio::time::timeout(INITIAL_SYNC_TIMEOUT, informers.wait_for_sync(run.tasks.shutdown())).await;
+        let until = run.tasks.shutdown();
+        let synced = async { informers.wait_for_sync(until).await && shared.wait_for_sync(until).await };
+        let synced = tokio::time::timeout(INITIAL_SYNC_TIMEOUT, synced).await;
         if synced.is_err() {
             tracing::warn!("some resources cannot be listed; collecting garbage without them");
         }
@@ -151,6 +149,17 @@ impl Controller {
 
     fn queue_all(&self, tasks: Vec<Task>) {
         tasks.into_iter().for_each(|task| self.pacer.add(task));
+    }
+
+    /// Follows a kind through a typed informer, instead of a second watch.
+    fn reuse<K: Kind>(self: &Arc<Self>, informer: &Informer<K>) {
+        let (gvr, this) = (Arc::new(K::gvr()), self.clone());
+        lock(&self.followed).insert(gvr.clone());
+        informer.add_handler(move |event| {
+            if let Some(event) = graph::of_typed(event) {
+                this.changed(&gvr, &event);
+            }
+        });
     }
 
     async fn keep_following(self: &Arc<Self>, informers: &SharedInformers, context: &Context) {

@@ -56,7 +56,7 @@ pub(crate) fn start(context: &Context) {
     for range in config.service_cluster_ip_range.split(',').map(str::trim) {
         pools.occupy(range);
     }
-    let nodes = context.informers.get::<Node>();
+    let nodes = crate::nodes::informer(&context.informers);
     let queue = WorkQueue::new();
     let controller = Arc::new(Controller {
         client: context.client.clone(),

@@ -1,7 +1,7 @@
 //! The node lifecycle controller. It marks a node's conditions as Unknown when its heartbeats stop, and
 //! taints unhealthy nodes to keep pods away or evict them. `tainteviction` does the evicting.
 //!
-//! Informer events update the `tracker`. A periodic pass visits the nodes that have changed, are unhealthy or have
+//! Informer events update the `tracker`. A pass visits the nodes that have changed, are unhealthy or have
 //! fallen silent. `stall` keeps it from blaming nodes for a slow control plane.
 
 mod plan;
@@ -12,12 +12,14 @@ mod writes;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use api::coordination::v1::Lease;
 use api::core::v1::Node;
 use client::{Client, Event, Key, ListParams, Patch, Recorder, Store, WorkQueue, key_of};
 use futures::{StreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tree::json;
 
@@ -32,6 +34,7 @@ use rate::ZoneState;
 use tracker::{Tracker, ZoneCounts};
 
 const WORKERS: usize = 8;
+const MARGIN: Duration = Duration::from_millis(1);
 const NODE_LEASES: &str = "kube-node-lease";
 const CONTROL_PLANE_LEASES: &str = "kube-system";
 
@@ -55,7 +58,10 @@ const PASS_TIME: Metric = Metric::histogram(
 
 pub(crate) fn start(context: &Context) {
     [&CHECK_TIME, &PASS_TIME].into_iter().for_each(|metric| context.metrics.show(metric));
-    let nodes = context.informers.select::<Node>(ListParams::labels(&context.config.monitored_nodes));
+    let nodes = match &*context.config.monitored_nodes {
+        "" => crate::nodes::informer(&context.informers),
+        selector => context.informers.select::<Node>(ListParams::labels(selector)),
+    };
     let leases = context.informers.get::<Lease>();
     let all_pods = context.informers.get::<Pod>();
     pods::index_by_node(&all_pods);
@@ -72,6 +78,7 @@ pub(crate) fn start(context: &Context) {
         leases: leases.store().clone(),
         pods: all_pods.store().clone(),
         state: Mutex::new(State { tracker, zones: BTreeMap::new(), all_lost: false }),
+        node_changed: Notify::new(),
         started,
     });
     let this = controller.clone();
@@ -80,6 +87,7 @@ pub(crate) fn start(context: &Context) {
     let (into, this) = (queue.clone(), controller.clone());
     nodes.add_handler(move |event| {
         this.on_node(event);
+        this.node_changed.notify_one();
         let node = &**event.object();
         // Heartbeats arrive every few seconds, and most need no sync.
         if plan::taints(node, true, NoExecuteAction::Leave, &this.context.now()).is_some()
@@ -124,6 +132,12 @@ pub(crate) fn start(context: &Context) {
             while let Some(token) = controller.taint_lost(&mut lost).await.filter(|token| *token < next) {
                 tokio::time::sleep_until(token).await;
             }
+            // A healthy cluster needs no passes. The margin lets the next one find the grace period over.
+            let idle = controller.state().tracker.idle_time(controller.steady_now());
+            if idle > wait.config.node_monitor_period {
+                let _ = tokio::time::timeout(idle.saturating_add(MARGIN), controller.node_changed.notified())
+                    .await;
+            }
             tokio::time::sleep_until(next).await;
         }
     });
@@ -137,6 +151,7 @@ struct Controller {
     leases: Store<Lease>,
     pods: Store<Pod>,
     state: Mutex<State>,
+    node_changed: Notify,
     /// The start time on the wall clock and on the monotonic clock.
     started: (Timestamp, Instant),
 }

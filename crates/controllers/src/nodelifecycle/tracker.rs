@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::core::v1::Node;
 use jiff::{SignedDuration, Timestamp};
@@ -167,6 +168,17 @@ impl Tracker {
             };
         }
         self.watched.iter().cloned().collect()
+    }
+
+    /// For how long no pass will find a node, unless one changes.
+    pub(super) fn idle_time(&self, now: Timestamp) -> Duration {
+        match self.resting.first() {
+            _ if !self.watched.is_empty() => Duration::ZERO,
+            Some((since, _)) => {
+                self.grace.saturating_sub(now.duration_since(*since)).try_into().unwrap_or_default()
+            }
+            None => Duration::MAX,
+        }
     }
 
     /// Whether the node has been silent for its grace period, and the control plane is not to blame.

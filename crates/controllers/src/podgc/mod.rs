@@ -35,7 +35,7 @@ const FORCE_DELETION_ERRORS: Metric = Metric::counter(
 
 pub(crate) fn start(context: &Context) {
     let (own, pods, nodes) =
-        (context.clone(), context.informers.get::<Pod>(), context.informers.get::<Node>());
+        (context.clone(), context.informers.get::<Pod>(), nodes::informer(&context.informers));
     pods::index_by_node(&pods);
     pods.store().add_index(COLLECTABLE, |pod| {
         let is_abandoned = pod.metadata.deletion_timestamp.is_some() && pods::node_name(pod).is_empty();

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use api::core::v1::{PersistentVolumeClaim, ResourceQuota, Service};
 use api::dynamic_resources::v1::DeviceClass;
 use client::{
-    ApiResource, Client, Event, Gvr, Key, ListParams, PartialObject, SharedInformers, Store, WorkQueue,
-    key_of,
+    ApiResource, Client, Event, Gvr, Key, Kind as _, ListParams, PartialObject, SharedInformers, Store,
+    WorkQueue, key_of,
 };
 use kinds::quota::{Object, charge_extended, is_ignored, recount};
 use tree::Value;
@@ -48,12 +48,12 @@ pub(crate) fn start(context: &Context) {
     });
     // The metadata does not show that a pod has finished or that a Service has changed its type.
     let this = controller.clone();
-    context.informers.get::<Pod>().add_handler(move |event| {
-        if let Event::Updated { old, new } = event
-            && charged(old) != charged(new)
-        {
-            this.changed("", "pods", namespace(&**new));
+    context.informers.get::<Pod>().add_handler(move |event| match event {
+        Event::Updated { old, new } if charged(old) != charged(new) => {
+            this.changed("", "pods", namespace(&**new))
         }
+        Event::Deleted(pod) => this.changed("", "pods", namespace(&**pod)),
+        _ => {}
     });
     let this = controller.clone();
     context.informers.get::<Service>().add_handler(move |event| {
@@ -236,7 +236,8 @@ impl Controller {
         for quotas in followed.values_mut() {
             quotas.remove(quota);
         }
-        for resource in limited {
+        // The shared informer reports pods. A second cache of them would be as large as the first.
+        for resource in limited.iter().filter(|resource| resource.gvr != Pod::gvr()) {
             let quotas = followed.entry(resource.gvr.clone()).or_insert_with(|| {
                 self.listen(&resource.gvr);
                 BTreeSet::new()

@@ -35,7 +35,7 @@ const DELETION_LATENCY: Metric = Metric::bounds(
 
 pub(crate) fn start(context: &Context) {
     [&POD_DELETIONS, &DELETION_LATENCY].into_iter().for_each(|metric| context.metrics.show(metric));
-    let nodes = context.informers.get::<Node>();
+    let nodes = crate::nodes::informer(&context.informers);
     let all_pods = context.informers.get::<Pod>();
     pods::index_by_node(&all_pods);
     let controller = Arc::new(Controller {

@@ -194,6 +194,12 @@ impl FakeServer {
         self.inner.lock().unwrap().load
     }
 
+    /// The number of open watches of a kind.
+    pub fn watches(&self, plural: &str) -> usize {
+        let inner = self.inner.lock().unwrap();
+        inner.watchers.iter().filter(|(watched, _, sender)| watched == plural && !sender.is_closed()).count()
+    }
+
     /// How many writes there were.
     pub fn written(&self) -> usize {
         self.inner.lock().unwrap().log.len()

@@ -190,6 +190,7 @@ const OWNERS: &[Owner] = &[
         },
         |fake, pod| delete(fake, "pods", "n", pod),
     ),
+    ("persistentvolume-attach-detach-controller", shared_disk, |fake, pod| delete(fake, "pods", "n", pod)),
     ("persistentvolumeclaim-protection-controller", deleted_claims, |fake, pod| {
         delete(fake, "pods", "n", pod)
     }),
@@ -209,6 +210,18 @@ fn bare_pods(fake: &FakeServer, size: usize, plural: &str, object: Value) {
         fake.put("pods", pod);
     }
     fake.put(plural, object);
+}
+
+fn shared_disk(fake: &FakeServer, size: usize) {
+    fake.put("nodes", node("managed"));
+    let mut claim = claim("disk", "");
+    (claim["spec"]["volumeName"], claim["status"]["phase"]) = (json!("disk"), json!("Bound"));
+    fake.put("persistentvolumeclaims", claim);
+    let mut volume = volume("disk", "", Some("disk"));
+    volume["spec"]["claimRef"]["uid"] =
+        fake.get("persistentvolumeclaims", "n", "disk").unwrap()["metadata"]["uid"].clone();
+    fake.put("persistentvolumes", volume);
+    (0..size).for_each(|number| fake.put("pods", pod_with_claim(&format!("app{number}"), "managed", "disk")));
 }
 
 fn deleted_claims(fake: &FakeServer, size: usize) {
@@ -344,4 +357,42 @@ async fn endpoints_follow_the_node_of_their_pod() {
     world.fake.put("nodes", node("node"));
     assert_eq!(zones().await, ["z"]);
     world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_numerous_kinds_are_watched_once() {
+    let fake = World::cluster();
+    fake.put("resourcequotas", json!({"metadata": meta("q"), "spec": {"hard": {"pods": "9"}}}));
+    let world = World::of(fake, |_| ()).await;
+    assert_eq!(["pods", "nodes", "leases"].map(|plural| world.fake.watches(plural)), [1; 3]);
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "node",
+        "uid": world.fake.get("nodes", "", "node").unwrap()["metadata"]["uid"]});
+    world
+        .fake
+        .put("leases", json!({"metadata": {"name": "l", "namespace": "n", "ownerReferences": [owner]}}));
+    world.settle().await;
+    assert_eq!(world.count("leases"), 1);
+    delete(&world.fake, "nodes", "", "node");
+    world.settle().await;
+    assert_eq!(world.count("leases"), 0);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_status_is_written_from_a_cache_that_lacks_the_last_one() {
+    for lagging in ["replicasets", "deployments"] {
+        let world = World::over(World::cluster(), &["deployment-controller", "replicaset-controller"]).await;
+        world.fake.put("deployments", crate::deployment(10, "one"));
+        sleep(Duration::from_secs(1)).await;
+        world.fake.mute(lagging);
+        let before = world.fake.load();
+        for pod in pod_names(&world.fake, "d") {
+            start_pod(&world.fake, &pod);
+            sleep(Duration::from_secs(1)).await;
+        }
+        // One status of its own, and those of the ReplicaSet if that does not lag.
+        let expect = if lagging == "replicasets" { 1 } else { 1 + 10 };
+        assert_eq!(world.fake.load() - before, expect, "{lagging}");
+        world.stop().await;
+    }
 }

@@ -28,6 +28,7 @@ use super::{BY_CLAIM, claim_of, claims, index_by_claim, is_terminated};
 use crate::cached_pod::Pod;
 use crate::context::{Context, name, uid};
 use crate::error::ErrorContext;
+use crate::pacing::Pacer;
 use crate::{Error, Metrics, Result, pods};
 use plan::{DiskUsers, Step, VolumeState};
 use volumes::Volumes;
@@ -48,7 +49,7 @@ enum Item {
 }
 
 pub(crate) fn start(context: &Context) {
-    let (all_pods, nodes) = (context.informers.get::<Pod>(), context.informers.get::<Node>());
+    let (all_pods, nodes) = (context.informers.get::<Pod>(), crate::nodes::informer(&context.informers));
     let all_claims = context.informers.get::<PersistentVolumeClaim>();
     let volumes = context.informers.get::<PersistentVolume>();
     let (attachments, drivers) =
@@ -70,6 +71,7 @@ pub(crate) fn start(context: &Context) {
         attachments: attachments.store().clone(),
         drivers: drivers.store().clone(),
         queue: queue.clone(),
+        pacer: Pacer::new(&queue),
         state: Mutex::default(),
         metrics: context.metrics.clone(),
         forces: !context.config.disable_force_detach_on_timeout,
@@ -150,6 +152,7 @@ struct Controller {
     attachments: Store<VolumeAttachment>,
     drivers: Store<CSIDriver>,
     queue: WorkQueue<Item>,
+    pacer: Pacer<Item>,
     state: Mutex<State>,
     metrics: Metrics,
     forces: bool,
@@ -190,7 +193,7 @@ impl Controller {
 
     fn volume(&self, volume: &PersistentVolume) {
         if let Some(source) = source(volume) {
-            self.queue.add(Item::Disk(plan::unique_name(source)));
+            self.pacer.add(Item::Disk(plan::unique_name(source)));
         }
     }
 
@@ -288,6 +291,7 @@ impl Controller {
             forces: self.forces,
         };
         let pods: BTreeSet<&str> = pods_by_node.values().flatten().map(|pod| uid(&**pod)).collect();
+        self.pacer.pause(&Item::Disk(disk.to_owned()), pods.len() + attachments.len());
         let is_over = |key: &String, _: &mut String| {
             key.rsplit_once(' ').is_some_and(|(of, pod)| of == disk && !pods.contains(pod))
         };
