@@ -82,7 +82,7 @@ async fn silent_kubelets(client: &Client, first: &mut Option<Leases>) -> Result<
     let mut silent = node_approver::workers(client).await?;
     silent.retain(|name| leases.get(name) == first.get(name));
     let kubelet = |node: &Node| {
-        node.metadata.name.as_ref().filter(|name| silent.contains(name))?;
+        node.metadata.name.as_ref().filter(|name| silent.contains(*name))?;
         let port = node.status.as_ref()?.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
         Some(SocketAddr::new(internal_ips(node).next()?, u16::try_from(port).ok()?))
     };

@@ -2,41 +2,52 @@
 //! all joined nodes. Upstream's approver gives a token any name, and approves no serving certificate, since it
 //! cannot tell which node owns a name or an address.
 //!
-//! Here one ConfigMap records that. Every server runs this approver: a claim is written before its CSR is
-//! approved, and the ConfigMap's resourceVersion keeps two servers from giving away the same thing.
+//! Here the [`ledger`] records that. Every server runs this approver, and writes a claim before it approves its
+//! CSR. A decision reads only the claims and objects that have the request's name or addresses.
 
+#[cfg(test)]
+mod cluster_tests;
 mod kubeadm_network;
 mod kubeadm_proxy;
+mod ledger;
+mod observer;
 mod plan;
 #[cfg(test)]
 mod tests;
 mod volume_policy;
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
-use api::core::v1::{ConfigMap, Node, Service};
-use api::discovery::v1::EndpointSlice;
-use api::meta::v1::ObjectMeta;
-use client::{Client, Event, Gvr, Informer, Kind as _, ListParams, PartialObject, Patch, WorkQueue};
+use api::core::v1::Node;
+use client::{Client, Event, Informer, Kind as _, ListParams, Object as _, Patch, WorkQueue};
 use components::world::World;
-use kubeadm::token::NAMESPACE;
 use machine::Directory;
 use machine::configs::membership::JoinedNodesConfig;
+use machine::data_dir::node_conf::JoinedNode;
+use machine::data_dir::trial::Trial;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use crate::address_conflicts::ready_status;
-use plan::{Claim, Claims, Decision, Observed, Origin, Request};
+use crate::users::optional;
+use ledger::Ledger;
+use observer::Observer;
+use plan::{Claim, Claims, Decision, Origin, Request};
 
-const CONFIG_MAP: &str = "corten-node-claims";
-/// The key's suffix is the version of the format.
-const KEY: &str = "claims.v1";
 /// A node asks again after this many seconds, so an older CSR is no longer awaited.
 const AWAITED_SECONDS: i64 = 15 * 60;
+/// So many items share one write of the ledger.
+const MAX_BATCH: usize = 64;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Item {
+    /// The name of a pending CSR.
+    Request(String),
+    /// The name of a Node that may be new.
+    Node(String),
+}
 
 struct Approver {
     directory: Directory,
@@ -44,7 +55,8 @@ struct Approver {
     client: Client,
     world: World,
     requests: Informer<CertificateSigningRequest>,
-    nodes: Informer<PartialObject>,
+    observer: Observer,
+    queue: WorkQueue<Item>,
     /// Set once the policy for joined nodes is in place. A cluster without any does not pay for it.
     volume_policy: OnceCell<()>,
     kubeadm_add_ons: OnceCell<()>,
@@ -59,124 +71,129 @@ pub async fn run(
     shutdown: CancellationToken,
 ) {
     let requests = Informer::new(client.clone(), "", ListParams::default(), world.entropy.clone());
-    let nodes =
-        Informer::metadata(client.clone(), Node::gvr(), "", ListParams::default(), world.entropy.clone());
-    let queue: WorkQueue<()> = WorkQueue::new();
+    let observer = Observer::new(client.clone(), config.clone(), world.clone());
+    let queue = WorkQueue::new();
     let (for_requests, for_nodes) = (queue.clone(), queue.clone());
     requests.add_handler(move |event: &Event<CertificateSigningRequest>| {
         if !matches!(event, Event::Deleted(_)) && Request::pending(event.object()).is_some() {
-            for_requests.add(());
+            for_requests.add(Item::Request(event.object().name().to_owned()));
         }
     });
-    nodes.add_handler(move |event: &Event<PartialObject>| {
-        if matches!(event, Event::Added(_)) {
-            for_nodes.add(());
+    observer.nodes.add_handler(move |event| {
+        if let Event::Added(node) = event {
+            for_nodes.add(Item::Node(node.name().to_owned()));
         }
     });
-    queue.add(());
+    // A server without a kubelet has a claim too.
+    queue.add(Item::Node(config.node_name.clone()));
     let approver = Approver {
         directory,
         config,
         client,
         world,
         requests,
-        nodes,
+        observer,
+        queue,
         volume_policy: OnceCell::new(),
         kubeadm_add_ons: OnceCell::new(),
-    };
-    let work = async {
-        while queue.get().await.is_some() {
-            match approver.sync().await {
-                Ok(recheck) => {
-                    queue.forget(&());
-                    recheck.into_iter().for_each(|delay| queue.add_after((), delay));
-                }
-                Err(error) => {
-                    let is_race = |error: &client::Error| error.code() == 409;
-                    if !error.downcast_ref().is_some_and(is_race) {
-                        tracing::warn!("approving the certificates of nodes: {error:#}; trying again");
-                    }
-                    queue.add_rate_limited(());
-                }
-            }
-            queue.done(&());
-        }
     };
     tokio::select! {
         biased;
         () = approver.requests.run(shutdown.clone()) => {}
-        () = approver.nodes.run(shutdown.clone()) => {}
-        () = work => {}
+        () = approver.observer.run(&shutdown) => {}
+        () = approver.work() => {}
     }
 }
 
 /// Whether a machine has joined under this name.
 pub async fn has_claim(client: &Client, name: &str) -> Result<bool> {
-    Ok(read_claims(client).await?.1.0.contains_key(name))
+    Ok(Ledger::read(client).await?.get(name).is_some())
 }
 
 /// The names of the workers that have joined.
-pub async fn workers(client: &Client) -> Result<Vec<String>> {
-    let claims = read_claims(client).await?.1.0.into_iter();
-    Ok(claims.filter(|(_, claim)| claim.origin != Origin::Server).map(|(name, _)| name).collect())
-}
-
-async fn read_claims(client: &Client) -> Result<(ConfigMap, Claims)> {
-    let map = match client.get::<ConfigMap>(NAMESPACE, CONFIG_MAP).await {
-        Err(error) if error.is_not_found() => {
-            let (name, namespace) = (Some(CONFIG_MAP.to_owned()), Some(NAMESPACE.to_owned()));
-            let metadata = ObjectMeta { name, namespace, ..ObjectMeta::default() };
-            return Ok((ConfigMap { metadata, ..ConfigMap::default() }, Claims::default()));
-        }
-        map => map.with_context(|| format!("reading the ConfigMap {CONFIG_MAP}"))?,
-    };
-    let text = map.data.as_ref().and_then(|data| data.get(KEY));
-    let claims = text.and_then(|text| serde_json::from_str(text).ok()).with_context(|| {
-        format!("the ConfigMap {NAMESPACE}/{CONFIG_MAP} is damaged, or from a newer version of Corten")
-    })?;
-    Ok((map, claims))
+pub async fn workers(client: &Client) -> Result<BTreeSet<String>> {
+    let ledger = Ledger::read(client).await?;
+    Ok(ledger
+        .all()
+        .filter(|(_, claim)| claim.origin != Origin::Server)
+        .map(|(name, _)| name.clone())
+        .collect())
 }
 
 impl Approver {
-    /// Returns when to look again at a CSR that is left pending. A node that has moved asks before its Node has
-    /// the new address, and perhaps before another node has given that up.
-    async fn sync(&self) -> Result<Option<Duration>> {
-        let (stored, before) = read_claims(&self.client).await?;
-        let mut claims = before.clone();
-        self.add_own_claims(&mut claims)?;
-        claims.mark_registered(|name| self.nodes.store().get("", name).is_some());
+    async fn work(&self) {
+        let (queue, mut ledger) = (&self.queue, Ledger::default());
+        while let Some(first) = queue.get().await {
+            let mut batch = vec![first];
+            while batch.len() < MAX_BATCH && !queue.is_empty() {
+                batch.extend(queue.get().await);
+            }
+            let synced = self.sync(&mut ledger, &batch).await;
+            if let Err(error) = &synced
+                && !error.downcast_ref().is_some_and(|error: &client::Error| error.code() == 409)
+            {
+                tracing::warn!("approving the certificates of nodes: {error:#}; trying again");
+            }
+            for item in batch {
+                match synced {
+                    Ok(()) => queue.forget(&item),
+                    Err(_) => queue.add_rate_limited(item.clone()),
+                }
+                queue.done(&item);
+            }
+        }
+    }
 
-        let requests = self.requests.store().list();
-        let pending = Vec::from_iter(requests.iter().filter_map(|csr| Some((csr, Request::pending(csr)?))));
+    async fn sync(&self, ledger: &mut Ledger, batch: &[Item]) -> Result<()> {
+        self.refresh(ledger).await?;
+        let invitations = self.directory.invitations();
+        let mut names = BTreeSet::from_iter(invitations.iter().map(|(node, _)| node.name.clone()));
+        names.insert(self.config.node_name.clone());
+        let mut pending = Vec::new();
+        for item in batch {
+            match item {
+                Item::Node(name) => drop(names.insert(name.clone())),
+                Item::Request(name) => {
+                    let csr = self.requests.store().get("", name);
+                    pending.extend(csr.and_then(|csr| Some((Request::pending(&csr)?, csr))));
+                }
+            }
+        }
+        names.extend(pending.iter().map(|(request, _)| request.node().to_owned()));
+        let addresses = pending.iter().flat_map(|(request, _)| request.addresses()).copied().collect();
+        let mut claims = ledger.relevant(&names, &addresses);
+        self.add_own_claims(&mut claims, &invitations)?;
+        claims.mark_registered(|name| self.observer.nodes.store().get("", name).is_some());
+
         let mut decisions = Vec::new();
         if !pending.is_empty() {
+            names.extend(claims.0.keys().cloned());
             // After the claims: a Node that they call registered, and that is missing here, has been deleted.
-            let observed = self.observe().await?;
-            decisions.extend(pending.iter().map(|(csr, request)| (csr, claims.decide(request, &observed))));
+            let observed = self.observer.observe(names, &addresses).await?;
+            decisions.extend(pending.iter().map(|(request, csr)| (csr, claims.decide(request, &observed))));
         }
-        if claims != before {
-            let data = Some(BTreeMap::from([(KEY.to_owned(), serde_json::to_string(&claims)?)]));
-            let map = ConfigMap { data, ..stored };
-            let written = match map.metadata.resource_version {
-                Some(_) => self.client.update(&map).await,
-                None => self.client.create(&map).await,
-            };
-            written.with_context(|| format!("writing the ConfigMap {CONFIG_MAP}"))?;
-        }
-        if claims.0.values().any(|claim| claim.origin != Origin::Server) {
+        ledger.record(&self.client, &claims).await?;
+        if ledger.all().any(|(_, claim)| claim.origin != Origin::Server) {
             self.directory.pin_address()?;
             self.volume_policy.get_or_try_init(|| volume_policy::apply(&self.client)).await?;
         }
-        let left = decisions.iter().filter(|(_, decision)| matches!(decision, Decision::Leave(_)));
-        let ages = left.filter_map(|(csr, _)| {
-            Some(self.now() - csr.metadata.creation_timestamp.as_ref()?.0.as_second())
-        });
-        let age = ages.min().filter(|age| *age < AWAITED_SECONDS);
         for (csr, decision) in decisions {
             self.apply(csr, decision).await?;
         }
-        self.select_kubeadm_nodes(&claims).await?;
-        Ok(age.map(|age| Duration::from_secs((age / 4).clamp(1, 30).unsigned_abs())))
+        self.select_kubeadm_nodes(&claims).await
+    }
+
+    /// Reads the ledger's news, and makes space in its head.
+    async fn refresh(&self, ledger: &mut Ledger) -> Result<()> {
+        ledger.refresh(&self.client).await?;
+        if !ledger.is_full() || Trial::holds_formats(&self.directory) {
+            return Ok(());
+        }
+        if !ledger.needs_compaction() {
+            return ledger.archive(&self.client).await;
+        }
+        let observed = self.observer.all_nodes().await?;
+        ledger.compact(&self.client, |name, claim| observed.is_in_force(name, claim)).await
     }
 
     /// Gives the nodes that have joined with kubeadm the labels of their DaemonSets. A label that the user has set
@@ -194,7 +211,8 @@ impl Approver {
             (kubeadm_network::LABEL, config.network_pod.is_some()),
         ];
         for (name, _) in claims.0.iter().filter(|(_, claim)| claim.kubeadm) {
-            let Some(node) = self.nodes.store().get("", name) else { continue };
+            let node = optional(client.dynamic(&Node::gvr()).get_metadata("", name).await);
+            let Some(node) = node.with_context(|| format!("reading the Node {name}"))? else { continue };
             self.kubeadm_add_ons.get_or_try_init(&create).await?;
             let is_set =
                 |label: &str| node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(label));
@@ -212,9 +230,9 @@ impl Approver {
     }
 
     /// Adds what only this server's data directory knows, for the other servers.
-    fn add_own_claims(&self, claims: &mut Claims) -> Result<()> {
-        for (node, since) in self.directory.invitations() {
-            claims.invite(&node.name, node.address, since);
+    fn add_own_claims(&self, claims: &mut Claims, invitations: &[(JoinedNode, i64)]) -> Result<()> {
+        for (node, since) in invitations {
+            claims.invite(&node.name, node.address, *since);
         }
         // Whatever is in a server's certificate is reserved: its IP, `--tls-san`, and a virtual IP.
         let file = self.directory.pki().join("apiserver.crt");
@@ -230,50 +248,6 @@ impl Approver {
         self.world.clock.now().as_second()
     }
 
-    /// Reads from the API server, since an informer that lags would miss a taken name.
-    async fn observe(&self) -> Result<Observed> {
-        let (client, all) = (&self.client, ListParams::default());
-        let parse = |text: &String| text.parse::<IpAddr>().ok();
-        let nodes = client.list::<Node>("", &all).await.context("listing Nodes")?.items;
-        let silent = nodes.iter().filter(|node| ready_status(node) == Some("Unknown"));
-        let silent_nodes = silent.filter_map(|node| node.metadata.name.clone()).collect();
-        let nodes = nodes.into_iter().map(|node| {
-            let addresses = node.status.and_then(|status| status.addresses).unwrap_or_default();
-            let addresses = addresses.iter().filter_map(|entry| parse(&entry.address)).collect();
-            (node.metadata.name.unwrap_or_default(), addresses)
-        });
-        let mut services = Vec::new();
-        for service in client.list::<Service>("", &all).await.context("listing Services")?.items {
-            let is_on_nodes = network::load_balancer::node_exposure(&service).is_some();
-            let status = service.status.filter(|_| !is_on_nodes);
-            let ingress = status.and_then(|status| status.load_balancer?.ingress).unwrap_or_default();
-            let external = service.spec.and_then(|spec| spec.external_ips).unwrap_or_default();
-            services.extend(ingress.iter().flat_map(|entry| &entry.ip).chain(&external).filter_map(parse));
-        }
-        let own = ListParams::fields("metadata.name=kubernetes");
-        let slices =
-            client.list::<EndpointSlice>("default", &own).await.context("listing the API servers")?;
-        let endpoints = slices.items.iter().flat_map(|slice| slice.endpoints.iter().flatten());
-        let servers = endpoints.flat_map(|endpoint| &endpoint.addresses).filter_map(parse).collect();
-
-        let mut cidrs = Vec::from_iter(self.config.ranges.networks().iter().map(ToString::to_string));
-        let more = client.dynamic(&Gvr::new("networking.k8s.io", "v1", "servicecidrs"));
-        for object in more.list("", &all).await.context("listing ServiceCIDRs")?.items {
-            cidrs
-                .extend(tree::from_value::<Vec<String>>(object["spec"]["cidrs"].clone()).unwrap_or_default());
-        }
-        Ok(Observed {
-            now: self.now(),
-            this_server: self.config.node_name.clone(),
-            cluster_domain: self.config.cluster_domain.clone(),
-            nodes: nodes.collect(),
-            silent_nodes,
-            servers,
-            services,
-            cidrs: cidrs.iter().filter_map(|cidr| cidr.parse().ok()).collect(),
-        })
-    }
-
     async fn apply(&self, csr: &CertificateSigningRequest, decision: Decision) -> Result<()> {
         let name = csr.metadata.name.as_deref().unwrap_or_default();
         let (type_, reason, message) = match decision {
@@ -283,6 +257,14 @@ impl Approver {
             Decision::Deny(why) => ("Denied", "NotAvailable", why),
             Decision::Leave(why) => {
                 tracing::info!(csr = name, "not approving a node's certificate: {why}");
+                // A node that has moved asks before its Node has the new address, and perhaps before another node
+                // has given that up.
+                let age =
+                    csr.metadata.creation_timestamp.as_ref().map(|time| self.now() - time.0.as_second());
+                if let Some(age) = age.filter(|age| *age < AWAITED_SECONDS) {
+                    let delay = Duration::from_secs((age / 4).clamp(1, 30).unsigned_abs());
+                    self.queue.add_after(Item::Request(name.to_owned()), delay);
+                }
                 return Ok(());
             }
         };

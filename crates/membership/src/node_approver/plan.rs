@@ -12,9 +12,6 @@ use serde::{Deserialize, Serialize};
 
 /// For this long after a join, the node chooses its addresses, and holds its name without a Node.
 pub const JOIN_SECONDS: i64 = 600;
-/// Above this number of claims, those that have lapsed are dropped: a ConfigMap holds 1 MiB. Until then they
-/// stay, so that a node whose Node was deleted can register again and renew its certificates.
-const MAX_LAPSED_CLAIMS: usize = 1000;
 const MAX_ADDRESSES: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,11 +61,12 @@ impl Claim {
     }
 }
 
-/// By node name.
+/// By node name. A decision needs only those of its node, of its addresses and of the servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims(pub BTreeMap<String, Claim>);
 
-/// The state of the cluster.
+/// The state of the cluster, as far as it concerns the claims and the requests at hand.
+#[derive(Default)]
 pub struct Observed {
     pub now: i64,
     pub this_server: String,
@@ -86,7 +84,7 @@ pub struct Observed {
 }
 
 impl Observed {
-    fn is_in_force(&self, name: &str, claim: &Claim) -> bool {
+    pub fn is_in_force(&self, name: &str, claim: &Claim) -> bool {
         name == self.this_server
             || self.nodes.contains_key(name)
             || (!claim.registered && claim.is_joining(self.now))
@@ -121,6 +119,19 @@ pub enum Decision {
 }
 
 impl Request {
+    pub fn node(&self) -> &str {
+        let (Request::Join { node, .. } | Request::Serving { node, .. }) = self;
+        node
+    }
+
+    /// Those to look up. A request with too many is refused without that.
+    pub fn addresses(&self) -> &[IpAddr] {
+        match self {
+            Request::Serving { addresses, .. } if addresses.len() <= MAX_ADDRESSES => addresses,
+            _ => &[],
+        }
+    }
+
     /// Parses the CSR as the signer does.
     pub fn pending(csr: &CertificateSigningRequest) -> Option<Request> {
         let spec = &csr.spec;
@@ -246,9 +257,6 @@ impl Claims {
             return Err(Refusal::NameJoining(node.to_owned()));
         }
         let addresses = own.map(|claim| claim.addresses.clone()).unwrap_or_default();
-        if self.0.len() > MAX_LAPSED_CLAIMS {
-            self.0.retain(|name, claim| claim.origin != Origin::Token || observed.is_in_force(name, claim));
-        }
         let claim = Claim {
             key: key.to_owned(),
             kubeadm,
