@@ -1,6 +1,6 @@
 //! Reads and writes the records of rollouts in the store, and moves an active rollout on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -160,9 +160,10 @@ impl Records {
 
     /// Deletes the reports of machines that have left.
     async fn prune(&self) -> Result<()> {
-        let machines = self.view().await?.machines;
+        let machines =
+            BTreeSet::from_iter(self.view().await?.machines.into_iter().map(|machine| machine.name));
         for name in self.below(&self.report_key(""), Range::keys_only)?.keys() {
-            if !machines.iter().any(|machine| machine.name == *name) {
+            if !machines.contains(name) {
                 self.store.delete(KeyRange::key(self.report_key(name))).await?;
             }
         }
