@@ -193,7 +193,7 @@ impl Context {
             return Err("services have not yet been read at least once, cannot construct envvars".into());
         }
         let links = spec::spec(pod).enable_service_links.unwrap_or(true);
-        Ok(crate::pod::env::service_variables(&self.services.store().list(), spec::namespace(pod), links))
+        Ok(crate::pod::env::service_variables(self.services.store(), spec::namespace(pod), links))
     }
 
     /// A few random hexadecimal digits.

@@ -95,10 +95,14 @@ pub struct LocalPath {
 /// The index of this node's pods by the claims that they name.
 const BY_CLAIM: &str = "claims";
 
-fn claims_of(pod: &Pod) -> Vec<String> {
+fn claim_keys(pod: &Pod) -> impl Iterator<Item = Key> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.filter_map(|v| Some(Key::new(namespace, &claim_name(pod, v)?).to_string())).collect()
+    volumes.filter_map(move |volume| Some(Key::new(namespace, &claim_name(pod, volume)?)))
+}
+
+fn claims_of(pod: &Pod) -> Vec<String> {
+    claim_keys(pod).map(|key| key.to_string()).collect()
 }
 
 impl LocalPath {
@@ -140,23 +144,16 @@ impl LocalPath {
             }
         });
         let (queue, store) = (this.queue.clone(), this.claims.store().clone());
-        let look = move |concerned: &dyn Fn(&PersistentVolumeClaim) -> bool| {
-            for claim in store.list().iter().filter(|claim| concerned(claim)) {
-                queue.add(Item::Claim(key_of(&**claim)));
-            }
-        };
-        let look = Arc::new(look);
-        let of_class = look.clone();
         this.classes.add_handler(move |event| {
             let class = event.object().metadata.name.as_deref();
-            of_class(&|claim| claim_class(claim) == class);
+            for claim in store.list().iter().filter(|claim| claim_class(claim) == class) {
+                queue.add(Item::Claim(key_of(&**claim)));
+            }
         });
+        let queue = this.queue.clone();
         this.pods.add_handler(move |event| {
             if let Event::Added(pod) = event {
-                let claims = claims_of(pod);
-                if !claims.is_empty() {
-                    look(&|claim| claims.contains(&key_of(claim).to_string()));
-                }
+                claim_keys(pod).for_each(|key| queue.add(Item::Claim(key)));
             }
         });
         this

@@ -141,3 +141,49 @@ async fn a_claim_whose_sync_panics_is_retried() {
     super::reconcile(&queue, &item, &tasks, async { Ok(()) }).await;
     assert_eq!(queue.retries(&item), 0);
 }
+
+/// A server with so many claims, and one pod that uses the first. Its watches stay silent.
+struct Lists(usize);
+
+impl Transport for Lists {
+    fn send(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
+        let query = request.uri().query().unwrap_or_default();
+        let (code, is_silent) =
+            if query.contains("sendInitialEvents") { (422, false) } else { (200, query.contains("watch=")) };
+        let object = |number: usize| {
+            let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c0"}}]);
+            let metadata = json!({"name": format!("c{number}"), "namespace": "n"});
+            json!({"metadata": metadata, "spec": {"containers": [], "volumes": volumes}})
+        };
+        let count = if request.uri().path().ends_with("/pods") { 1 } else { self.0 };
+        let list =
+            json!({"metadata": {"resourceVersion": "1"}, "items": Vec::from_iter((0..count).map(object))});
+        let response =
+            http::Response::builder().status(code).body(full_body(list.to_string())).expect("a response");
+        Box::pin(async move { if is_silent { std::future::pending().await } else { Ok(response) } })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_pod_does_not_read_the_claims_of_other_pods() {
+    let mut reads = Vec::new();
+    for claims in [10, 100] {
+        let (client, tasks) = (Client::new(Arc::new(Lists(claims)), "test"), Tasks::default());
+        let entropy = Arc::new(linux::time::SystemEntropy::new());
+        let provisioner = LocalPath::new(config(Path::new("/")), client, Arc::new(FixedClock), entropy);
+        provisioner.claims.start(&tasks);
+        provisioner.claims.wait_for_sync(tasks.shutdown()).await;
+        while !provisioner.queue.is_empty() {
+            provisioner.queue.done(&provisioner.queue.get().await.expect("an item"));
+        }
+        let before = client::objects_read();
+        provisioner.pods.start(&tasks);
+        provisioner.pods.wait_for_sync(tasks.shutdown()).await;
+        reads.push(client::objects_read() - before);
+        assert_eq!(provisioner.queue.get().await, Some(Item::Claim(Key::new("n", "c0"))));
+    }
+    assert_eq!(reads[0], reads[1]);
+}

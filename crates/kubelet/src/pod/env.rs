@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::core::v1::{ConfigMap, Container, Pod, Secret, Service};
+use client::{Object as _, Store};
 
 use super::budget::Budget;
 use super::env_file::EnvFiles;
@@ -197,21 +198,15 @@ pub fn references(pod: &Pod) -> References {
 }
 
 /// The environment variables for the Services in a pod's namespace, and for `kubernetes` in `default`.
-pub fn service_variables(services: &[Arc<Service>], namespace: &str, links: bool) -> Variables {
-    let mut chosen: BTreeMap<&str, &Service> = BTreeMap::new();
-    for service in services {
-        let name = service.metadata.name.as_deref().unwrap_or_default();
-        let of = service.metadata.namespace.as_deref().unwrap_or_default();
-        let ip = service.spec.as_ref().and_then(|s| s.cluster_ip.as_deref()).unwrap_or_default();
-        if ip.is_empty() || ip == "None" {
-            continue;
-        }
-        if of == "default" && name == "kubernetes" {
-            chosen.entry(name).or_insert(service);
-        } else if of == namespace && links {
-            chosen.insert(name, service);
-        }
-    }
+pub fn service_variables(services: &Store<Service>, namespace: &str, links: bool) -> Variables {
+    let linked = if links { services.list_namespace(namespace) } else { Vec::new() };
+    let visible = Vec::from_iter(services.get("default", "kubernetes").into_iter().chain(linked));
+    let has_ip = |service: &&Arc<Service>| {
+        let ip = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref());
+        !matches!(ip, None | Some("" | "None"))
+    };
+    // The namespace's own `kubernetes` comes later, and wins.
+    let chosen = BTreeMap::from_iter(visible.iter().filter(has_ip).map(|service| (service.name(), service)));
     let mut out = Variables::new();
     for (name, service) in chosen {
         let Some(service) = &service.spec else { continue };
@@ -364,7 +359,9 @@ mod tests {
             "spec": {"clusterIP": "10.0.0.7", "ports": [{"name": "sql", "port": 5432}]}}));
         let headless: Service =
             read(json!({"metadata": {"name": "h", "namespace": "n"}, "spec": {"clusterIP": "None"}}));
-        let all = [Arc::new(service), Arc::new(headless)];
+        let all = Store::new();
+        all.put(Arc::new(service));
+        all.put(Arc::new(headless));
         let got = service_variables(&all, "n", true);
         let text: Vec<String> = got.iter().map(|(k, v)| format!("{k}={v}")).collect();
         assert_eq!(
@@ -381,5 +378,29 @@ mod tests {
             ]
         );
         assert!(service_variables(&all, "n", false).is_empty());
+    }
+
+    #[test]
+    fn the_services_of_other_namespaces_are_not_read() {
+        let reads = [10, 100].map(|others| {
+            let all = Store::<Service>::new();
+            let places = [("default", "kubernetes"), ("default", "other"), ("a", "kubernetes"), ("z", "own")];
+            let places = places.map(|(namespace, name)| (namespace.to_owned(), name));
+            let more = (0..others).map(|number| (format!("n{number}"), "own"));
+            for (number, (namespace, name)) in places.into_iter().chain(more).enumerate() {
+                let spec = json!({"clusterIP": format!("10.0.0.{number}")});
+                all.put(Arc::new(read(
+                    json!({"metadata": {"name": name, "namespace": namespace}, "spec": spec}),
+                )));
+            }
+            let before = client::objects_read();
+            let values =
+                |namespace, links| Vec::from_iter(service_variables(&all, namespace, links).into_values());
+            assert_eq!(values("z", true), ["10.0.0.0", "10.0.0.3"]);
+            assert_eq!(values("a", true), ["10.0.0.2"]);
+            assert_eq!(values("a", false), ["10.0.0.0"]);
+            client::objects_read() - before
+        });
+        assert_eq!(reads[0], reads[1]);
     }
 }
