@@ -37,6 +37,14 @@ const NAME: &str = "VolumeBinding";
 
 /// An index by storage class.
 const CLASS: &str = "storage class";
+/// An index of volumes by storage class and claim. Most volumes are bound, and of no use to other claims.
+const OWNER: &str = "storage class and claim";
+
+/// A value of [`OWNER`]. `claim` is a namespace and a name.
+fn owner(class: &str, claim: Option<[&Option<String>; 2]>) -> String {
+    let claim = claim.into_iter().flatten().map(|part| part.as_deref().unwrap_or_default());
+    [class].into_iter().chain(claim).collect::<Vec<_>>().join(" ")
+}
 
 /// `VolumeBindingArgs`.
 #[derive(Deserialize)]
@@ -95,7 +103,10 @@ impl VolumeBinding {
     pub fn new(handle: &Handle, args: &Value) -> Result<VolumeBinding, serde_json::Error> {
         let args = if args.is_null() { Args::default() } else { Args::deserialize(args)? };
         let (claims, volumes) = (handle.informers.get(), handle.informers.get::<PersistentVolume>());
-        volumes.store().add_index(CLASS, |volume| vec![volume_class(volume).to_owned()]);
+        volumes.store().add_index(OWNER, |volume| {
+            let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+            vec![owner(volume_class(volume), claim.map(|claim| [&claim.namespace, &claim.name]))]
+        });
         let capacities = handle.informers.get::<CSIStorageCapacity>();
         capacities.store().add_index(CLASS, |capacity| vec![capacity.storage_class_name.clone()]);
         let binder = Binder::new(handle.client.clone(), AssumeCache::new(claims), AssumeCache::new(volumes));
@@ -173,7 +184,10 @@ impl VolumeBinding {
     fn delayed(&self, claim: Arc<PersistentVolumeClaim>, class: &StorageClass) -> DelayedClaim {
         let size = requested(&claim);
         let name = class.metadata.name.as_deref().unwrap_or_default();
-        let volumes = self.binder.volumes.informer().store().by_index(CLASS, name).into_iter();
+        let owners =
+            [None, Some([&claim.metadata.namespace, &claim.metadata.name])].map(|it| owner(name, it));
+        let volumes =
+            self.binder.volumes.informer().store().by_index_any(OWNER, owners.into_iter()).into_iter();
         let may_do = |volume: &Arc<PersistentVolume>| {
             let free = volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none());
             (free || is_reserved_for(volume, &claim)) && capacity(volume) >= size

@@ -139,6 +139,23 @@ fn check(claims: &[Value], volumes: &[Value], requested: &str, expect: &str) {
 }
 
 #[test]
+fn a_claim_does_not_read_the_volumes_of_other_claims() {
+    let reads = |others: usize| {
+        let bound = |name: String| {
+            volume(&name, "5Gi", &json!({"spec": {"claimRef": {"namespace": "n", "name": &*name}}}))
+        };
+        let mut volumes: Vec<Value> = (0..others).map(|number| bound(format!("v{number}"))).collect();
+        volumes.push(volume("free", "5Gi", &on("b")));
+        let mut trial =
+            trial(VolumeBinding::new(&cluster(&[claim("c", &json!({}))], &volumes), &Value::Null).unwrap());
+        let (pod, before) = (trial.pod(pod("p", "c")), client::objects_read());
+        assert_eq!(trial.schedule(&pod, 0).as_deref(), Ok("b"));
+        client::objects_read() - before
+    };
+    assert_eq!(reads(10), reads(100));
+}
+
+#[test]
 fn claims_that_cannot_be_used() {
     let none = json!({});
     let one = |more: Value| [claim("c", &more)];
