@@ -6,6 +6,7 @@ mod cluster;
 mod dashboard;
 pub mod etcd;
 mod fleet;
+mod growth;
 mod history;
 mod import;
 mod kubectl;
@@ -72,7 +73,7 @@ fn program_or_build(benchmark: &str, words: &[String]) -> Result<PathBuf> {
     }
 }
 
-/// Runs the named benchmarks, or all; after `backup`, `clusters`, `dashboard`, `etcd`, `fleet`, `import`, `kubectl`, `kubelet`, `proxy`, `runtime`,
+/// Runs the named benchmarks, or all; after `backup`, `clusters`, `dashboard`, `etcd`, `fleet`, `growth`, `import`, `kubectl`, `kubelet`, `proxy`, `runtime`,
 /// `servers` or `traffic`, that module's. `--no-build` uses the programs in `target/release` as they are, and
 /// `--dist` uses the one that [`crate::dist`] has built.
 pub fn run(words: &[String]) -> Result<()> {
@@ -82,6 +83,7 @@ pub fn run(words: &[String]) -> Result<()> {
         [first, rest @ ..] if first == "dashboard" => return dashboard::run(rest),
         [first, rest @ ..] if first == "etcd" => return etcd::run(rest),
         [first, rest @ ..] if first == "fleet" => return fleet::run(rest),
+        [first, rest @ ..] if first == "growth" => return growth::run(rest),
         [first, rest @ ..] if first == "import" => return import::run(rest),
         [first, rest @ ..] if first == "kubectl" => return kubectl::run(rest),
         [first, rest @ ..] if first == "kubelet" => return nodes::kubelet::run(rest),

@@ -39,6 +39,7 @@ cargo xtask bench clusters --upstream DIR --etcd FILE    benchmark test clusters
 cargo xtask bench dashboard [--program FILE]             benchmark the dashboard in a browser
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    benchmark Corten's etcd against upstream's
 cargo xtask bench fleet [--help] [SIDE:NODES...]         benchmark the life of a cluster with thousands of hollow nodes
+cargo xtask bench growth [--program FILE] [NAME...]      time each feature at a usual size and at ten times that
 cargo xtask bench import [--program FILE]                benchmark the import of a k3s beside a restart
 cargo xtask bench kubectl [--program FILE]               benchmark kubectl beside upstream's
 cargo xtask bench kubelet [--upstream DIR] [--small]     benchmark the kubelet: CSI volumes, and the cost of probed pods

@@ -93,6 +93,13 @@ pub const TRAFFIC: &[Package] = &[
     package("iperf3", &["iperf3"], "measures throughput between pods"),
 ];
 
+/// For `cargo xtask bench growth`.
+pub const GROWTH: &[Package] = &[
+    package("iproute2", &["ip"], "the benchmark's network"),
+    package("docker-registry", &["docker-registry"], "serves the images"),
+    package("dnsperf", &["dnsperf"], "sends the DNS queries"),
+];
+
 /// What `cargo xtask package` runs.
 pub const PACKAGING: &[Package] = &[
     package("dpkg", &["dpkg-deb"], "builds the .deb"),

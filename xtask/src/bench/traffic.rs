@@ -1,6 +1,6 @@
 //! `cargo xtask bench traffic`: the cost of the Ingress, of the DNS and of NetworkPolicy, in one cluster.
 
-mod dns;
+pub mod dns;
 mod policy;
 mod proxies;
 mod restarts;

@@ -3,10 +3,10 @@
 //! Each side of a comparison runs in a process of xtask that has namespaces of its own ([`isolation`]), with a
 //! new cluster. It leaves its figures in a file, and the first process prints them side by side.
 
-mod cluster;
+pub mod cluster;
 pub mod isolation;
 pub mod kubelet;
-mod registry;
+pub mod registry;
 pub mod runtime;
 mod standalone;
 mod upstream;

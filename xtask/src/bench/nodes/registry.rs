@@ -21,9 +21,8 @@ const FILE_SIZES: [usize; 10] = [300, 1000, 2000, 4000, 6000, 10_000, 20_000, 40
 /// Writes the manifest, and the blobs under their digests. The layers hold busybox and `megabytes` of files,
 /// which are pieces of containerd's program, so that they compress as real ones do.
 pub fn write_image(directory: &Path, megabytes: usize) -> Result<()> {
-    let content = std::fs::read(packages::find("containerd")?)?;
-    let (mut layers, mut diff_ids, mut config, mut offset) = (Vec::new(), Vec::new(), Value::Null, 0);
-    for layer in 0..LAYERS {
+    let (content, mut offset) = (std::fs::read(packages::find("containerd")?)?, 0);
+    let layer = |layer: usize| {
         let mut image = oci::Image::new(IMAGE);
         if layer == 0 {
             image = image.busybox(&packages::find("busybox")?)?;
@@ -35,12 +34,22 @@ pub fn write_image(directory: &Path, megabytes: usize) -> Result<()> {
             image = image.file(&format!("/data/{layer}/{}/{index}", index / 20), bytes, 0o644);
             offset += size;
         }
-        let (layer_config, tar) = image.blobs();
+        Ok(image)
+    };
+    write_layers(directory, (0..LAYERS).map(layer))
+}
+
+/// Writes the manifest and the blobs of an image that has the layer of each of these images.
+pub fn write_layers(directory: &Path, images: impl Iterator<Item = Result<oci::Image>>) -> Result<()> {
+    let (mut layers, mut diff_ids, mut config) = (Vec::new(), Vec::new(), Value::Null);
+    for image in images {
+        let (layer_config, tar) = image?.blobs();
         config = serde_json::from_slice(&layer_config)?;
         diff_ids.push(config["rootfs"]["diff_ids"][0].take());
         std::fs::write(directory.join("layer"), tar)?;
         output(command("gzip", &["--fast", "--force"]).arg(directory.join("layer")))?;
         layers.push(write_blob(directory, "layer.v1.tar+gzip", &std::fs::read(directory.join("layer.gz"))?)?);
+        std::fs::remove_file(directory.join("layer.gz"))?;
     }
     config["rootfs"]["diff_ids"] = diff_ids.into();
     config["history"] = Value::Null;
@@ -62,18 +71,47 @@ fn write_blob(directory: &Path, media_type: &str, bytes: &[u8]) -> Result<Value>
 
 /// Starts a registry, and pushes the image that [`write_image`] has written.
 pub fn start(cluster: &Cluster, image: &Path) -> Result<Process> {
-    let config = json!({"version": "0.1", "http": {"addr": URL.trim_start_matches("http://")},
+    let registry = serve(cluster)?;
+    push(image, "large")?;
+    // Otherwise a runtime that flushes its files would also pay for the registry's.
+    output(&mut command("sync", &[]))?;
+    Ok(registry)
+}
+
+/// Starts a registry at [`URL`].
+pub fn serve(cluster: &Cluster) -> Result<Process> {
+    spawn(cluster, "http", json!({"addr": URL.trim_start_matches("http://")}))
+}
+
+/// Starts a second registry with the same images. It speaks HTTP/2, and has the API server's certificate.
+pub fn serve_tls(cluster: &Cluster, address: &str) -> Result<Process> {
+    let tls =
+        json!({"certificate": cluster.path("pki/apiserver.crt"), "key": cluster.path("pki/apiserver.key")});
+    spawn(cluster, "https", json!({"addr": address, "tls": tls}))
+}
+
+fn spawn(cluster: &Cluster, scheme: &str, http: Value) -> Result<Process> {
+    let url = format!("{scheme}://{}/v2/", http["addr"].as_str().unwrap_or_default());
+    let config = json!({"version": "0.1", "http": http,
         "storage": {"filesystem": {"rootdirectory": cluster.path("registry")}}});
-    let file = cluster.path("registry.yaml");
+    let name = format!("registry-{scheme}");
+    let file = cluster.path(&format!("{name}.yaml"));
     std::fs::write(&file, config.to_string())?;
-    let registry = cluster.spawn("registry", &mut command("docker-registry", &["serve", &file]))?;
+    let registry = cluster.spawn(&name, &mut command("docker-registry", &["serve", &file]))?;
+    retry(|| {
+        output(&mut command("curl", &["-sSf", "--cacert", &cluster.path("pki/ca.crt"), &url])).map(drop)
+    })?;
+    Ok(registry)
+}
+
+/// Pushes the image in a directory as `NAME:1`.
+pub fn push(image: &Path, name: &str) -> Result<()> {
     let curl =
         |args: &[&str]| output(command("curl", &["-sS", "--fail-with-body"]).args(args).current_dir(image));
-    retry(|| curl(&[&format!("{URL}/v2/")]).map(drop))?;
     let manifest: Value = serde_json::from_slice(&std::fs::read(image.join("manifest"))?)?;
     let blobs = manifest["layers"].as_array().into_iter().flatten().chain([&manifest["config"]]);
     for digest in blobs.filter_map(|blob| blob["digest"].as_str()) {
-        let headers = curl(&["-i", "-X", "POST", &format!("{URL}/v2/large/blobs/uploads/")])?;
+        let headers = curl(&["-i", "-X", "POST", &format!("{URL}/v2/{name}/blobs/uploads/")])?;
         let location = headers.lines().find_map(|line| line.strip_prefix("Location: "));
         curl(&[
             "-T",
@@ -86,9 +124,7 @@ pub fn start(cluster: &Cluster, image: &Path) -> Result<Process> {
         "manifest",
         "-H",
         &format!("Content-Type: {MANIFEST_TYPE}"),
-        &format!("{URL}/v2/large/manifests/1"),
+        &format!("{URL}/v2/{name}/manifests/1"),
     ])?;
-    // Otherwise a runtime that flushes its files would also pay for the registry's.
-    output(&mut command("sync", &[]))?;
-    Ok(registry)
+    Ok(())
 }
