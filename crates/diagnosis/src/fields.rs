@@ -91,6 +91,8 @@ pub trait Fields {
 
 impl Fields for Value {
     fn at(&self, path: &str) -> &Value {
+        #[cfg(test)]
+        crate::tests::FIELD_READS.set(crate::tests::FIELD_READS.get() + 1);
         path.split('.').fold(self, |value, name| &value[name])
     }
 }

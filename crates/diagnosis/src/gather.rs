@@ -13,8 +13,9 @@ use tree::Value;
 use crate::analysis::{LOG_LINES, Step, analyze};
 use crate::backup_record::{self, BackupRecord};
 use crate::fields::Fields;
+use crate::listing::Listing;
 use crate::resource::{EVENTS, Resource};
-use crate::snapshot::{Listing, LogSource, Read, Response, Snapshot, reduce};
+use crate::snapshot::{LogSource, Read, Response, Snapshot, reduce};
 use crate::text::printable;
 use crate::{Error, Report, Scope};
 

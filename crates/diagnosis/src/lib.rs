@@ -16,6 +16,7 @@ mod analysis;
 pub mod backup_record;
 mod fields;
 mod gather;
+mod listing;
 mod local_node;
 mod report;
 mod resource;
@@ -24,6 +25,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod text;
+mod typos;
 mod view;
 
 use std::sync::Arc;

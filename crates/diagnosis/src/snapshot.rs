@@ -1,14 +1,12 @@
 //! What has been read from the cluster so far: each request with its response.
 
-use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use apimachinery::labels::Selector;
 use tree::Value;
 
 use crate::backup_record::BackupRecord;
-use crate::fields::Fields;
-use crate::resource::{EVENTS, Resource};
+use crate::listing::Listing;
+use crate::resource::Resource;
 
 /// The most requests for one report. A list counts once, however many pages it has.
 const MAX_READS: usize = 500;
@@ -102,66 +100,6 @@ pub fn reduce(resource: &Resource, mut object: Value) -> Value {
         }
     }
     object
-}
-
-/// The items of a list, sorted by namespace and name.
-pub struct Listing {
-    items: Vec<Value>,
-    /// Positions by `NAMESPACE/KEY=VALUE` for each label; for events, by the UID of their object.
-    index: OnceCell<BTreeMap<String, Vec<usize>>>,
-}
-
-impl Listing {
-    pub fn new(mut items: Vec<Value>) -> Listing {
-        items.sort_by_cached_key(|item| (item.namespace().to_owned(), item.name().to_owned()));
-        Listing { items, index: OnceCell::new() }
-    }
-
-    pub fn in_namespace(&self, namespace: &str) -> &[Value] {
-        if namespace.is_empty() {
-            return &self.items;
-        }
-        let start = self.items.partition_point(|item| item.namespace() < namespace);
-        &self.items[start..self.items.partition_point(|item| item.namespace() <= namespace)]
-    }
-
-    pub fn get(&self, namespace: &str, name: &str) -> Option<&Value> {
-        let found =
-            self.items.binary_search_by(|item| (item.namespace(), item.name()).cmp(&(namespace, name)));
-        found.ok().map(|position| &self.items[position])
-    }
-
-    pub fn selected(&self, namespace: &str, selector: &Selector) -> Vec<&Value> {
-        let labels = selector.requirements().iter().filter_map(|it| Some((it.key(), it.exact_value()?)));
-        let candidates = labels.map(|(key, value)| self.positions(&format!("{namespace}/{key}={value}")));
-        let matches = |item: &&Value| selector.matches_object(item);
-        match candidates.min_by_key(|positions| positions.len()) {
-            Some(positions) => {
-                positions.iter().map(|position| &self.items[*position]).filter(matches).collect()
-            }
-            None => self.in_namespace(namespace).iter().filter(matches).collect(),
-        }
-    }
-
-    pub fn events_of(&self, uid: &str) -> Vec<&Value> {
-        self.positions(uid).iter().map(|position| &self.items[*position]).collect()
-    }
-
-    fn positions(&self, key: &str) -> &[usize] {
-        let index = self.index.get_or_init(|| {
-            let mut index = BTreeMap::<String, Vec<usize>>::new();
-            for (position, item) in self.items.iter().enumerate() {
-                if item.kind() == EVENTS.kind {
-                    index.entry(item.text("involvedObject.uid").to_owned()).or_default().push(position);
-                }
-                for (key, value) in item.pairs("metadata.labels") {
-                    index.entry(format!("{}/{key}={value}", item.namespace())).or_default().push(position);
-                }
-            }
-            index
-        });
-        index.get(key).map_or(&[], Vec::as_slice)
-    }
 }
 
 #[derive(Default)]

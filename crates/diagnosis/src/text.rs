@@ -81,20 +81,18 @@ pub fn count(number: impl TryInto<i64>, noun: &str) -> String {
 /// `a, b, c, d, e and 2 more`, or `none`.
 pub fn some_of<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
     let names: Vec<T> = names.into_iter().collect();
-    let shown: Vec<&str> = names.iter().take(MAX_NAMES).map(AsRef::as_ref).collect();
-    match names.len() - shown.len() {
+    first_of(names.len(), names)
+}
+
+/// As [`some_of`], without visiting more of the `total` names than it shows.
+pub fn first_of<T: AsRef<str>>(total: usize, names: impl IntoIterator<Item = T>) -> String {
+    let first: Vec<T> = names.into_iter().take(MAX_NAMES).collect();
+    let shown: Vec<&str> = first.iter().map(AsRef::as_ref).collect();
+    match total - shown.len() {
         _ if shown.is_empty() => "none".to_owned(),
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }
-}
-
-/// The candidate that `name` is probably a typo of.
-pub fn similar<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let limit = (name.len() / 3).min(2);
-    let near = candidates.into_iter().filter(|other| other.len().abs_diff(name.len()) <= limit);
-    let distances = near.map(|other| (strsim::osa_distance(name, other), other));
-    distances.filter(|(distance, _)| (1..=limit).contains(distance)).min().map(|(_, other)| other)
 }
 
 /// The text after `start`, up to `end` or else to its own end.

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use apimachinery::labels::Selector;
 use jiff::Timestamp;
@@ -9,12 +10,16 @@ use tree::Value;
 
 use crate::Scope;
 use crate::fields::Fields;
+use crate::listing::{Index, Listing};
 use crate::report::ObjectRef;
 use crate::resource::{EVENTS, Resource};
-use crate::snapshot::{Listing, Read, Response, Snapshot};
+use crate::snapshot::{Read, Response, Snapshot};
 
 /// How many kubelets are asked for the usage of their volumes.
 const MAX_USAGE_READS: usize = 50;
+
+static BY_INVOLVED_OBJECT: Index =
+    Index { name: "involved object", keys: |event| vec![event.text("involvedObject.uid").to_owned()] };
 
 #[derive(Clone, Copy)]
 pub enum Lookup<'a> {
@@ -48,6 +53,8 @@ pub struct View<'a> {
     covered: RefCell<BTreeSet<String>>,
     /// The nodes whose kubelets are asked.
     measured_nodes: RefCell<BTreeSet<String>>,
+    /// See [`View::names`].
+    names: RefCell<BTreeMap<String, Rc<[&'a str]>>>,
     /// For an overview: the Ingresses and routes that have no ready backend, by the Service or workload that is why.
     pub failing_routes: RefCell<BTreeMap<ObjectRef, BTreeSet<String>>>,
 }
@@ -64,6 +71,7 @@ impl<'a> View<'a> {
             has_contents: Cell::default(),
             covered: RefCell::default(),
             measured_nodes: RefCell::default(),
+            names: RefCell::default(),
             failing_routes: RefCell::default(),
         }
     }
@@ -131,13 +139,20 @@ impl<'a> View<'a> {
         if self.is_whole_cluster { "" } else { namespace }
     }
 
-    fn listing(&self, resource: &Resource, namespace: &str) -> Option<&'a Listing> {
+    /// It may have the objects of other namespaces too.
+    pub fn listing(&self, resource: &Resource, namespace: &str) -> Option<&'a Listing> {
         self.covering(resource, namespace)
             .or_else(|| self.read_list(Read::list(resource, self.widened(namespace))))
     }
 
     pub fn list(&self, resource: &Resource, namespace: &str) -> Option<&'a [Value]> {
         Some(self.listing(resource, namespace)?.in_namespace(namespace))
+    }
+
+    /// Names that many problems need, sorted and without repeats. They are found once for each `subject`.
+    pub fn names(&self, subject: String, find: impl FnOnce() -> Vec<&'a str>) -> Rc<[&'a str]> {
+        let sorted = || BTreeSet::from_iter(find()).into_iter().collect();
+        self.names.borrow_mut().entry(subject).or_insert_with(sorted).clone()
     }
 
     /// The objects with their metadata only.
@@ -203,7 +218,8 @@ impl<'a> View<'a> {
             (object.namespace(), object.uid())
         };
         let listing = self.listing(&EVENTS, namespace);
-        let mut events = listing.map(|listing| listing.events_of(uid)).unwrap_or_default();
+        let mut events =
+            listing.map(|listing| listing.with_key(&BY_INVOLVED_OBJECT, uid)).unwrap_or_default();
         events.reverse();
         events.sort_by_cached_key(|event| self.event_age(event));
         events

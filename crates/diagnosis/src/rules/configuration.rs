@@ -8,7 +8,8 @@ use super::containers::Container;
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem, TRANSIENT_SECONDS};
 use crate::resource::{CONFIG_MAPS, Resource, SECRETS};
-use crate::text::{similar, some_of};
+use crate::text::some_of;
+use crate::typos::similar;
 use crate::view::{Lookup, View};
 
 /// An object that a pod requires, or one key of it.
@@ -107,8 +108,10 @@ fn missing_object(view: &View, resource: &Resource, namespace: &str, name: &str)
     };
     let summary = format!("the {} {name} does not exist", resource.kind);
     let problem = Problem::new(cause, ObjectRef::new(resource, namespace, name), "does not exist", summary);
-    let others = view.optional(|| view.metadata(resource, namespace)).unwrap_or_default();
-    let fix = match similar(name, others.iter().map(Fields::name)) {
+    let others = view.names(format!("{} in {namespace}", resource.plural), || {
+        view.optional(|| view.metadata(resource, namespace)).into_iter().flatten().map(Fields::name).collect()
+    });
+    let fix = match similar(name, &others) {
         Some(other) => format!("correct the name if you meant {other}, or create it"),
         None => "create it".to_owned(),
     };
@@ -125,7 +128,9 @@ fn missing_key(
     let object = ObjectRef::new(resource, namespace, name);
     let finding =
         keys.map_or_else(|| format!("has no key {key}"), |keys| format!("its keys: {}", some_of(keys)));
-    let fix = match similar(key, keys.unwrap_or_default().iter().copied()) {
+    let mut sorted = keys.unwrap_or_default().to_vec();
+    sorted.sort_unstable();
+    let fix = match similar(key, &sorted) {
         Some(other) => format!("correct the key if you meant {other}, or add it"),
         None => "add the key".to_owned(),
     };

@@ -4,11 +4,18 @@ use tree::{Value, json};
 
 use super::{claims, pods};
 use crate::fields::Fields;
+use crate::listing::Index;
 use crate::report::{Cause, ObjectRef, Problem};
 use crate::resource::{CLAIMS, PODS, group};
 use crate::snapshot::{Read, Response};
 use crate::text::{count, duration};
 use crate::view::View;
+
+/// Pods by `NAMESPACE/CLAIM`.
+static BY_CLAIM: Index = Index {
+    name: "claims",
+    keys: |pod| claims::names(pod).iter().map(|claim| format!("{}/{claim}", pod.namespace())).collect(),
+};
 
 pub fn examine(view: &View, object: &Value) -> Vec<Problem> {
     view.cover(object);
@@ -49,12 +56,10 @@ fn held(view: &View, object: &Value, index: usize, finding: &str) -> Option<Prob
     };
     match finalizer {
         "kubernetes.io/pvc-protection" => {
-            let uses = |pod: &&Value| {
-                !pod.text("spec.nodeName").is_empty()
-                    && claims::names(pod).iter().any(|name| name == object.name())
-            };
+            let key = format!("{namespace}/{}", object.name());
+            let users = view.listing(&PODS, namespace).map(|pods| pods.with_key(&BY_CLAIM, &key));
             let fix = "remove the pods that use the claim; its data may then be deleted";
-            Some(match view.list(&PODS, namespace).into_iter().flatten().find(uses) {
+            Some(match users.into_iter().flatten().find(|pod| !pod.text("spec.nodeName").is_empty()) {
                 Some(pod) => waits_for(pod.into(), "still uses the claim").fix(fix).command_on("delete", pod),
                 None => Problem::new(Cause::Finalizer, object, finding, &summary).fix(fix),
             })

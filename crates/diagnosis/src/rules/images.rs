@@ -1,14 +1,25 @@
 //! Images that cannot be pulled: because of the name, the credentials, the registry, a mirror or the pull policy.
 
+use std::rc::Rc;
+
 use tree::{Value, json};
 
 use super::containers::Container;
 use super::{nodes, owners, registries};
 use crate::fields::Fields;
+use crate::listing::Index;
 use crate::report::{Cause, ObjectRef, Problem};
 use crate::resource::{NODES, SECRETS};
-use crate::text::some_of;
+use crate::text::{first_of, some_of};
 use crate::view::View;
+
+static BY_IMAGE: Index = Index {
+    name: "images",
+    keys: |node| {
+        let names = node.items("status.images").iter().flat_map(|image| image.items("names"));
+        names.filter_map(Value::as_str).map(str::to_owned).collect()
+    },
+};
 
 /// Phrases in the errors of containerd, CRI-O and registries, in lower case. The first match decides.
 const PHRASES: [(Cause, &[&str]); 3] = [
@@ -70,7 +81,8 @@ pub fn examine(view: &View, container: &Container) -> Problem {
     }
     let node = pod.text("spec.nodeName");
     let holders = nodes_with(view, image);
-    let is_here = holders.contains(&node) && spec.text("imagePullPolicy") == "Always";
+    let has_image = holders.binary_search(&node).is_ok();
+    let is_here = has_image && spec.text("imagePullPolicy") == "Always";
     // An image that the registry does not offer cannot have come from there.
     if error.ends_with(IMPORTED) || is_here && problem.cause == Cause::ImageName {
         let summary =
@@ -80,10 +92,10 @@ pub fn examine(view: &View, container: &Container) -> Problem {
     } else if is_here {
         problem
             .detail(format!("{node} has a copy of the image, which imagePullPolicy IfNotPresent would use"))
-    } else if !holders.is_empty() && !holders.contains(&node) {
+    } else if !holders.is_empty() && !has_image {
         problem.detail(format!(
             "the image is on {}; if you imported it there, do so on {node} too",
-            some_of(holders)
+            first_of(holders.len(), holders.iter())
         ))
     } else {
         problem
@@ -91,16 +103,14 @@ pub fn examine(view: &View, container: &Container) -> Problem {
 }
 
 /// The nodes whose status lists the image. Each lists only its largest ones.
-fn nodes_with<'a>(view: &View<'a>, image: &str) -> Vec<&'a str> {
+fn nodes_with<'a>(view: &View<'a>, image: &str) -> Rc<[&'a str]> {
     let has_version = image.rsplit('/').next().is_some_and(|name| name.contains([':', '@']));
     let name = if has_version { image.to_owned() } else { format!("{image}:latest") };
     let forms = [format!("docker.io/{name}"), format!("docker.io/library/{name}"), name];
-    let has_image = |node: &&Value| {
-        let mut names = node.items("status.images").iter().flat_map(|it| it.items("names"));
-        names.any(|name| forms.iter().any(|form| name.as_str() == Some(form)))
-    };
-    let nodes = view.optional(|| view.list(&NODES, "")).unwrap_or_default();
-    nodes.iter().filter(has_image).map(Fields::name).collect()
+    view.names(format!("nodes with {image}"), || {
+        let Some(nodes) = view.optional(|| view.listing(&NODES, "")) else { return Vec::new() };
+        forms.iter().flat_map(|form| nodes.with_key(&BY_IMAGE, form)).map(Fields::name).collect()
+    })
 }
 
 /// Sets the fix that changes the pull policy, which a pod cannot do in place.

@@ -1,6 +1,6 @@
 //! Services: a selector or port that matches nothing, and endpoints that are not ready.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use apimachinery::labels::Selector;
 use tree::{Value, json};
@@ -9,7 +9,8 @@ use super::{owners, pods};
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem};
 use crate::resource::{DAEMON_SETS, DEPLOYMENTS, ENDPOINT_SLICES, PODS, SERVICES, STATEFUL_SETS};
-use crate::text::{count, similar, some_of};
+use crate::text::{count, first_of, some_of};
+use crate::typos::similar;
 use crate::view::View;
 
 pub fn examine(view: &View, service: &Value) -> Vec<Problem> {
@@ -193,12 +194,8 @@ pub fn outage(view: &View, service: &Value, route: &Value) -> Option<Problem> {
 fn selected_workload<'a>(view: &View<'a>, service: &Value) -> Option<&'a Value> {
     let selector =
         Selector::from_set(Some(service.pairs("spec.selector")).filter(|labels| !labels.is_empty())?);
-    let lists = [&DEPLOYMENTS, &STATEFUL_SETS, &DAEMON_SETS].map(|it| view.list(it, service.namespace()));
-    lists
-        .into_iter()
-        .flatten()
-        .flatten()
-        .find(|workload| selector.matches_object(workload.at("spec.template")))
+    let lists = [&DEPLOYMENTS, &STATEFUL_SETS, &DAEMON_SETS].map(|it| view.listing(it, service.namespace()));
+    lists.into_iter().flatten().find_map(|workloads| workloads.with_template(service.namespace(), &selector))
 }
 
 fn no_replicas(workload: &Value) -> Problem {
@@ -225,39 +222,51 @@ fn without_pods(view: &View, service: &Value) -> Vec<Problem> {
     }
     let summary = format!("the selector {selector} matches no pod");
     let problem = Problem::new(Cause::SelectorMismatch, service, "no endpoints", summary);
-    // The values that pods have for a label, among those that match the rest of the selector.
-    let mut near = BTreeMap::<&str, BTreeSet<&str>>::new();
-    for pod in view.list(&PODS, namespace).into_iter().flatten().filter(|pod| !pod.has_ended()) {
-        let mut differing = labels.iter().filter(|(key, value)| pod.label(key) != *value);
-        if let (Some((key, _)), None) = (differing.next(), differing.next())
-            && (labels.len() > 1 || !pod.label(key).is_empty())
-        {
-            near.entry(key).or_default().insert(pod.label(key));
-        }
-    }
-    for (key, value) in &labels {
-        if let Some(other) = near.get(key).and_then(|values| similar(value, values.iter().copied())) {
+    let mut near =
+        Vec::from_iter(labels.iter().map(|(key, value)| (*key, *value, label_values(view, service, key))));
+    for (key, value, values) in &near {
+        if let Some(other) = similar(value, values) {
             let patch = json!({"spec": {"selector": Value::from_iter([(*key, other)])}}).to_string();
             let problem =
                 problem.fix(format!("there are pods with {key}={other}; if you meant those, select them"));
             return vec![problem.command(namespace, "patch service/{} -p {}", &[service.name(), &patch])];
         }
     }
-    let pairs = near.iter().flat_map(|(key, values)| {
-        values
-            .iter()
-            .map(move |value| if value.is_empty() { format!("no {key}") } else { format!("{key}={value}") })
+    near.sort();
+    // A pod that is being deleted may have the selector's own value.
+    let pairs = near.iter().flat_map(|(key, own, values)| {
+        let others = values.iter().filter(move |value| *value != own);
+        others.map(move |value| if value.is_empty() { format!("no {key}") } else { format!("{key}={value}") })
     });
-    let hint =
-        if near.is_empty() { String::new() } else { format!("the closest pods have {}", some_of(pairs)) };
+    let hint = match near
+        .iter()
+        .map(|(_, own, all)| all.len() - usize::from(all.binary_search(own).is_ok()))
+        .sum()
+    {
+        0 => String::new(),
+        total => format!("the closest pods have {}", first_of(total, pairs)),
+    };
     let problem = problem.detail(hint).fix("correct the selector, or start the pods that it is for");
     vec![problem.command(namespace, "get pods --show-labels", &[])]
 }
 
+/// The values that pods have for one label of a Service's selector, among those that match the rest of it.
+fn label_values<'a>(view: &View<'a>, service: &Value, key: &str) -> Rc<[&'a str]> {
+    let labels = service.pairs("spec.selector");
+    let rest = Selector::from_set(labels.iter().copied().filter(|(other, _)| *other != key));
+    view.names(format!("values of {key} in {} where {rest}", service.namespace()), || {
+        let pods = view.selected(&PODS, service.namespace(), &rest).into_iter().flatten();
+        let values = pods.filter(|pod| !pod.has_ended()).map(|pod| pod.label(key));
+        values.filter(|value| labels.len() > 1 || !value.is_empty()).collect()
+    })
+}
+
 /// A Service that a route refers to and that does not exist.
 pub fn missing(view: &View, namespace: &str, name: &str) -> Problem {
-    let others = view.optional(|| view.list(&SERVICES, namespace)).unwrap_or_default();
-    let fix = match similar(name, others.iter().map(Fields::name)) {
+    let others = view.names(format!("services in {namespace}"), || {
+        view.optional(|| view.list(&SERVICES, namespace)).into_iter().flatten().map(Fields::name).collect()
+    });
+    let fix = match similar(name, &others) {
         Some(other) => format!("correct the name if you meant {other}, or create the Service"),
         None => "create the Service, or correct the name".to_owned(),
     };

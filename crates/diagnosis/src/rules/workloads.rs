@@ -4,9 +4,15 @@ use tree::Value;
 
 use super::{admission, owners, pods};
 use crate::fields::Fields;
+use crate::listing::Index;
 use crate::report::{Cause, ObjectRef, Problem, Severity};
 use crate::resource::{JOBS, PODS};
 use crate::view::View;
+
+static BY_CONTROLLER: Index = Index {
+    name: "controller",
+    keys: |object| Vec::from_iter(object.controller().map(|owner| owner.text("uid").to_owned())),
+};
 
 /// The workload's pods. `None` if they cannot be read.
 fn own_pods<'a>(view: &View<'a>, workload: &Value) -> Option<Vec<&'a Value>> {
@@ -156,10 +162,9 @@ pub fn job(view: &View, job: &Value) -> Vec<Problem> {
 
 /// Only the latest Job counts.
 pub fn cron_job(view: &View, cron_job: &Value) -> Vec<Problem> {
-    let is_own = |job: &&Value| job.controller().is_some_and(|owner| owner.text("uid") == cron_job.uid());
-    let mut jobs: Vec<&Value> =
-        view.list(&JOBS, cron_job.namespace()).into_iter().flatten().filter(is_own).collect();
-    jobs.retain(|job| !job.is_deleted());
+    let listing = view.listing(&JOBS, cron_job.namespace());
+    let mut jobs = listing.map(|jobs| jobs.with_key(&BY_CONTROLLER, cron_job.uid())).unwrap_or_default();
+    jobs.retain(|job| !job.is_deleted() && job.namespace() == cron_job.namespace());
     jobs.sort_by_key(|job| job.time("metadata.creationTimestamp"));
     let problems = jobs.pop().map(|latest| super::examine(view, latest)).unwrap_or_default();
     for earlier in jobs.into_iter().filter(|job| view.is_overview && job.int("status.active") == 0) {

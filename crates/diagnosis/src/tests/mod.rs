@@ -1,9 +1,12 @@
 //! Diagnoses of states that were recorded from a broken cluster, and of variations of them.
 
 mod connections;
+mod growth;
 mod helm_charts;
 mod infrastructure;
 mod server;
+
+use std::cell::Cell;
 
 use tree::{Value, json};
 
@@ -12,6 +15,10 @@ use crate::Cause::{self, *};
 use crate::analysis::MAX_LOGS;
 use crate::fields::Fields;
 use crate::{Error, Report, Scope};
+
+thread_local! {
+    pub static FIELD_READS: Cell<usize> = const { Cell::new(0) };
+}
 
 #[track_caller]
 pub fn check(report: &Report, causes: &[Cause], parts: &[&str]) {

@@ -148,7 +148,9 @@ impl Transport for Recorded {
     ) -> BoxFuture<'static, Result<http::Response<Body>, TransportError>> {
         assert_eq!(request.method(), "GET");
         self.requests.lock().unwrap().push(request.uri().to_string());
-        let (code, body) = self.respond(request.uri());
+        // The server's reads do not count.
+        let (reads, (code, body)) = (super::FIELD_READS.get(), self.respond(request.uri()));
+        super::FIELD_READS.set(reads);
         Box::pin(async move { Ok(http::Response::builder().status(code).body(full_body(body)).unwrap()) })
     }
 }
