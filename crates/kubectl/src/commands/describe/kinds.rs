@@ -1,11 +1,14 @@
 //! Chooses how a kind is described, and fetches the related objects that its description shows.
 
+use std::cell::RefCell;
+
 use apimachinery::labels::Selector;
 use apimachinery::status::reason;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tree::Value;
 
+use super::claim_users::ClaimUsers;
 use super::description::Description;
 use super::ingress::BackendService;
 use super::node::NodeContext;
@@ -35,6 +38,7 @@ const KINDS_WITHOUT_EVENTS: [&str; 9] = [
 pub struct Describer<'a> {
     pub query: &'a Query<'a>,
     pub show_events: bool,
+    pub claim_users: RefCell<ClaimUsers>,
 }
 
 impl Describer<'_> {
@@ -107,7 +111,13 @@ impl Describer<'_> {
             "NetworkPolicy.networking.k8s.io" => network_policy::describe(out, object),
             "Node" => node::describe(out, object, &self.node_context(object.name())?),
             "PersistentVolume" => storage::persistent_volume(out, object),
-            "PersistentVolumeClaim" => storage::claim(out, object, &pods(String::new())?),
+            "PersistentVolumeClaim" => {
+                storage::claim(
+                    out,
+                    object,
+                    self.claim_users.borrow_mut().of(object, || pods(String::new()))?,
+                );
+            }
             "Pod" => pod::describe(out, object),
             "PodDisruptionBudget.policy" => out.lines(object, policy::DISRUPTION_BUDGET),
             "PriorityClass.scheduling.k8s.io" => out.lines(object, policy::PRIORITY_CLASS),

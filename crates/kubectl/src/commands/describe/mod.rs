@@ -6,6 +6,7 @@
 mod allocation;
 mod autoscaling;
 mod certificates;
+mod claim_users;
 mod configuration;
 mod containers;
 mod description;
@@ -75,6 +76,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     let describer = Describer {
         query: &query,
         show_events: if args.is_set("show-events") { args.bool("show-events") } else { is_single },
+        claim_users: Default::default(),
     };
     match (&selected, args.positional.as_slice()) {
         (Err(error), [name_of_type, prefix]) if error.is_not_found() => {

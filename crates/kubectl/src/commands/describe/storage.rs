@@ -3,7 +3,7 @@
 use tree::Value;
 
 use super::description::{ANNOTATIONS, CREATED, Description, INLINE_ANNOTATIONS, LABELS, NAME, NAMESPACE};
-use super::values::{find, join};
+use super::values::join;
 use super::volumes::{self, Owner};
 use crate::object::ValueExt as _;
 
@@ -40,13 +40,13 @@ pub fn persistent_volume(out: &mut Description, volume: &Value) {
     volumes::source(out, spec, Owner::PersistentVolume);
 }
 
-/// `pods` are all those of the claim's namespace.
-pub fn claim(out: &mut Description, claim: &Value, pods: &[Value]) {
+/// `users` are the names of its pods.
+pub fn claim(out: &mut Description, claim: &Value, users: Vec<&str>) {
     out.lines(claim, &[NAME, NAMESPACE]);
     class_and_status(out, claim);
     out.lines(claim, &["Volume:\t{spec.volumeName}", LABELS, ANNOTATIONS, FINALIZERS]);
     claim_details(out, "", claim);
-    out.column("Used By", users(claim, pods));
+    out.column("Used By", users);
     out.table(
         &claim["status"]["conditions"],
         "Conditions:\n  Type\tStatus\tLastProbeTime\tLastTransitionTime\tReason\tMessage\n  \
@@ -76,21 +76,6 @@ pub fn typed_reference(out: &mut Description, indent: &str, reference: &Value) {
     }
     out.indented(indent, reference, "  Kind:\t{kind}");
     out.indented(indent, reference, "  Name:\t{name}");
-}
-
-/// The names of the pods that own the claim or mount it, a pod once for each volume that names it.
-fn users<'a>(claim: &Value, pods: &'a [Value]) -> Vec<&'a str> {
-    let metadata = &claim["metadata"];
-    let mut names = Vec::new();
-    for pod in pods {
-        let volumes = pod["spec"]["volumes"].items().iter();
-        let mounts =
-            volumes.filter(|volume| volume["persistentVolumeClaim"]["claimName"] == metadata["name"]).count();
-        let is_owner = find(&metadata["ownerReferences"], "uid", pod["metadata"]["uid"].text()).is_some();
-        names.extend(std::iter::repeat_n(pod.name(), mounts.max(is_owner.into())));
-    }
-    names.sort_unstable();
-    names
 }
 
 /// Of a volume or a claim. The beta annotation takes precedence over the field.
@@ -164,21 +149,5 @@ pub fn csi_node(out: &mut Description, node: &Value) {
                 "      Topology Keys:\t{topologyKeys:list?}",
             ],
         );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tree::json;
-
-    use super::*;
-
-    #[test]
-    fn a_claim_is_used_by_pods_that_mount_or_own_it() {
-        let claim = json!({"metadata": {"name": "data", "ownerReferences": [{"uid": "b"}, {"uid": "c"}]}});
-        let pods = [("c", "data"), ("d", "other"), ("b", "other"), ("a", "data")].map(|(name, claim)| {
-            json!({"metadata": {"name": name, "uid": name}, "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": claim}}]}})
-        });
-        assert_eq!(users(&claim, &pods), ["a", "b", "c"]);
     }
 }
