@@ -25,13 +25,11 @@ pub fn backup(run: &mut Run) -> Result<()> {
     let (of_files, of_objects) = (Size::of(file_count, "files"), Size::of(object_count, "objects"));
     client.create(&["data", "objects", "small"].map(inputs::namespace))?;
     client.kubectl("wait -n data --for=create serviceaccount/default")?;
-    let claim =
-        json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
     let mut pod = sleeping_pod("writer");
     pod["metadata"]["namespace"] = "data".into();
     pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
-    client.create(&[inputs::object("v1", "PersistentVolumeClaim", ("data", "data"), claim), pod])?;
+    client.create(&[inputs::claim(("data", "data")), pod])?;
     client.create(
         &[inputs::mixed_objects("objects", object_count), inputs::mixed_objects("small", 20)].concat(),
     )?;

@@ -72,6 +72,11 @@ pub fn service(place: (&str, &str), app: &str) -> Value {
     )
 }
 
+pub fn claim(place: (&str, &str)) -> Value {
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    object("v1", "PersistentVolumeClaim", place, json!({"spec": spec}))
+}
+
 /// For the host `NAME.test`.
 pub fn ingress(place: (&str, &str), service: &str) -> Value {
     let backend = json!({"service": {"name": service, "port": {"number": 80}}});

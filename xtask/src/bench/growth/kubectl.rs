@@ -11,7 +11,9 @@ pub fn in_a_cluster(run: &mut Run) -> Result<()> {
     let (client, pods) = Client::populated(run)?;
     let ((among, all), nodes) = (pod_sizes(pods), 50 * run.scale);
     let kubectl = |words: &str| client.kubectl(&format!("-n {LARGE_NAMESPACE} {words}"));
-    let pod = client.web_pod()?;
+    let (pod, claims) = (client.web_pod()?, 3 * run.scale);
+    client
+        .create(&Vec::from_iter((0..claims).map(|number| inputs::claim((LARGE_NAMESPACE, &name(number))))))?;
     for (words, size, expected) in [
         ("get pod POD", &among, (" Running ", 1)),
         ("get pods -l app=web", &among, (" Running ", WEB_REPLICAS)),
@@ -22,6 +24,7 @@ pub fn in_a_cluster(run: &mut Run) -> Result<()> {
         ("describe deployment web", &among, ("Scaled up replica set", 1)),
         ("describe node node-7", &among, ("Non-terminated Pods:", 1)),
         ("describe nodes", &Size::of(nodes, "nodes"), ("Non-terminated Pods:", nodes)),
+        ("describe pvc", &Size::of(claims, "claims"), ("Used By:", claims)),
         ("events --for pod/POD", &among, ("Successfully assigned", 1)),
         ("wait -A --all pods --for=condition=Ready", &all, ("condition met", pods)),
     ] {

@@ -14,9 +14,8 @@ pub fn pods(run: &mut Run) -> Result<()> {
     let place = |number: usize| (format!("team-{}", number % 20), name(number));
     let mut objects = Vec::from_iter((0..20).map(|number| inputs::namespace(&place(number).0)));
     for (namespace, name) in (0..count).map(place) {
-        let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
         objects.push(inputs::service((&namespace, &name), &name));
-        objects.push(inputs::object("v1", "PersistentVolumeClaim", (&namespace, &name), claim));
+        objects.push(inputs::claim((&namespace, &name)));
     }
     client.create(&objects)?;
     run.repeat("a pod, until it is Ready", &Size::among(count, "Services and claims"), |watch| {
@@ -30,7 +29,7 @@ pub fn pods(run: &mut Run) -> Result<()> {
 }
 
 pub fn join(run: &mut Run) -> Result<()> {
-    let (lan, count) = (Lan::new(&run.program)?, 200 * run.scale);
+    let (lan, count) = (Lan::new(&run.program)?, 100 * run.scale);
     lan.corten(
         0,
         &["up", "--detach", "--node-name=server", "--node-ip", &address(0), "--cluster-cidr=10.128.0.0/12"],
