@@ -60,8 +60,9 @@ mod tests {
         let nice = || getpriority_process(None).unwrap();
         let before = nice();
         std::thread::scope(|threads| {
-            threads.spawn(|| {
-                let is_permitted = set_attributes((before - 1).max(MIN_NICE)).is_ok();
+            let is_permitted =
+                threads.spawn(|| set_attributes((before - 1).max(MIN_NICE)).is_ok()).join().unwrap();
+            threads.spawn(move || {
                 prefer_this_thread().unwrap();
                 assert_eq!(nice(), if is_permitted { (before + NICE_STEP).max(MIN_NICE) } else { before });
             });
