@@ -16,7 +16,7 @@ const MAX_MESSAGE: usize = 400;
 /// Changes the record, unless `change` leaves it as it is, and returns it. A damaged one is replaced.
 pub async fn update(client: &Client, change: impl Fn(&mut BackupRecord)) -> Result<BackupRecord> {
     loop {
-        let found = crate::users::optional(client.get::<ConfigMap>(NAMESPACE, NAME).await);
+        let found = crate::optional(client.get::<ConfigMap>(NAMESPACE, NAME).await);
         let mut object = found.context("reading the record of backups")?.unwrap_or_default();
         let old = match BackupRecord::decode(&object) {
             Err(RecordError::Damaged(_)) => None,

@@ -29,3 +29,11 @@ pub mod saved_state;
 pub mod server_tokens;
 pub mod snapshot;
 pub mod users;
+
+/// Turns "not found" into `None`.
+fn optional<T>(result: Result<T, client::Error>) -> Result<Option<T>, client::Error> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}

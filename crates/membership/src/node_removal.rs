@@ -19,7 +19,7 @@ use pki::issue::BACKDATE_SECONDS;
 use pki::plan::parse_certificate;
 
 use crate::node_approver;
-use crate::users::optional;
+use crate::optional;
 
 /// Whether a machine may have a certificate for this name, also if its Node is deleted or has never existed.
 pub async fn is_known(directory: &Directory, client: &Client, name: &str) -> Result<bool> {

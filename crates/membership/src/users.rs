@@ -18,6 +18,8 @@ use client::{Client, Dynamic, Gvr, ListParams, Patch};
 use serde::Serialize;
 use tree::{Value, json};
 
+use crate::optional;
+
 #[derive(Debug, Serialize)]
 pub struct User {
     pub name: String,
@@ -51,14 +53,6 @@ fn rbac(client: &Client, resource: &str) -> Dynamic {
 
 fn bindings_in(client: &Client, namespace: Option<&str>) -> Dynamic {
     rbac(client, if namespace.is_some() { "rolebindings" } else { "clusterrolebindings" })
-}
-
-/// Turns "not found" into `None`.
-pub(crate) fn optional<T>(result: Result<T, client::Error>) -> Result<Option<T>, client::Error> {
-    match result {
-        Err(error) if error.is_not_found() => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 fn text(value: &Value) -> String {

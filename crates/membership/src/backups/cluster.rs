@@ -26,7 +26,7 @@ use tree::json;
 
 use super::admin_proof;
 use super::host::NodeHost;
-use crate::users::optional;
+use crate::optional;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);

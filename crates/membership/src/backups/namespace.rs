@@ -293,7 +293,7 @@ impl<'a> NamespaceRestore<'a> {
             Some(None) => plan::remove(&mut new, "/spec", &["volumeName"]),
             None => {}
         }
-        let mut present = crate::users::optional(cluster.call(resource.get(namespace, name(object))))?;
+        let mut present = crate::optional(cluster.call(resource.get(namespace, name(object))))?;
         // A controller creates it in each new namespace, and the backup's may have pull secrets.
         let is_default_account = (built_in_kind(object), name(object)) == ("ServiceAccount", "default");
         present.take_if(|it| {
@@ -338,7 +338,7 @@ impl<'a> NamespaceRestore<'a> {
         }
         let patch = Patch::Merge(json!({"metadata": {"ownerReferences": Value::from_iter(owners)}}));
         let (resource, namespace) = (self.resource(object)?, text(object, "/metadata/namespace"));
-        crate::users::optional(self.cluster.call(resource.patch(namespace, name(object), &patch, "")))?;
+        crate::optional(self.cluster.call(resource.patch(namespace, name(object), &patch, "")))?;
         Ok(())
     }
 }

@@ -30,7 +30,7 @@ use tree::json;
 
 use super::cluster::{Cluster, wait_until};
 use super::print_or_drop;
-use crate::users::optional;
+use crate::optional;
 
 const FORMAT: u64 = 1;
 const NAMESPACE: &str = "kube-system";

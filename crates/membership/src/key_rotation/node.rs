@@ -30,8 +30,8 @@ use tree::json;
 
 use super::new_keys::NewKeys;
 use super::plan::node_report;
+use crate::optional;
 use crate::rotation_record::{ANNOUNCEMENT, Phase, Rotation, Scope};
-use crate::users::optional;
 
 /// On the Node: the phase that it has finished.
 pub(super) const REPORT_ANNOTATION: &str = "corten.dev/key-rotation";

@@ -22,9 +22,9 @@ use super::coordinator::Coordinator;
 use super::new_keys::NewKeys;
 use super::plan::some_of;
 use crate::cluster_info;
+use crate::optional;
 use crate::replication::token;
 use crate::rotation_record::{Phase, Rotation};
-use crate::users::optional;
 
 /// For extension API servers, which watch their ConfigMap and report nothing.
 const EXTENSION_SERVER_DELAY: Duration = Duration::from_secs(2);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::plan::{Claim, Claims, Origin};
-use crate::users::optional;
+use crate::optional;
 
 pub const HEAD: &str = "corten-node-claims";
 /// The keys' suffixes are the versions of the format. This one has [`Claims`]: in a segment, and in a head that has

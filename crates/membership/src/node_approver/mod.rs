@@ -31,7 +31,7 @@ use machine::data_dir::trial::Trial;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use crate::users::optional;
+use crate::optional;
 use ledger::Ledger;
 use observer::Observer;
 use plan::{Claim, Claims, Decision, Origin, Request};

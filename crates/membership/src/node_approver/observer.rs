@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::plan::Observed;
 use crate::address_conflicts::ready_status;
-use crate::users::optional;
+use crate::optional;
 
 const BY_ADDRESS: &str = "addresses";
 
