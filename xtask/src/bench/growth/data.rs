@@ -20,7 +20,7 @@ fn volume(client: &Client) -> Result<PathBuf> {
 }
 
 pub fn backup(run: &mut Run) -> Result<()> {
-    let ((client, _cluster), files) = (Client::real(run)?, Files::from_program(&run.program)?);
+    let ((client, _cluster), files) = (Client::real(run)?, Files::load()?);
     let (file_count, object_count) = (1000 * run.scale, 100 * run.scale);
     let (of_files, of_objects) = (Size::of(file_count, "files"), Size::of(object_count, "objects"));
     client.create(&["data", "objects", "small"].map(inputs::namespace))?;

@@ -76,7 +76,7 @@ fn store(
 }
 
 pub fn measure(run: &mut Run) -> Result<()> {
-    let ((client, cluster), files) = (Client::real(run)?, Files::from_program(&run.program)?);
+    let ((client, cluster), files) = (Client::real(run)?, Files::load()?);
     let (_registry, scale) = (registry::serve(&cluster)?, run.scale);
     let host = registry::URL.trim_start_matches("http://");
     let shape = |layers, files_per_layer, mean_bytes| Shape { layers, files_per_layer, mean_bytes };

@@ -110,8 +110,8 @@ pub fn write_objects(file: &Path, objects: &[Value]) -> Result<()> {
 pub struct Files(Vec<u8>);
 
 impl Files {
-    pub fn from_program(program: &Path) -> Result<Files> {
-        Ok(Files(std::fs::read(program)?))
+    pub fn load() -> Result<Files> {
+        Ok(Files(std::fs::read(crate::packages::find("docker-registry")?)?))
     }
 
     /// Each has a path up to three directories deep, and on average `mean_bytes`.

@@ -38,8 +38,7 @@ pub fn logs(run: &mut Run) -> Result<()> {
 }
 
 pub fn exec_and_copy(run: &mut Run) -> Result<()> {
-    let ((client, _cluster), files, scale) =
-        (Client::real(run)?, Files::from_program(&run.program)?, run.scale);
+    let ((client, _cluster), files, scale) = (Client::real(run)?, Files::load()?, run.scale);
     client.start_pod("target", "sleep 1000000")?;
     let (size, bytes) = (Size::of(5 * scale, "MB"), 5_000_000 * scale);
     run.repeat("`kubectl exec`, output", &size, |watch| {
