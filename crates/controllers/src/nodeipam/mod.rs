@@ -18,8 +18,8 @@ use crate::{Metrics, Result};
 use pool::PoolStats;
 pub(crate) use pool::Pools;
 
-/// One worker, because each allocation must be recorded before the next.
-const WORKERS: usize = 1;
+/// Their writes share the store's disk syncs. Each allocation is recorded under the state's lock before its write.
+const WORKERS: usize = 30;
 /// How often a node that waits for a CIDR gets its event again. Events expire after an hour.
 const REMINDER_PERIOD: Duration = Duration::from_secs(50 * 60);
 

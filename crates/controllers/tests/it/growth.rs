@@ -1,5 +1,6 @@
 //! Counts what the controllers read and request, at one size and at ten times that size.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -395,4 +396,18 @@ async fn no_status_is_written_from_a_cache_that_lacks_the_last_one() {
         assert_eq!(world.fake.load() - before, expect, "{lagging}");
         world.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_get_distinct_pod_cidrs_without_waiting_for_each_other() {
+    let world = World::over(World::cluster(), &["node-ipam-controller"]).await;
+    for name in (0..20).map(|number| format!("node{number}")) {
+        world.fake.delay(&format!("/api/v1/nodes/{name}"));
+        world.fake.put("nodes", node(&name));
+    }
+    sleep(Duration::from_secs(1)).await;
+    let nodes = world.fake.list("nodes");
+    let cidrs = BTreeSet::from_iter(nodes.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()));
+    assert_eq!(cidrs.len(), 21);
+    world.stop().await;
 }
