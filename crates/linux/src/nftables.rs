@@ -4,13 +4,15 @@
 //! batch that the kernel applies atomically. The program first reads the declarations of all chains and sets,
 //! so its cost grows with their number. A [`Batch`] changes elements without it.
 //!
-//! [`generation`] detects with one small message whether any table has changed, and a [`Watch`] waits for a
-//! change.
+//! [`generation`] detects with one small message whether any table has changed, and a [`TableMonitor`] whether a
+//! certain one has. A [`Watch`] waits for a change.
 
 mod batch;
+mod monitor;
 mod watch;
 
 pub use batch::{Batch, ElementChanges};
+pub use monitor::TableMonitor;
 pub use watch::{Change, Watch};
 
 use crate::{Error, Result};

@@ -14,7 +14,7 @@ use crate::{Config, Mode, iptables};
 /// How the kernel's state compares with what was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// No table on this machine has changed.
+    /// No other program has touched ours, so nothing was compared.
     Unchanged,
     /// Ours is as it was applied.
     Intact,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nix::libc::NETLINK_NETFILTER;
 use nix::sys::socket::{setsockopt, sockopt};
-use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
+use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, Socket, TokioSocket};
 use tokio::time::{Instant, sleep_until};
 
 use super::{NFNL_SUBSYS_NFTABLES, attribute, message_type};
@@ -20,13 +20,13 @@ const NFT_MSG_DELRULE: u16 = 8;
 const NFT_MSG_DESTROYTABLE: u16 = 26;
 const NFT_MSG_DESTROYCHAIN: u16 = 27;
 const NFT_MSG_DESTROYRULE: u16 = 28;
-/// The same in messages about tables, chains and rules.
-const NFTA_TABLE: u16 = 1;
+/// The same in messages about tables and about anything in them.
+pub(super) const NFTA_TABLE: u16 = 1;
 const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_CHAIN_NAME: u16 = 3;
 
 /// The kernel's limit for a datagram of notifications.
-const MAX_DATAGRAM: usize = 8192;
+pub(super) const MAX_DATAGRAM: usize = 8192;
 const QUEUE_BYTES: usize = 1 << 20;
 /// Bounds the work if another program undoes each repair.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
@@ -65,8 +65,9 @@ pub struct Watch {
 impl Watch {
     /// Watches the calling thread's network namespace. Must be called within a tokio runtime.
     pub fn open(is_relevant: impl Fn(Change<'_>) -> bool + Send + Sync + 'static) -> Watch {
-        let socket =
-            subscribe().inspect_err(|error| tracing::warn!("watching for nftables changes: {error}"));
+        let socket = TokioSocket::new(NETLINK_NETFILTER)
+            .and_then(|socket| subscribe(socket.socket_ref(), QUEUE_BYTES).map(|()| socket))
+            .inspect_err(|error| tracing::warn!("watching for nftables changes: {error}"));
         let is_relevant = Box::new(is_relevant);
         Watch { socket: socket.ok(), is_relevant, has_changed: false, not_before: Instant::now() }
     }
@@ -98,27 +99,33 @@ impl Watch {
     }
 }
 
-fn subscribe() -> io::Result<TokioSocket> {
-    let socket = TokioSocket::new(NETLINK_NETFILTER)?;
-    socket.socket_ref().bind_auto()?;
-    socket.socket_ref().add_membership(NFNLGRP_NFTABLES)?;
+pub(super) fn subscribe(socket: &Socket, queue_bytes: usize) -> io::Result<()> {
+    socket.bind_auto()?;
+    socket.add_membership(NFNLGRP_NFTABLES)?;
     // In a user namespace this is refused, and large transactions only cause more comparisons.
-    let _ = setsockopt(socket.socket_ref(), sockopt::RcvBufForce, &QUEUE_BYTES);
-    Ok(socket)
+    let _ = setsockopt(socket, sockopt::RcvBufForce, &queue_bytes);
+    Ok(())
 }
 
-fn changes(mut datagram: &[u8]) -> impl Iterator<Item = Change<'_>> {
-    let messages = std::iter::from_fn(move || {
+pub(super) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
         let length = u32::from_ne_bytes(*datagram.first_chunk()?) as usize;
         let message = datagram.get(..length).filter(|message| !message.is_empty())?;
         datagram = datagram.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some(message)
-    });
-    messages.filter_map(change)
+    })
+}
+
+pub(super) fn string_attribute(message: &[u8], attribute_type: u16) -> Option<&str> {
+    std::ffi::CStr::from_bytes_until_nul(attribute(message, attribute_type)?).ok()?.to_str().ok()
+}
+
+fn changes(datagram: &[u8]) -> impl Iterator<Item = Change<'_>> {
+    messages(datagram).filter_map(change)
 }
 
 fn change(message: &[u8]) -> Option<Change<'_>> {
-    let name = |kind| std::ffi::CStr::from_bytes_until_nul(attribute(message, kind)?).ok()?.to_str().ok();
+    let name = |kind| string_attribute(message, kind);
     let chain = match message_type(message)? ^ (NFNL_SUBSYS_NFTABLES << 8) {
         NFT_MSG_NEWTABLE | NFT_MSG_DELTABLE | NFT_MSG_DESTROYTABLE => None,
         NFT_MSG_NEWCHAIN | NFT_MSG_DELCHAIN | NFT_MSG_DESTROYCHAIN => Some(name(NFTA_CHAIN_NAME)?),

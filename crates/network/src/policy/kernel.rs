@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use linux::nftables::{self, Batch, Family, Watch};
+use linux::nftables::{self, Batch, Family, TableMonitor, Watch};
 use tree::Value;
 
 use super::checkpoint::Checkpoint;
@@ -20,8 +20,7 @@ pub struct KernelTable {
     name: String,
     checkpoint: Option<Checkpoint>,
     content: Content,
-    /// The ruleset's generation at the last check.
-    checked: Option<u32>,
+    monitor: TableMonitor,
 }
 
 enum Content {
@@ -40,7 +39,12 @@ fn with_version(mut table: Table, version: &str) -> Table {
 impl KernelTable {
     pub fn new(name: &str, checkpoint: Option<PathBuf>) -> KernelTable {
         let checkpoint = checkpoint.map(Checkpoint::new);
-        KernelTable { name: name.to_owned(), checkpoint, content: Content::Unknown, checked: None }
+        KernelTable {
+            name: name.to_owned(),
+            checkpoint,
+            content: Content::Unknown,
+            monitor: TableMonitor::default(),
+        }
     }
 
     pub fn watch_reloads(&self) -> Watch {
@@ -92,7 +96,8 @@ impl KernelTable {
         self.rewrite_checkpoint(&version, || whole.clone());
         // There are no counters if there is no table.
         let counts = denied_packets(&self.name).await.unwrap_or_default();
-        nftables::apply(&with_version(whole, &version).replacement(&self.name, &counts)).await?;
+        let script = with_version(whole, &version).replacement(&self.name, &counts);
+        self.monitor.replace(&self.name, nftables::apply(&script)).await?;
         self.content = Content::Present(planned.clone(), version);
         Ok(())
     }
@@ -119,9 +124,9 @@ impl KernelTable {
         match batch.filter(|_| of_plan.is_empty()) {
             Some(mut batch) => {
                 batch.replace_version(Family::Inet, &self.name, &version, &next);
-                batch.apply().await?;
+                self.monitor.change(batch.apply()).await?;
             }
-            None => nftables::apply(&script).await?,
+            None => self.monitor.change(nftables::apply(&script)).await?,
         }
         Ok(next)
     }
@@ -135,7 +140,7 @@ impl KernelTable {
         if !matches!(self.content, Content::Absent) {
             self.checkpoint.iter_mut().for_each(Checkpoint::remove);
             cleanup(&self.name).await?;
-            self.content = Content::Absent;
+            (self.content, self.monitor) = (Content::Absent, TableMonitor::default());
         }
         Ok(())
     }
@@ -143,17 +148,16 @@ impl KernelTable {
     /// Makes the next [`KernelTable::apply`] replace the table if another program has changed it, and the next
     /// [`KernelTable::remove`] look for one that another program has loaded. `members` are those of the last update.
     pub async fn check(&mut self, members: Option<&Members>) {
-        let generation = nftables::generation().ok();
         let (Content::Present(planned, version), Some(members)) = (&self.content, members) else {
             self.content = Content::Unknown;
             return;
         };
-        if generation.is_some() && generation == self.checked {
+        if self.monitor.is_unchanged() {
             return;
         }
         match nftables::list_table(Family::Inet, &self.name).await {
             Ok(Some(found)) if with_version(members.fill(planned), version).matches(&found) => {
-                self.checked = generation
+                self.monitor.mark_intact();
             }
             Ok(_) => {
                 tracing::warn!("another program changed the NetworkPolicy rules; restoring them");
@@ -179,7 +183,8 @@ pub async fn cleanup(table: &str) -> linux::Result<()> {
 
 /// The values of the table's counters, by name.
 pub async fn denied_packets(table: &str) -> linux::Result<BTreeMap<String, u64>> {
-    let text = crate::program::output("nft", &["-j", "list", "counters", "table", "inet", table], "").await?;
+    // For `list counters`, nft 1.0 reads the elements of all tables, and so the endpoints of all Services.
+    let text = crate::program::output("nft", &["-j", "--terse", "list", "table", "inet", table], "").await?;
     let listing: Value = serde_json::from_str(&text)
         .map_err(|error| linux::Error::new("reading the NetworkPolicy counters", error))?;
     let counts = listing["nftables"].as_array().into_iter().flatten().filter_map(|object| {
@@ -187,4 +192,72 @@ pub async fn denied_packets(table: &str) -> linux::Result<BTreeMap<String, u64>>
         Some((counter["name"].as_str()?.to_owned(), counter["packets"].as_u64()?))
     });
     Ok(counts.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use linux::netns::Namespace;
+    use serde_json::json;
+
+    use super::*;
+    use crate::policy::plan::tests::config;
+    use crate::policy::tracker::tests::Objects;
+
+    #[test]
+    fn changes_need_no_listing_and_the_checkpoint_restores_each() {
+        if !prerequisites::has_root() {
+            return;
+        }
+        let pod = |host: u8, node: &str, app: &str| {
+            let address = format!("10.244.{}.{host}", u8::from(node != "node0"));
+            json!({"metadata": {"namespace": "x", "name": format!("p{host}"), "labels": {"app": app}},
+                "spec": {"nodeName": node, "containers": [{"ports": [{"name": "web", "containerPort": 80}]}]},
+                "status": {"podIP": address, "podIPs": [{"ip": address}]}})
+        };
+        let policy = |name: &str, app: &str| {
+            json!({"metadata": {"namespace": "x", "name": name}, "spec": {"podSelector": {},
+                "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": app}}}]}],
+                "egress": [{"ports": [{"port": "web"}]}]}})
+        };
+        type Setter = fn(&mut Objects, &serde_json::Value);
+        // An element comes, goes and returns. Then chains and sets come and go.
+        let steps: [(Setter, _); 8] = [
+            (Objects::set_policy, policy("first", "client")),
+            (Objects::set_pod, pod(3, "node1", "client")),
+            (Objects::set_pod, pod(3, "node1", "other")),
+            (Objects::set_pod, pod(3, "node1", "client")),
+            (Objects::set_pod, pod(4, "node0", "client")),
+            (Objects::set_policy, policy("second", "other")),
+            (Objects::set_policy, policy("first", "other")),
+            (Objects::set_pod, pod(3, "node1", "other")),
+        ];
+        let run = async || {
+            let (directory, mut objects) = (tempfile::tempdir().unwrap(), Objects::default());
+            let (path, config) = (directory.path().join("rules.nft"), config("node0"));
+            let (mut kernel, mut tracker) =
+                (KernelTable::new("t", Some(path.clone())), objects.tracker(&config));
+            let (listing, mut appended) =
+                (async || nftables::list_table(Family::Inet, "t").await.unwrap(), 0);
+            objects.set_pod(&pod(2, "node0", "server"));
+            for (number, (set, object)) in steps.into_iter().enumerate() {
+                set(&mut objects, &object);
+                kernel.apply(&objects.update(&config, &mut tracker)).await.unwrap();
+                nftables::apply(&format!("add table ip other{number}")).await.unwrap();
+                assert!(kernel.monitor.is_unchanged(), "{number}");
+
+                let (expect, (_, script)) = (listing().await, Checkpoint::new(path.clone()).read().unwrap());
+                appended += usize::from(script.contains("delete chain inet t version-"));
+                // Over the table, and after a reload.
+                for before in ["", "flush ruleset\n"] {
+                    nftables::apply(&format!("{before}{script}")).await.unwrap();
+                    assert_eq!(listing().await, expect, "{number}");
+                }
+                assert!(!kernel.monitor.is_unchanged());
+                kernel.check(Some(tracker.members())).await;
+                assert!(kernel.monitor.is_unchanged(), "{number}");
+            }
+            assert!(appended >= 4, "{appended}");
+        };
+        Namespace::new().unwrap().run_async(run).unwrap();
+    }
 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use futures::TryStreamExt as _;
 use linux::netlink::{Link, dump};
-use linux::nftables::{self, Batch, ElementChanges, Family};
+use linux::nftables::{self, Batch, ElementChanges, Family, TableMonitor};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo};
 use rtnetlink::packet_route::neighbour::{
@@ -39,8 +39,7 @@ struct Filter {
     peers: BTreeSet<IpAddr>,
     /// The name of its version chain.
     version: String,
-    /// That of the ruleset when it was last seen.
-    generation: Option<u32>,
+    monitor: TableMonitor,
 }
 
 /// A neighbour maps a gateway to a MAC address, and a forwarding entry maps that to a node IP.
@@ -162,15 +161,16 @@ impl Vxlan {
     }
 
     async fn apply_filter(&mut self, peers: BTreeSet<IpAddr>) -> linux::Result<()> {
-        let generation = nftables::generation().ok();
-        if let Some(filter) = self.filter.take().filter(|filter| filter.peers == peers)
-            && ((generation.is_some() && filter.generation == generation) || self.is_intact(&filter).await?)
+        if let Some(mut filter) = self.filter.take().filter(|filter| filter.peers == peers)
+            && (filter.monitor.is_unchanged() || self.is_intact(&filter).await?)
         {
-            self.filter = Some(Filter { generation, ..filter });
+            filter.monitor.mark_intact();
+            self.filter = Some(filter);
             return Ok(());
         }
-        nftables::apply(&self.filter(&peers)).await?;
-        self.filter = Some(Filter { version: nftables::version_chain(&peers), peers, generation });
+        let mut monitor = TableMonitor::default();
+        monitor.replace(&self.table, nftables::apply(&self.filter(&peers))).await?;
+        self.filter = Some(Filter { version: nftables::version_chain(&peers), peers, monitor });
         Ok(())
     }
 
@@ -189,7 +189,7 @@ impl Vxlan {
             batch.ok_or_else(|| linux::Error::new("encoding a node IP", ErrorKind::InvalidInput))?;
         let version = nftables::version_chain(&(&filter.version, old, new));
         batch.replace_version(Family::Inet, &self.table, &filter.version, &version);
-        batch.apply().await?;
+        filter.monitor.change(batch.apply()).await?;
         old.iter().for_each(|address| _ = filter.peers.remove(address));
         filter.peers.extend(new);
         self.filter = Some(Filter { version, ..filter });

@@ -181,7 +181,7 @@ fn clients_come_back() {
         .host
         .run_async(async || {
             // Elements that the kernel has added to the sets do not count as damage.
-            nftables::apply("add table ip other\n").await.unwrap();
+            nftables::apply("add counter ip corten-test other").await.unwrap();
             assert_eq!(tables.check().await.unwrap(), Check::Intact);
             assert!(tables.sync(plan(&config(&world), &node(&world), &[])).await.unwrap());
             assert!(tables.has_retired());
@@ -247,10 +247,13 @@ fn damage_is_noticed_and_repaired() {
         assert!(tables.sync(desired()).await.unwrap());
     })
     .unwrap();
-    // Other programs' tables do not count as damage, and are left alone.
+    // Other programs' tables cause no listing of ours, and are left alone.
     host.run_async(async || {
         nftables::apply("add table ip other").await.unwrap();
-        assert_eq!(tables.check().await.unwrap(), Check::Intact);
+        assert!(tables.sync(plan(&config(&world), &node(&world), &[])).await.unwrap());
+        nftables::apply("add chain ip other c").await.unwrap();
+        assert!(tables.sync(desired()).await.unwrap());
+        assert_eq!(tables.check().await.unwrap(), Check::Unchanged);
         // A restarted proxy has no state, and replaces only its own table.
         assert!(Tables::new().sync(desired()).await.unwrap());
         // An incremental change after an undetected deletion.
@@ -328,12 +331,12 @@ fn every_rule_is_accepted() {
             let desired = plan(&config, &node, &ports);
             host.run_async(async || {
                 tables.sync(desired.clone()).await.unwrap();
-                // Forgetting the generation makes it read everything back.
-                nftables::apply("add table ip other\n").await.unwrap();
+                // A harmless change makes it read everything back.
+                nftables::apply("add counter ip corten first").await.unwrap();
                 assert_eq!(tables.check().await.unwrap(), Check::Intact);
                 let mut fresh = Tables::new();
                 fresh.sync(desired).await.unwrap();
-                nftables::apply("delete table ip other\n").await.unwrap();
+                nftables::apply("add counter ip corten second").await.unwrap();
                 assert_eq!(fresh.check().await.unwrap(), Check::Intact);
                 tables = fresh;
             })
@@ -371,7 +374,7 @@ fn two_clusters_side_by_side() {
             b.sync(plan(&theirs, &node(&world), &ports("10.112.0.9", 1))).await.unwrap();
             assert_eq!(
                 (a.check().await.unwrap(), b.check().await.unwrap()),
-                (Check::Intact, Check::Unchanged)
+                (Check::Unchanged, Check::Unchanged)
             );
         })
         .unwrap();

@@ -238,8 +238,9 @@ async fn run_table(bench: &mut Bench) {
     let ask = |mut connection: Connection| (connection.ask().unwrap().0, connection);
     let (_, connection) = bench.on(Host::Client, move || ask(open())).await;
     bench.apply(&[Host::B], |_| {}).await.unwrap();
-    // Another program's table makes the nftables mode read its own.
-    bench.world.run(Host::Node, "nft add table ip other", "");
+    // A harmless change makes the nftables mode read its tables.
+    let table = &bench.dataplane.config().table;
+    bench.world.run(Host::Node, &format!("nft 'add table ip {table}; add counter ip {table} other'"), "");
     assert_eq!(bench.dataplane.check().await.unwrap(), Check::Intact);
     assert_eq!(bench.on(Host::Client, move || ask(connection).0).await, Host::A);
 

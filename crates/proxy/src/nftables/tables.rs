@@ -3,7 +3,7 @@
 use super::Layout;
 use super::ruleset::{self, Ruleset, TableName};
 use crate::Check;
-use linux::nftables::{self, Batch};
+use linux::nftables::{self, Batch, TableMonitor};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -17,8 +17,7 @@ pub struct Tables {
     applied: Option<Ruleset>,
     /// Unused chains, with the time at which they became unused.
     retired: BTreeMap<(TableName, String), Instant>,
-    /// The kernel's generation when our tables were last known to be as applied.
-    generation: Option<u32>,
+    monitor: TableMonitor,
     /// The [`nftables::version_chain`] of the last transaction, with the table that has it.
     version: Option<(TableName, String)>,
     has_worked: bool,
@@ -76,18 +75,11 @@ impl Tables {
         if change.text.is_empty() {
             return Ok(false);
         }
-        let before = nftables::generation().ok();
-        let undisturbed = self.applied.is_none() || self.generation == before;
         self.send(change.text, change.batch, desired).await.inspect_err(|_| self.applied = None)?;
         self.retired.retain(|(table, chain), _| {
             desired.tables.get(table).is_some_and(|t| !t.chains.contains_key(chain))
         });
         self.retired.extend(change.retired.into_iter().map(|chain| (chain, Instant::now())));
-        self.generation = match (before, nftables::generation().ok()) {
-            (Some(before), Some(after)) if undisturbed && after == before.wrapping_add(1) => Some(after),
-            // Another program's transaction came in between, so the next check must read the tables.
-            _ => None,
-        };
         Ok(true)
     }
 
@@ -98,21 +90,25 @@ impl Tables {
         self.version = desired.tables.keys().next().map(|table| (table.clone(), chain.clone()));
         if let (Some(mut batch), Some(((family, table), old))) = (batch, &old) {
             batch.replace_version(*family, table, old, &chain);
-            return batch.apply().await;
+            return self.monitor.change(batch.apply()).await;
         }
         let line = |verb: &str, version: &Option<(TableName, String)>| match version {
             Some(((family, table), chain)) => format!("{verb} chain {} {table} {chain}\n", family.name()),
             None => String::new(),
         };
-        nftables::apply(&[line("delete", &old), text, line("add", &self.version)].concat()).await
+        let script = [line("delete", &old), text, line("add", &self.version)].concat();
+        // The tables of both families have the same name.
+        match self.version.as_ref().filter(|_| self.applied.is_none()) {
+            Some(((_, table), _)) => self.monitor.replace(table, nftables::apply(&script)).await,
+            None => self.monitor.change(nftables::apply(&script)).await,
+        }
     }
 
-    /// Checks whether the kernel still has the applied ruleset. It costs one small message as long as no
-    /// table has changed. After [`Check::Damaged`] the next [`Tables::sync`] replaces everything.
+    /// Checks whether the kernel still has the applied ruleset. It lists the tables only if another program may
+    /// have changed them. After [`Check::Damaged`] the next [`Tables::sync`] replaces everything.
     pub async fn check(&mut self) -> linux::Result<Check> {
         let Some(applied) = &self.applied else { return Ok(Check::Damaged) };
-        let generation = nftables::generation()?;
-        if self.generation == Some(generation) {
+        if self.monitor.is_unchanged() {
             return Ok(Check::Unchanged);
         }
         for (name, table) in &applied.tables {
@@ -128,7 +124,7 @@ impl Tables {
                 return Ok(Check::Damaged);
             }
         }
-        self.generation = Some(generation);
+        self.monitor.mark_intact();
         Ok(Check::Intact)
     }
 
@@ -148,17 +144,8 @@ impl Tables {
         if due.is_empty() {
             return Ok(());
         }
-        let before = nftables::generation().ok();
         let text = ruleset::sweep(&due);
         self.retired.retain(|chain, _| !due.contains(chain));
-        if let Err(error) = nftables::apply(&text).await {
-            self.applied = None;
-            return Err(error);
-        }
-        if before.is_some() && before == self.generation {
-            self.generation =
-                nftables::generation().ok().filter(|after| Some(*after) == before.map(|b| b.wrapping_add(1)));
-        }
-        Ok(())
+        self.monitor.change(nftables::apply(&text)).await.inspect_err(|_| self.applied = None)
     }
 }
