@@ -79,8 +79,12 @@ impl Traffic {
         let current = (!found.is_empty()).then(|| journal.read()).and_then(|result| {
             result.inspect_err(|error| tracing::warn!(%error, "failed to read the journal")).ok()
         });
-        let is_saved = current.is_none();
-        let mut saved = current.map_or_else(|| saved::read(&config.saved), Ok).unwrap_or_else(|error| {
+        let mut is_saved = current.is_none();
+        // Changes that a crash has left are merged at once: the file still has the TLS keys that they delete.
+        let read = || {
+            saved::read(&config.saved).inspect(|_| is_saved = !saved::changes_path(&config.saved).exists())
+        };
+        let mut saved = current.map_or_else(read, Ok).unwrap_or_else(|error| {
             tracing::warn!(%error, "DNS and the Ingress wait for a server: {} is unusable", config.saved.display());
             Default::default()
         });

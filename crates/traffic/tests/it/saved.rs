@@ -57,6 +57,23 @@ fn a_change_of_a_large_configuration_is_appended_and_merged_at_the_shutdown() {
 }
 
 #[test]
+fn changes_that_a_power_cut_has_left_are_merged_without_a_server() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let node = Node::new();
+    let [file, changes] = ["data/traffic.json", "data/traffic.json.changes"].map(|it| node.path(it));
+    let configuration = r#"{"sections":{"node":{"deleted":1}},"listeners":[]}"#;
+    std::fs::write(&file, format!(r#"{{"format":1,"id":7,"configuration":{configuration}}}"#)).unwrap();
+    let lines =
+        [r#"{"format":1,"after":7}"#, r#"["node",[["deleted",null],["added",2]]]"#, r#"["node",[["torn"#];
+    std::fs::write(&changes, lines.join("\n")).unwrap();
+    node.start().stop();
+    let text = std::fs::read_to_string(&file).unwrap();
+    assert!(text.contains(r#""node":{"added":2}"#) && !changes.exists(), "{text}");
+}
+
+#[test]
 fn format_1_is_served() {
     if !prerequisites::has_root() {
         return;
