@@ -78,7 +78,8 @@ impl Postings {
 
     /// Records the newest change.
     pub(super) fn add_newest(&mut self, change: &Change<'_>) {
-        for term in change.after.iter().filter(|term| !change.before.contains(term)) {
+        // The previous version may have been readable when it was indexed, so the key may lack `ANY`.
+        for term in change.after.iter().filter(|term| **term == Term::ANY || !change.before.contains(term)) {
             self.add_current(*term, change.key);
         }
         for term in change.lost() {

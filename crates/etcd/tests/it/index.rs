@@ -2,7 +2,7 @@
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -205,6 +205,27 @@ fn an_index_agrees_with_a_scan() {
         events += watchers.len();
     }
     assert!(lists > 1000 && events > 100, "{lists} {events}");
+}
+
+#[test]
+fn a_change_is_found_that_happened_while_no_version_could_be_decrypted() {
+    let mut world = Indexed::open(Config::default());
+    world.put("/a/0", "p");
+    let (keys, has_key) = (KeyRange::prefix(PREFIX), Arc::new(AtomicBool::new(true)));
+    let is_readable = Arc::clone(&has_key);
+    let (index, follower) = Index::new(world.store.clone(), keys.clone(), move |kv, terms| {
+        let is_readable = is_readable.load(Ordering::Relaxed);
+        terms.extend(text(kv).chars().map(|letter| if is_readable { term(letter) } else { Term::ANY }));
+    });
+    let mut followed = Followed { index, follower: Some(Box::pin(follower)), versions_read: Arc::default() };
+    followed.catch_up();
+    has_key.store(false, Ordering::Relaxed);
+    world.put("/a/0", "q");
+    followed.catch_up();
+    has_key.store(true, Ordering::Relaxed);
+    let has = |kv: &KeyValue| may_have(kv, 'q');
+    let found = followed.ask(async |index| index.select(&[term('q')], (&keys, 0, 0), has).await);
+    assert_eq!(found.unwrap().kvs.len(), 1);
 }
 
 /// A distinct letter for each number.
