@@ -40,6 +40,7 @@ pub(super) struct Read {
 }
 
 struct Round {
+    /// The prefix of its requests' contexts.
     context: Vec<u8>,
     reads: Vec<Read>,
     retry: Duration,
@@ -57,6 +58,7 @@ pub(super) struct Reads {
     /// Reads for which leadership is confirmed. They wait only for their index.
     known: Vec<Read>,
     rounds: u64,
+    requests: u64,
 }
 
 impl Reads {
@@ -87,7 +89,10 @@ impl Reads {
         }
         let round = self.round.as_mut().filter(|round| round.retry <= now || round.recipient != recipient)?;
         (round.retry, round.recipient) = (now.saturating_add(retry_after), recipient);
-        Some(round.context.clone())
+        // The leader matches acknowledgements by context. If a retry had the same one, a late acknowledgement of the
+        // first request would confirm the retry, and with it every read that is queued before it.
+        self.requests += 1;
+        Some([&round.context[..], &self.requests.to_le_bytes()].concat())
     }
 
     /// Whether the round in progress was sent to another recipient.
@@ -97,7 +102,7 @@ impl Reads {
 
     /// Handles a read index response: `index` covers everything acknowledged before the round started.
     pub(super) fn on_read_index(&mut self, context: &[u8], index: u64) {
-        if let Some(round) = self.round.take_if(|round| round.context == context) {
+        if let Some(round) = self.round.take_if(|round| context.starts_with(&round.context)) {
             self.known
                 .extend(round.reads.into_iter().map(|read| Read { after: read.after.max(index), ..read }));
         }
@@ -116,5 +121,27 @@ impl Reads {
         let round = self.round.as_mut().map(|round| &mut round.reads);
         let lists = [&mut self.waiting, &mut self.known].into_iter().chain(round);
         lists.flat_map(|list| list.extract_if(.., |read| gone(read)).collect::<Vec<_>>()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_request_has_its_own_context_and_any_ends_the_round() {
+        let (mut reads, now) = (Reads::default(), Duration::ZERO);
+        let ask = |reads: &mut Reads, term| {
+            let caller = Caller { reply: ReplyTo::Discard, deadline: now, cost: 0 };
+            reads.confirm(Read { caller, reply: Ok(Reply::Done(0)), after: 0, term: 0 });
+            reads.ask(7, (1, term), now, Duration::MAX).unwrap()
+        };
+        let (first, retry) = (ask(&mut reads, 1), ask(&mut reads, 2));
+        assert_ne!(first, retry);
+        reads.on_read_index(&first, 5);
+        assert_eq!(reads.release(5).len(), 1);
+        ask(&mut reads, 2);
+        reads.on_read_index(&retry, 5);
+        assert!(reads.release(5).is_empty(), "that is the response of an earlier round");
     }
 }
