@@ -11,6 +11,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use raft::StateRole;
+use tokio::net::{TcpStream, lookup_host};
 
 use super::replica::Replica;
 
@@ -32,10 +33,15 @@ pub(super) fn silence_before_probe(heartbeat: Duration) -> Duration {
 }
 
 /// Whether every address refuses connections, or does not respond within one and a half heartbeats. An error of this
-/// machine, such as a lack of file descriptors, proves nothing.
-pub(super) async fn is_down(addresses: Vec<(String, u16)>, heartbeat: Duration) -> bool {
-    let fails = |(host, port): (String, u16)| async move {
-        match tokio::time::timeout(heartbeat * 3 / 2, linux::tcp::connect(&host, port)).await {
+/// machine, such as a lack of file descriptors or a slow DNS lookup, proves nothing.
+pub(super) async fn is_down(hosts: Vec<(String, u16)>, heartbeat: Duration) -> bool {
+    let mut addresses = Vec::new();
+    for host in hosts {
+        let Ok(found) = lookup_host(host).await else { return false };
+        addresses.extend(found);
+    }
+    let fails = |address| async move {
+        match tokio::time::timeout(heartbeat * 3 / 2, TcpStream::connect(address)).await {
             Ok(Ok(_)) => false,
             Ok(Err(error)) => {
                 matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::HostUnreachable)
@@ -76,5 +82,25 @@ impl Replica {
             failover.next_campaign = Some(now.saturating_add(self.config.heartbeat * others));
         }
         self.campaign(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_lookup_does_not_count_against_the_leader() {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let hosts = vec![("localhost".to_owned(), listener.local_addr().unwrap().port())];
+        let heartbeat = Duration::from_millis(100);
+        // The lookup waits for this thread.
+        runtime.spawn_blocking(move || std::thread::sleep(heartbeat * 3));
+        assert!(!runtime.block_on(is_down(hosts, heartbeat)));
     }
 }

@@ -25,6 +25,7 @@ use hyper_util::server::conn::auto;
 use shedding::{Pool, Share, Stream, Usage};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -110,21 +111,24 @@ impl Wire {
         Wire { origins: Some(spawn_blocking), ..self }
     }
 
-    /// Sends the messages from `outgoing`, until `shutdown`.
+    /// Sends the messages from `outgoing`, until `shutdown`. Snapshots are read from the disk while they are sent, so
+    /// they stay on the caller's runtime, even if the returned future runs on the urgent one.
     #[inline(never)]
     pub fn send(
         self,
         outgoing: mpsc::UnboundedReceiver<OutgoingMessage>,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        Box::pin(self.distribute(outgoing, shutdown))
+        Box::pin(self.distribute(outgoing, Handle::try_current().ok(), shutdown))
     }
 
     async fn distribute(
         self,
         mut outgoing: mpsc::UnboundedReceiver<OutgoingMessage>,
+        for_snapshots: Option<Handle>,
         shutdown: CancellationToken,
     ) {
+        let for_snapshots = for_snapshots.unwrap_or_else(Handle::current);
         let mut others: BTreeMap<u64, mpsc::Sender<Vec<u8>>> = BTreeMap::new();
         loop {
             let next = tokio::select! {
@@ -135,7 +139,7 @@ impl Wire {
             let Some(OutgoingMessage { to, message, snapshot }) = next else { return };
             if let Some(transfer) = snapshot {
                 let wire = self.clone();
-                tokio::spawn(async move {
+                for_snapshots.spawn(async move {
                     let sent = wire.send_snapshot(to, message, transfer).await;
                     if let Err(error) = &sent {
                         tracing::warn!(to = format!("{to:x}"), %error, "sending a snapshot failed");
@@ -692,4 +696,32 @@ async fn request_id(
     let body = http_body_util::Limited::new(body, 1 << 10).collect().await?.to_bytes();
     let message = String::from_utf8_lossy(&body);
     if head.status.is_success() { Ok(u64::from_str_radix(&message, 16)?) } else { Err(message.into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Config, Replica, Start};
+    use super::*;
+    use crate::disk::SimDisk;
+    use crate::mvcc::View;
+
+    #[test]
+    fn a_snapshot_is_sent_on_the_callers_runtime() {
+        let member =
+            Member { id: 1, name: "m".into(), peer_urls: vec!["http://m".into()], ..Member::default() };
+        let raft = Config { start: Start::Bootstrap(vec![member.clone()]), ..Config::default() };
+        let config = crate::Config { cluster_id: 7, member, ..crate::Config::default() };
+        let (store, replica) = Replica::open(config, raft, Arc::new(SimDisk::seeded(1)), drop).unwrap();
+        let snapshot = Some(Transfer::new(&replica.shared, View::clone(&store.view()), Default::default()));
+        let (sender, outgoing) = mpsc::unbounded_channel();
+        assert!(sender.send(OutgoingMessage { to: 2, message: Vec::new(), snapshot }).is_ok());
+        drop(sender);
+        let [ordinary, urgent] =
+            [(); 2].map(|()| tokio::runtime::Builder::new_current_thread().build().unwrap());
+        let entered = ordinary.enter();
+        let sending = Wire::new(store, replica.mailbox(), None).send(outgoing, CancellationToken::new());
+        drop(entered);
+        urgent.block_on(sending);
+        assert_eq!(ordinary.metrics().num_alive_tasks(), 1);
+    }
 }
