@@ -125,6 +125,20 @@ fn heartbeats_wait_for_no_ordinary_task() {
 }
 
 #[test]
+fn a_large_body_is_not_parsed_on_the_urgent_runtime() {
+    let server = Server::start();
+    let node = server.connect();
+    assert_eq!(server.run(server.renew(&node, "node", 1)).status(), 200);
+    let patch = json!({"metadata": {"annotations": {"a": "x".repeat(100 << 10)}}}).to_string();
+    let large = server.send(&node, "node", "PATCH /api/v1/nodes/a/status", patch);
+    for number in 2..=20 {
+        assert_eq!(server.while_busy(server.renew(&node, "node", number)).status(), 200);
+    }
+    assert!(!large.is_finished());
+    assert_eq!(server.run(large).status(), 200);
+}
+
+#[test]
 fn an_ordinary_user_cannot_send_a_heartbeat() {
     let server = Server::start();
     let (node, shared, own) = (server.connect(), server.connect(), server.connect());

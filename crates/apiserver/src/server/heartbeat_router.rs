@@ -7,9 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use http::{Request, Response, Version};
+use http_body::Body;
 use http_plumbing::server::StreamExecutor;
 
 use crate::flowcontrol::Heartbeat;
+
+/// A larger body stays in the ordinary lane, because all other heartbeats would wait while it is parsed. A Node's
+/// status with its fifty images is smaller.
+const MAX_BODY_BYTES: u64 = 64 << 10;
 
 pub(super) struct HeartbeatRouter {
     executor: StreamExecutor,
@@ -26,12 +31,13 @@ impl HeartbeatRouter {
     }
 
     /// Call it from hyper's service, for each request.
-    pub(super) fn route<B>(self: &Arc<Self>, request: &Request<B>) -> Option<Candidate> {
+    pub(super) fn route<B: Body>(self: &Arc<Self>, request: &Request<B>) -> Option<Candidate> {
         let shape = Heartbeat::shape_of(request.method(), request.uri().path())?;
         if request.version() != Version::HTTP_2 {
             return None;
         }
-        if !self.is_demoted[shape as usize].load(Relaxed) {
+        let is_small = request.body().size_hint().upper().is_some_and(|bytes| bytes <= MAX_BODY_BYTES);
+        if is_small && !self.is_demoted[shape as usize].load(Relaxed) {
             self.executor.mark_urgent();
         }
         Some(Candidate(self.clone(), shape))

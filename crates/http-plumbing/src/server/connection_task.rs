@@ -3,7 +3,7 @@
 //! With a task per stream, an event for a hundred watches of one connection wakes a hundred tasks, on any
 //! thread, and each wakes the connection again. Here it wakes one task, once. That task takes a turn: it
 //! polls every ready stream, then the connection, and then flushes all output together. A stream's
-//! computation delays the other streams, so long work must be spawned. A turn is limited to a [`TIME_SLICE`]
+//! computation delays the other streams, so long work must be spawned. A turn is limited to a slice
 //! of time; otherwise a client with a thousand requests in flight would get a thousand times the share of a
 //! client with one.
 
@@ -11,28 +11,24 @@ use std::{
     future::Future,
     pin::Pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     task::{Context, Poll, Wake, Waker},
-    time::Duration,
 };
 
-use futures::{Stream, stream::FuturesUnordered, task::AtomicWaker};
+use futures::task::AtomicWaker;
 use tokio::{
     io::{self, AsyncRead, AsyncWrite},
     runtime::Handle,
-    time::Instant,
 };
 
-use super::stream_executor::Work;
+use super::sliced_streams::{SlicedStreams, wake_after_io};
 use super::urgent_lane::{LaneOpener, SharedConnection, UrgentLane};
 use super::{BoxError, CoalescingStream, StreamExecutor};
 
 /// After this many rounds in one turn, the task flushes and yields the thread.
 pub(super) const MAX_ROUNDS: usize = 8;
-/// The time limit of a turn. The remaining streams run first in the next turn.
-const TIME_SLICE: Duration = Duration::from_millis(2);
 
 /// A waker that flags one part (the connection, the streams or shutdown) as ready. During a turn the task
 /// checks the flags itself, so it is not woken.
@@ -47,38 +43,6 @@ pub(super) struct ReadyFlag {
 struct Task {
     in_turn: AtomicBool,
     waker: AtomicWaker,
-    /// The deadline of the current turn.
-    end: Mutex<Option<Instant>>,
-}
-
-impl Task {
-    fn begin_turn(&self) {
-        self.in_turn.store(true, SeqCst);
-        *self.end.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now() + TIME_SLICE);
-    }
-
-    fn is_late(&self) -> bool {
-        self.end.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|end| Instant::now() >= end)
-    }
-}
-
-/// A stream in the `FuturesUnordered`. That set returns only when a future is ready, so the stream that
-/// exhausts the turn reports itself ready and returns its unfinished work.
-struct TimeSlicedStream {
-    work: Option<Work>,
-    task: Arc<Task>,
-}
-
-impl Future for TimeSlicedStream {
-    type Output = Option<Work>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Work>> {
-        match self.work.as_mut().map(|work| work.as_mut().poll(cx)) {
-            None | Some(Poll::Ready(())) => Poll::Ready(None),
-            Some(Poll::Pending) if self.task.is_late() => Poll::Ready(self.work.take()),
-            Some(Poll::Pending) => Poll::Pending,
-        }
-    }
 }
 
 impl Wake for ReadyFlag {
@@ -112,7 +76,7 @@ impl ReadyFlag {
 /// [`StreamExecutor`] as its executor.
 pub struct ConnectionTask<C, S> {
     shared: Arc<SharedConnection<C, S>>,
-    streams: FuturesUnordered<TimeSlicedStream>,
+    streams: SlicedStreams,
     task: Arc<Task>,
     connection_bell: Arc<ReadyFlag>,
     streams_bell: Arc<ReadyFlag>,
@@ -132,7 +96,7 @@ where
         let (connection_bell, streams_bell) = (ReadyFlag::new(&task), ReadyFlag::new(&task));
         Self {
             shared: SharedConnection::new(connection, wire, begun, &connection_bell, &streams_bell),
-            streams: FuturesUnordered::new(),
+            streams: SlicedStreams::default(),
             connection_bell,
             streams_bell,
             task,
@@ -182,34 +146,18 @@ where
         .await
     }
 
-    fn add(&mut self, work: Work) {
-        self.streams.push(TimeSlicedStream { work: Some(work), task: self.task.clone() });
-    }
-
-    /// Polls the ready streams. Returns whether the time slice ran out first.
-    fn run_streams(&mut self, waker: &Waker) -> bool {
-        let cx = &mut Context::from_waker(waker);
-        while let Poll::Ready(Some(left)) = Pin::new(&mut self.streams).poll_next(cx) {
-            if let Some(work) = left {
-                self.add(work);
-            }
-            if !self.streams.is_empty() && self.task.is_late() {
-                self.streams_bell.rung.store(true, SeqCst);
-                return true;
-            }
-        }
-        false
-    }
-
     /// Runs one turn. Returns whether the time slice ran out before the work did.
     fn turn(&mut self, connection_waker: &Waker) -> bool {
         let streams_waker = Waker::from(self.streams_bell.clone());
         for _ in 0..MAX_ROUNDS {
             let is_late = self.streams_bell.take_ring() && {
                 let begun = std::mem::take(&mut self.shared.begun.lock().ordinary);
-                begun.into_iter().for_each(|stream| self.add(stream));
-                self.run_streams(&streams_waker)
+                begun.into_iter().for_each(|stream| self.streams.add(stream));
+                self.streams.run(&mut Context::from_waker(&streams_waker))
             };
+            if is_late {
+                self.streams_bell.rung.store(true, SeqCst);
+            }
             if self.connection_bell.take_ring() {
                 self.ended = self.shared.with_connection(|connection| {
                     self.shared.poll_connection(connection, connection_waker);
@@ -237,7 +185,8 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         this.task.waker.register(cx.waker());
-        this.task.begin_turn();
+        this.task.in_turn.store(true, SeqCst);
+        this.streams.begin_turn();
         let waker = Waker::from(this.connection_bell.clone());
         let mut is_late = false;
         if this.ended.is_none() {
@@ -264,9 +213,7 @@ where
             return Poll::Ready(ended);
         }
         if is_late {
-            // `yield_now` wakes the task only after the runtime has polled for I/O. An immediate wake would
-            // delay that poll by sixty turns.
-            let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
+            wake_after_io(cx);
         } else if this.streams_bell.rings() || this.connection_bell.rings() {
             // A part became ready too late for this turn, or the turn ran out of rounds.
             cx.waker().wake_by_ref();
@@ -277,9 +224,12 @@ where
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use futures::FutureExt as _;
     use hyper::rt::Executor as _;
 
+    use super::super::sliced_streams::TIME_SLICE;
     use super::*;
 
     /// Half of the streams finish after their work, as reads do; the others then wait, as writes do.
@@ -307,6 +257,29 @@ mod tests {
         assert_eq!(turns.streams.len(), 4);
         drop(waiting);
         assert!(futures::poll!(&mut turns).is_pending());
-        assert!(turns.streams.is_empty(), "those that were interrupted are still woken");
+        assert_eq!(turns.streams.len(), 0, "those that were interrupted are still woken");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_urgent_lane_lets_other_tasks_run() {
+        let (begun, (ours, _theirs)) = (StreamExecutor::default(), tokio::io::duplex(1));
+        let mut turns =
+            ConnectionTask::new(std::future::pending(), CoalescingStream::new(ours), begun.clone())
+                .with_urgent_runtime(Some(Handle::current()), |_, _| Ok(()));
+        begun.open_urgent_lane();
+        assert!(futures::poll!(&mut turns).is_pending());
+        let (done, mut order) = tokio::sync::mpsc::unbounded_channel();
+        for number in 0..8 {
+            let done = done.clone();
+            begun.mark_urgent();
+            begun.execute(async move {
+                let _ = tokio::time::advance(TIME_SLICE / 2).now_or_never();
+                done.send(number).unwrap();
+            });
+        }
+        tokio::spawn(async move { done.send(100).unwrap() });
+        for expected in [0, 1, 100, 2, 3, 4, 5, 6, 7] {
+            assert_eq!(order.recv().await, Some(expected));
+        }
     }
 }

@@ -12,6 +12,7 @@ mod connection_task;
 mod head;
 mod pool;
 mod read_ahead;
+mod sliced_streams;
 mod stream_executor;
 mod urgent_lane;
 

@@ -18,7 +18,7 @@ use std::{
     task::{Context, Poll, Wake as _, Waker},
 };
 
-use futures::{StreamExt as _, stream::FuturesUnordered, task::AtomicWaker};
+use futures::task::AtomicWaker;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     runtime::Handle,
@@ -26,7 +26,8 @@ use tokio::{
 };
 
 use super::connection_task::{MAX_ROUNDS, ReadyFlag};
-use super::stream_executor::{LaneState, Work};
+use super::sliced_streams::{SlicedStreams, wake_after_io};
+use super::stream_executor::LaneState;
 use super::{BoxError, CoalescingStream, StreamExecutor};
 
 /// What the two tasks of a connection share.
@@ -119,18 +120,22 @@ where
         !connection.has_ended
     }
 
-    fn urgent_turn(&self, streams: &mut FuturesUnordered<Work>, cx: &mut Context<'_>) {
+    fn urgent_turn(&self, streams: &mut SlicedStreams, cx: &mut Context<'_>) {
         self.urgent_task.register(cx.waker());
         let (bell, waker) = (&self.connection_bell, Waker::from(self.connection_bell.clone()));
         bell.is_watched.store(true, SeqCst);
+        streams.begin_turn();
+        let mut is_late = false;
         let is_done = (0..MAX_ROUNDS).any(|_| {
             let begun = std::mem::take(&mut self.begun.lock().urgent);
-            streams.extend(begun);
-            while let Poll::Ready(Some(())) = streams.poll_next_unpin(cx) {}
-            !self.exchange_frames(&waker) || (!bell.rings() && self.begun.lock().urgent.is_empty())
+            begun.into_iter().for_each(|stream| streams.add(stream));
+            is_late = streams.run(cx);
+            !self.exchange_frames(&waker) || is_late || (!bell.rings() && self.begun.lock().urgent.is_empty())
         });
         bell.is_watched.store(false, SeqCst);
-        if !is_done {
+        if is_late {
+            wake_after_io(cx);
+        } else if !is_done {
             cx.waker().wake_by_ref();
         } else if bell.rings() {
             bell.wake_by_ref();
@@ -188,7 +193,7 @@ where
     {
         let spawn = |shared: Arc<SharedConnection<C, S>>, runtime: &Handle| {
             UrgentLane(runtime.spawn(async move {
-                let (mut streams, _guard) = (FuturesUnordered::new(), CloseOnPanic(&shared));
+                let (mut streams, _guard) = (SlicedStreams::default(), CloseOnPanic(&shared));
                 shared.wire.set_reader(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await);
                 poll_fn(|cx| {
                     shared.urgent_turn(&mut streams, cx);
