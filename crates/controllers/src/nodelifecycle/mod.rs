@@ -36,7 +36,8 @@ use tracker::{Tracker, ZoneCounts};
 const WORKERS: usize = 8;
 const MARGIN: Duration = Duration::from_millis(1);
 const NODE_LEASES: &str = "kube-node-lease";
-const CONTROL_PLANE_LEASES: &str = "kube-system";
+/// The controller manager's Lease. An add-on's in that namespace would fall silent with its node.
+const OWN_LEASE: (&str, &str) = ("kube-system", "kube-controller-manager");
 
 const ZONE_HEALTH: Metric =
     Metric::gauge("node_collector_zone_health", "Percentage of ready nodes per zone.");
@@ -211,7 +212,7 @@ impl Controller {
             && before != renewed
         {
             let own_interval =
-                (namespace(lease) == CONTROL_PLANE_LEASES).then(|| renewed.duration_since(before));
+                ((namespace(lease), name(lease)) == OWN_LEASE).then(|| renewed.duration_since(before));
             if tracker.stalls.record_renewal(own_interval, now) {
                 tracing::warn!(
                     "no Lease was seen to change for a while; nodes get more time to renew theirs"

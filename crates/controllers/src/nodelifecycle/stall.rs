@@ -1,18 +1,18 @@
 //! Tells a node's silence from the control plane's. Pure.
 //!
 //! While the API server or its store is stalled, rejects writes, or is paused, no node can renew its Lease. The
-//! control plane renews its own Leases every few seconds, so a time in which no Lease at all changes shows a stall,
+//! controller manager renews its Lease every few seconds, so a time in which no Lease at all changes shows a stall,
 //! without a request. No node is marked until the nodes have had time to renew again.
 
 use jiff::{SignedDuration, Timestamp};
 
-/// Kubelets, leaders and API servers renew every ten seconds or more often.
+/// Kubelets and leaders renew every ten seconds or more often.
 const MIN_STALL: SignedDuration = SignedDuration::from_secs(15);
 
 pub(super) struct StallDetector {
     grace: SignedDuration,
     last_renewal: Timestamp,
-    /// The control plane has a Lease that it renews often. Without one, silence proves no stall.
+    /// The controller manager renews its Lease often. Without leader election, silence proves no stall.
     has_pulse: bool,
     /// The last moment of the last stall.
     stalled: Option<Timestamp>,
@@ -49,8 +49,8 @@ impl StallDetector {
         self.resumed = now;
     }
 
-    /// Records the renewal of any Lease. `own_interval` is the time since the one before, if the Lease is the control
-    /// plane's. Returns whether a stall has ended.
+    /// Records the renewal of any Lease. `own_interval` is the time since the one before, if the Lease is the
+    /// controller manager's. Returns whether a stall has ended.
     pub(super) fn record_renewal(&mut self, own_interval: Option<SignedDuration>, now: Timestamp) -> bool {
         let was_stalled = self.is_stalled(now);
         if was_stalled {

@@ -109,7 +109,7 @@ fn ready_node(name: &str) -> Value {
 /// Nodes `n0`, `n1` and so on with their Leases, and the controller manager's Lease.
 async fn with_leased_nodes(count: usize) -> World {
     let fake = FakeServer::default();
-    fake.put("leases", json!({"metadata": {"name": "leader", "namespace": "kube-system"}}));
+    fake.put("leases", json!({"metadata": {"name": "kube-controller-manager", "namespace": "kube-system"}}));
     for name in (0..count).map(|number| format!("n{number}")) {
         fake.put("nodes", ready_node(&name));
         fake.put("leases", json!({"metadata": {"name": name, "namespace": "kube-node-lease"}}));
@@ -122,7 +122,7 @@ async fn renew_for(world: &World, seconds: u64, nodes: Range<usize>) {
     for _ in 0..seconds / 10 {
         let spec = json!({"renewTime": world.clock.now().strftime("%FT%T.000000Z").to_string()});
         let renew = |lease: &mut Value| lease["spec"] = spec.clone();
-        world.fake.edit("leases", "kube-system", "leader", renew);
+        world.fake.edit("leases", "kube-system", "kube-controller-manager", renew);
         for number in nodes.clone() {
             world.fake.edit("leases", "kube-node-lease", &format!("n{number}"), renew);
         }
@@ -145,6 +145,20 @@ async fn a_dead_node_is_marked_after_its_grace_period() {
     assert_eq!(ever_marked(&world), [""; 0]);
     renew_for(&world, 20, 0..2).await;
     assert_eq!(ever_marked(&world), ["n2"]);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_leader_election_the_last_node_is_marked_although_its_add_on_falls_silent_too() {
+    let world = with_leased_nodes(1).await;
+    world.fake.put("leases", json!({"metadata": {"name": "add-on", "namespace": "kube-system"}}));
+    for second in 0..5 {
+        let spec = json!({"renewTime": format!("2023-11-14T22:13:2{second}.000000Z")});
+        world.fake.edit("leases", "kube-system", "add-on", |lease| lease["spec"] = spec);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(ever_marked(&world), ["n0"]);
     world.stop().await;
 }
 
