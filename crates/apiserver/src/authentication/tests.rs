@@ -587,6 +587,10 @@ fn each_of_many_certificates_is_verified_once() {
     let user = |chain| verifier.authenticate(chain, now()).unwrap().unwrap();
     let users: Vec<_> = chains.iter().map(user).collect();
     assert!(chains.iter().zip(&users).all(|(chain, first)| Arc::ptr_eq(&user(chain), first)));
+    // What a client adds to its chain is verified again, and takes no memory in the cache.
+    let padded: Arc<[Vec<u8>]> = Arc::from([chains[1][0].clone(), chains[2][0].clone()]);
+    assert!(!Arc::ptr_eq(&verifier.authenticate(&padded, now()).unwrap().unwrap(), &users[1]));
+    assert_eq!(Arc::strong_count(&padded), 1);
     // Another certificate with a cached signature is verified, and fails.
     let mut changed = chains[0][0].clone();
     let name = memchr::memmem::find(&changed, b"node").unwrap();

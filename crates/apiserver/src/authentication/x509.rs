@@ -35,7 +35,8 @@ type LeafEnd = [u8; 16];
 
 /// A verified chain and its user.
 struct VerifiedChain {
-    chain: Arc<[Vec<u8>]>,
+    /// The chain itself is not kept, because a client can pad it with tens of kilobytes that no CA has signed.
+    digest: [u8; 32],
     until: Timestamp,
     user: Arc<UserInfo>,
 }
@@ -115,9 +116,10 @@ impl Verifier {
     ) -> Result<Option<Arc<UserInfo>>, String> {
         let Some((leaf, intermediates)) = chain.split_first() else { return Ok(None) };
         let (trust, key) = (self.trust.load(), leaf.last_chunk().copied().unwrap_or_default());
+        let digest = chain_digest(chain);
         if let Some(known) = trust.known.read().unwrap_or_else(PoisonError::into_inner).entries.get(&key)
             && now < known.until
-            && known.chain == *chain
+            && known.digest == digest
         {
             return Ok(Some(known.user.clone()));
         }
@@ -141,7 +143,7 @@ impl Verifier {
         let ends = intermediates.iter().filter_map(|der| end_of(der.as_ref())).chain(ends);
         let until = ends.fold(not_after.min(now + CACHE_TTL), Ord::min);
         let mut known = trust.known.write().unwrap_or_else(PoisonError::into_inner);
-        let verified = VerifiedChain { chain: chain.clone(), until, user: user.clone() };
+        let verified = VerifiedChain { digest, until, user: user.clone() };
         known.insert(key, verified, |known| now < known.until);
         Ok(Some(user))
     }
@@ -184,6 +186,11 @@ impl Verifier {
         let mut family = exposition::Samples::histogram(out, name, help);
         self.left.lock().unwrap_or_else(PoisonError::into_inner).write(&LIFETIME_BUCKETS, &[], &mut family);
     }
+}
+
+fn chain_digest(chain: &[Vec<u8>]) -> [u8; 32] {
+    let add = |hasher: Sha256, der: &Vec<u8>| hasher.chain_update(der.len().to_le_bytes()).chain_update(der);
+    chain.iter().fold(Sha256::new(), add).finalize().into()
 }
 
 /// A certificate's `notAfter`, if it is valid now.
