@@ -74,6 +74,11 @@ impl Window {
         Some(ahead[found?])
     }
 
+    /// Moves the window past all nodes that the cursor has visited.
+    pub fn advance_to(&mut self, cursor: Cursor) {
+        self.first = cursor.position;
+    }
+
     pub fn advance(&mut self) {
         self.first = (self.first + STEP) % self.nodes.len().max(1);
     }

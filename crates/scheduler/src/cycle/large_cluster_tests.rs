@@ -155,6 +155,21 @@ fn a_workload_spreads_beyond_its_sample_and_fills_the_last_node() {
     assert_eq!(deploy(&mut cluster(NODES), NODES + 1, "2").len(), NODES);
 }
 
+/// As upstream, whose next search begins where the last one has stopped.
+#[test]
+fn extenders_are_offered_other_nodes_in_each_attempt() {
+    let mut trial = cluster(NODES);
+    let pod = trial.pod(pod(0, 0));
+    for _ in 0..2 {
+        let mut offered = BTreeSet::new();
+        for _ in 0..NODES.div_ceil(num_feasible_nodes_to_find(NODES, 0)) {
+            let feasible = trial.decider.feasible(&pod, &mut trial.cluster, &trial.profile).ok().unwrap();
+            offered.extend(feasible.nodes().iter().copied());
+        }
+        assert_eq!(offered.len(), NODES);
+    }
+}
+
 #[test]
 fn a_given_percentage_of_nodes_is_scored() {
     let mut trial = cluster(1_200);

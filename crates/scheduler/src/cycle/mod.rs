@@ -234,8 +234,11 @@ fn find_with(
             Err(rejection) => refused.add(id, &rejection),
         }
     }
-    ranking.fitting.advance();
-    // Without `tie`, extenders may still reject all of these nodes.
+    // Without `tie`, extenders may still reject all of these nodes. The next attempt then needs other ones.
+    match tie {
+        Some(_) => ranking.fitting.advance(),
+        None => ranking.fitting.advance_to(cursor),
+    }
     if nodes.is_empty() || tie.is_none() {
         if nodes.len() < limit {
             ranking.complete(pod, cluster);
