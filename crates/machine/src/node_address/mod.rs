@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use linux::netlink::RouteWatch;
+use linux::netlink::{Route, RouteWatch};
 
 use crate::data_dir::Directory;
 use crate::ip::dual_stack::NodeIps;
@@ -172,12 +172,42 @@ pub async fn moved(directory: &Directory, settings: &Settings) -> IpAddr {
         if let Ok(watch) = RouteWatch::open(settings.ranges.has_ipv6())
             && next().is_none()
         {
-            watch.changed().await;
+            watch.changed_except(|route, _| leads_to_other_node(settings.ranges, route)).await;
             continue;
         }
         tokio::time::sleep(SETTLE_TIME).await;
         if let Some(new) = next() {
             return new;
+        }
+    }
+}
+
+/// Each node that joins adds such a route, and reading all routes for each would take quadratic time.
+fn leads_to_other_node(ranges: Ranges, route: Route) -> bool {
+    route.gateway.is_some() && ranges.pods.iter().any(|pods| pods.network().contains(&route.destination))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_to_other_nodes_cause_no_check_of_the_address() {
+        let ranges = crate::ip::ranges::plan(None, None, &[]).unwrap();
+        for (destination, gateway, expected) in [
+            ("10.244.7.0/24", Some("192.0.2.7"), true),
+            ("10.244.0.0/24", None, false),
+            ("192.0.2.0/24", None, false),
+            ("0.0.0.0/0", Some("192.0.2.1"), false),
+        ] {
+            let route = Route {
+                destination: destination.parse().unwrap(),
+                gateway: gateway.map(|gateway| gateway.parse().unwrap()),
+                index: None,
+                source: None,
+                metric: 0,
+            };
+            assert_eq!(leads_to_other_node(ranges, route), expected, "{destination}");
         }
     }
 }
