@@ -17,6 +17,10 @@ use crate::registry::deletion::MAX_CONCURRENT_DELETIONS;
 use crate::state::scope::Scope;
 use crate::{negotiation, storage, strategy};
 
+/// How many objects of a collection are marked as terminating at once. Each causes further requests by a kubelet or
+/// a controller, and those would queue for seconds if the marking ran far ahead of them.
+const MAX_CONCURRENT_TERMINATIONS: usize = 4;
+
 pub(super) async fn delete(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = call.output()?;
     let options = options(call, body).await?;
@@ -43,13 +47,19 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     warn_of_orphans(call, &options);
     let found = list::find(call, &list_options).await?;
     let (mut waiting, mut running, mut refusal) = (found.items.iter(), FuturesUnordered::new(), None);
+    let mut width = MAX_CONCURRENT_DELETIONS;
     loop {
         // After an error, start no more deletions, but finish those in progress: a half-done one would leak
         // its allocations.
-        let room = if refusal.is_none() { MAX_CONCURRENT_DELETIONS - running.len() } else { 0 };
+        let room = if refusal.is_none() { width.saturating_sub(running.len()) } else { 0 };
         running.extend(waiting.by_ref().take(room).map(|kv| delete_found(call, &options, kv)));
         let Some(done) = running.next().await else { break };
-        refusal = refusal.or(done.err());
+        match done {
+            Ok(is_gone) => {
+                width = if is_gone { MAX_CONCURRENT_DELETIONS } else { MAX_CONCURRENT_TERMINATIONS }
+            }
+            Err(status) => refusal = refusal.or(Some(status)),
+        }
     }
     drop(running);
     if let Some(status) = refusal {
@@ -59,13 +69,13 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     list::respond(call, shape, output, found)
 }
 
-/// Deletes a listed object, ignoring NotFound.
-async fn delete_found(call: &Call<'_>, options: &DeleteOptions, kv: &KeyValue) -> Result<(), Status> {
+/// Deletes a listed object, ignoring NotFound. Returns false if it stays for a grace period or a finalizer.
+async fn delete_found(call: &Call<'_>, options: &DeleteOptions, kv: &KeyValue) -> Result<bool, Status> {
     let (namespace, name) = storage::name_in(call.resource, &kv.key);
     let scope = Scope { namespace, ..call.scope_of(name) };
     match scope.delete(options).await {
-        Err(status) if !status.is_not_found() => Err(status),
-        _ => Ok(()),
+        Err(status) if status.is_not_found() => Ok(true),
+        deleted => deleted.map(|(_, is_gone)| is_gone),
     }
 }
 
