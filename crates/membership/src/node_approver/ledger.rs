@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use api::core::v1::ConfigMap;
 use api::meta::v1::ObjectMeta;
 use client::{Client, Kind as _, ListParams};
@@ -93,6 +93,25 @@ impl Ledger {
     }
 
     pub async fn refresh(&mut self, client: &Client) -> Result<()> {
+        self.read_head(client).await?;
+        while let Some(name) = self.head.segments.get(self.archive.segments.len()).cloned() {
+            let map = optional(client.get::<ConfigMap>(NAMESPACE, &name).await);
+            match map.with_context(|| format!("reading the ConfigMap {name}"))? {
+                Some(map) => self.archive.add(name, decode(&map, CLAIMS_KEY)?),
+                None => {
+                    // Another server may have just replaced the segments.
+                    self.read_head(client).await?;
+                    ensure!(
+                        !self.head.segments.contains(&name),
+                        "the ConfigMap {NAMESPACE}/{name} is lost: restore it, or delete {HEAD} to start anew"
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_head(&mut self, client: &Client) -> Result<()> {
         let map = optional(client.get::<ConfigMap>(NAMESPACE, HEAD).await);
         (self.head, self.metadata) = match map.with_context(|| format!("reading the ConfigMap {HEAD}"))? {
             Some(map) if map.data.as_ref().is_some_and(|data| data.contains_key(HEAD_KEY)) => {
@@ -103,14 +122,6 @@ impl Ledger {
         };
         if !self.head.segments.starts_with(&self.archive.segments) {
             self.archive = Archive::default();
-        }
-        for name in &self.head.segments[self.archive.segments.len()..] {
-            let map = client.get::<ConfigMap>(NAMESPACE, name).await.with_context(|| {
-                format!(
-                    "reading the ConfigMap {name} (if it is lost, delete {NAMESPACE}/{HEAD} to start anew)"
-                )
-            })?;
-            self.archive.add(name.clone(), decode(&map, CLAIMS_KEY)?);
         }
         Ok(())
     }
