@@ -6,7 +6,6 @@ use std::sync::{Arc, LazyLock};
 use p521::ecdsa::signature::Signer as _;
 use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
 use ring::digest::{self, SHA256, SHA384, SHA512};
-use rustls::crypto::ring::kx_group;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{
     AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm,
@@ -29,9 +28,6 @@ fn default_provider() -> CryptoProvider {
 pub fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: crate::suites::preferred(),
-        // Go's order. The default starts with P-384, which takes several times the CPU time of all else in a
-        // handshake.
-        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
         signature_verification_algorithms: algorithms(),
         ..default_provider()
     }

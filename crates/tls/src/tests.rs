@@ -224,6 +224,5 @@ fn both_sides_prove_a_key_on_p521() {
         }
         assert!(!server.is_handshaking() && !client.is_handshaking(), "{version:?}");
         assert_eq!(server.peer_certificates(), Some(&all[1..2]));
-        assert_eq!(server.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519);
     }
 }
