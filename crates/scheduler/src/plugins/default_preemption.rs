@@ -182,7 +182,10 @@ impl DefaultPreemption {
         let mut known = alone.then(|| rehearsals.of(&pod.template, version, cluster));
         let mut found: Vec<Arc<Victims>> = Vec::new();
         let mut harmless = false;
-        for id in nodes.take(eligible) {
+        let may_help =
+            |id: &NodeId| diagnosis.rejection_of(*id).is_some_and(|why| why.code == Code::Unschedulable);
+        let nominated = nominated_node(unfit).filter(may_help);
+        for id in nominated.into_iter().chain(nodes.take(eligible).filter(|id| Some(*id) != nominated)) {
             let node = cluster.node(id);
             let outcome = match &mut known {
                 Some(known) if cluster.nominated().on(&node.name).is_empty() => {
@@ -238,6 +241,20 @@ impl DefaultPreemption {
         };
         PostFilter { later: Some(Box::pin(later)), ..PostFilter::default() }
     }
+}
+
+fn nominated_node(unfit: &UnschedulablePod<'_>) -> Option<NodeId> {
+    unfit.cluster.find(&unfit.pod.nominated_node_name).map(|node| node.id)
+}
+
+/// The cheapest candidate. A pod may be retried before its victims are seen to terminate. So it keeps its nominated
+/// node unless another spares a budget or a higher priority; otherwise it would preempt twice.
+fn cheapest(unfit: &UnschedulablePod<'_>, found: Vec<Arc<Victims>>) -> Option<Arc<Victims>> {
+    let nominated = nominated_node(unfit);
+    found.into_iter().min_by_key(|victims| {
+        let (violations, highest, ..) = victims.price;
+        (violations, highest, Some(victims.node) != nominated, victims.price)
+    })
 }
 
 /// The number of nodes where removing pods may help, and those nodes in an order that depends on `start`.
@@ -351,7 +368,7 @@ impl Plugin for DefaultPreemption {
         if !found.is_empty() && self.handle.extenders.preempt_for(pod) {
             return self.ask(pod, found, cluster);
         }
-        let Some(best) = found.into_iter().min_by_key(|victims| victims.price) else {
+        let Some(best) = cheapest(unfit, found) else {
             let useless = Rejection::unresolvable(NAME, "Preemption is not helpful for scheduling");
             why_not.add_unnamed(why_not.unexplained(), &useless);
             let message = format!("preemption: {why_not}");
@@ -423,7 +440,7 @@ mod tests {
         let unfit =
             UnschedulablePod { state: &state, pod: &incoming, cluster, diagnosis: &diagnosis, profile };
         let found = plugin.candidates(&unfit, &mut Diagnosis::new(cluster.len()));
-        match found.iter().min_by_key(|victims| victims.price) {
+        match cheapest(&unfit, found) {
             Some(best) => {
                 let mut names = vec![cluster.node(best.node).name.to_string()];
                 names.extend(best.pods.iter().map(|pod| pod.name().to_owned()));
@@ -468,6 +485,30 @@ mod tests {
                 assert_eq!(got, expect, "{placed}");
             }
         }
+    }
+
+    #[test]
+    fn a_retry_preempts_on_the_nominated_node_again() {
+        let handle = handle();
+        let mut trial = Trial::new(default_plugins(&handle).unwrap());
+        let plugin = DefaultPreemption::new(&handle, &Value::Null).unwrap();
+        // More nodes than become candidates, with victims of different ages.
+        for n in 0..300 {
+            let name = format!("n{n}");
+            trial.set_node(&json!({"metadata": {"name": name},
+                "status": {"allocatable": {"cpu": "2", "pods": "10"}}}));
+            let priority = if n == 7 { 50 } else { 5 };
+            trial.place(pod(&format!("v{n} {priority} 2 {}", 10 + n % 50), &Value::Null), &name);
+        }
+        let mut retry = |n: usize| {
+            let mut incoming = pod("p 100 2", &Value::Null);
+            incoming["status"] = json!({"nominatedNodeName": format!("n{n}")});
+            preempt(&plugin, &mut trial, incoming)
+        };
+        for n in [0, 100, 200, 250] {
+            assert_eq!(retry(n), format!("n{n} v{n}"));
+        }
+        assert_ne!(retry(7), "n7 v7");
     }
 
     #[test]
