@@ -74,6 +74,8 @@ spec: {podSelector: {matchLabels: {app: new}}, policyTypes: [Egress]}
 
 /// curl's exit code after a timeout.
 const DROPPED: &str = "28";
+/// The same after a refusal.
+const REFUSED: &str = "7";
 
 /// A script that prints the response, or curl's exit code.
 fn fetch(url: &str) -> String {
@@ -127,6 +129,10 @@ fn policies_are_enforced_on_two_nodes() {
     let series = r#"denied_packets_total{direction="ingress",namespace="shut",policy="nothing-in"} "#;
     let count = metrics.lines().find_map(|line| line.split_once(series)?.1.parse::<u64>().ok());
     assert!(count > Some(0), "{metrics}");
+
+    step("a Service without endpoints still refuses connections");
+    c.kubectl(&["create", "service", "clusterip", "empty", "--tcp=80", "-n", "shut"]).ok();
+    expect("near", "http://empty/", REFUSED);
 
     step("further policies open it, through the DNS and a Service");
     c.apply(OPEN);

@@ -180,7 +180,8 @@ impl Planner<'_> {
         );
         let (new, unallocated) = ("ct state new jump no-endpoints", "ct state new jump unallocated");
         base("filter-input", "type filter hook input priority 0; policy accept;", &[new]);
-        base("filter-forward", "type filter hook forward priority 0; policy accept;", &[new, unallocated]);
+        // Before NetworkPolicy's chains, which would drop a packet to a cluster IP that has no endpoint.
+        base("filter-forward", "type filter hook forward priority -10; policy accept;", &[new, unallocated]);
         base("filter-output", "type filter hook output priority 0; policy accept;", &[new, unallocated]);
         // Needed even without loopback node ports: the portmap plugin sets route_localnet itself for host
         // ports.
