@@ -20,6 +20,7 @@ use kinds::certificates::signers::{KUBELET_CLIENT, SERVING};
 use kubeadm::token::{NAMESPACE, NODE_GROUP};
 use machine::Directory;
 use machine::configs::membership::JoinedNodesConfig;
+use machine::data_dir::trial::{ProgramTrial, Stage, Trial};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore as _, SeedableRng as _};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
@@ -83,11 +84,16 @@ impl Transport for Counting {
 
 /// Runs a server's approver, and returns the count of its bytes.
 fn start_approver(admin: &Client, name: &str) -> Arc<AtomicUsize> {
+    start_approver_in(admin, name, |_| ())
+}
+
+fn start_approver_in(admin: &Client, name: &str, prepare: impl FnOnce(&Directory)) -> Arc<AtomicUsize> {
     let (root, bytes) = (tempfile::tempdir().unwrap(), Arc::new(AtomicUsize::new(0)));
     let directory = Directory::new(root.path()).unwrap();
     let certificate = rcgen::generate_simple_self_signed(["kubernetes".to_owned()]).unwrap().cert;
     std::fs::create_dir_all(directory.pki()).unwrap();
     std::fs::write(directory.pki().join("apiserver.crt"), certificate.pem()).unwrap();
+    prepare(&directory);
     let config = JoinedNodesConfig {
         node_name: name.to_owned(),
         public_endpoint: ([192, 0, 2, 1], 6443).into(),
@@ -185,6 +191,26 @@ async fn two_servers_give_a_name_to_one_machine_while_they_archive() {
     assert!(ask(&server, "new-0", None).await.contains("another machine is joining"));
     assert_eq!(stored(&admin).await.len(), 2);
     assert_eq!(super::workers(&admin).await.unwrap().len(), MAX_RECENT_CLAIMS + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_program_on_trial_keeps_the_format_of_the_installed_one() {
+    let (server, admin) = start_server().await;
+    Ledger::read(&admin).await.unwrap().record(&admin, &workers(0..MAX_RECENT_CLAIMS)).await.unwrap();
+    start_approver_in(&admin, "server", |directory| {
+        let mut trial = Trial::new("rollout", Stage::Trying, 60);
+        trial.program = Some(ProgramTrial {
+            path: "/new".into(),
+            version: "2".into(),
+            installed_path: "/old".into(),
+            installed_version: "1".into(),
+        });
+        std::fs::create_dir_all(directory.state()).unwrap();
+        trial.write(directory).unwrap();
+    });
+    assert!(ask(&server, "new", None).await.starts_with("Approved"));
+    let [head] = &stored(&admin).await[..] else { panic!("there is a segment") };
+    assert!(head.starts_with(&format!("{HEAD} {CLAIMS_KEY} ")), "{head}");
 }
 
 /// The ledger's ConfigMaps, as `NAME KEY TEXT`.
