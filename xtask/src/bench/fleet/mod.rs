@@ -31,6 +31,10 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE_SAMPLE: Duration = Duration::from_millis(500);
 
 pub fn run(words: &[String]) -> Result<()> {
+    if words.iter().any(|word| word == "--help" || word == "-h") {
+        println!("{}", options::USAGE);
+        return Ok(());
+    }
     let options = Options::parse(words)?;
     if let Some(run) = options.isolated_run {
         return isolation::run_side(|| measure(&options, run));

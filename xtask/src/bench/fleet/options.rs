@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::bench::servers::upstream::Upstream;
 use crate::bench::testbed;
 
-const USAGE: &str = "\
+pub const USAGE: &str = "\
 cargo xtask bench fleet [FLAG...] [SIDE:NODES[xPODS_PER_NODE]...]
 
 SIDE is corten (corten up), servers (three of them) or upstream. The default is corten:1000 corten:10000.
@@ -115,7 +115,6 @@ impl Options {
                 "--spread" => generator_flags.push(word.to_owned()),
                 "--phases" => phases = value()?.split(',').map(String::from).collect(),
                 "--side" => (isolated_run, _) = (Some(Run::parse(value()?, 0)?), value()?),
-                "--help" | "-h" => bail!("{USAGE}"),
                 _ if word.starts_with('-') => bail!("unknown flag {word}\n\n{USAGE}"),
                 _ => runs.push(word),
             }

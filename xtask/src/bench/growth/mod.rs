@@ -61,6 +61,11 @@ pub fn run(words: &[String]) -> Result<()> {
             "--program" => program = Some(PathBuf::from(value()?)),
             "--side" => side = Some((value()?, value()?)),
             name if GROUPS.iter().any(|(known, ..)| *known == name) => names.push(name),
+            "--help" | "-h" => {
+                let groups = GROUPS.map(|(name, ..)| name).join(" ");
+                println!("cargo xtask bench growth [--program FILE] [GROUP...]\n\nThe groups are: {groups}");
+                return Ok(());
+            }
             _ => bail!("{word} is not --program FILE or one of {}", GROUPS.map(|(name, ..)| name).join(" ")),
         }
     }
