@@ -13,13 +13,9 @@ use super::{
 };
 use crate::body::Body;
 use crate::options::{DeleteOptions, FieldValidation, ListOptions, Match};
-use crate::registry::deletion::MAX_CONCURRENT_DELETIONS;
+use crate::registry::{deletion::MAX_CONCURRENT_DELETIONS, hooks};
 use crate::state::scope::Scope;
 use crate::{negotiation, storage, strategy};
-
-/// How many objects of a collection are marked as terminating at once. Each causes further requests by a kubelet or
-/// a controller, and those would queue for seconds if the marking ran far ahead of them.
-const MAX_CONCURRENT_TERMINATIONS: usize = 4;
 
 pub(super) async fn delete(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = call.output()?;
@@ -55,9 +51,10 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
         running.extend(waiting.by_ref().take(room).map(|kv| delete_found(call, &options, kv)));
         let Some(done) = running.next().await else { break };
         match done {
-            Ok(is_gone) => {
-                width = if is_gone { MAX_CONCURRENT_DELETIONS } else { MAX_CONCURRENT_TERMINATIONS }
-            }
+            // Pods begin their grace periods one at a time, as upstream. Each causes two requests by its kubelet,
+            // and those overflow their priority level's queues if this runs ahead of them.
+            Ok(false) if hooks(call.resource).grace.is_some() => width = 1,
+            Ok(_) => width = MAX_CONCURRENT_DELETIONS,
             Err(status) => refusal = refusal.or(Some(status)),
         }
     }
