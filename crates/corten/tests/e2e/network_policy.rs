@@ -131,8 +131,11 @@ fn policies_are_enforced_on_two_nodes() {
     assert!(count > Some(0), "{metrics}");
 
     step("a Service without endpoints still refuses connections");
-    c.kubectl(&["create", "service", "clusterip", "empty", "--tcp=80", "-n", "shut"]).ok();
-    expect("near", "http://empty/", REFUSED);
+    c.kubectl(&["create", "service", "clusterip", "empty", "--tcp=80", "-n", "default"]).ok();
+    c.apply(&pod("free", "first", "true").replace("namespace: shut", "namespace: default"));
+    eventually("a pod without a policy is refused", || {
+        c.sh("default", "free", &fetch("http://empty/")).is(REFUSED)
+    });
 
     step("further policies open it, through the DNS and a Service");
     c.apply(OPEN);
