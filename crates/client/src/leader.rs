@@ -8,10 +8,10 @@ use api::coordination::v1::{Lease, LeaseSpec};
 use api::meta::v1::{MicroTime, ObjectMeta};
 use apimachinery::clock::{Clock, Entropy};
 use tasks::Tasks;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Client, Error, EventType, Recorder, Result};
+use crate::{Client, Error, EventType, ListParams, Recorder, Result, WatchEvent};
 
 /// client-go's jitter factor of the retry period.
 const JITTER: f64 = 1.2;
@@ -75,6 +75,7 @@ pub struct LeaderElector {
     entropy: Arc<dyn Entropy>,
     recorder: Option<Recorder>,
     tasks: Tasks,
+    has_few_wake_ups: bool,
     /// The lease as last seen, and the local time at which it was seen to change. Other clocks are not
     /// trusted.
     seen: Option<(Lease, Instant)>,
@@ -88,7 +89,8 @@ impl LeaderElector {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> LeaderElector {
-        LeaderElector { config, client, clock, entropy, recorder: None, tasks: Tasks::default(), seen: None }
+        let (recorder, tasks, seen) = (None, Tasks::default(), None);
+        LeaderElector { config, client, clock, entropy, recorder, tasks, has_few_wake_ups: false, seen }
     }
 
     /// Records an Event on the lease when leadership changes.
@@ -100,6 +102,12 @@ impl LeaderElector {
     /// lose the lease. A client on the network should have a connection of its own, which then runs there too.
     pub fn with_urgent_runtime(self, tasks: &Tasks) -> LeaderElector {
         LeaderElector { tasks: tasks.clone(), ..self }
+    }
+
+    /// Watches the lease while another candidate holds it, which needs the permission to. Renews it at whole multiples
+    /// of the retry period, so that the store commits the renewals of several leases together.
+    pub fn with_few_wake_ups(self) -> LeaderElector {
+        LeaderElector { has_few_wake_ups: true, ..self }
     }
 
     /// Acquires the lease, then runs `lead` while renewing it. Returns when `lead` is done; when the lease is
@@ -125,12 +133,54 @@ impl LeaderElector {
                 return Some((self, begun));
             }
             let pause = apimachinery::clock::jitter(self.config.retry_period, JITTER, self.entropy.as_ref());
+            let wait = async {
+                if !self.has_few_wake_ups || self.watch_until_free().await.is_none() {
+                    tokio::time::sleep(pause).await;
+                }
+            };
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return None,
-                () = tokio::time::sleep(pause) => {}
+                () = wait => {}
             }
         }
+    }
+
+    /// Returns when the lease has expired or was released. `None` if it was free already, or the watch has ended.
+    async fn watch_until_free(&mut self) -> Option<()> {
+        let params = ListParams::fields(format!("metadata.name={}", self.config.name));
+        let opening = self.client.watch::<Lease>(&self.config.namespace, &params);
+        let mut events = timeout_at(self.held_until()?, opening).await.ok()?.ok()?;
+        while let Some(expiry) = self.held_until() {
+            let Ok(event) = timeout_at(expiry, events.next()).await else { break };
+            match event?.ok()? {
+                WatchEvent::Added(lease) | WatchEvent::Modified(lease) => self.observe(&lease),
+                WatchEvent::Deleted(_) => return None,
+                WatchEvent::Bookmark { .. } => {}
+            }
+        }
+        Some(())
+    }
+
+    fn observe(&mut self, lease: &Lease) {
+        if self.seen.as_ref().is_none_or(|(before, _)| before.spec != lease.spec) {
+            self.seen = Some((lease.clone(), Instant::now()));
+        }
+    }
+
+    /// When the lease expires, if another candidate holds it.
+    fn held_until(&self) -> Option<Instant> {
+        let (lease, seen_at) = self.seen.as_ref().filter(|(lease, _)| !self.is_ours(lease))?;
+        let spec =
+            lease.spec.as_ref().filter(|it| it.holder_identity.as_ref().is_some_and(|id| !id.is_empty()))?;
+        let seconds = u64::try_from(spec.lease_duration_seconds?).ok()?;
+        Some(*seen_at + Duration::from_secs(seconds)).filter(|expiry| *expiry > Instant::now())
+    }
+
+    fn time_to_renewal(&self) -> Duration {
+        let period = self.config.retry_period;
+        // That is less than `JITTER` periods.
+        if self.has_few_wake_ups { tasks::until_tick(&*self.clock, period) } else { period }
     }
 
     async fn lead<F>(
@@ -170,7 +220,7 @@ impl LeaderElector {
     async fn renew(mut self, mut renewed: Instant) {
         loop {
             let end = renewed + self.config.renew_deadline;
-            let next = Instant::now() + self.config.retry_period;
+            let next = Instant::now() + self.time_to_renewal();
             tokio::time::sleep_until(next.min(end)).await;
             let begun = Instant::now();
             let left = end.saturating_duration_since(begun);
@@ -230,17 +280,9 @@ impl LeaderElector {
             }
             Err(error) => return Err(error),
         };
-        let same = self.seen.as_ref().is_some_and(|(before, _)| before.spec == lease.spec);
-        if !same {
-            self.seen = Some((lease.clone(), Instant::now()));
-        }
-        let spec = lease.spec.clone().unwrap_or_default();
-        if !spec.holder_identity.as_deref().unwrap_or_default().is_empty() && !self.is_ours(&lease) {
-            let seconds = u64::try_from(spec.lease_duration_seconds.unwrap_or_default()).unwrap_or_default();
-            let since = self.seen.as_ref().map(|(_, at)| at.elapsed()).unwrap_or_default();
-            if since < Duration::from_secs(seconds) {
-                return Ok(false);
-            }
+        self.observe(&lease);
+        if self.held_until().is_some() {
+            return Ok(false);
         }
         self.claim(lease).await.map(|()| true)
     }

@@ -32,6 +32,7 @@ mod failure;
 mod injection;
 mod registry;
 mod supervise;
+mod tick;
 mod urgent;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -45,6 +46,7 @@ use tokio_util::task::TaskTracker;
 use failure::Cause;
 pub use failure::{Exit, Failure, Finished};
 pub use registry::{Policy, Registry, TaskStatus};
+pub use tick::until_tick;
 
 /// Starts supervised tasks. Cheap to clone.
 #[derive(Clone)]

@@ -7,7 +7,10 @@ use std::time::Duration;
 use apimachinery::clock::{Clock, Entropy};
 use bytes::Bytes;
 use client::{Body, Client, LeaderConfig, LeaderElector, Transport, TransportError};
+use futures::StreamExt as _;
+use futures::channel::mpsc;
 use futures::future::BoxFuture;
+use http_body_util::{BodyExt as _, StreamBody};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tree::{Value, json};
@@ -32,9 +35,22 @@ struct Server {
     lease: Option<Value>,
     revision: u64,
     log: Vec<String>,
+    /// When the candidates' clocks have started. A candidate's clock must not start again when it does.
+    start: Option<Instant>,
+    watchers: Vec<mpsc::UnboundedSender<String>>,
 }
 
 impl Server {
+    /// Events are lost while the line is not good.
+    fn watch(&mut self, line: Arc<Mutex<Line>>) -> Body {
+        self.log.push("WATCH".to_owned());
+        let (sender, events) = mpsc::unbounded();
+        sender.unbounded_send(format!("{}\n", json!({"type": "ADDED", "object": self.lease}))).unwrap();
+        self.watchers.push(sender);
+        let events = events.filter(move |_| std::future::ready(*line.lock().unwrap() == Line::Good));
+        StreamBody::new(events.map(|event| Ok(http_body::Frame::data(Bytes::from(event))))).boxed_unsync()
+    }
+
     fn handle(&mut self, method: &str, body: &[u8]) -> (u16, Value) {
         self.log.push(method.to_owned());
         let fault =
@@ -51,6 +67,8 @@ impl Server {
         self.revision += 1;
         sent["metadata"]["resourceVersion"] = json!(self.revision.to_string());
         self.lease = Some(sent.clone());
+        let event = format!("{}\n", json!({"type": "MODIFIED", "object": self.lease}));
+        self.watchers.retain(|watcher| watcher.unbounded_send(event.clone()).is_ok());
         (200, sent)
     }
 }
@@ -90,6 +108,9 @@ impl Transport for Wire {
                 }
                 Line::Slow(pause) => tokio::time::sleep(Duration::from_millis(pause)).await,
                 Line::Good | Line::Deaf => {}
+            }
+            if request.uri().query().is_some_and(|query| query.contains("watch=")) {
+                return Ok(http::Response::new(wire.server.lock().unwrap().watch(wire.line.clone())));
             }
             let (code, response) =
                 wire.server.lock().unwrap().handle(request.method().as_str(), request.body());
@@ -133,10 +154,11 @@ impl Entropy for SeededEntropy {
 }
 
 fn elector(wire: &Wire, identity: &str, skew: i64) -> LeaderElector {
+    let start = *wire.server.lock().unwrap().start.get_or_insert_with(Instant::now);
     LeaderElector::new(
         LeaderConfig::new("kube-system", "l", identity),
         Client::new(Arc::new(wire.clone()), "test"),
-        Arc::new(SkewedClock(Instant::now(), skew)),
+        Arc::new(SkewedClock(start, skew)),
         Arc::new(SeededEntropy(Mutex::new(7))),
     )
 }
@@ -219,6 +241,26 @@ async fn a_leader_that_cannot_renew_stops() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn with_few_wake_ups_a_standby_sends_nothing_and_follows_without_delay() {
+    // The last renewal is at 30 s, and is valid for 15 s.
+    for (line, takeover) in [(None, 30_700), (Some(Line::Cut), 45_000)] {
+        let (one, start, shutdown) = (Wire::default(), Instant::now(), CancellationToken::new());
+        let two = Wire { server: one.server.clone(), ..Wire::default() };
+        let (first, second) = (elector(&one, "one", 0), elector(&two, "two", 0));
+        tokio::time::sleep(Duration::from_millis(700)).await;
+        tokio::spawn(first.with_few_wake_ups().run(shutdown.clone(), until_cancelled));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let other = tokio::spawn(second.with_few_wake_ups().run(CancellationToken::new(), |_| async {}));
+        tokio::time::sleep(Duration::from_secs(29)).await;
+        assert_eq!(one.verbs(), format!("GET POST GET WATCH{}", " PUT".repeat(15)));
+        assert_eq!(one.lease()["renewTime"], "2023-11-14T22:13:50.000000Z");
+        line.map_or_else(|| shutdown.cancel(), |line| one.set(line));
+        other.await.unwrap();
+        assert_eq!(start.elapsed().as_millis(), takeover, "{line:?}");
+    }
+}
+
 /// Records when a candidate stops leading, for any reason.
 struct LeadershipGuard(Arc<Mutex<Vec<&'static str>>>, &'static str);
 
@@ -257,7 +299,9 @@ async fn two_never_lead_at_once() {
                             drop(leads);
                         }
                     };
-                    elector(&wire, who, skew).run(over.clone(), lead).await;
+                    let elector = elector(&wire, who, skew);
+                    let elector = if seed % 2 == 0 { elector.with_few_wake_ups() } else { elector };
+                    elector.run(over.clone(), lead).await;
                 }
             }));
         }
