@@ -30,6 +30,7 @@ enum Node {
 #[derive(Clone, Debug)]
 pub struct Image {
     names: Vec<String>,
+    architecture: &'static str,
     nodes: BTreeMap<String, Node>,
     entrypoint: Vec<String>,
     command: Vec<String>,
@@ -49,6 +50,7 @@ impl Image {
     pub fn with_names(names: &[String]) -> Image {
         Image {
             names: names.to_vec(),
+            architecture: architecture(),
             nodes: BTreeMap::new(),
             entrypoint: Vec::new(),
             command: Vec::new(),
@@ -57,6 +59,12 @@ impl Image {
             workdir: "/".to_owned(),
             volumes: Vec::new(),
         }
+    }
+
+    /// Sets the architecture (`amd64`, `arm64`), if it is not this machine's.
+    pub fn architecture(mut self, architecture: &'static str) -> Image {
+        self.architecture = architecture;
+        self
     }
 
     pub fn entrypoint(mut self, args: &[&str]) -> Image {
@@ -129,7 +137,7 @@ impl Image {
         let layer = self.layer();
         let layer_id = hex::encode(Sha256::digest(&layer));
         let mut config = json!({
-            "architecture": architecture(),
+            "architecture": self.architecture,
             "os": "linux",
             "config": {
                 "Env": self.env,

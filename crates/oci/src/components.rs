@@ -20,6 +20,11 @@ pub const POD_NETWORK: &str = "pod-network";
 /// What runs from the image on any node.
 pub const ADD_ONS: [&str; 3] = ["kube-proxy", DNS, POD_NETWORK];
 
+/// Where the image has its programs.
+pub const CORTEN: &str = "/usr/local/bin/corten";
+pub const NFT: &str = "/usr/sbin/nft";
+pub const IPTABLES: &str = "/usr/sbin/iptables";
+
 const KUBERNETES: [&str; 4] = ["kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler"];
 
 /// The image's names in a repository.
@@ -48,15 +53,24 @@ pub fn find_nft() -> Option<PathBuf> {
 /// # Errors
 /// If a program or one of its libraries cannot be read.
 pub fn image(corten: &Path, nft: &Path, names: &[String]) -> Result<Image, Error> {
+    let image = without_programs(names).program(corten, CORTEN)?.program(nft, NFT)?;
+    with_iptables(image, &nft.with_file_name("iptables"))
+}
+
+/// The image before [`CORTEN`], [`NFT`] and their libraries are added.
+pub fn without_programs(names: &[String]) -> Image {
     let image = Image::with_names(names)
-        .program(corten, "/usr/local/bin/corten")?
-        .program(nft, "/usr/sbin/nft")?
         // nft looks protocol names up.
         .file("/etc/protocols", *b"ip 0\nicmp 1\ntcp 6\nudp 17\nipv6-icmp 58\nsctp 132\n", 0o644)
         .directory("/tmp", 0o1777);
-    let image = with_iptables(image, &nft.with_file_name("iptables"))?;
     let links = KUBERNETES.into_iter().chain(["etcd", "etcdctl", "etcdutl"]);
-    Ok(links.fold(image, |image, name| image.symlink(&format!("/usr/local/bin/{name}"), "corten")))
+    links.fold(image, |image, name| image.symlink(&format!("/usr/local/bin/{name}"), "corten"))
+}
+
+/// Adds the other names of [`IPTABLES`].
+pub fn with_iptables_links(image: Image) -> Image {
+    let names = ["iptables-save", "iptables-restore", "ip6tables", "ip6tables-save", "ip6tables-restore"];
+    names.iter().fold(image, |image, name| image.symlink(&format!("/usr/sbin/{name}"), "iptables"))
 }
 
 /// Adds the machine's variant of iptables, legacy or nft, with the extensions that it loads at run time.
@@ -69,11 +83,7 @@ fn with_iptables(mut image: Image, iptables: &Path) -> Result<Image, Error> {
     if !iptables.is_file() {
         return Ok(image);
     }
-    // One program has all these names.
-    image = image.program(iptables, "/usr/sbin/iptables")?;
-    for name in ["iptables-save", "iptables-restore", "ip6tables", "ip6tables-save", "ip6tables-restore"] {
-        image = image.symlink(&format!("/usr/sbin/{name}"), "iptables");
-    }
+    image = with_iptables_links(image.program(iptables, IPTABLES)?);
     for file in extensions.flatten().map(|entry| entry.path()).filter(|file| file.is_file()) {
         image = image.copy(&file, &file.to_string_lossy(), 0o644)?;
     }

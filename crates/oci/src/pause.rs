@@ -96,7 +96,11 @@ pub fn program() -> Result<Vec<u8>, Error> {
     program_for(std::env::consts::ARCH)
 }
 
-fn program_for(architecture: &str) -> Result<Vec<u8>, Error> {
+/// The pause program for `x86_64` or `aarch64`.
+///
+/// # Errors
+/// For any other architecture.
+pub fn program_for(architecture: &str) -> Result<Vec<u8>, Error> {
     match architecture {
         "x86_64" => Ok(elf(62, 0x1000, X86_64)),
         // Kernels for arm64 have pages of up to 64 KiB.
@@ -112,7 +116,12 @@ fn program_for(architecture: &str) -> Result<Vec<u8>, Error> {
 /// # Errors
 /// As [`program`].
 pub fn pause(name: &str) -> Result<Image, Error> {
-    Ok(Image::new(name).entrypoint(&["/pause"]).user("65535:65535").file("/pause", program()?, 0o755))
+    Ok(image_of(name, program()?))
+}
+
+/// The pause image with a program from [`program_for`].
+pub fn image_of(name: &str, program: Vec<u8>) -> Image {
+    Image::new(name).entrypoint(&["/pause"]).user("65535:65535").file("/pause", program, 0o755)
 }
 
 #[cfg(test)]

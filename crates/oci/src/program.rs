@@ -59,23 +59,24 @@ impl Image {
             .arg("--list")
             .output()
             .map_err(|source| Error::Read { path: from.display().to_string(), source })?;
-        let mut image = self.program(from, "/bin/busybox")?;
-        for applet in
-            String::from_utf8_lossy(&list.stdout).split_whitespace().filter(|name| *name != "busybox")
-        {
-            image = image.symlink(&format!("/bin/{applet}"), "busybox");
+        Ok(self.program(from, "/bin/busybox")?.busybox_applets(&String::from_utf8_lossy(&list.stdout)))
+    }
+
+    /// What [`Image::busybox`] adds besides the program. `list` is the output of `busybox --list`.
+    pub fn busybox_applets(mut self, list: &str) -> Image {
+        for applet in list.split_whitespace().filter(|name| *name != "busybox") {
+            self = self.symlink(&format!("/bin/{applet}"), "busybox");
         }
-        Ok(image
-            .file(
-                "/etc/passwd",
-                *b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/sh\n",
-                0o644,
-            )
-            .file("/etc/group", *b"root:x:0:\nnogroup:x:65534:\n", 0o644)
-            .directory("/root", 0o700)
-            .directory("/tmp", 0o1777)
-            .directory("/usr/bin", 0o755)
-            .symlink("/usr/bin/env", "../../bin/env"))
+        self.file(
+            "/etc/passwd",
+            *b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/sh\n",
+            0o644,
+        )
+        .file("/etc/group", *b"root:x:0:\nnogroup:x:65534:\n", 0o644)
+        .directory("/root", 0o700)
+        .directory("/tmp", 0o1777)
+        .directory("/usr/bin", 0o755)
+        .symlink("/usr/bin/env", "../../bin/env")
     }
 }
 
