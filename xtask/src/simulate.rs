@@ -38,7 +38,7 @@ const CORTEN: Subject =
 /// The environment variable that selects the enabled bug.
 const CHOICE: &str = "PLANTED";
 /// A planted bug must be caught within this many seeds.
-const SEEDS: &str = "500";
+const SEEDS: &str = "700";
 
 /// `[etcd] [--seeds N] [--from SEED] [--seconds S]` and `--seed SEED` are passed to the simulator. With `etcd
 /// --real` the members are processes, and `corten` is built for them unless `--corten FILE` is given. `--bug

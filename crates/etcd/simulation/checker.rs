@@ -1,6 +1,6 @@
 //! The linearizability checker. The order of writes, given by their revisions, must agree with every response
 //! and with the real-time order of requests and responses. Watchers must see each event exactly once, in
-//! order.
+//! order. [`Losses`] has the only exemption.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -10,6 +10,7 @@ use etcd::*;
 
 use crate::clients::{ClientRequest, ClientResponse, Operation, Watcher};
 use crate::model::{Model, Reply, Request, State};
+use crate::renewals::Losses;
 
 macro_rules! ensure {
     ($holds:expr, $($text:tt)*) => {
@@ -73,16 +74,26 @@ struct Checker<'a> {
     claimed: BTreeMap<i64, usize>,
 }
 
-pub fn check(history: &[Operation], watchers: &[Watcher], truth: &EventLog) -> Result<(), String> {
+pub fn check(
+    history: &[Operation],
+    watchers: &[Watcher],
+    truth: &EventLog,
+    losses: &Losses,
+) -> Result<(), String> {
     let mut checker = Checker { truth, states: states(truth)?, claimed: BTreeMap::new() };
     let mut points = Vec::new();
     for (number, operation) in history.iter().enumerate() {
-        if let Some((revision, writes)) = checker.place(number, operation)? {
+        let point = match losses.exempts(operation)? {
+            Some((revision, true)) => Some(checker.claim(revision, number)?),
+            Some(point) => Some(point),
+            None => checker.place(number, operation)?,
+        };
+        if let Some((revision, writes)) = point {
             points.push((number, revision, writes));
         }
     }
     let floors = in_time(history, &points)?;
-    checker.the_rest(history, &floors)?;
+    checker.the_rest(history, &floors, losses)?;
     watchers.iter().try_for_each(|watcher| checker.watcher(watcher))
 }
 
@@ -149,6 +160,15 @@ impl Checker<'_> {
         events.zip(truth).is_some_and(|(events, (truth, _))| same(events, truth))
     }
 
+    fn claim(&mut self, revision: i64, number: usize) -> Result<(i64, bool), String> {
+        match self.claimed.insert(revision, number) {
+            Some(other) => {
+                Err(format!("revision {revision} was given to two requests, {other} and {number}"))
+            }
+            None => Ok((revision, true)),
+        }
+    }
+
     /// The linearization point of a completed operation: its revision, and whether the operation created it.
     fn place(&mut self, number: usize, operation: &Operation) -> Result<Option<(i64, bool)>, String> {
         let Some((_, Ok(reply))) = &operation.outcome else { return Ok(None) };
@@ -177,6 +197,7 @@ impl Checker<'_> {
                 Reply::Done(revision) => return Ok(Some((*revision, false))),
                 Reply::Grant(_) | Reply::KeepAlive(_) => return Ok(None),
             },
+            (ClientResponse::Conflict(_), _) => return Ok(None),
             other => return Err(format!("a response of the wrong kind: {other:?}")),
         };
         let (request, reply) = reply;
@@ -184,12 +205,7 @@ impl Checker<'_> {
         if revision > 1 {
             let (result, events) = self.would(request, revision - 1);
             if result == reply && self.wrote(revision, events.as_ref()) {
-                if let Some(other) = self.claimed.insert(revision, number) {
-                    return Err(format!(
-                        "revision {revision} was given to two requests, {other} and {number}"
-                    ));
-                }
-                return Ok(Some((revision, true)));
+                return self.claim(revision, number).map(Some);
             }
         }
         let (result, events) = self.would(request, revision);
@@ -203,7 +219,7 @@ impl Checker<'_> {
 
     /// Each revision that no response reported must belong to an operation with an unknown outcome, or to a
     /// lease.
-    fn the_rest(&mut self, history: &[Operation], floors: &[i64]) -> Result<(), String> {
+    fn the_rest(&mut self, history: &[Operation], floors: &[i64], losses: &Losses) -> Result<(), String> {
         let mut open: Vec<(usize, &Request)> = Vec::new();
         for (number, operation) in history.iter().enumerate() {
             if let ClientRequest::Write(request) = &operation.asked
@@ -213,7 +229,10 @@ impl Checker<'_> {
             }
         }
         for (revision, (events, at)) in &self.truth.revisions {
-            if self.claimed.contains_key(revision) {
+            if self.claimed.contains_key(revision)
+                || events.is_empty()
+                || losses.rewrites.contains_key(revision)
+            {
                 continue;
             }
             let fits = |(number, request): &(usize, &Request)| {

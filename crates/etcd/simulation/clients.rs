@@ -14,6 +14,7 @@ use etcd::*;
 
 use crate::model::{Reply, Request};
 use crate::random::Random;
+use crate::renewals;
 
 /// The clients' view of the cluster at one moment, and a record of what they do to it.
 pub struct ClusterView {
@@ -38,6 +39,8 @@ pub enum ClientRequest {
 pub enum ClientResponse {
     Reply(Reply),
     Range(RangeResponse),
+    /// A renewal has found its key at this revision.
+    Conflict(i64),
 }
 
 /// One entry of the history. Calls and returns are numbered, to record their order.
@@ -80,6 +83,8 @@ struct User {
     /// The last revision that the client has seen of some key.
     known: i64,
     lease: i64,
+    /// The key that the client renews. It then does nothing else.
+    holds: Option<&'static str>,
 }
 
 pub struct Watcher {
@@ -111,6 +116,8 @@ pub struct Clients {
     pub compacts: bool,
     /// Some values are large, so that logs grow.
     pub large: bool,
+    /// The longest pause between two requests of a client that holds no key, in milliseconds.
+    max_pause: u64,
 }
 
 /// Size of a large value. A format width cannot exceed 65,535.
@@ -172,6 +179,9 @@ fn ask(store: Store, remote: Option<Client>, review_request: ClientRequest) -> P
                 return store.range(&range).map(ClientResponse::Range);
             }
             ClientRequest::Write(request) => match request {
+                Request::Txn(txn) if let Some((put, known)) = renewals::of(&txn) => {
+                    return renewals::renew(&store, put, known).await;
+                }
                 Request::Txn(txn) => store.txn(txn).await.map(Reply::Txn),
                 Request::Grant(id, ttl) => store.lease_grant(id, ttl).await.map(Reply::Grant),
                 Request::Revoke(id) => store.lease_revoke(id).await.map(Reply::Done),
@@ -185,7 +195,7 @@ fn ask(store: Store, remote: Option<Client>, review_request: ClientRequest) -> P
 
 impl User {
     fn new(name: usize) -> Self {
-        User { name, at: 0, next: Duration::ZERO, asking: None, known: 0, lease: 0 }
+        User { name, at: 0, next: Duration::ZERO, asking: None, known: 0, lease: 0, holds: None }
     }
 }
 
@@ -193,6 +203,18 @@ impl Clients {
     /// Adds a client, which has no request pending.
     pub fn add(&mut self) {
         self.clients.push(User::new(self.clients.len()));
+    }
+
+    /// Adds clients that renew keys, two of them the same one, and makes the others nearly idle.
+    pub fn add_holders(&mut self) {
+        self.max_pause = 5000;
+        for key in renewals::KEYS.into_iter().cycle().take(renewals::KEYS.len() + 1) {
+            self.clients.push(User { holds: Some(key), ..User::new(self.clients.len()) });
+        }
+    }
+
+    fn pause(&mut self, client: &User) -> Duration {
+        Duration::from_millis(self.random.below(if client.holds.is_some() { 250 } else { self.max_pause }))
     }
 
     pub fn new(seed: u64, count: usize) -> Self {
@@ -206,6 +228,7 @@ impl Clients {
             resting: false,
             compacts: true,
             large: false,
+            max_pause: 120,
         }
     }
 
@@ -237,7 +260,7 @@ impl Clients {
             }
             self.history[operation].outcome = Some((self.moment, result));
             client.asking = None;
-            client.next = scene.now + Duration::from_millis(self.random.below(120));
+            client.next = scene.now + self.pause(client);
             return;
         }
         if self.resting || client.next > scene.now {
@@ -262,7 +285,7 @@ impl Clients {
             Some(result) => {
                 self.moment += 1;
                 self.history[operation].outcome = Some((self.moment, result));
-                client.next = scene.now + Duration::from_millis(self.random.below(120));
+                client.next = scene.now + self.pause(client);
             }
             None => client.asking = Some((operation, asking)),
         }
@@ -271,6 +294,11 @@ impl Clients {
 
     fn learn(&mut self, client: &mut User, result: &Result<ClientResponse, Error>) {
         match result {
+            Ok(ClientResponse::Conflict(revision)) => client.known = *revision,
+            Ok(ClientResponse::Range(response)) if client.holds.is_some() => {
+                let own = response.kvs.iter().find(|kv| client.holds.is_some_and(|key| kv.key == key));
+                client.known = own.map_or(0, |kv| kv.mod_revision);
+            }
             Ok(ClientResponse::Range(response)) => {
                 client.known = response.kvs.first().map_or(0, |kv| kv.mod_revision);
             }
@@ -288,6 +316,9 @@ impl Clients {
         let newest = store.revision();
         let random = &mut self.random;
         self.made += 1;
+        if let Some(key) = client.holds {
+            return renewals::think(key, client.known, self.made, random);
+        }
         let width = 8 + random.below(60) as usize;
         let width = if self.large && random.one_in(3) { LARGE_VALUE_BYTES } else { width };
         let value = Bytes::from(format!("{:0>width$}", self.made));
@@ -384,7 +415,8 @@ impl Clients {
                 if watcher.follows.is_none() && self.random.one_in(200) {
                     watcher.busy = scene.now + Duration::from_millis(self.random.below(4000));
                 }
-                watcher.look(&mut self.random)?;
+                let store = stores.iter().find(|(id, ..)| *id == watcher.at).map(|(.., store)| store);
+                watcher.look(&mut self.random, store)?;
             }
         }
         Ok(())
@@ -392,7 +424,7 @@ impl Clients {
 }
 
 impl Watcher {
-    fn look(&mut self, random: &mut Random) -> Result<(), String> {
+    fn look(&mut self, random: &mut Random, store: Option<&Store>) -> Result<(), String> {
         let Some(stream) = &mut self.stream else { return Ok(()) };
         loop {
             match stream.next_published() {
@@ -416,6 +448,13 @@ impl Watcher {
                             "a watcher from {} on is told that {compact_revision} is compacted",
                             self.through + 1
                         ));
+                    }
+                    let is_for_loss = |store: &Store| {
+                        compact_revision > store.compact_revision()
+                            && store.rewrites().contains(&compact_revision)
+                    };
+                    if store.is_some_and(is_for_loss) && !renewals::has_lease(&self.keys) {
+                        return Err(format!("a watcher of {:?} has ended, but has lost nothing", self.keys));
                     }
                     // The watcher starts over, and is not expected to see the events in between.
                     self.seen.clear();
@@ -441,6 +480,7 @@ fn brief(response: &ClientResponse) -> String {
     match response {
         ClientResponse::Range(range) => format!("{} keys at revision {}", range.count, range.revision),
         ClientResponse::Reply(Reply::Txn(txn)) => format!("revision {}, {}", txn.revision, txn.succeeded),
+        ClientResponse::Conflict(revision) => format!("a conflict with revision {revision}"),
         ClientResponse::Reply(reply) => format!("{reply:?}"),
     }
 }

@@ -66,6 +66,8 @@ pub struct Cluster {
     pub cut: BTreeSet<(u64, u64)>,
     /// Refuse membership changes that could lose quorum.
     pub strict: bool,
+    /// See [`Config::reserved_revisions`]. A few starts have none, like a program on trial.
+    pub reserved_revisions: i64,
     /// A member that has refused its damaged log, and asks to be replaced.
     pub damaged: Option<u64>,
     outbox: Arc<Mutex<Vec<(u64, OutgoingMessage)>>>,
@@ -92,13 +94,14 @@ impl Trace {
     }
 }
 
-fn small(member: Member) -> Config {
+fn small(member: Member, reserved_revisions: i64) -> Config {
     Config {
         cluster_id: 7,
         segment_bytes: 16 << 10,
         snapshot_bytes: 24 << 10,
         window_bytes: 8 << 10,
         member,
+        reserved_revisions,
         ..Config::default()
     }
 }
@@ -117,6 +120,7 @@ impl Cluster {
             weather: NetworkFaults::default(),
             cut: BTreeSet::new(),
             strict: true,
+            reserved_revisions: 0,
             damaged: None,
             outbox: Arc::default(),
             flying: BTreeMap::new(),
@@ -257,10 +261,15 @@ impl Cluster {
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         let (start, strict) = (node.start.clone(), self.strict);
         let config = RaftConfig { start, heartbeat: HEARTBEAT, strict, seed, ..RaftConfig::default() };
-        let opened =
-            Replica::open(small(node.member.clone()), config, Arc::new(node.disk.clone()), move |outgoing| {
+        let reserved = if seed % 16 == 0 { 0 } else { self.reserved_revisions };
+        let opened = Replica::open(
+            small(node.member.clone(), reserved),
+            config,
+            Arc::new(node.disk.clone()),
+            move |outgoing| {
                 outbox.lock().unwrap_or_else(PoisonError::into_inner).push((id, outgoing));
-            });
+            },
+        );
         match opened {
             Ok((store, replica)) => {
                 let mailbox = replica.mailbox();

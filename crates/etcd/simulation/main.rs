@@ -3,7 +3,8 @@
 //! history.
 //!
 //! `cluster` has the members and their faults, `clients` and `administrator` the workload, `checker` the invariants, and `run`
-//! runs one seed to its verdict. `real_cluster` applies the same clients and checker to members that are real
+//! runs one seed to its verdict. In every fourth seed the cluster is nearly idle, and defers `renewals`.
+//! `real_cluster` applies the same clients and checker to members that are real
 //! processes, and injects faults there.
 
 #![allow(
@@ -30,6 +31,7 @@ mod model;
 #[path = "../tests/it/random.rs"]
 mod random;
 mod real_cluster;
+mod renewals;
 mod run;
 
 use run::Report;
@@ -81,7 +83,10 @@ fn main() -> ExitCode {
     if let Some(seed) = cli.seed {
         let report = run::run(seed);
         report.trace.iter().for_each(|line| println!("{line}"));
-        println!("{} requests, {} revisions, {:016x}", report.operations, report.revisions, report.hash);
+        println!(
+            "{} requests, {} revisions, {} lost renewals, {:016x}",
+            report.operations, report.revisions, report.lost_renewals, report.hash
+        );
         return conclude(&report);
     }
     if !cli.endpoints.is_empty() {
@@ -187,6 +192,11 @@ mod tests {
     #[test]
     fn rules_hold_1() {
         check(1);
+    }
+
+    #[test]
+    fn some_seeds_lose_renewals() {
+        assert!((3..100).step_by(4).any(|seed| run(seed).lost_renewals > 0));
     }
 
     #[test]

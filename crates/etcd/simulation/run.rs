@@ -15,6 +15,7 @@ use crate::checker::{self, EventLog};
 use crate::clients::Clients;
 use crate::cluster::{Cluster, ELECTION, HEARTBEAT, NetworkFaults};
 use crate::random::Random;
+use crate::renewals::Losses;
 
 /// The cluster must recover within this time after the faults end.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,6 +28,7 @@ pub struct Report {
     pub hash: u64,
     pub operations: usize,
     pub revisions: usize,
+    pub lost_renewals: usize,
     /// The time from the end of the faults to the first acknowledged write.
     pub recovered: Duration,
 }
@@ -38,6 +40,7 @@ struct World {
     clients: Clients,
     administrator: Administrator,
     truth: EventLog,
+    losses: Losses,
     random: Random,
     /// The membership change in progress.
     changing: Option<PendingChange>,
@@ -53,11 +56,16 @@ pub fn run(seed: u64) -> Report {
         clients: Clients::new(random.next(), 5),
         administrator: Administrator::default(),
         truth: EventLog::default(),
+        losses: Losses::default(),
         random,
         changing: None,
         urls: 0,
         recovered: Duration::ZERO,
     };
+    if seed % 4 == 3 {
+        world.cluster.reserved_revisions = 5 + world.random.below(100) as i64;
+        world.clients.add_holders();
+    }
     let violation = match catch_unwind(AssertUnwindSafe(|| world.play())) {
         Ok(played) => played.err(),
         Err(panic) => {
@@ -76,6 +84,7 @@ pub fn run(seed: u64) -> Report {
         trace: world.cluster.trace.lines,
         operations: world.clients.history.len(),
         revisions: world.truth.revisions.len(),
+        lost_renewals: world.losses.renewals.len(),
         recovered: world.recovered,
     }
 }
@@ -86,7 +95,7 @@ impl World {
         let trouble = self.cluster.now + Duration::from_secs(10 + self.random.below(20));
         while self.cluster.now < trouble {
             if self.random.one_in(160) {
-                self.trouble();
+                if self.cluster.reserved_revisions > 0 { self.trouble_for_renewals() } else { self.trouble() }
             }
             if self.random.one_in(400) {
                 self.clients.add_watcher(&self.cluster.scene(), None);
@@ -103,7 +112,9 @@ impl World {
             }
             self.step()?;
         }
-        checker::check(&self.clients.history, &self.clients.watchers, &self.truth)
+        self.losses = Losses::extract(&mut self.truth)?;
+        self.clients.watchers.iter_mut().for_each(|watcher| self.losses.excuse(watcher));
+        checker::check(&self.clients.history, &self.clients.watchers, &self.truth, &self.losses)
     }
 
     /// Checks that the cluster soon accepts writes again.
@@ -149,6 +160,27 @@ impl World {
             }
         }
         self.truth.learn(&self.clients.watchers, self.cluster.now)
+    }
+
+    /// Renewals are deferred only while all members are well, and lost only if several fail at once.
+    fn trouble_for_renewals(&mut self) {
+        match self.random.below(8) {
+            0..=3 => self.cluster.heal(),
+            4 | 5 => self.trouble(),
+            _ => {
+                let (ids, spares_some) =
+                    (Vec::from_iter(self.cluster.nodes.keys().copied()), self.random.one_in(2));
+                for id in ids {
+                    let pause = Duration::from_millis(self.random.below(1500));
+                    if !spares_some || !self.random.one_in(3) {
+                        self.cluster.crash(id, pause);
+                    } else if let Some(node) = self.cluster.nodes.get_mut(&id) {
+                        // So that a member that has crashed can win the election.
+                        node.until = self.cluster.now + pause * 2;
+                    }
+                }
+            }
+        }
     }
 
     fn trouble(&mut self) {

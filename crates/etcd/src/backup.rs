@@ -5,8 +5,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::disk::Disk;
 use crate::error::OpenError;
-use crate::log::codec::Reader;
-use crate::log::raft_records::{carried, parts};
+use crate::log::raft_records::decode;
 use crate::log::record::{FILE_HEADER, FileHeader};
 use crate::log::recovery;
 use crate::log::segments::Positions;
@@ -64,8 +63,9 @@ impl Backup {
         }
         let mut view = recovered.view;
         let Some(raft) = recovered.raft else { return Ok(Backup::new(&view, recovered.cluster_id)) };
-        for part in raft.tail.iter().flat_map(|logged| parts(carried(&logged.entry))) {
-            part.and_then(|part| view.replay(&Reader(part).entry()?))
+        for logged in &raft.tail {
+            decode(&logged.entry)
+                .and_then(|entries| entries.iter().try_for_each(|entry| view.apply(entry)))
                 .ok_or_else(|| damaged("log", "a replicated entry is malformed"))?;
         }
         let digest =

@@ -7,9 +7,10 @@
 //! visible: first in the view that readers load, then to watchers, then in the response. `disk` has the real
 //! files, and a simulated disk that loses unsynced writes.
 //!
-//! **Invariants.** No reader, watcher or client sees a revision before its batch is durable. A transaction
-//! compares against the sequenced state, which may not be visible yet. After a crash, no revision that was
-//! visible is issued again. A failed sync is never retried.
+//! **Invariants.** No reader, watcher or client sees a revision before its batch is durable, except that of a
+//! [renewal](Store::renew) in a store that is configured for them. A transaction compares against the sequenced
+//! state, which may not be visible yet. After a crash, no revision that was visible is issued again. A failed sync
+//! is never retried.
 //!
 //! The crate knows nothing of Kubernetes: keys and values are bytes. [`raft`] replicates a store, [`server`]
 //! serves it, and [`mirror`] provides one over an external etcd. A handle can have a [`Transformer`], which
@@ -62,6 +63,7 @@ mod queue;
 pub mod raft;
 mod random;
 pub mod recipes;
+mod renewals;
 mod replay;
 pub mod server;
 pub mod settings;

@@ -61,6 +61,16 @@ pub struct Config {
     /// The maximum number of requests that wait for the writer. More are refused with
     /// [`Error::TooManyRequests`].
     pub max_queue: usize,
+    /// How many [renewals](Store::renew) may be in memory only. With 0, each is durable like any write, and a member
+    /// keeps its whole cluster from deferring any.
+    pub reserved_revisions: i64,
+}
+
+impl Config {
+    /// Lets an idle store keep [renewals](Store::renew) off its disk. Its log then gets format 3.
+    pub fn deferring_renewals(self, defers: bool) -> Config {
+        Config { reserved_revisions: if defers { 1024 } else { 0 }, ..self }
+    }
 }
 
 impl Default for Config {
@@ -76,6 +86,7 @@ impl Default for Config {
             max_txn_bytes: 3 << 19,
             member: Member::default(),
             max_queue: 10_000,
+            reserved_revisions: 0,
         }
     }
 }
@@ -103,6 +114,8 @@ pub(crate) struct StoreInner {
     pub queue: Queue,
     /// The newest visible revision, for callers that wait for one.
     pub visible: tokio::sync::watch::Sender<i64>,
+    /// See [`Store::logged_revision`].
+    pub logged: tokio::sync::watch::Sender<i64>,
     /// The progress of upkeep, for callers that wait for it.
     pub tidied: tokio::sync::watch::Sender<UpkeepProgress>,
     /// A caller has requested a snapshot.
@@ -190,7 +203,7 @@ impl Store {
         &self.shared
     }
 
-    /// The newest revision: everything through it is durable and can be read. A new store is at 1, as etcd's.
+    /// The newest revision: everything through it can be read. A new store is at 1, as etcd's.
     pub fn revision(&self) -> i64 {
         self.shared.view.load().revision
     }
@@ -253,7 +266,11 @@ impl Store {
     /// [`Error::TooManyRequests`], [`Error::LeaseNotFound`], [`Error::Compacted`], [`Error::FutureRevision`],
     /// [`Error::Transformation`]: nothing was changed. [`Error::NoSpace`]: nothing was changed, and a later
     /// write may succeed. [`Error::Broken`], [`Error::Stopped`]: the outcome is unknown until a restart.
-    pub async fn txn(&self, mut txn: Txn) -> Result<TxnResponse, Error> {
+    pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
+        self.run(txn, Request::Txn).await
+    }
+
+    async fn run(&self, mut txn: Txn, request: fn(Txn) -> Request) -> Result<TxnResponse, Error> {
         if let Some(transformer) = &self.transformer {
             transformer.write_txn(&mut txn)?;
         }
@@ -261,7 +278,7 @@ impl Store {
         let mut response = if txn.is_read_only() {
             self.shared.read(|view, load| Core::read_only(view, &txn, load))?
         } else {
-            match self.ask(Request::Txn(txn)).await? {
+            match self.ask(request(txn)).await? {
                 Reply::Txn(response) => response,
                 other => unreachable!("unexpected reply to a transaction: {other:?}"),
             }
@@ -302,8 +319,17 @@ impl Store {
         put: Put,
         mod_revision: i64,
     ) -> Result<Result<PutResponse, Option<Arc<KeyValue>>>, Error> {
+        self.put_as(put, mod_revision, Request::Txn).await
+    }
+
+    pub(crate) async fn put_as(
+        &self,
+        put: Put,
+        mod_revision: i64,
+        request: fn(Txn) -> Request,
+    ) -> Result<Result<PutResponse, Option<Arc<KeyValue>>>, Error> {
         let key = put.key.clone();
-        let mut response = self.if_mod_revision(key, mod_revision, Op::Put(put)).await?;
+        let mut response = self.run(if_mod_revision(key, mod_revision, Op::Put(put)), request).await?;
         match response.responses.pop() {
             Some(OpResponse::Put(response)) => Ok(Ok(response)),
             Some(OpResponse::Range(mut response)) => Ok(Err(response.kvs.pop())),
@@ -318,23 +344,12 @@ impl Store {
         mod_revision: i64,
     ) -> Result<Result<DeleteResponse, Option<Arc<KeyValue>>>, Error> {
         let key = key.into();
-        let mut response = self.if_mod_revision(key.clone(), mod_revision, Op::delete(key)).await?;
+        let mut response = self.txn(if_mod_revision(key.clone(), mod_revision, Op::delete(key))).await?;
         match response.responses.pop() {
             Some(OpResponse::Delete(response)) => Ok(Ok(response)),
             Some(OpResponse::Range(mut response)) => Ok(Err(response.kvs.pop())),
             other => unreachable!("unexpected reply to a delete: {other:?}"),
         }
-    }
-
-    async fn if_mod_revision(&self, key: Bytes, mod_revision: i64, op: Op) -> Result<TxnResponse, Error> {
-        let keys = KeyRange::key(key);
-        let compare = Compare {
-            keys: keys.clone(),
-            relation: Relation::Equal,
-            target: Target::ModRevision(mod_revision),
-        };
-        let failure = vec![Op::Range(Range::new(keys))];
-        self.txn(Txn { compare: vec![compare], success: vec![op], failure }).await
     }
 
     /// Starts watching. Nothing is missed between this call and the first poll.
@@ -610,6 +625,13 @@ impl Store {
     }
 }
 
+fn if_mod_revision(key: Bytes, mod_revision: i64, op: Op) -> Txn {
+    let keys = KeyRange::key(key);
+    let compare =
+        Compare { keys: keys.clone(), relation: Relation::Equal, target: Target::ModRevision(mod_revision) };
+    Txn { compare: vec![compare], success: vec![op], failure: vec![Op::Range(Range::new(keys))] }
+}
+
 impl StoreInner {
     pub(crate) fn new(
         recovered: &RecoveredState,
@@ -622,6 +644,7 @@ impl StoreInner {
             hub: Hub::new(view.revision, config.window_bytes),
             queue: Queue::new(config.max_queue),
             visible: tokio::sync::watch::Sender::new(view.revision),
+            logged: tokio::sync::watch::Sender::new(view.revision),
             tidied: tokio::sync::watch::Sender::new(UpkeepProgress::default()),
             snapshot_requested: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
@@ -644,6 +667,17 @@ impl StoreInner {
 
     /// Publishes the next view, and delivers its events to watchers.
     pub(crate) fn show(&self, view: View, batches: Vec<Arc<Batch>>) {
+        let revision = view.revision;
+        self.show_unlogged(view, batches);
+        self.note_logged(revision);
+    }
+
+    fn note_logged(&self, revision: i64) {
+        self.logged.send_if_modified(|logged| std::mem::replace(logged, revision) != revision);
+    }
+
+    /// Like [`StoreInner::show`], for renewals that are not in the log.
+    pub(crate) fn show_unlogged(&self, view: View, batches: Vec<Arc<Batch>>) {
         let (revision, view) = (view.revision, Arc::new(view));
         // Drop the old view last, so that no reader or watcher waits for that.
         let _former = self.hub.publish(batches, revision, || self.view.swap(view));
@@ -668,11 +702,13 @@ impl StoreInner {
     /// Replaces the whole state with a newer one.
     pub(crate) fn replace(&self, view: View, positions: Positions) {
         let revision = view.revision;
+        let logged = positions.unlogged.first().map_or(revision, |entry| entry.revision - 1);
         let _former = self.hub.replace(revision, || {
             let mut there = self.segments.positions();
             *there = positions;
             self.view.swap(Arc::new(view))
         });
+        self.note_logged(logged);
         self.visible.send_if_modified(|visible| std::mem::replace(visible, revision) != revision);
     }
 
@@ -684,7 +720,9 @@ impl StoreInner {
         if let Some(kv) = self.hub.version(key, revision) {
             return Ok(kv);
         }
-        let entry = self.segments.entry(revision)?.ok_or_else(|| self.compacted())?;
+        // The caller's view may still have a renewal that was just written off.
+        let entry = self.segments.entry(revision)?.filter(|entry| !entry.is_written_off());
+        let entry = entry.ok_or_else(|| self.compacted())?;
         let found = entry.version(key).map(|kv| self.segments.share(kv));
         found.ok_or_else(|| Error::History(format!("revision {revision} does not hold the key").into()))
     }
@@ -706,10 +744,7 @@ impl StoreInner {
         // Read the index before the view: a compaction is published before its revisions leave the index. So
         // a revision that precedes the index and is not compacted has no events. That is the store's initial
         // revision.
-        let first = {
-            let positions = self.segments.positions();
-            if positions.list.is_empty() { to + 1 } else { positions.first }
-        };
+        let first = self.segments.positions().first_readable().unwrap_or(to + 1);
         let view = self.view.load_full();
         if from < view.compact_revision {
             return Err(self.compacted());
@@ -730,6 +765,10 @@ impl StoreInner {
             // A store that mirrors another has an initial state, but no events for it.
             let next = || Error::Compacted { compact_revision: view.compact_revision.max(revision + 1) };
             let entry = cursor.entry(revision)?.ok_or_else(next)?;
+            // A watcher that paused here would be taken for one that has seen this revision.
+            if entry.is_written_off() {
+                continue;
+            }
             let mut events = Vec::new();
             for effect in entry.effects {
                 let (kind, kv) = match effect {

@@ -87,8 +87,8 @@ impl Upkeep {
         }
     }
 
-    /// Accounts for entries that have become durable. `in_deltas` is the full size of their values that were
-    /// logged as deltas.
+    /// Accounts for entries that have become durable. `in_deltas` is the full size of what was logged as
+    /// deltas and packs.
     pub(crate) fn committed(&mut self, entries: &[Entry], in_deltas: u64, shared: &StoreInner, log: &Log) {
         let end = log.end().position;
         let before = self.end.replace(end).unwrap_or(Position::new(end.segment(), 0));
@@ -112,6 +112,11 @@ impl Upkeep {
         now >= self.retry && !self.is_writing() && (self.trim.is_some() || self.wants_snapshot(shared, log))
     }
 
+    /// Like [`Upkeep::is_due`], or a caller waits for a snapshot. Both need all renewals to be logged.
+    pub(crate) fn is_waiting(&self, shared: &StoreInner, log: &Log, now: Duration) -> bool {
+        self.is_due(shared, log, now) || shared.snapshot_requested.load(Ordering::Acquire)
+    }
+
     /// Whether a snapshot is being written, or the files that it replaces are being removed. Both can proceed
     /// during commits.
     pub(crate) fn is_writing(&self) -> bool {
@@ -133,7 +138,7 @@ impl Upkeep {
         }
     }
 
-    /// Does one step, and returns true if more work remains. Everything sequenced must be visible. `point`
+    /// Does one step, and returns true if more work remains. Everything sequenced must be visible and logged. `point`
     /// returns that state's position in the log.
     pub(crate) fn step(
         &mut self,

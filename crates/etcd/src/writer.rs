@@ -12,8 +12,9 @@ use crate::disk::Disk;
 use crate::error::{Error, OpenError};
 use crate::log::{AppendError, AppendResult, Log, recovery};
 use crate::mvcc::sequence::{Core, Reply, Request};
-use crate::mvcc::{Entry, View};
+use crate::mvcc::{Entry, View, reservation};
 use crate::queue::Proposal;
+use crate::renewals::{Plan, Renewals};
 use crate::store::{Config, Store, StoreInner, UpkeepProgress};
 use crate::upkeep::{SnapshotPoint, Upkeep};
 use crate::watch::{self, Batch};
@@ -33,6 +34,7 @@ pub struct Writer {
     core: Core,
     log: Log,
     upkeep: Upkeep,
+    renewals: Renewals,
     started: bool,
     /// The error that stopped all writes.
     broken: Option<Error>,
@@ -59,24 +61,30 @@ type ReplyResult = Result<Reply, Error>;
 #[derive(Default)]
 struct Group {
     entries: Vec<Entry>,
+    /// How many of the entries are renewals.
+    renewals: usize,
     batches: Vec<Arc<Batch>>,
     replies: Vec<(oneshot::Sender<ReplyResult>, ReplyResult)>,
 }
 
 impl Writer {
     pub(crate) fn open(config: Config, disk: Arc<dyn Disk>) -> Result<(Store, Writer), OpenError> {
-        let recovered = recovery::open(&*disk, config.cluster_id)?;
+        let mut recovered = recovery::open(&*disk, config.cluster_id)?;
         if recovered.raft.is_some() {
             return Err(OpenError::Replicated);
         }
         let upkeep = Upkeep::new(Arc::clone(&disk), &config, &recovered);
         let log = Log::after(&recovered, Arc::clone(&disk), &config)?;
+        // Not logged yet, so that a store opens on a full disk too.
+        let (mut renewals, written_off) = (Renewals::default(), reservation::write_off(&recovered.view));
+        renewals.resume(&mut recovered.view, &written_off);
+        recovered.segments.positions().unlogged = written_off;
         let shared = Arc::new(StoreInner::new(&recovered, config, None, &*disk));
         let view = recovered.view;
         let store = Store::from_shared(Arc::clone(&shared));
         let core = Core::new(view, Duration::ZERO);
         let retry = Duration::ZERO;
-        Ok((store, Writer { shared, core, log, upkeep, started: false, broken: None, retry }))
+        Ok((store, Writer { shared, core, log, upkeep, renewals, started: false, broken: None, retry }))
     }
 
     /// Blocks until [`Store::stop`], or until the disk fails. `now` is a monotonic clock.
@@ -150,6 +158,10 @@ impl Writer {
         while self.broken.is_none() && !self.shared.queue.is_empty() {
             self.step(now);
         }
+        if self.broken.is_none() {
+            let entries = Vec::from_iter(self.core.set(&reservation::release()).entry);
+            self.commit(Group { entries, ..Group::default() }, true, now);
+        }
         if self.broken.is_none()
             && let Err(error) = self.log.close()
         {
@@ -167,11 +179,14 @@ impl Writer {
         let (mut busy, mut next_mark) = (false, None);
         if self.broken.is_none() {
             let group = self.sequence(now, &mut handled);
-            self.commit(group, now);
+            let is_upkeep_waiting =
+                !self.renewals.is_empty() && self.upkeep.is_waiting(&self.shared, &self.log, now);
+            self.commit(group, is_upkeep_waiting && now >= self.retry, now);
             if self.broken.is_none() {
                 next_mark = self.log.mark_end(now);
                 let (log, point) = (&self.log, || SnapshotPoint { end: self.log.end(), raft: None });
-                busy = self.upkeep.step(&self.shared, &mut self.core, log, point, now);
+                busy = (self.renewals.is_empty() || self.upkeep.is_writing())
+                    && self.upkeep.step(&self.shared, &mut self.core, log, point, now);
             }
         }
         let next_expiry = match &self.broken {
@@ -194,6 +209,7 @@ impl Writer {
                 None => shared.version(revision, key),
             };
             let response = self.core.handle(&request, now, &load).map(|handled| {
+                group.renewals += usize::from(request.is_renewal() && handled.entry.is_some());
                 group.entries.extend(handled.entry);
                 group.batches.extend(handled.batch);
                 handled.reply
@@ -223,10 +239,17 @@ impl Writer {
     }
 
     /// Makes the group durable, publishes it, and replies. A replicated log waits for its quorum between the
-    /// first two.
-    fn commit(&mut self, group: Group, now: Duration) {
-        if !group.entries.is_empty() {
-            let appended = self.log.append(&group.entries, |kv| watch::replaced(&group.batches, kv));
+    /// first two. With `logs_all`, no renewal stays in memory only.
+    fn commit(&mut self, mut group: Group, logs_all: bool, now: Duration) {
+        let plan = self.plan(&mut group, now);
+        if plan == Plan::Defer && !logs_all {
+            self.renewals.pending = group.entries;
+            self.renewals.show(&self.shared, self.core.head.clone(), group.batches);
+        } else if !group.entries.is_empty() || (logs_all && !self.renewals.is_empty()) {
+            let unlogged = self.renewals.unlogged(&self.shared);
+            let packed = unlogged.len() + if plan == Plan::Reserve { group.entries.len() } else { 0 };
+            group.entries.splice(..0, unlogged);
+            let appended = self.log.append(&group.entries, packed, |kv| watch::replaced(&group.batches, kv));
             self.shared.is_full.store(matches!(appended, Err(AppendError::NoSpace)), Ordering::Release);
             let AppendResult { positions, in_deltas } = match appended {
                 Ok(appended) => appended,
@@ -234,11 +257,12 @@ impl Writer {
             };
             let mut index = self.shared.segments.positions();
             for (entry, position) in group.entries.iter().zip(positions) {
-                if entry.changes_keys() {
+                if entry.creates_revision() {
                     index.push(entry.revision, position);
                 }
             }
             drop(index);
+            self.renewals.clear(&self.shared);
             let sequence = self.log.end().next_seq.saturating_sub(1);
             self.shared.sequence.store(sequence, Ordering::Relaxed);
             self.shared.show(self.core.head.clone(), group.batches);
@@ -248,6 +272,17 @@ impl Writer {
             // The caller may have stopped waiting.
             let _ = reply.send(response);
         }
+    }
+
+    fn plan(&mut self, group: &mut Group, now: Duration) -> Plan {
+        if group.entries.is_empty() {
+            return Plan::Log;
+        }
+        // Only a write shows that a full disk has space again.
+        let are_renewals =
+            group.renewals == group.entries.len() && !self.shared.is_full.load(Ordering::Acquire);
+        let reserved = self.shared.config.reserved_revisions;
+        self.renewals.plan(&mut self.core.head, &mut group.entries, are_renewals, reserved, now)
     }
 
     /// Rolls back to the visible state. No part of this group was ever visible.

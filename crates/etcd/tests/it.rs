@@ -16,6 +16,7 @@ mod it {
     mod mirror;
     mod model;
     mod random;
+    mod renewals;
     mod server;
     mod spares;
     mod urgent;

@@ -200,7 +200,7 @@ async fn play(
     tokio::time::sleep(Duration::from_secs(1)).await;
     clients.step(&mut scene(&ways, began.elapsed()))?;
     truth.learn(&clients.watchers, began.elapsed())?;
-    checker::check(&clients.history, &clients.watchers, &truth)?;
+    checker::check(&clients.history, &clients.watchers, &truth, &Default::default())?;
     if truth.revisions.is_empty() {
         return Err("nothing was written".into());
     }

@@ -189,6 +189,10 @@ impl Snapshot {
                 put(Revision { main, sub, deletion }, kv)?;
                 sub += 1;
             }
+            // As upstream does after skipping revisions, so that the last one is not issued again.
+            if sub == 0 && main == self.view.revision {
+                put(Revision { main, sub, deletion: false }, mvccpb::KeyValue::default())?;
+            }
         }
         Ok(())
     }
@@ -216,10 +220,7 @@ fn member(member: &Member) -> Result<(Bytes, Bytes), Error> {
 fn compacted(view: &View, log: &Segments) -> Result<(Vec<Arc<KeyValue>>, i64), crate::Error> {
     let compacted = view.compact_revision;
     let gone = || crate::Error::Compacted { compact_revision: compacted };
-    let first = {
-        let positions = log.positions();
-        if positions.list.is_empty() { i64::MAX } else { positions.first }
-    };
+    let first = log.positions().first_readable().unwrap_or(i64::MAX);
     // A new store is at revision 1, which changed nothing. A restored store has no log entry for its first
     // revision.
     let needed = compacted.max(1) + 1;
@@ -234,7 +235,9 @@ fn compacted(view: &View, log: &Segments) -> Result<(Vec<Arc<KeyValue>>, i64), c
         let entry = log.entry(revision)?.ok_or_else(gone)?;
         entry.version(key).ok_or_else(|| missing(revision))
     };
-    let mut kvs = range::range(view, &Range::new(KeyRange::all()).revision(compacted), &load)?.kvs;
+    // Without its settings, a view also serves a revision that was written off.
+    let view = View { settings: Default::default(), ..view.clone() };
+    let mut kvs = range::range(&view, &Range::new(KeyRange::all()).revision(compacted), &load)?.kvs;
     kvs.retain(|kv| kv.mod_revision < logged);
     kvs.sort_by_key(|kv| kv.mod_revision);
     Ok((kvs, logged))

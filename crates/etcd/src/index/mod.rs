@@ -131,7 +131,7 @@ impl Index {
         (keys, revision, limit): (&KeyRange, i64, usize),
         predicate: impl Fn(&KeyValue) -> bool,
     ) -> Result<SelectResponse, Error> {
-        range::check_revision(&self.0.store.view(), revision)?;
+        range::check_revision(&self.0.store.view(), keys, revision)?;
         match self.0.look_up(terms, (keys, revision, limit), &predicate).await {
             Some(found) => Ok(found),
             None => self.0.store.select(keys, revision, limit, predicate),
@@ -312,7 +312,7 @@ impl IndexInner {
     ) -> Option<SelectResponse> {
         self.cover(if revision > 0 { revision } else { NOT_LOADED - 1 }).await.ok()?;
         let view = self.store.view();
-        range::check_revision(&view, revision).ok()?;
+        range::check_revision(&view, keys, revision).ok()?;
         let revision = if revision > 0 { revision } else { view.revision };
         self.reach(revision).await.ok()?;
         let term = self.state.lock().postings.rarest(terms)?;

@@ -56,12 +56,19 @@ fn write<E: From<OpenError> + From<Error>>(
     let chain = Chain { salt: 0, next_seq: START.next_seq, prev: START.prev };
     let segments = Arc::new(Segments::default());
     let room = bytes.clamp(*SEGMENT.start(), *SEGMENT.end());
-    let mut log = Log::begin(Arc::clone(disk), segments, cluster_id, room, START.position.segment(), chain)
-        .map_err(io_error("creating a log segment"))?;
+    let mut log = Log::begin(
+        Arc::clone(disk),
+        segments,
+        cluster_id,
+        room,
+        (super::FileKind::Segment, START.position.segment()),
+        chain,
+    )
+    .map_err(io_error("creating a log segment"))?;
     let (mut batch, mut waiting) = (Vec::new(), 0);
     for entry in entries {
         let entry = entry?;
-        if entry.revision != revision + i64::from(entry.changes_keys()) {
+        if entry.revision != revision + i64::from(entry.creates_revision()) {
             return Err(Error::History(
                 format!("revision {} does not follow {revision}", entry.revision).into(),
             )
@@ -71,13 +78,13 @@ fn write<E: From<OpenError> + From<Error>>(
         waiting += entry.effects.iter().map(size).sum::<usize>();
         batch.push(entry);
         if waiting >= BATCH {
-            log.append(&batch, |_| None).map_err(Error::from)?;
+            log.append(&batch, 0, |_| None).map_err(Error::from)?;
             batch.clear();
             waiting = 0;
         }
     }
     if !batch.is_empty() {
-        log.append(&batch, |_| None).map_err(Error::from)?;
+        log.append(&batch, 0, |_| None).map_err(Error::from)?;
     }
     log.close().map_err(Error::from)?;
     // Written last, because it marks the directory as a store.

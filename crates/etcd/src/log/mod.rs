@@ -1,6 +1,6 @@
 //! The write-ahead log (WAL), a sequence of segment files.
 //!
-//! `record` is the file format, and `codec` and `delta` the payloads. [`Log`] appends and syncs, [`Segments`]
+//! `record` is the file format, and `codec`, `delta` and `pack` the payloads. [`Log`] appends and syncs, [`Segments`]
 //! reads entries back, and `recovery` replays the log at startup. A segment is preallocated. Unless it is one
 //! of the recycled [`Spares`], it is zero-filled ahead of the write position, so that a sync writes no file
 //! system metadata. When the next segment starts, it is padded or truncated. `end_mark` records how far the
@@ -11,6 +11,7 @@ pub(crate) mod cut_off;
 mod delta;
 pub(crate) mod end_mark;
 pub(crate) mod import;
+pub(crate) mod pack;
 pub(crate) mod quarantine;
 pub(crate) mod raft_records;
 pub(crate) mod record;
@@ -36,7 +37,7 @@ use recovery::RecoveredState;
 pub(crate) use segments::{Position, Segment, Segments};
 pub(crate) use spares::Spares;
 
-/// The kind of a record that holds an entry.
+/// The kind of a record that holds an entry, or a [`pack`] of them.
 pub(crate) const ENTRY: u32 = 1;
 /// The kind of the record that marks a clean shutdown or pads a segment. Its payload is ignored.
 pub(crate) const CLOSE: u32 = 2;
@@ -89,7 +90,7 @@ impl From<AppendError> for Error {
 pub(crate) struct AppendResult {
     /// The position of each entry.
     pub positions: Vec<Position>,
-    /// The full size of the values that were logged as deltas.
+    /// The full size of what was logged as deltas and packs.
     pub in_deltas: u64,
 }
 
@@ -100,6 +101,8 @@ pub(crate) struct Log {
     pub spares: Spares,
     cluster_id: u64,
     segment_bytes: u64,
+    /// The kind of new segments.
+    kind: FileKind,
     tail: Arc<Segment>,
     chain: Chain,
     /// Where the next record goes.
@@ -107,7 +110,7 @@ pub(crate) struct Log {
     /// The last segment's length, including preallocated space.
     allocated: u64,
     zeros_to: u64,
-    /// The tail may hold remains of a failed write after `offset`.
+    /// The tail takes no more records: it may hold remains of a failed write after `offset`, or its format is too old.
     unclean: bool,
     /// The next write, and the offset, payload length and kind of each record in it.
     buffer: Vec<u8>,
@@ -125,11 +128,11 @@ impl Log {
         segments: Arc<Segments>,
         cluster_id: u64,
         segment_bytes: u64,
-        number: u64,
+        (kind, number): (FileKind, u64),
         chain: Chain,
     ) -> io::Result<Log> {
-        let (segment, allocated) =
-            create(disk.create(TEMPORARY)?, cluster_id, segment_bytes, number, chain.next_seq, chain.prev)?;
+        let header = FileHeader { kind, cluster_id, number, first_seq: chain.next_seq, prev: chain.prev };
+        let (segment, allocated) = create(disk.create(TEMPORARY)?, &header, segment_bytes)?;
         disk.rename(TEMPORARY, &segment_name(number))?;
         disk.sync_dir()?;
         let tail = segments.add(segment);
@@ -139,6 +142,7 @@ impl Log {
             spares: Spares::default(),
             cluster_id,
             segment_bytes,
+            kind,
             chain: Chain { salt: tail.salt, ..chain },
             tail,
             offset: FILE_HEADER as u64,
@@ -163,7 +167,7 @@ impl Log {
         let Config { segment_bytes, delta_bytes, .. } = *config;
         let begin = |room| {
             let (disk, segments) = (Arc::clone(&disk), Arc::clone(&recovered.segments));
-            Log::begin(disk, segments, cluster_id, room, number, recovered.chain)
+            Log::begin(disk, segments, cluster_id, room, (recovered.segment_kind, number), recovered.chain)
         };
         let mut log = begin(segment_bytes)
             // The data that fills the disk may have to be deleted through this store, so start without
@@ -181,15 +185,27 @@ impl Log {
         LogEnd { position, next_seq: self.chain.next_seq, prev: self.chain.prev }
     }
 
-    /// Appends the entries and syncs. `before` returns the version that a put replaced, if the caller has it.
+    /// Appends the entries and syncs. The first `packed` go into packs. `before` returns the version that a put
+    /// replaced, if the caller has it.
     pub(crate) fn append<'a>(
         &mut self,
         entries: &[Entry],
+        packed: usize,
         before: impl Fn(&KeyValue) -> Option<&'a KeyValue>,
     ) -> Result<AppendResult, AppendError> {
-        let (begin, derivations) = self.write(|log| log.add_entries(entries, &before))?;
         let (mut positions, mut in_deltas) = (Vec::with_capacity(entries.len()), 0);
-        for ((entry, derivation), (start, len, _)) in entries.iter().zip(derivations).zip(&self.records) {
+        let (packs, entries) = (pack::encode(&entries[..packed]), &entries[packed..]);
+        let (begin, derivations) = self.write(|log| {
+            packs.iter().for_each(|pack| log.add_encoded(pack));
+            log.add_entries(entries, &before)
+        })?;
+        let (of_packs, records) = self.records.split_at(packs.len());
+        for (pack, (start, ..)) in packs.iter().zip(of_packs) {
+            positions
+                .extend(std::iter::repeat_n(Position(begin.position.0 + *start as u64), pack::count(pack)));
+            in_deltas += pack::inflated_size(pack);
+        }
+        for ((entry, derivation), (start, len, _)) in entries.iter().zip(derivations).zip(records) {
             let position = Position(begin.position.0 + *start as u64);
             if let Some(kv) = self.long_put(entry) {
                 in_deltas += derivation.as_ref().map_or(0, |_| kv.value.len() as u64);
@@ -228,6 +244,14 @@ impl Log {
         // First, because it needs no space, and because losing only the record below loses nothing.
         self.mark_end_durably();
         self.write(|log| log.add(CLOSE, |_| {})).map(|_| ())
+    }
+
+    /// Adds the record of an encoded entry or pack. The first pack starts a segment of the newer format.
+    fn add_encoded(&mut self, payload: &[u8]) {
+        if self.kind == FileKind::Segment && pack::Pack::read(payload).is_some() {
+            (self.kind, self.unclean) = (FileKind::SegmentWithPacks, true);
+        }
+        self.add(ENTRY, |into| into.extend_from_slice(payload));
     }
 
     /// Adds a record to the write buffer.
@@ -358,9 +382,12 @@ impl Log {
             self.fill_up()?;
         }
         let Chain { next_seq, prev, .. } = self.chain;
-        let created = self.spares.take(&*self.disk, TEMPORARY).and_then(|file| {
-            Ok((file.size()?, create(file, self.cluster_id, self.segment_bytes, number, next_seq, prev)?))
-        });
+        let header =
+            FileHeader { kind: self.kind, cluster_id: self.cluster_id, number, first_seq: next_seq, prev };
+        let created = self
+            .spares
+            .take(&*self.disk, TEMPORARY)
+            .and_then(|file| Ok((file.size()?, create(file, &header, self.segment_bytes)?)));
         let (written, (segment, allocated)) = created.map_err(|error| {
             // The file may not exist, and does no harm if it stays.
             let _ = self.disk.remove(TEMPORARY);
@@ -393,20 +420,12 @@ impl Log {
 
 /// Turns a file of at most `size` bytes into a segment. Its content is durable on return, but its name is
 /// not.
-fn create(
-    file: Arc<dyn File>,
-    cluster_id: u64,
-    size: u64,
-    number: u64,
-    first_seq: u64,
-    prev: u32,
-) -> io::Result<(Segment, u64)> {
-    let header = FileHeader { kind: FileKind::Segment, cluster_id, number, first_seq, prev };
+fn create(file: Arc<dyn File>, header: &FileHeader, size: u64) -> io::Result<(Segment, u64)> {
     let size = size.max(FILE_HEADER as u64);
     file.allocate(size)?;
     file.write_at(0, &header.write())?;
     file.sync()?;
-    Ok((Segment { number, salt: header.salt(), file }, size))
+    Ok((Segment { number: header.number, salt: header.salt(), file }, size))
 }
 
 pub(crate) fn no_space(error: &io::Error) -> bool {

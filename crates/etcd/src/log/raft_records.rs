@@ -8,7 +8,7 @@
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
 
 use super::codec::{Reader, put_bytes, put_number};
-use super::{AppendError, ENTRY, HARD, KEPT, Log, MARK, Position};
+use super::{AppendError, ENTRY, HARD, KEPT, Log, MARK, Position, pack};
 use crate::snapshot::LogEnd;
 
 /// A member's Raft state that corresponds to a view.
@@ -28,7 +28,7 @@ pub(crate) struct LoggedEntry {
     pub entry: Entry,
     /// A replay from here finds this entry and all later ones.
     pub begin: LogEnd,
-    /// The position of each store entry in it.
+    /// The position of each store entry or pack in it.
     pub positions: Vec<Position>,
 }
 
@@ -70,6 +70,13 @@ pub(crate) fn parts(carried: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     })
 }
 
+/// The store entries in a Raft entry, or `None` if one is malformed.
+pub(crate) fn decode(entry: &Entry) -> Option<Vec<crate::mvcc::Entry>> {
+    let mut entries = Vec::new();
+    parts(carried(entry)).try_for_each(|part| pack::decode(part?, &mut entries))?;
+    Some(entries)
+}
+
 impl Log {
     /// Appends Raft entries and the hard state, and syncs.
     pub(crate) fn append_raft(
@@ -88,7 +95,7 @@ impl Log {
                     put_number(into, parts(carried).count() as i64);
                 });
                 for part in parts(carried).flatten() {
-                    log.add(ENTRY, |into| into.extend_from_slice(part));
+                    log.add_encoded(part);
                 }
             }
         });

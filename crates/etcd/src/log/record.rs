@@ -140,17 +140,20 @@ pub(crate) enum FileKind {
     Meta,
     EndMark,
     Segment,
+    /// A segment of a log that has had a pack. Until then, programs that know none can open the store.
+    SegmentWithPacks,
     Snapshot,
 }
 
 impl FileKind {
     /// The format version that is written. A format change increments it, and all earlier versions stay
     /// readable. Each file kind has its own, because snapshots are sent between members of different builds.
-    /// Segments have deltas since version 2.
+    /// Segments have deltas since version 2, and packs in version 3.
     fn format(self) -> u32 {
         match self {
             FileKind::Meta | FileKind::EndMark | FileKind::Snapshot => 1,
             FileKind::Segment => 2,
+            FileKind::SegmentWithPacks => 3,
         }
     }
 
@@ -158,7 +161,7 @@ impl FileKind {
         match self {
             FileKind::Meta => b"corten-m",
             FileKind::EndMark => b"corten-e",
-            FileKind::Segment => b"corten-l",
+            FileKind::Segment | FileKind::SegmentWithPacks => b"corten-l",
             FileKind::Snapshot => b"corten-s",
         }
     }
@@ -200,7 +203,11 @@ impl FileHeader {
             return Err(BadHeader::Damaged("the checksum of the file header is wrong"));
         }
         Ok(FileHeader {
-            kind,
+            kind: if kind == FileKind::SegmentWithPacks && found < expected {
+                FileKind::Segment
+            } else {
+                kind
+            },
             cluster_id: u64_at(bytes, 16).ok_or(short)?,
             number: u64_at(bytes, 24).ok_or(short)?,
             first_seq: u64_at(bytes, 32).ok_or(short)?,

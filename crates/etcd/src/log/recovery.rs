@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::codec::Reader;
 use super::delta::Delta;
 use super::end_mark::{self, END_MARK};
 use super::quarantine::QUARANTINE_DIR;
@@ -17,7 +16,7 @@ use super::raft_records::RecoveredRaftLog;
 use super::record::{self, BadHeader, Chain, FILE_HEADER, FileHeader, FileKind, HEADER, Header};
 use super::segments::{Position, Positions};
 use super::{CLOSE, DELTA, ENTRY, HARD, KEPT, MARK, Segment, Segments};
-use super::{create, cut_off, no_space, segment_name, segment_number};
+use super::{create, cut_off, no_space, pack, segment_name, segment_number};
 use crate::disk::{Disk, File};
 use crate::error::OpenError;
 use crate::mvcc::{Entry, View};
@@ -39,8 +38,9 @@ pub(crate) struct RecoveredState {
     pub segments: Arc<Segments>,
     /// The last segment. The log continues in the next one.
     pub last_segment: u64,
+    pub segment_kind: FileKind,
     pub chain: Chain,
-    /// The bytes of log that were replayed, counting deltas at their full size. A snapshot would save this
+    /// The bytes of log that were replayed, counting deltas and packs at their full size. A snapshot would save this
     /// work.
     pub replayed: u64,
     /// The sequence number of the snapshot that was read.
@@ -134,11 +134,12 @@ pub(crate) fn read(disk: &dyn Disk) -> Result<(RecoveredState, Leftovers), OpenE
     let raft = raft.map(RecoveredRaftLog::new);
     let mut replay =
         Replay { view, positions, end: start, replayed: 0, raft, is_closed: false, buffer: Vec::new() };
-    let mut torn = None;
+    let (mut torn, mut segment_kind) = (None, FileKind::Segment);
     for number in oldest..=last {
         let name = segment_name(number);
         let file = disk.open(&name).map_err(io_error(format!("opening {name}")))?;
-        let header = read_header(&*file, &name, FileKind::Segment)?;
+        let header = read_header(&*file, &name, FileKind::SegmentWithPacks)?;
+        segment_kind = header.kind;
         if header.number != number || header.cluster_id != cluster_id {
             return Err(damaged(&name, 0, "the file's header does not match its name or this cluster"));
         }
@@ -162,6 +163,7 @@ pub(crate) fn read(disk: &dyn Disk) -> Result<(RecoveredState, Leftovers), OpenE
         view: view.loaded(),
         segments,
         last_segment,
+        segment_kind,
         chain,
         replayed,
         snapshot,
@@ -207,7 +209,8 @@ fn check_ours(disk: &dyn Disk, names: &[String]) -> Result<(), OpenError> {
 /// from then on a missing log is detected.
 fn begin(disk: &dyn Disk, cluster_id: u64) -> Result<(), OpenError> {
     let make = || {
-        create(disk.create(super::TEMPORARY)?, cluster_id, FILE_HEADER as u64, 1, 1, 0)?;
+        let header = FileHeader { kind: FileKind::Segment, cluster_id, number: 1, first_seq: 1, prev: 0 };
+        create(disk.create(super::TEMPORARY)?, &header, FILE_HEADER as u64)?;
         disk.rename(super::TEMPORARY, &segment_name(1))?;
         disk.sync_dir()?;
         write_meta(disk, cluster_id, 0)
@@ -374,9 +377,10 @@ impl Replay {
     }
 
     fn entry(&mut self, payload: &[u8], position: Position) -> Option<()> {
-        let mut reader = Reader(payload);
-        let entry = reader.entry().filter(|_| reader.is_empty())?;
-        self.apply(&entry, position)
+        let mut entries = Vec::with_capacity(1);
+        pack::decode(payload, &mut entries)?;
+        self.replayed += pack::inflated_size(payload);
+        entries.iter().try_for_each(|entry| self.apply(entry, position))
     }
 
     /// `before` is the segment up to the delta. The base may precede the offset from which records were
@@ -391,7 +395,7 @@ impl Replay {
 
     fn apply(&mut self, entry: &Entry, position: Position) -> Option<()> {
         self.view.apply(entry)?;
-        if entry.changes_keys() {
+        if entry.creates_revision() {
             self.positions.push(entry.revision, position);
         }
         Some(())

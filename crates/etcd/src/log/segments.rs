@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::codec::Reader;
 use super::delta::Delta;
+use super::pack::{self, Pack};
 use super::record::{self, HEADER, Header};
 use super::shared_versions::SharedVersions;
 use crate::disk::File;
@@ -58,12 +59,28 @@ pub(crate) struct Segments {
 pub(crate) struct Positions {
     pub first: i64,
     pub list: VecDeque<Position>,
+    /// The visible entries that follow those, and are not in the log yet: see [`crate::renewals`].
+    pub unlogged: Vec<Entry>,
 }
 
 impl Positions {
     fn get(&self, revision: i64) -> Option<Position> {
         let at = usize::try_from(revision.checked_sub(self.first)?).ok()?;
         self.list.get(at).copied()
+    }
+
+    fn unlogged(&self, revision: i64) -> Option<Entry> {
+        let at = self.unlogged.partition_point(|entry| entry.revision < revision);
+        self.unlogged.get(at).filter(|entry| entry.revision == revision).cloned()
+    }
+
+    /// The oldest revision whose entry can be read.
+    pub(crate) fn first_readable(&self) -> Option<i64> {
+        if self.list.is_empty() {
+            self.unlogged.first().map(|entry| entry.revision)
+        } else {
+            Some(self.first)
+        }
     }
 
     /// `revision` must be the next one.
@@ -137,7 +154,15 @@ impl Segments {
     /// A reader for consecutive revisions, with read-ahead.
     pub(crate) fn cursor(&self) -> Cursor<'_> {
         let (chunk, base) = Default::default();
-        Cursor { segments: self, segment: None, chunk, base, ahead: SEQUENTIAL_READ_BYTES, read: 0 }
+        Cursor {
+            segments: self,
+            segment: None,
+            chunk,
+            base,
+            pack: None,
+            ahead: SEQUENTIAL_READ_BYTES,
+            read: 0,
+        }
     }
 
     /// A reader for one revision.
@@ -157,6 +182,8 @@ pub(crate) struct Cursor<'a> {
     chunk: Chunk,
     /// The base of the last delta.
     base: Chunk,
+    /// The last pack, inflated.
+    pack: Option<(Position, Vec<u8>)>,
     ahead: usize,
     /// The bytes of entries so far, read from disk or reconstructed from deltas.
     pub read: usize,
@@ -165,7 +192,15 @@ pub(crate) struct Cursor<'a> {
 impl Cursor<'_> {
     /// The entry of a revision; `None` when the log does not hold it any more.
     pub(crate) fn entry(&mut self, revision: i64) -> Result<Option<Entry>, Error> {
-        let Some(position) = self.segments.positions().get(revision) else { return Ok(None) };
+        let positions = self.segments.positions();
+        let Some(position) = positions.get(revision) else { return Ok(positions.unlogged(revision)) };
+        drop(positions);
+        if let Some((at, inflated)) = &self.pack
+            && *at == position
+            && let Some(entry) = pack::find(inflated, revision)
+        {
+            return Ok(Some(entry));
+        }
         if self.segment.as_ref().is_none_or(|segment| segment.number != position.segment()) {
             self.segment = self.segments.open.lock().get(&position.segment()).cloned();
             (self.chunk, self.base) = Default::default();
@@ -191,7 +226,14 @@ impl Cursor<'_> {
                 self.read += len;
                 delta.entry(base)
             }
-            _ => Reader(payload).entry(),
+            _ => match Pack::read(payload) {
+                Some(pack) => {
+                    let inflated = pack.inflate().ok_or_else(|| damaged(offset))?;
+                    self.read += inflated.len();
+                    pack::find(&self.pack.insert((position, inflated)).1, revision)
+                }
+                None => Reader(payload).entry(),
+            },
         };
         entry.filter(|entry| entry.revision == revision).map(Some).ok_or_else(|| damaged(offset))
     }

@@ -170,6 +170,7 @@ impl Mirror {
             hub: Hub::new(view.revision, limits.window_bytes),
             queue: Queue::new(limits.max_queue),
             visible: tokio::sync::watch::Sender::new(view.revision),
+            logged: tokio::sync::watch::Sender::new(view.revision),
             // etcd does its own upkeep.
             tidied: tokio::sync::watch::Sender::new(UpkeepProgress {
                 trimmed: i64::MAX,

@@ -111,7 +111,7 @@ impl RemoteStore {
             RemoteResult::Revision(header.unwrap_or_default().revision)
         };
         Ok(match request {
-            Request::Txn(txn) => {
+            Request::Txn(txn) | Request::Renewal(txn) => {
                 let review_request = txn_request(&txn, &self.names)?;
                 let response = self.call(async { client.kv().txn(review_request).await }).await?;
                 RemoteResult::Txn(txn, response, Arc::clone(&self.names))

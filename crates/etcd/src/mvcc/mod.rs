@@ -11,6 +11,7 @@ pub(crate) mod deletions;
 pub(crate) mod history;
 mod page_counts;
 pub(crate) mod range;
+pub(crate) mod reservation;
 pub(crate) mod sequence;
 pub(crate) mod tree;
 
@@ -98,9 +99,15 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Whether the entry changes keys, and so creates a revision.
-    pub(crate) fn changes_keys(&self) -> bool {
-        self.effects.iter().any(|effect| matches!(effect, Effect::Put(_) | Effect::Delete(_)))
+    /// Whether the entry changes keys, or uses up a revision.
+    pub(crate) fn creates_revision(&self) -> bool {
+        self.is_written_off()
+            || self.effects.iter().any(|effect| matches!(effect, Effect::Put(_) | Effect::Delete(_)))
+    }
+
+    /// Whether the entry only uses up a revision, which a lost renewal may have had.
+    pub(crate) fn is_written_off(&self) -> bool {
+        self.effects.is_empty()
     }
 
     /// The new version, if the entry is a single put.
@@ -149,9 +156,10 @@ pub(crate) type Load<'a> = &'a dyn Fn(i64, &Bytes) -> Result<Arc<KeyValue>, Erro
 impl View {
     /// Applies a log entry. Returns `None` if it is not the next one.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Option<()> {
-        if entry.revision != self.revision + i64::from(entry.changes_keys()) {
+        if entry.revision != self.revision + i64::from(entry.creates_revision()) {
             return None;
         }
+        self.revision = entry.revision;
         for effect in &entry.effects {
             self.apply_effect(entry.revision, effect);
         }
@@ -162,9 +170,10 @@ impl View {
     /// it is not the next one.
     pub(crate) fn replay(&mut self, entry: &Entry) -> Option<Option<Arc<Batch>>> {
         let revision = entry.revision;
-        if revision != self.revision + i64::from(entry.changes_keys()) {
+        if revision != self.revision + i64::from(entry.creates_revision()) {
             return None;
         }
+        self.revision = revision;
         let mut events = Vec::new();
         for effect in &entry.effects {
             let prev = self.apply_effect(revision, effect);

@@ -11,15 +11,15 @@ use crate::error::Error;
 use crate::kv::{KeyRange, KeyValue};
 use crate::txn::{Range, RangeResponse, SelectResponse};
 
-/// Refuses revisions that the view cannot serve.
-pub(crate) fn check_revision(view: &View, revision: i64) -> Result<(), Error> {
+/// Refuses revisions at which the view cannot serve `keys`.
+pub(crate) fn check_revision(view: &View, keys: &KeyRange, revision: i64) -> Result<(), Error> {
     if revision > view.revision {
         return Err(Error::FutureRevision { revision });
     }
     if revision > 0 && revision < view.compact_revision {
         return Err(Error::Compacted { compact_revision: view.compact_revision });
     }
-    Ok(())
+    if revision > 0 { view.check_not_lost(keys, revision) } else { Ok(()) }
 }
 
 pub(crate) fn range(view: &View, range: &Range, load: Load<'_>) -> Result<RangeResponse, Error> {
@@ -44,7 +44,7 @@ pub(crate) fn page(view: &View, range: &Range, load: Load<'_>) -> Result<RangeRe
 
 /// `count` is the number of keys in the range, if known.
 fn read(view: &View, range: &Range, count: Option<usize>, load: Load<'_>) -> Result<RangeResponse, Error> {
-    check_revision(view, range.revision)?;
+    check_revision(view, &range.keys, range.revision)?;
     let limit = match (range.count_only, range.limit) {
         (true, _) => 0,
         (false, 0) => usize::MAX,
@@ -85,7 +85,7 @@ pub(crate) fn select(
     load: Load<'_>,
     pick: &dyn Fn(&Arc<KeyValue>) -> Option<Arc<KeyValue>>,
 ) -> Result<SelectResponse, Error> {
-    check_revision(view, revision)?;
+    check_revision(view, keys, revision)?;
     let revision = if revision > 0 { revision } else { view.revision };
     let most = if limit > 0 { limit.saturating_add(1) } else { usize::MAX };
     let mut kvs: Vec<_> = if revision == view.revision {

@@ -22,6 +22,8 @@ use crate::watch::{Batch, Event, EventKind};
 #[derive(Debug)]
 pub(crate) enum Request {
     Txn(Txn),
+    /// The transaction of a [`crate::Store::renew`].
+    Renewal(Txn),
     /// With ID 0, the store chooses one.
     Grant {
         id: i64,
@@ -45,10 +47,14 @@ pub(crate) enum Request {
 }
 
 impl Request {
+    pub(crate) fn is_renewal(&self) -> bool {
+        matches!(self, Request::Renewal(_))
+    }
+
     /// The request's approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {
-            Request::Txn(txn) => txn.size(),
+            Request::Txn(txn) | Request::Renewal(txn) => txn.size(),
             Request::Set(change) => change.size(),
             Request::Permitted { request, .. } => request.size(),
             _ => 0,
@@ -125,7 +131,7 @@ impl Core {
         load: Load<'_>,
     ) -> Result<RequestOutcome, Error> {
         match request {
-            Request::Txn(txn) => self.txn(txn, load),
+            Request::Txn(txn) | Request::Renewal(txn) => self.txn(txn, load),
             Request::Grant { id, ttl } => self.grant(*id, *ttl, now),
             Request::Revoke(id) => self.revoke(*id),
             Request::KeepAlive(id) => {
@@ -321,7 +327,7 @@ impl Core {
         Ok(change.finish(Reply::Done(revision)))
     }
 
-    fn set(&mut self, requested: &SettingsChange) -> RequestOutcome {
+    pub(crate) fn set(&mut self, requested: &SettingsChange) -> RequestOutcome {
         let settings = &self.head.settings;
         if requested.expect.iter().any(|(key, value)| settings.get(key) != value.as_ref()) {
             return Reply::Set(false).into();

@@ -11,10 +11,9 @@ use super::members;
 use super::reads::{Caller, ReplyResult};
 use super::replica::Replica;
 use crate::error::Error;
-use crate::log::codec::Reader;
-use crate::log::raft_records::{AppliedState, carried, parts};
+use crate::log::raft_records::{AppliedState, carried, decode, parts};
 use crate::log::segments::Positions;
-use crate::log::{AppendError, no_space};
+use crate::log::{AppendError, no_space, pack};
 use crate::member;
 use crate::mvcc::sequence::{Core, Reply};
 use crate::mvcc::{Entry, View};
@@ -77,6 +76,9 @@ impl Replica {
 
     /// Sends the replies that were waiting for entries that are now applied.
     pub(super) fn release(&mut self) {
+        if !self.shows_all_renewals() {
+            return;
+        }
         let applied = self.node.store().standing.index;
         for read in self.reads.release(applied) {
             let reply = match read.reply {
@@ -105,6 +107,12 @@ impl Replica {
                 return Err((failed, entries));
             }
             if ready.must_sync() && (!entries.is_empty() || ready.hs().is_some()) {
+                // What these entries replace was not committed, so no renewal has followed it.
+                if let (Some(first), Some(through)) =
+                    (entries.first(), &mut replica.renewal_state.forgotten_through)
+                {
+                    *through = first.index.saturating_sub(1).min(*through);
+                }
                 let logged = replica.log.append_raft(entries, &replica.node.raft.hard_state())?;
                 replica.node.mut_store().append(logged);
             }
@@ -122,7 +130,7 @@ impl Replica {
     fn apply(&mut self, committed: Vec<RaftEntry>, now: Duration) {
         let (mut applied, mut batches, mut replies) = (Vec::new(), Vec::new(), Vec::new());
         let mut view = None;
-        let mut members = false;
+        let (mut members, mut in_packs) = (false, 0);
         for entry in committed {
             let ours = |leading: &mut super::leader::LeaderState| {
                 leading.groups.pop_front_if(|group| group.index == entry.index && leading.term == entry.term)
@@ -134,12 +142,17 @@ impl Replica {
                     replies.extend(group.replies);
                     group.entries
                 }
-                None => match decode(&entry, &mut self.core.head, &mut batches) {
+                None => match self.replay(&entry, &mut batches) {
                     Some(entries) => entries,
                     None => return self.end(Error::History("the replicated log is malformed".into())),
                 },
             };
-            self.locate(entry.index, &entries);
+            self.locate(&entry, &entries);
+            if !entries.is_empty() {
+                self.renewals.clear(&self.shared);
+                self.renewal_state.forgotten_through.take_if(|through| *through < entry.index);
+            }
+            in_packs += parts(carried(&entry)).flatten().map(pack::inflated_size).sum::<u64>();
             applied.extend(entries);
             if entry.entry_type != EntryType::EntryNormal {
                 members = true;
@@ -156,7 +169,7 @@ impl Replica {
             }
         }
         if !applied.is_empty() {
-            self.show(view.unwrap_or_else(|| self.core.head.clone()), &applied, batches);
+            self.show(view.unwrap_or_else(|| self.core.head.clone()), &applied, batches, in_packs);
         }
         let index = self.node.store().standing.index;
         replies.into_iter().for_each(|(caller, reply)| self.send_reply(caller, reply, index));
@@ -167,17 +180,40 @@ impl Replica {
         }
     }
 
-    fn show(&mut self, view: View, applied: &[Entry], batches: Vec<Arc<Batch>>) {
+    /// Applies an entry that this member has not sequenced.
+    fn replay(&mut self, entry: &RaftEntry, batches: &mut Vec<Arc<Batch>>) -> Option<Vec<Entry>> {
+        let entries = decode(entry)?;
+        let Some(first) = entries.first() else { return Some(entries) };
+        let new = if first.is_written_off() && !self.renewals.is_empty() {
+            self.core.head = View::clone(&self.renewals.logged_view(&self.shared));
+            &entries[..]
+        } else {
+            entries.strip_prefix(&self.renewals.visible(&self.shared)[..])?
+        };
+        for entry in new {
+            batches.extend(self.core.head.replay(entry)?);
+        }
+        Some(entries)
+    }
+
+    fn show(&mut self, view: View, applied: &[Entry], batches: Vec<Arc<Batch>>, in_packs: u64) {
         self.shared.sequence.store(self.log.end().next_seq.saturating_sub(1), Ordering::Relaxed);
-        self.shared.show(view, batches);
-        self.upkeep.committed(applied, 0, &self.shared, &self.log);
+        if applied.iter().any(Entry::is_written_off) {
+            let positions = self.shared.segments.positions().clone();
+            self.shared.replace(view, positions);
+        } else {
+            self.shared.show(view, batches);
+        }
+        self.upkeep.committed(applied, in_packs, &self.shared, &self.log);
     }
 
     /// Records the log positions of an entry's revisions.
-    fn locate(&mut self, index: u64, entries: &[Entry]) {
+    fn locate(&mut self, logged: &RaftEntry, entries: &[Entry]) {
+        let records = parts(carried(logged)).flatten().zip(self.node.store().positions(logged.index));
+        let located = records.flat_map(|(part, position)| std::iter::repeat_n(position, pack::count(part)));
         let mut positions = self.shared.segments.positions();
-        for (entry, position) in entries.iter().zip(self.node.store().positions(index)) {
-            if entry.changes_keys() {
+        for (entry, position) in entries.iter().zip(located) {
+            if entry.creates_revision() {
                 positions.push(entry.revision, *position);
             }
         }
@@ -304,7 +340,13 @@ impl Replica {
             }
         })?;
         let keep = positions.list.front().map_or(end.position, |first| *first.min(&end.position)).segment();
-        let view = view.clone().loaded();
+        let mut view = view.clone().loaded();
+        // If only empty entries are between the two states, the visible renewals follow this one too.
+        if view.revision == self.renewals.logged_view(&self.shared).revision {
+            positions.unlogged = self.renewals.visible(&self.shared);
+        }
+        self.renewals.resume(&mut view, &positions.unlogged);
+        self.renewal_state.forgotten_through = Some(standing.index);
         self.shared.replace(view.clone(), positions);
         self.core.reset(view, now);
         self.upkeep.replaced(&snapshot, keep, &self.shared, &self.log);
@@ -319,16 +361,4 @@ impl Replica {
         }
         Ok(())
     }
-}
-
-/// Applies an entry that this member has not sequenced.
-fn decode(entry: &RaftEntry, head: &mut View, batches: &mut Vec<Arc<Batch>>) -> Option<Vec<Entry>> {
-    parts(carried(entry))
-        .map(|part| {
-            let mut reader = Reader(part?);
-            let entry = reader.entry().filter(|_| reader.is_empty())?;
-            batches.extend(head.replay(&entry)?);
-            Some(entry)
-        })
-        .collect()
 }

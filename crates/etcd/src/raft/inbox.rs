@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft::eraftpb::MessageType;
+
 use super::message::Message;
 use super::transfer::IncomingSnapshot;
 use crate::store::StoreInner;
@@ -36,13 +38,25 @@ pub struct Mailbox {
 
 impl Mailbox {
     fn push(&self, arrived: InboxItem, bytes: usize) {
+        let can_wait = self.can_wait(&arrived);
         let mut inbox = self.inbox.lock();
         if inbox.bytes + bytes <= MAX_INBOX_BYTES {
             inbox.bytes += bytes;
             inbox.arrived.push(arrived);
         }
         drop(inbox);
-        self.shared.queue.wake();
+        if !can_wait {
+            self.shared.queue.wake();
+        }
+    }
+
+    /// The response to a plain heartbeat from a member that has all commits need not wake the leader before its next
+    /// tick.
+    fn can_wait(&self, arrived: &InboxItem) -> bool {
+        let InboxItem::Message(_, Message::Raft(message)) = arrived else { return false };
+        message.msg_type == MessageType::MsgHeartbeatResponse
+            && message.context.is_empty()
+            && self.shared.status.as_ref().is_some_and(|status| status.lock().raft_index == message.commit)
     }
 
     pub(super) fn take(&self) -> Vec<InboxItem> {

@@ -11,12 +11,15 @@ use raft::{ProgressState, StateRole};
 use super::members::{self, Health};
 use super::message::{Call, Message};
 use super::reads::{Caller, Read, Recipient, ReplyResult, ReplyTo};
+use super::renewals::Round;
 use super::replica::{Replica, extract};
 use crate::error::Error;
 use crate::log::codec::{put_bytes, put_entry};
+use crate::log::pack;
 use crate::member::{self, MemberChange};
 use crate::mvcc::sequence::{Reply, Request};
-use crate::mvcc::{Entry, View};
+use crate::mvcc::{Entry, View, reservation};
+use crate::renewals::Plan;
 use crate::watch::{self, Batch};
 
 /// The maximum number of group commits in flight.
@@ -39,6 +42,12 @@ pub(super) struct LeaderState {
     pub changes: VecDeque<(Vec<MemberChange>, Caller)>,
     /// A pending leadership transfer: its target and its caller.
     pub moving: Option<(u64, Caller)>,
+    /// No reservation of an earlier leader is left in the sequenced state.
+    pub owns_reservation: bool,
+    /// The renewals that wait for all members. No group is in flight meanwhile.
+    pub round: Option<Round>,
+    /// The tick at which each member last announced that it accepts renewals.
+    pub announcements: BTreeMap<u64, u64>,
 }
 
 /// One group commit: requests that were sequenced together into one Raft entry.
@@ -75,6 +84,9 @@ impl Replica {
                 taken: BTreeMap::new(),
                 changes: VecDeque::new(),
                 moving: None,
+                owns_reservation: false,
+                round: None,
+                announcements: BTreeMap::new(),
             });
         }
         let leader = self.node.raft.leader_id;
@@ -106,7 +118,10 @@ impl Replica {
         }
         let gone = self.reads.remove(|read| read.term == lost.term);
         let changes = lost.changes.into_iter().map(|(_, caller)| caller);
-        for caller in gone.into_iter().map(|read| read.caller).chain(changes).collect::<Vec<_>>() {
+        let renewals = lost.round.into_iter().flat_map(|round| round.replies).map(|(caller, _)| caller);
+        for caller in
+            gone.into_iter().map(|read| read.caller).chain(changes).chain(renewals).collect::<Vec<_>>()
+        {
             self.send_reply(caller, Err(Error::LeaderChanged), 0);
         }
         if let Some((to, caller)) = lost.moving {
@@ -125,7 +140,12 @@ impl Replica {
             let room = leading.groups.len() < MAX_GROUPS_IN_FLIGHT;
             // Upkeep needs a moment with no group in flight.
             let upkeep = !leading.groups.is_empty() && self.upkeep.is_due(&self.shared, &self.log, now);
-            if leading.ready && room && !upkeep && self.node.raft.lead_transferee.is_none() {
+            if leading.ready
+                && room
+                && !upkeep
+                && self.node.raft.lead_transferee.is_none()
+                && self.end_earlier_reservation(now)
+            {
                 self.sequence(now);
                 self.change_members(now);
             }
@@ -151,6 +171,10 @@ impl Replica {
     fn forward(&mut self) {
         let (leader, term) = (self.leader, self.node.raft.term);
         for (request, caller) in std::mem::take(&mut self.waiting) {
+            let request = match request {
+                Request::Renewal(txn) if !self.does_leader_accept_renewals() => Request::Txn(txn),
+                request => request,
+            };
             self.next_call += 1;
             let call = Call { session: self.session, number: self.next_call };
             self.calls.insert(call.number, caller);
@@ -181,9 +205,14 @@ impl Replica {
     /// Sequences the waiting requests and the expired leases as one group.
     fn sequence(&mut self, now: Duration) {
         let Some(leading) = &mut self.leading else { return };
+        let only_renewals = || self.waiting.iter().all(|(request, _)| request.is_renewal());
+        if leading.round.is_some() && only_renewals() && self.core.expired(now).is_none() {
+            // They make the next round.
+            return;
+        }
         let shared = &*self.shared;
         let (mut entries, mut batches, mut replies) = (Vec::new(), Vec::new(), Vec::new());
-        let mut bytes = 0;
+        let (mut bytes, mut renewals) = (0, 0);
         while bytes < MAX_GROUP_BYTES
             && let Some((request, caller)) = self.waiting.pop_front()
         {
@@ -192,8 +221,9 @@ impl Replica {
                 Request::Members(changes) => leading.changes.push_back((changes, caller)),
                 Request::MoveLeader(to) => leading.moving = Some((to, caller)),
                 request => {
-                    let load = |revision, key: &Bytes| load(shared, &leading.groups, &batches, revision, key);
+                    let load = |revision, key: &Bytes| load(shared, leading, &batches, revision, key);
                     let reply = self.core.handle(&request, now, &load).map(|handled| {
+                        renewals += usize::from(request.is_renewal() && handled.entry.is_some());
                         entries.extend(handled.entry);
                         batches.extend(handled.batch);
                         handled.reply
@@ -215,17 +245,28 @@ impl Replica {
                 }
             }
         }
-        if !entries.is_empty() || !replies.is_empty() {
-            self.propose(entries, batches, replies, None, now);
+        let plan = if entries.is_empty() {
+            Plan::Log
+        } else {
+            let are_renewals = renewals == entries.len() && self.do_all_accept_renewals();
+            let reserved = self.shared.config.reserved_revisions;
+            self.renewals.plan(&mut self.core.head, &mut entries, are_renewals, reserved, now)
+        };
+        if plan == Plan::Defer && self.can_offer(now) {
+            self.offer(entries, batches, replies, now);
+        } else if !entries.is_empty() || !replies.is_empty() {
+            let packed = if plan == Plan::Reserve { entries.len() } else { 0 };
+            self.propose((packed, entries), batches, replies, None, now);
         }
         self.move_leader();
     }
 
+    /// Proposes the entries, of which the first `packed` go into packs, after the renewals that are not in the log.
     fn propose(
         &mut self,
-        entries: Vec<Entry>,
-        batches: Vec<Arc<Batch>>,
-        replies: Vec<(Caller, ReplyResult)>,
+        (mut packed, mut entries): (usize, Vec<Entry>),
+        mut batches: Vec<Arc<Batch>>,
+        mut replies: Vec<(Caller, ReplyResult)>,
         change: Option<ConfChangeV2>,
         now: Duration,
     ) {
@@ -238,8 +279,31 @@ impl Replica {
             }
             return;
         }
+        // Otherwise the first group in flight has them.
+        if leading.groups.is_empty() {
+            let unlogged = self.renewals.unlogged(&self.shared);
+            packed += unlogged.len();
+            entries.splice(..0, unlogged);
+        }
+        if let Some(round) = leading.round.take() {
+            batches.splice(..0, round.batches);
+            replies.splice(..0, round.replies);
+        }
+        self.propose_group((packed, entries), batches, replies, change, now);
+    }
+
+    pub(super) fn propose_group(
+        &mut self,
+        (packed, entries): (usize, Vec<Entry>),
+        batches: Vec<Arc<Batch>>,
+        replies: Vec<(Caller, ReplyResult)>,
+        change: Option<ConfChangeV2>,
+        now: Duration,
+    ) {
+        let Some(leading) = &mut self.leading else { return };
         let (mut carried, mut encoded) = (Vec::new(), Vec::new());
-        for entry in &entries {
+        pack::encode(&entries[..packed]).iter().for_each(|pack| put_bytes(&mut carried, pack));
+        for entry in &entries[packed..] {
             encoded.clear();
             put_entry(&mut encoded, entry);
             put_bytes(&mut carried, &encoded);
@@ -251,6 +315,8 @@ impl Replica {
         if let Err(error) = proposed {
             tracing::warn!(%error, "Raft rejected a proposal");
             let before = leading.groups.back().map(|group| group.view.clone());
+            // The members may hold pending renewals, whose revisions nothing else may get.
+            leading.owns_reservation = before.is_some();
             self.core.reset(before.unwrap_or_else(|| View::clone(&self.shared.view.load())), now);
             replies.into_iter().for_each(|(caller, _)| self.send_reply(caller, Err(Error::LeaderChanged), 0));
             return;
@@ -267,12 +333,18 @@ impl Replica {
         if raft.has_pending_conf() || !conf.voters_outgoing.is_empty() || raft.lead_transferee.is_some() {
             return;
         }
+        // A group was just rejected.
+        if !leading.owns_reservation {
+            return;
+        }
         let Some((changes, caller)) = leading.changes.pop_front() else { return };
         let health = self.health(now);
         let members = member::of(&self.core.head);
         let planned = members::plan(members, &changes, &health, || self.random.next());
         let (entries, reply) = match planned {
-            Ok((settings, added)) => {
+            Ok((mut settings, added)) => {
+                // A new member may not know what a reservation is.
+                settings.changes.extend(reservation::release().changes);
                 let handled = self.core.handle(&Request::Set(settings), now, &|revision, key| {
                     self.shared.version(revision, key)
                 });
@@ -282,7 +354,7 @@ impl Replica {
             Err(error) => (vec![], Err(error)),
         };
         let change = members::conf_change(&conf, &member::of(&self.core.head));
-        self.propose(entries, vec![], vec![(caller, reply)], change, now);
+        self.propose((0, entries), vec![], vec![(caller, reply)], change, now);
     }
 
     fn health(&self, now: Duration) -> Health {
@@ -343,12 +415,14 @@ impl Replica {
 /// Loads a superseded version, even if its successor has only just been sequenced.
 fn load(
     shared: &crate::store::StoreInner,
-    groups: &VecDeque<Group>,
+    leading: &LeaderState,
     batches: &[Arc<Batch>],
     revision: i64,
     key: &Bytes,
 ) -> Result<Arc<crate::kv::KeyValue>, Error> {
-    let mut sequenced = std::iter::once(batches).chain(groups.iter().rev().map(|group| &*group.batches));
+    let groups = leading.groups.iter().rev().map(|group| &*group.batches);
+    let mut sequenced =
+        std::iter::once(batches).chain(groups).chain(leading.round.iter().map(|round| &*round.batches));
     match sequenced.find_map(|batches| watch::version(batches, revision, key)) {
         Some(kv) => Ok(kv),
         None => shared.version(revision, key),

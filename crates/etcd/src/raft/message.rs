@@ -2,12 +2,14 @@
 //!
 //! It uses the log's codec: decoding accepts any input, reserves memory only in proportion to it, and returns
 //! `None` for malformed bytes. Raft's own protobuf decoder is not used, because it has no recursion limit. A
-//! change of this encoding needs a new path on the peer port.
+//! change of this encoding needs a new path on the peer port, and an addition must wait until all members have
+//! announced it, as in [`super::renewals`].
 
 use raft::eraftpb::{Entry, Message as RaftMessage, MessageType, Snapshot, SnapshotMetadata};
 
+use super::renewals;
 use crate::error::Error;
-use crate::log::codec::{Reader, put_bytes, put_number};
+use crate::log::codec::{Reader, put_bytes, put_entry, put_number};
 use crate::log::raft_records::{carried, carry, kind, put_conf, read_conf, read_kind};
 use crate::mvcc::sequence::{Reply, Request};
 
@@ -36,6 +38,46 @@ pub(super) enum Message {
         id: u64,
         dismissed: bool,
     },
+    /// A step in a round of this term's leader.
+    Renewals {
+        term: u64,
+        step: RenewalStep,
+    },
+}
+
+#[derive(Debug)]
+pub(super) enum RenewalStep {
+    /// The next renewals after the log entry at `index`.
+    Offer { index: u64, entries: Vec<crate::mvcc::Entry> },
+    /// The sender holds the renewals through this revision.
+    Hold(i64),
+    /// All members hold them.
+    Show(i64),
+}
+
+impl RenewalStep {
+    fn put(&self, into: &mut Vec<u8>) {
+        let (kind, number, entries) = match self {
+            RenewalStep::Offer { index, entries } => (0, index.cast_signed(), &entries[..]),
+            RenewalStep::Hold(revision) => (1, *revision, &[][..]),
+            RenewalStep::Show(revision) => (2, *revision, &[][..]),
+        };
+        into.push(kind);
+        put_number(into, number);
+        put_number(into, entries.len() as i64);
+        entries.iter().for_each(|entry| put_entry(into, entry));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Option<RenewalStep> {
+        let (kind, number) = (reader.byte()?, reader.number()?);
+        let entries = (0..reader.count()?).map(|_| reader.entry()).collect::<Option<_>>()?;
+        Some(match kind {
+            0 => RenewalStep::Offer { index: number.cast_unsigned(), entries },
+            1 => RenewalStep::Hold(number),
+            2 => RenewalStep::Show(number),
+            _ => return None,
+        })
+    }
 }
 
 /// Identifies a forwarded request. `session` is new for each start of a member, and numbers increase within
@@ -52,6 +94,7 @@ const REPLY: u8 = 3;
 const REMOVED: u8 = 4;
 const HERE: u8 = 5;
 const GONE: u8 = 6;
+const RENEWALS: u8 = 7;
 
 impl Message {
     pub(super) fn write(&self) -> Vec<u8> {
@@ -78,6 +121,11 @@ impl Message {
             Message::Gone { id, dismissed } => {
                 into.extend([GONE, u8::from(*dismissed)]);
                 put_u64(&mut into, *id);
+            }
+            Message::Renewals { term, step } => {
+                into.extend([RENEWALS, renewals::VERSION]);
+                put_u64(&mut into, *term);
+                step.put(&mut into);
             }
         }
         into
@@ -109,6 +157,9 @@ impl Message {
             REMOVED => Message::Removed,
             HERE => Message::Here,
             GONE => Message::Gone { dismissed: reader.byte()? == 1, id: read_u64(&mut reader)? },
+            RENEWALS if reader.byte()? == renewals::VERSION => {
+                Message::Renewals { term: read_u64(&mut reader)?, step: RenewalStep::read(&mut reader)? }
+            }
             _ => return None,
         };
         reader.is_empty().then_some(message)
@@ -298,6 +349,45 @@ mod tests {
         check(Message::Gone { id: u64::MAX, dismissed: true });
     }
 
+    #[test]
+    fn the_messages_of_renewals_keep_their_encoding() {
+        let kv = KeyValue {
+            key: "k".into(),
+            value: "v".into(),
+            mod_revision: 9,
+            version: 4,
+            ..KeyValue::default()
+        };
+        let entries =
+            vec![crate::mvcc::Entry { revision: 9, effects: vec![crate::mvcc::Effect::Put(Arc::new(kv))] }];
+        let txn = Txn {
+            compare: vec![Compare::mod_revision("k", 8)],
+            success: vec![Op::put("k", "v")],
+            failure: vec![],
+        };
+        let step = |step| Message::Renewals { term: 3, step };
+        let golden: [(Message, &[u8]); 4] = [
+            (
+                step(RenewalStep::Offer { index: 5, entries }),
+                b"\x07\x01\x03\0\x05\x01\x09\x01\x01\x01k\x01v\0\x09\x04\0",
+            ),
+            (step(RenewalStep::Hold(9)), b"\x07\x01\x03\x01\x09\0"),
+            (step(RenewalStep::Show(9)), b"\x07\x01\x03\x02\x09\0"),
+            (
+                Message::Forward {
+                    term: 3,
+                    call: Call { session: 1, number: 2 },
+                    request: Request::Renewal(txn),
+                },
+                b"\x02\x03\x01\x02\x0b\x01\x01k\x01\x02k\0\0\x02\x08\x01\0\0\0\x01k\x01v\0\0",
+            ),
+        ];
+        for (message, bytes) in golden {
+            assert_eq!(message.write(), bytes);
+            check(message);
+        }
+    }
+
     /// Nesting costs an attacker a few bytes, and must not overflow the stack.
     #[test]
     fn transactions_do_not_nest_without_end() {
@@ -313,7 +403,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
         #[test]
-        fn any_bytes_are_read_without_panic(kind in 1u8..6, bytes: Vec<u8>) {
+        fn any_bytes_are_read_without_panic(kind in 1u8..8, bytes: Vec<u8>) {
             let _ = Message::read(&[&[kind], &bytes[..]].concat());
         }
     }

@@ -7,8 +7,9 @@
 //! without deciding anything. `tail` keeps recent entries for lagging members, `transfer` sends snapshots to
 //! those further behind, `reads` implements linearizable reads, and `members` validates membership changes.
 //! `backlog` keeps urgent requests ahead of a flood, and `failover` replaces a leader whose machine is down.
+//! `renewals` replicates the one kind of write that may be acknowledged before it is in the log.
 //!
-//! **Invariants.** Nothing is visible on any member before it is committed. A reply that depends on the state
+//! **Invariants.** Nothing but a renewal is visible on any member before it is committed. A reply that depends on the state
 //! is sent only after the leader has confirmed that it was still the leader when the request arrived. A
 //! forwarded request is executed at most once. A member that has lost data never continues under its ID: see
 //! [`crate::Store::member_replace`]. A simulation seed is reproducible, whatever the network does, because
@@ -27,6 +28,7 @@ mod origin;
 pub(crate) mod peer_metrics;
 mod peers;
 mod reads;
+mod renewals;
 mod replica;
 mod request;
 mod tail;

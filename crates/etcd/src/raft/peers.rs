@@ -24,11 +24,16 @@ impl Replica {
     pub(super) fn send(&mut self, messages: Vec<RaftMessage>) {
         for mut message in messages {
             let to = message.to;
+            self.announce(&mut message);
             let snapshot = (message.msg_type == MessageType::MsgSnapshot).then(|| {
                 // Send the current state, regardless of when Raft requested the snapshot.
                 let standing = &self.node.store().standing;
                 message.mut_snapshot().set_metadata(metadata(standing));
-                Transfer::new(&self.shared, View::clone(&self.shared.view.load()), standing.clone())
+                Transfer::new(
+                    &self.shared,
+                    View::clone(&self.renewals.logged_view(&self.shared)),
+                    standing.clone(),
+                )
             });
             (self.outbox)(OutgoingMessage { to, message: Message::Raft(message).write(), snapshot });
         }
@@ -105,6 +110,7 @@ impl Replica {
                     if election::has_resigned(&self.node.raft, &message) {
                         self.node.raft.leader_id = 0;
                     }
+                    self.note_announcement(&message);
                     // An error means that Raft ignored the message, which is normal for stray and late ones.
                     let _ = self.node.step(message);
                     self.steady();
@@ -121,6 +127,7 @@ impl Replica {
                     self.release();
                 }
             }
+            Message::Renewals { term, step } => self.take_renewal_step(from, term, step, now),
             Message::Removed => self.end(Error::Removed),
             Message::Gone { id, dismissed: true } => self.send_message(id, &Message::Removed),
             Message::Gone { id, .. } if self.is_gone(id) && self.may_dismiss() => {

@@ -13,6 +13,7 @@ use super::inbox::Mailbox;
 use super::leader::{LeaderState, Outcome};
 use super::message::Call;
 use super::reads::{Caller, Reads, ReplyResult, ReplyTo};
+use super::renewals::RenewalState;
 use super::tail::Tail;
 use super::transfer::IncomingSnapshot;
 use super::{Config, OutgoingMessage, Start, election};
@@ -24,6 +25,7 @@ use crate::log::{Log, no_space};
 use crate::member::{self, Member, Status};
 use crate::mvcc::sequence::{Core, Request};
 use crate::random::Random;
+use crate::renewals::Renewals;
 use crate::snapshot::{Content, SnapshotWriter};
 use crate::store::{self, Store, StoreInner, UpkeepProgress};
 use crate::upkeep::{SnapshotPoint, Upkeep};
@@ -43,6 +45,8 @@ pub struct Replica {
     pub(super) core: Core,
     pub(super) log: Log,
     pub(super) upkeep: Upkeep,
+    pub(super) renewals: Renewals,
+    pub(super) renewal_state: RenewalState,
     pub(super) outbox: Box<dyn FnMut(OutgoingMessage) + Send>,
     pub(super) mailbox: Mailbox,
     pub(super) random: Random,
@@ -77,7 +81,7 @@ pub struct Replica {
     started: bool,
     /// Whether [`Replica::introduce`] has been tried with a leader and this member's record known.
     is_introduced: bool,
-    ticks: u64,
+    pub(super) ticks: u64,
     /// Why this member has stopped.
     pub(super) ended: Option<Error>,
 }
@@ -160,6 +164,8 @@ impl Replica {
                 heartbeat: cluster.heartbeat,
             },
             conf_index: node.store().standing.index,
+            renewals: Renewals::default(),
+            renewal_state: RenewalState::after_start(node.raft.raft_log.last_index()),
             session: random.next(),
             shared,
             config: cluster,
@@ -225,6 +231,12 @@ impl Replica {
                 break;
             }
         }
+        // Without a majority, the renewals stay in the memory of the other members, if at all.
+        let until = now().saturating_add(self.config.heartbeat * self.config.election);
+        while !self.wind_down() && self.leader != 0 && self.ended.is_none() && now() < until {
+            self.step(now());
+            std::thread::sleep(Duration::from_millis(1));
+        }
         self.hand_over(now);
         self.finish();
         None
@@ -275,7 +287,7 @@ impl Replica {
         self.fill_window();
         // Tick at most once per step: a process that was paused must read its peers' messages before it times
         // them out.
-        let ticks = now >= self.next_tick;
+        let ticks = now.saturating_add(self.tick_slack()) >= self.next_tick;
         if ticks {
             self.next_tick = now.saturating_add(self.config.heartbeat);
         }
@@ -292,6 +304,7 @@ impl Replica {
             if !self.is_introduced && self.node.raft.leader_id != 0 {
                 self.introduce(now);
             }
+            self.ask_for_release(now);
             self.serve(now);
             self.advance(now);
         }
@@ -305,15 +318,26 @@ impl Replica {
         let leading = self.leading.as_ref().filter(|leading| leading.ready);
         let leases = leading.and(self.core.next_expiry());
         let campaign = self.failover.as_ref().and_then(|failover| failover.next_campaign);
+        let round = leading.and_then(|leading| leading.round.as_ref()).map(|round| round.deadline);
         let deadlines = leases.into_iter().chain(self.log.mark_end(now)).chain(campaign);
-        let next = deadlines.fold(self.next_tick, Duration::min).max(self.retry);
+        let deadlines = deadlines.chain(round.filter(|deadline| *deadline > now));
+        let next =
+            deadlines.fold(self.next_tick.saturating_add(self.tick_slack()), Duration::min).max(self.retry);
         // Requests that did not fit into the last group.
-        let more = !self.waiting.is_empty() && leading.is_some_and(|leading| leading.groups.is_empty());
+        let more = !self.waiting.is_empty()
+            && leading.is_some_and(|leading| leading.groups.is_empty() && leading.round.is_none());
         // Requests for which replies have made space, or reads that a new leader can serve now.
         let can_serve = self.ended.is_none() && self.unwritten.is_none() && self.leader != 0;
         let more =
             more || self.can_fill_window() || (can_serve && self.reads.is_misdirected(self.recipient()));
         Step { busy: busy || more || !self.shared.queue.is_empty(), next, ended: self.ended.is_some() }
+    }
+
+    /// A follower that has just heard its leader ticks a little early or late, so that the next heartbeat wakes it for
+    /// both.
+    fn tick_slack(&self) -> Duration {
+        let is_led = self.leader != 0 && self.leading.is_none() && self.node.raft.election_elapsed <= 1;
+        if is_led { self.config.heartbeat / 5 } else { Duration::ZERO }
     }
 
     /// The error for new requests, if none can be accepted now behind `queued` others.
@@ -334,6 +358,7 @@ impl Replica {
             self.campaign(now);
         }
         self.steady();
+        self.confirm_pending();
         if self.ticks.is_multiple_of(u64::from(self.config.election)) {
             self.introduce(now);
             self.ask_around(now);
@@ -397,7 +422,8 @@ impl Replica {
 
     /// Trims history and writes snapshots. Returns true if more work remains.
     fn keep_up(&mut self, now: Duration) -> bool {
-        let settled = self.leading.as_ref().is_none_or(|leading| leading.groups.is_empty());
+        let settled =
+            self.leading.as_ref().is_none_or(|leading| leading.groups.is_empty()) && self.renewals.is_empty();
         if self.unwritten.is_some() || !(settled || self.upkeep.is_writing()) {
             return false;
         }
@@ -468,7 +494,9 @@ impl Replica {
                 raft_term: raft.term,
                 raft_index: raft.raft_log.committed,
                 raft_applied_index: tail.standing.index,
-                leads: self.ended.is_none() && self.leading.as_ref().is_some_and(|leading| leading.ready),
+                leads: self.ended.is_none()
+                    && self.leading.as_ref().is_some_and(|leading| leading.ready)
+                    && !self.may_have_forgotten(),
                 is_learner: tail.standing.conf.learners.contains(&self.id),
                 ..*status
             };

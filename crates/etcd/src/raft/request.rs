@@ -212,6 +212,10 @@ pub(super) fn put_request(into: &mut Vec<u8>, request: &Request) {
             into.push(0);
             return put_txn(into, txn);
         }
+        Request::Renewal(txn) => {
+            into.push(11);
+            return put_txn(into, txn);
+        }
         Request::Permitted { auth, request } => {
             into.push(10);
             put_option(into, auth.as_ref(), put_blob);
@@ -267,6 +271,7 @@ fn read_plain(reader: &mut Reader<'_>, kind: u8) -> Option<Request> {
         7 => Request::Compact(reader.number()?),
         8 => Request::MoveLeader(read_u64(reader)?),
         9 => reader.number().map(|_| Request::Barrier)?,
+        11 => Request::Renewal(read_txn(reader, 1)?),
         _ => return None,
     })
 }

@@ -20,7 +20,8 @@ const BATCHES_PER_FETCH: usize = 64;
 /// The events of a [`Watch`], revision by revision.
 ///
 /// Yields `Err` once, as its last item: [`Error::Compacted`] when the start revision (or, for a watcher that
-/// is very far behind, its next revision) has been compacted (but see [`Watch::beyond_compaction`]),
+/// is very far behind, its next revision) has been compacted (but see [`Watch::beyond_compaction`]), or when the
+/// watcher may have seen a [renewal](Store::renew) that is lost;
 /// [`Error::Stopped`] when the store stops.
 pub struct WatchStream {
     store: Store,
@@ -141,7 +142,8 @@ impl WatchStream {
         }
         let (group, place) = match &self.feed {
             Feed::Group(group, place) => (group, *place),
-            Feed::Term(subscription, _) => {
+            Feed::Term(subscription, keys) => {
+                self.store.shared().view.load().check_not_lost(keys, self.next - 1)?;
                 self.unread = subscription.take(self.next, 4 * BATCHES_PER_FETCH, cx.waker())?.into();
                 self.next = self.unread.back().map_or(self.next, |last| last + 1);
                 return Ok(!self.unread.is_empty());
@@ -171,6 +173,8 @@ impl WatchStream {
     /// Makes progress on the revisions `from..=to`, which the group no longer has.
     fn catch_up(&mut self, from: i64, to: i64) -> Result<(), Error> {
         let keys = self.feed.keys();
+        // A write-off replaces the state, so every stream that was at one of its revisions gets here.
+        self.store.shared().view.load().check_not_lost(keys, self.next - 1)?;
         if from > self.scan_through
             && let Some(revisions) = self.store.view().sparse_changes(keys, from, to)
         {

@@ -5,6 +5,7 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ fn make(path: &Path, spare_files: usize) -> String {
     text
 }
 
-/// The current segment format version.
+/// The segment format version of a store that defers no renewals.
 const VERSION: u32 = 2;
 /// The directories of each version, and how many spare files their stores kept. The second has padded and
 /// recycled files.
@@ -101,6 +102,56 @@ fn opens(version: u32, (ending, spare_files): (&str, usize)) {
     assert_eq!(dump(&store), expected);
     let revision = store.revision();
     assert_eq!(put(&store, &mut writer, "/new", "").expect("put"), revision + 1);
+}
+
+/// Leaves a store with packs and a write-off in its log, and with a reservation. Returns what it holds once that is
+/// written off too.
+fn make_with_renewals(path: &Path) -> String {
+    let open = || {
+        let config = Config { reserved_revisions: 4, ..small() };
+        Store::open(config, Arc::new(RealDisk::new(path))).expect("opens")
+    };
+    for _ in 0..2 {
+        let (store, mut writer) = open();
+        let mut revision = put(&store, &mut writer, "/lease", "taken").expect("put");
+        for second in 1..=8 {
+            let (store, value) = (store.clone(), format!("renewed at {second}").into());
+            let mut renewal: Pin<Box<dyn Future<Output = _>>> =
+                Box::pin(async move { store.renew("/lease".into(), value, revision).await });
+            assert!(poll(&mut renewal).is_none());
+            while writer.step(Duration::from_secs(second)).busy {}
+            revision = poll(&mut renewal).expect("done").expect("no error").expect("no conflict").revision;
+        }
+    }
+    fs::remove_file(path.join("LOCK")).expect("the lock file");
+    dump_with_losses(path)
+}
+
+fn dump_with_losses(directory: &Path) -> String {
+    let copy = copy_of(directory);
+    let (store, _writer) = Store::open(small(), Arc::new(RealDisk::new(copy.path()))).expect("opens");
+    let mut text = format!("{:?}\nrewrites {:?}\n", store.hash(), store.rewrites());
+    for revision in 2..=store.revision() {
+        let read = store.range(&Range::key("/lease").revision(revision));
+        let read =
+            read.map(|read| (read.kvs[0].value.clone(), read.kvs[0].mod_revision, read.kvs[0].version));
+        writeln!(text, "revision {revision}: {read:?}").expect("a string");
+    }
+    text
+}
+
+/// The bytes are not compared, because they depend on the compressor.
+#[test]
+fn the_golden_directory_with_renewals_opens() {
+    let (directory, dumped) = (golden().join("v3"), golden().join("v3.txt"));
+    if std::env::var_os("CORTEN_WRITE_GOLDEN").is_some() {
+        let _ = fs::remove_dir_all(&directory);
+        fs::create_dir_all(&directory).expect("a directory");
+        fs::write(&dumped, make_with_renewals(&directory)).expect("writes");
+    }
+    let expected = fs::read_to_string(dumped).expect("the dump");
+    assert_eq!(dump_with_losses(&directory), expected);
+    assert_eq!(make_with_renewals(tempfile::tempdir().expect("a directory").path()), expected);
 }
 
 fn copy_of(directory: &Path) -> tempfile::TempDir {
