@@ -21,15 +21,21 @@ fn link_allocator_settings() {
 
 /// Each crate has its own copy of the code that decodes, drops and compares shared types, which is a third of
 /// the binary. No code here relies on distinct functions having distinct addresses. Only `rust-lld` can fold
-/// them. It is the default linker on this one target, except in distributions' toolchains, which omit it.
+/// them. It is the default linker only on x86-64, and distributions' toolchains omit it.
 fn fold_identical_functions() {
     let variable = |name| std::env::var(name).unwrap_or_default();
-    if variable("TARGET") != "x86_64-unknown-linux-gnu" || variable("PROFILE") != "release" {
+    if variable("PROFILE") != "release" {
         return;
     }
     let libraries = Command::new(variable("RUSTC")).args(["--print", "target-libdir"]).output();
     let libraries = libraries.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
-    if Path::new(libraries.trim()).with_file_name("bin/gcc-ld/ld.lld").exists() {
-        println!("cargo::rustc-link-arg-bins=-Wl,--icf=all");
-    }
+    let linkers = Path::new(libraries.trim()).with_file_name("bin/gcc-ld");
+    let mut flags = match variable("TARGET").as_str() {
+        _ if !linkers.join("ld.lld").exists() => return,
+        "x86_64-unknown-linux-gnu" => Vec::new(),
+        "aarch64-unknown-linux-gnu" => vec![format!("-B{}", linkers.display()), "-fuse-ld=lld".to_owned()],
+        _ => return,
+    };
+    flags.push("-Wl,--icf=all".to_owned());
+    flags.iter().for_each(|flag| println!("cargo::rustc-link-arg-bins={flag}"));
 }
