@@ -15,6 +15,9 @@ use std::path::{Path, PathBuf};
 /// The variable that names the file of skips. Each line is `PACKAGE TEST: needs WHAT`.
 pub const SKIP_LIST: &str = "CORTEN_SKIP_LIST";
 
+/// The variable that is set if the tests run under qemu-user.
+pub const EMULATED: &str = "CORTEN_TEST_EMULATED";
+
 fn is_set(variable: &str) -> bool {
     std::env::var_os(variable).is_some()
 }
@@ -100,6 +103,16 @@ pub fn is_full_run() -> bool {
         skip_unsupported("--full");
     }
     is_full
+}
+
+/// Whether the kernel itself runs the test. Under qemu-user, which lacks `what`, a skip is recorded.
+#[track_caller]
+pub fn is_native(what: &str) -> bool {
+    let is_emulated = is_set(EMULATED);
+    if is_emulated {
+        skip_unsupported(&format!("{what}, which qemu-user lacks"));
+    }
+    !is_emulated
 }
 
 /// Whether the tests use the built-in store. In the repeats over an external etcd, a skip is recorded.
