@@ -81,6 +81,8 @@ pub struct Stats {
     pub memory_usage: u64,
     /// `memory_usage` without inactive file pages: what cannot be reclaimed at once.
     pub memory_working_set: u64,
+    /// Bytes that only the exit of a process frees: without page cache and reclaimable kernel memory.
+    pub memory_unreclaimable: u64,
     /// Anonymous memory in bytes.
     pub memory_rss: u64,
     pub memory_limit: Option<u64>,
@@ -309,12 +311,16 @@ impl Cgroups {
         let cpu = file("cpu", "cpu.stat")?.unwrap_or_default();
         stats.cpu_periods = keyed(&cpu, "nr_periods");
         stats.cpu_throttled_periods = keyed(&cpu, "nr_throttled");
+        let total = |keys: [&str; 3]| keys.into_iter().map(|key| keyed(&memory, key)).sum::<u64>();
         let (inactive, rss, faults, major, limit) = match self.version {
             Version::V1 => {
                 stats.cpu_throttled_ns = keyed(&cpu, "throttled_time");
                 stats.memory_cache = keyed(&memory, "total_cache");
                 stats.cpu_ns = single("cpuacct", "cpuacct.usage")?;
                 stats.memory_usage = single("memory", "memory.usage_in_bytes")?;
+                // v1 does not say how much of the kernel's memory is reclaimable.
+                stats.memory_unreclaimable =
+                    total(["total_active_anon", "total_inactive_anon", "total_unevictable"]);
                 let oom = file("memory", "memory.oom_control")?.unwrap_or_default();
                 stats.oom_kills = keyed(&oom, "oom_kill");
                 (
@@ -334,6 +340,8 @@ impl Cgroups {
                     0 => keyed(&memory, "anon") + stats.memory_cache,
                     bytes => bytes,
                 };
+                let reclaimable = total(["active_file", "inactive_file", "slab_reclaimable"]);
+                stats.memory_unreclaimable = stats.memory_usage.saturating_sub(reclaimable);
                 let events = file("memory", "memory.events")?.unwrap_or_default();
                 stats.oom_kills = keyed(&events, "oom_kill");
                 ("inactive_file", "anon", "pgfault", "pgmajfault", file("memory", "memory.max")?)

@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::core::v1::{Pod, PodCondition};
+use linux::memory::StallWatch;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -111,33 +112,45 @@ async fn watch_node(context: &Context, pods: &Pods) {
         observe::readings(context, images.get(), part)
     };
     let act = move |shortage: Shortage| relieve(context, pods, shortage, images.get());
-    rounds(&context.config.eviction, &context.eviction, look, act).await;
+    let stalls = &StallWatch::open().inspect_err(|error| tracing::debug!("{}", error.chain()));
+    let stalled = move || async move {
+        match stalls {
+            Ok(watch) => watch.stalled().await,
+            Err(_) => std::future::pending().await,
+        }
+    };
+    rounds(&context.config.eviction, &context.eviction, look, act, stalled).await;
 }
 
 /// The endless loop that checks the signals and acts on them. Disk signals have a separate loop: it removes
-/// images and counts files, and memory pressure cannot wait for that.
-async fn rounds<L, A>(
+/// images and counts files, and memory pressure cannot wait for that. Memory is also checked whenever tasks have
+/// `stalled` for it.
+async fn rounds<L, A, S>(
     settings: &Eviction,
     state: &State,
     look: impl Fn(SignalGroup) -> L,
     act: impl Fn(Shortage) -> A,
+    stalled: impl Fn() -> S,
 ) where
+    S: Future<Output = ()>,
     L: Future<Output = BTreeMap<Signal, Observation>>,
     A: Future<Output = Option<Arc<Notice>>>,
 {
     tokio::join!(
-        rounds_of(SignalGroup::MemoryAndPids, settings, state, &look, &act),
-        rounds_of(SignalGroup::Disk, settings, state, &look, &act),
+        rounds_of(SignalGroup::MemoryAndPids, settings, state, &look, &act, stalled),
+        rounds_of(SignalGroup::Disk, settings, state, &look, &act, std::future::pending::<()>),
     );
 }
 
-async fn rounds_of<L, A>(
+async fn rounds_of<L, A, S>(
     part: SignalGroup,
     settings: &Eviction,
     state: &State,
     look: &impl Fn(SignalGroup) -> L,
     act: &impl Fn(Shortage) -> A,
+    stalled: impl Fn() -> S,
 ) where
+    S: Future<Output = ()>,
     L: Future<Output = BTreeMap<Signal, Observation>>,
     A: Future<Output = Option<Arc<Notice>>>,
 {
@@ -162,7 +175,7 @@ async fn rounds_of<L, A>(
                 // The kernel and the runtime take a moment to release what was freed.
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
-            None => tokio::time::sleep(settings.period).await,
+            None => drop(tokio::time::timeout(plan.interval, stalled()).await),
         }
     }
 }
@@ -338,11 +351,25 @@ mod tests {
                 relieved.set(Some(shortage.signal));
                 None::<Arc<Notice>>
             };
-            let _ = tokio::time::timeout(given.period * 3, rounds(&given, &state, look, act)).await;
+            let all = rounds(&given, &state, look, act, std::future::pending::<()>);
+            let _ = tokio::time::timeout(given.period * 3, all).await;
             assert_eq!(relieved.get(), Some(signal));
             let memory = signal.is_memory();
             assert_eq!(state.pressure(), Pressure { memory, disk: true, pids: !memory });
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_has_memory_checked_at_once() {
+        let (given, state, checks) = (Eviction::default(), State::default(), Cell::new(0));
+        let look = |part| {
+            checks.update(|count| count + u32::from(part == SignalGroup::MemoryAndPids));
+            std::future::ready(BTreeMap::new())
+        };
+        let stalled = || tokio::time::sleep(given.period / 5);
+        let all = rounds(&given, &state, look, |_| std::future::ready(None), stalled);
+        let _ = tokio::time::timeout(given.period / 2, all).await;
+        assert_eq!(checks.get(), 3);
     }
 
     #[tokio::test(start_paused = true)]

@@ -48,7 +48,7 @@ pub fn readings(
 pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) -> Option<Observation> {
     let left = |capacity: u64, used: u64| Observation { available: capacity.saturating_sub(used), capacity };
     let found = match signal {
-        // This uses `MemAvailable`. Upstream uses the working set, which includes active page cache, so that
+        // Neither memory signal counts page cache. Upstream uses the working set, which includes active page cache, so that
         // a build or a database can get pods evicted for memory that the kernel could reclaim
         // (kubernetes/kubernetes#43916).
         Signal::Memory => {
@@ -59,7 +59,7 @@ pub fn reading(context: &Context, images: Option<&ImageDisk>, signal: Signal) ->
             let stats = context.cgroups.stats(&context.cgroups.tree().kubepods())?;
             // If nothing is reserved, the node-wide signal is more accurate.
             let limit = stats.memory_limit.filter(|limit| *limit < context.machine.memory as u64)?;
-            left(limit, stats.memory_working_set)
+            left(limit, stats.memory_unreclaimable)
         }
         Signal::NodeBytes | Signal::NodeInodes | Signal::ImageBytes | Signal::ImageInodes => {
             let path = if signal.is_of_images() { &images?.path } else { &context.config.root_dir };

@@ -1,7 +1,7 @@
 //! The pure logic of node-pressure eviction: which thresholds are met, and which pod to evict.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +13,9 @@ use crate::pod::{resources, spec};
 
 /// The grace period in seconds for an immediate eviction.
 pub const IMMEDIATE_GRACE_SECONDS: i64 = 1;
+/// Memory is checked often enough to notice a pod that grows by this many bytes a second.
+const EXPECTED_GROWTH: u64 = 64 << 20;
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Observation {
@@ -86,6 +89,8 @@ pub struct History {
     broken: BTreeMap<usize, (Duration, bool)>,
     /// When each signal last met a threshold.
     last: BTreeMap<Signal, Duration>,
+    /// The indexes of the rules with a [`Threshold::Phased`] whose full amount applies.
+    phased_in: BTreeSet<usize>,
 }
 
 /// A threshold that is met and requires eviction.
@@ -118,6 +123,8 @@ pub struct Plan {
     pub shortage: Option<Shortage>,
     /// The input for the next check.
     pub history: History,
+    /// The time until the next check, which is shorter while little memory is left.
+    pub interval: Duration,
 }
 
 /// Evaluates the thresholds. A signal without a reading meets none.
@@ -127,16 +134,27 @@ pub fn plan(
     before: &History,
     now: Duration,
 ) -> Plan {
-    let mut history = History { broken: BTreeMap::new(), last: before.last.clone() };
+    let mut history = History { broken: BTreeMap::new(), ..before.clone() };
     history.last.retain(|_, at| now.saturating_sub(*at) < settings.transition);
-    let mut shortage = None;
+    let (mut shortage, mut interval) = (None, settings.period);
     for (place, rule) in rules(settings).into_iter().enumerate() {
         let Some(&Observation { available, capacity }) = readings.get(&rule.signal) else { continue };
         let (since, was_due) = before.broken.get(&place).copied().unwrap_or((now, false));
-        let threshold = rule.threshold.of(capacity);
+        let mut threshold = rule.threshold.of(capacity);
+        if let Threshold::Phased { initial, amount } = rule.threshold {
+            if available / 2 >= amount {
+                history.phased_in.insert(place);
+            } else if !history.phased_in.contains(&place) {
+                threshold = initial;
+            }
+        }
         let enough = threshold.saturating_add(rule.reclaim.map_or(0, |more| more.of(capacity)));
         let required = if was_due { enough } else { threshold };
         if available >= required {
+            if rule.signal.is_memory() {
+                let time_left = Duration::from_secs((available - required) / EXPECTED_GROWTH);
+                interval = interval.min(time_left.max(MIN_INTERVAL));
+            }
             continue;
         }
         let due = now.saturating_sub(since) >= rule.grace;
@@ -152,7 +170,7 @@ pub fn plan(
         disk: history.last.keys().any(|signal| signal.is_disk()),
         pids: history.last.contains_key(&Signal::Pids),
     };
-    Plan { pressure, shortage, history }
+    Plan { pressure, shortage, history, interval }
 }
 
 /// A pod and its usage of the scarce resource.

@@ -118,6 +118,7 @@ fn version_2_on_plain_files() {
             cpu_throttled_ns: 2_000,
             memory_usage: 1000,
             memory_working_set: 700,
+            memory_unreclaimable: 700,
             memory_rss: 600,
             pids: 7,
             oom_kills: 1,
