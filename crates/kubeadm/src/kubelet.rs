@@ -164,6 +164,7 @@ pub async fn run_then<T>(host: &Host, flags: &[String], steps: impl Future<Outpu
     let log = log.with_context(|| format!("opening {LOG_FILE}"))?;
     let mut command = Command::new(&host.program);
     command.arg0("corten").args(ARGUMENTS).args(flags).current_dir("/").process_group(0);
+    command.env(linux::log_file::PATH_VARIABLE, host.path(LOG_FILE));
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     let mut child = tokio::process::Command::from(command).spawn().context("starting the kubelet")?;
     host.write(PID_FILE, &child.id().unwrap_or_default().to_string(), 0o644)?;

@@ -18,6 +18,7 @@ pub mod file;
 pub mod idmap;
 pub mod inotify;
 pub mod iptables;
+pub mod log_file;
 pub mod memory;
 pub mod mount;
 pub mod netlink;

@@ -7,13 +7,14 @@ mod queue;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::File;
-use std::io::{self, IsTerminal as _, Seek as _, SeekFrom, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use linux::log_file;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
@@ -55,8 +56,8 @@ pub(crate) fn start_as(format: Format, default: &str, file: Option<&Path>) -> Re
     });
     let report =
         |lines| tracing::warn!(lines, "log lines were dropped, because the log was stalled or too slow");
-    let queue = match file {
-        Some(path) => RotatingLog::open(path, MAX_FILE_SIZE)
+    let queue = match file.map(Path::to_owned).or_else(file_of_standard_error) {
+        Some(path) => RotatingLog::open(&path, MAX_FILE_SIZE)
             .and_then(|file| LogQueue::start(file, report))
             .with_context(|| format!("opening the log {}", path.display()))?,
         None => LogQueue::start(io::stderr(), report).context("starting the log's thread")?,
@@ -155,8 +156,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, JsonSpanFields> for 
     }
 }
 
-/// A log that is copied to `NAME.1` and emptied when it is full. It is not renamed: standard error appends to
-/// the same file.
+/// A log whose lines move to `NAME.1` when it is full. It is not renamed: standard error appends to the same file.
 pub struct RotatingLog {
     file: File,
     older: PathBuf,
@@ -165,31 +165,27 @@ pub struct RotatingLog {
 
 impl RotatingLog {
     pub fn open(path: &Path, largest: u64) -> io::Result<Self> {
-        let file = File::options().create(true).read(true).append(true).open(path)?;
+        let file = File::options().create(true).append(true).open(path)?;
         Ok(Self { file, older: path.with_added_extension("1"), largest })
-    }
-
-    /// Copies the log to `NAME.1`; of an oversized log, only the end.
-    fn keep(&mut self, size: u64) -> io::Result<u64> {
-        self.file.seek(SeekFrom::Start(size.saturating_sub(2 * self.largest)))?;
-        io::copy(&mut self.file, &mut File::create(&self.older)?)
     }
 }
 
 impl Write for RotatingLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let size = self.file.metadata()?.len();
-        if size >= self.largest {
-            // On a full disk new lines are worth more than old ones.
-            let _ = self.keep(size);
-            self.file.set_len(0)?;
-        }
+        log_file::rotate(&self.file, Some(&self.older), self.largest)?;
         self.file.write(line)
     }
 
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
     }
+}
+
+/// The file behind standard error, if the program that has started this one asks for its rotation. A program that
+/// only inherits the variable has another standard error.
+fn file_of_standard_error() -> Option<PathBuf> {
+    let path = std::fs::canonicalize(std::env::var_os(log_file::PATH_VARIABLE)?).ok()?;
+    std::fs::read_link("/proc/self/fd/2").ok().filter(|target| *target == path)
 }
 
 #[cfg(test)]
@@ -218,10 +214,10 @@ mod tests {
         let path = directory.path().join("a.log");
         let mut log = RotatingLog::open(&path, 4).unwrap();
         let mut errors = File::options().append(true).open(&path).unwrap();
-        for line in ["one ", "two ", "three "] {
+        for line in ["one\n", "two\n", "three\n"] {
             log.write_all(line.as_bytes()).unwrap();
         }
         errors.write_all(b"end").unwrap();
-        assert_eq!([read("a.log.1"), read("a.log")], ["two ", "three end"]);
+        assert_eq!([read("a.log.1"), read("a.log")], ["two\n", "three\nend"]);
     }
 }

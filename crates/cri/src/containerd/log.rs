@@ -1,15 +1,13 @@
 //! Rotation and reading of containerd's log file, which receives its standard output and error.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// The size above which the log is rotated.
+/// The size at which the log is rotated.
 const MAX_SIZE: u64 = 16 << 20;
-/// The number of bytes copied before yielding to other tasks.
-const CHUNK_SIZE: u64 = 256 << 10;
 /// How often the size is checked.
 const PERIOD: Duration = Duration::from_secs(60);
 
@@ -30,33 +28,18 @@ pub(super) async fn rotate_during<T>(path: &Path, work: impl Future<Output = T>)
     }
 }
 
-/// Rotates a large log by copy and truncate. containerd never reopens its log, and a pipe would break when
-/// this process exits. A line that is written between the two steps is lost.
+/// containerd never reopens its log, and a pipe would break when this process exits.
 async fn trim(path: &Path) {
-    if !fs::metadata(path).is_ok_and(|meta| meta.len() > MAX_SIZE) {
+    let Some(log) = File::open(path).ok().filter(|log| log.metadata().is_ok_and(|it| it.len() >= MAX_SIZE))
+    else {
         return;
-    }
-    let copied = copy_to_backup(path).await;
-    // Truncate even if the copy failed: the disk may be full.
-    let emptied = File::options().write(true).open(path).and_then(|file| file.set_len(0));
-    if let Err(error) = copied.and(emptied) {
+    };
+    let older = path.with_added_extension("1");
+    if let Err(error) =
+        linux::run_blocking(move || linux::log_file::rotate(log, Some(&older), MAX_SIZE)).await
+    {
         tracing::warn!("rotating {}: {error}", path.display());
     }
-}
-
-async fn copy_to_backup(path: &Path) -> io::Result<()> {
-    // The log can have any size after containerd ran unsupervised.
-    let mut end = last(path, 2 * MAX_SIZE)?;
-    let mut copy = File::options()
-        .create(true)
-        .write(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path.with_extension("log.1"))?;
-    while io::copy(&mut end.by_ref().take(CHUNK_SIZE), &mut copy)? == CHUNK_SIZE {
-        tokio::task::yield_now().await;
-    }
-    Ok(())
 }
 
 /// Opens the file and seeks to `bytes` before its end.
@@ -106,18 +89,8 @@ mod tests {
             }
         };
         rotate_during(&path, work).await;
-        assert_eq!(fs::metadata(&path).unwrap().len(), 4);
-        assert_eq!(tail(&path), "d | e");
-        assert_eq!(tail(&directory.path().join("containerd.log.1")), "a | b | c");
-    }
-
-    #[tokio::test]
-    async fn other_tasks_run_while_a_log_is_copied() {
-        let directory = tempfile::tempdir().unwrap();
-        let [path, moved] = ["containerd.log", "containerd.log.1"].map(|name| directory.path().join(name));
-        File::create(&path).unwrap().set_len(MAX_SIZE + 1).unwrap();
-        let copied = || fs::metadata(&moved).unwrap().len();
-        let ((), meanwhile) = tokio::join!(trim(&path), async { copied() });
-        assert_eq!((meanwhile, copied()), (CHUNK_SIZE, MAX_SIZE + 1));
+        let texts = [path.with_added_extension("1"), path].map(|file| std::fs::read_to_string(file).unwrap());
+        assert!(texts[1].len() < 20, "{}", texts[1].len());
+        assert_eq!(Vec::from_iter(texts.concat().split_whitespace().skip(1)), ["a", "b", "c", "d", "e"]);
     }
 }

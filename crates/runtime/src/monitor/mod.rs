@@ -27,6 +27,8 @@ use crate::error::{Context as _, Error, Result};
 
 /// As the kubelet's. Lowering the score needs CAP_SYS_RESOURCE.
 const OOM_SCORE_ADJ: i32 = -999;
+/// At this size, the older half of the monitor's log is dropped.
+const MAX_LOG_BYTES: u64 = 1 << 20;
 /// Listens on the socket that is the standard input. The directory for the handover follows.
 const SERVE: &str = "serve";
 /// Creates the namespaces of a pod that has a user namespace, which only a process with one thread can do.
@@ -69,5 +71,6 @@ fn serve(handover: Handover) -> Result<()> {
 /// Writes to the monitor's log. `eprintln!` would panic on a full disk.
 fn report(error: &impl std::fmt::Display) {
     use std::io::Write as _;
+    let _ = linux::log_file::rotate(std::io::stderr(), None, MAX_LOG_BYTES);
     let _ = writeln!(std::io::stderr(), "{error}");
 }
