@@ -13,6 +13,9 @@ pub struct Config {
     /// For what does not: OCI bundles, pinned namespaces, and the monitor's socket. Pods with a user
     /// namespace need the permission to search (`o+x`) every directory above this one.
     pub state: PathBuf,
+    /// A directory in memory, below `/run`, for the files that each exec probe creates and deletes. It is the runtime's
+    /// alone, and [`crate::teardown`] removes it.
+    pub scratch: PathBuf,
     /// Where the CRI is served.
     pub socket: PathBuf,
     pub images: image_store::Config,

@@ -102,6 +102,7 @@ impl Node {
         let cgroups = Cgroups::discover()?;
         let host = Host::detect(&cgroups)?;
         crate::dev_null::repair(&host);
+        layout.prepare_oci_state(&host.boot_id)?;
         let images = image_store::Store::open(config.images.clone()).await?;
         let node = Arc::new_cyclic(|this| Node {
             this: this.clone(),
@@ -169,7 +170,6 @@ impl Node {
                 warn(files::remove_tree(&dir));
             }
         }
-        files::create_dir(&self.layout.oci_state(&self.host.boot_id), 0o711)?;
         for key in self.images.rootfs_keys() {
             if self.containers.get(key.split('-').next().unwrap_or_default()).is_err() {
                 warn(self.images.remove_rootfs(&key).await.map_err(Error::from));

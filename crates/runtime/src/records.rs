@@ -12,6 +12,8 @@
 //!                  mounts/        ID-mapped volumes
 //! STATE/oci/BOOT_ID/PROGRAM/      the state of runc or crun, whose PIDs mean nothing after a reboot
 //!                  corten-monitor/  what a monitor leaves for its successor: `monitor/handover.rs`
+//! SCRATCH/oci/                    where STATE/oci/BOOT_ID links to
+//!         exec/                   the spec, PID file and log of each exec that is starting
 //! NETNS_DIR/corten-ID             a sandbox's network namespace, pinned a second time
 //! ```
 //!
@@ -36,6 +38,7 @@ const VERSION: u32 = 1;
 pub struct Layout {
     pub root: PathBuf,
     pub state: PathBuf,
+    pub scratch: PathBuf,
 }
 
 impl Layout {
@@ -57,6 +60,23 @@ impl Layout {
 
     pub fn oci_state(&self, boot_id: &str) -> PathBuf {
         self.state.join("oci").join(boot_id)
+    }
+
+    /// The files of processes that are being started in running containers.
+    pub fn exec_files(&self) -> PathBuf {
+        self.scratch.join("exec")
+    }
+
+    /// Makes [`Layout::oci_state`] a link into the scratch directory, because some OCI runtimes create a file there
+    /// for each exec. A directory that this boot has used stays, since it has the state of running containers.
+    pub fn prepare_oci_state(&self, boot_id: &str) -> Result<()> {
+        let (link, target) = (self.oci_state(boot_id), self.scratch.join("oci"));
+        if link.is_dir() {
+            return Ok(());
+        }
+        files::remove_tree(&link).and_then(|()| files::remove_tree(&target))?;
+        files::create_dir(&target, 0o711)?;
+        std::os::unix::fs::symlink(&target, &link).at("creating", &link)
     }
 
     pub fn monitor_socket(&self) -> PathBuf {

@@ -110,11 +110,16 @@ async fn remove_all(node: &Arc<Node>) -> Result<()> {
     node.shut_down().await;
     node.wait_for_monitors().await?;
     let _ = std::fs::remove_file(&node.config.socket);
-    Ok(())
+    files::remove_tree(&node.layout.oci_state(&node.host.boot_id))?;
+    files::remove_tree(&node.layout.scratch)
 }
 
 async fn open(config: Config, tasks: &Tasks) -> Result<(Arc<Node>, (DropGuard, File))> {
-    let layout = Layout { root: prepare(&config.root)?, state: prepare(&config.state)? };
+    let layout = Layout {
+        root: prepare(&config.root)?,
+        state: prepare(&config.state)?,
+        scratch: prepare(&config.scratch)?,
+    };
     let lock = lock(&layout.root.join("lock")).await?;
     for dir in ["sandboxes", "containers"] {
         files::create_dir(&layout.root.join(dir), 0o700)?;
@@ -122,6 +127,7 @@ async fn open(config: Config, tasks: &Tasks) -> Result<(Arc<Node>, (DropGuard, F
     for dir in ["sandboxes", "bundles", "oci"] {
         files::create_dir(&layout.state.join(dir), 0o711)?;
     }
+    files::create_dir(&layout.exec_files(), 0o700)?;
     let tasks = tasks.independent().named("runtime");
     let guard = tasks.shutdown().clone().drop_guard();
     Ok((Node::recover(config, layout, tasks).await?, (guard, lock)))

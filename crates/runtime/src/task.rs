@@ -82,13 +82,13 @@ impl Task {
         Ok(())
     }
 
-    pub fn launch_request(&self, command: &[&str], scratch: &str) -> Launch {
+    pub fn launch_request(&self, command: &[&str], scratch: PathBuf) -> Launch {
         Launch {
             id: self.id.clone(),
             program: self.oci.program.clone(),
             options: self.oci.options(),
             command: command.iter().map(|word| (*word).to_owned()).collect(),
-            scratch: self.bundle.join(scratch),
+            scratch,
             ..Launch::default()
         }
     }
@@ -102,7 +102,8 @@ impl Task {
             cgroup: self.cgroup.path.clone(),
             ..options
         };
-        let mut launch = self.launch_request(&["run", "--bundle", &self.bundle.to_string_lossy()], "init");
+        let mut launch = self
+            .launch_request(&["run", "--bundle", &self.bundle.to_string_lossy()], self.bundle.join("init"));
         launch.starts_separately = !self.oci.can_run_in_one_call();
         let request = Request::Launch(Box::new(Launch { tty, stdin, container: Some(options), ..launch }));
         self.state.send_modify(|state| state.is_launched = true);

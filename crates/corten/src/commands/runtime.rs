@@ -67,6 +67,7 @@ fn config(flags: &Flags) -> Result<runtime::Config> {
     Ok(runtime::Config {
         root: root.join("pods"),
         state: absolute(&flags.state)?,
+        scratch: absolute(&flags.state)?.join("scratch"),
         socket: absolute(&flags.socket)?,
         images,
         default_handler: default.context("neither crun nor runc is on PATH: install one of them")?.clone(),

@@ -44,6 +44,7 @@ pub fn base_config(directory: &Directory, settings: &Settings) -> runtime::Confi
     runtime::Config {
         root: root.join("pods"),
         state: root.join("run"),
+        scratch: format!("/run/corten-runtime-{}", directory.id()).into(),
         socket: directory.builtin_runtime_socket(),
         images: image_store::Config {
             shared_images: test_node::shared_images(),

@@ -36,16 +36,17 @@ impl Container {
             env.retain(|entry| !entry.as_str().is_some_and(|entry| entry.starts_with("TERM=")));
             env.push(spec::TERMINAL_TYPE.into());
         }
-        let name = format!("exec-{}", &crate::random_id()[..16]);
-        let path = self.task.bundle.join(&name).with_extension("json");
+        let scratch = node.layout.exec_files().join(&crate::random_id()[..16]);
+        let path = scratch.with_extension("json");
         files::write(&path, process.to_string().as_bytes(), 0o600)?;
-        let mut launch = self.task.launch_request(&["exec", "--process", &path.to_string_lossy()], &name);
+        let mut launch = self.task.launch_request(&["exec", "--process", &path.to_string_lossy()], scratch);
         launch.command.extend(tty.then(|| "--tty".to_owned()));
         launch.oom_score_adj = process["oomScoreAdj"].as_i64().and_then(|score| score.try_into().ok());
         let request = Request::Launch(Box::new(Launch { tty, stdin, kill_on_disconnect, ..launch }));
         let reply = node.ask_monitor(&self.task.id, &request).await;
         crate::dev_null::repair(&node.host);
-        match reply? {
+        // No monitor has got it, and so none removes it.
+        match reply.inspect_err(|_| drop(std::fs::remove_file(&path)))? {
             (_, Reply::Exited { exit, .. }) => {
                 Err(exit.error.unwrap_or_default()).context("failed to exec in container")
             }

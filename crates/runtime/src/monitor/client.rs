@@ -132,6 +132,8 @@ pub async fn spawn(
     let mut connection = Connection::connect(&path).await.at("connecting to", &path)?;
     let mut child = command(monitor, super::SERVE)
         .arg(&handover.0)
+        // Where crun 1.8 creates a file at each call, instead of in `/tmp`.
+        .env("_LIBCONTAINER_STATEDIR", layout.exec_files())
         .stdin(OwnedFd::from(listener))
         .stdout(Stdio::null())
         .stderr(File::options().append(true).create(true).mode(0o600).open(&log).at("opening", &log)?)

@@ -155,6 +155,7 @@ impl Fixture {
         let config = runtime::Config {
             root: path("root"),
             state: path("state"),
+            scratch: path("scratch"),
             socket: path("cri.sock"),
             images: image_store::Config::new(path("images")),
             default_handler: "runc".into(),
@@ -216,6 +217,7 @@ impl Fixture {
         for dir in ["root/sandboxes", "root/containers", "state/sandboxes", "state/bundles"] {
             assert_eq!(fs::read_dir(self.path(dir)).unwrap().count(), 0, "{dir}");
         }
+        assert!(!self.config.scratch.exists());
         assert_eq!(fs::read_dir(self.path("netns")).into_iter().flatten().count(), 0);
     }
 
