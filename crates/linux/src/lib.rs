@@ -2,8 +2,8 @@
 //! with `unsafe`.
 //!
 //! Start with the module that is named for what you need: [`arp`], [`cgroup`], [`conntrack`], [`mod@file`], [`idmap`],
-//! [`inotify`], [`iptables`], [`mount`], [`netlink`], [`netns`], [`nftables`], [`own_ids`], [`process`], [`program`], [`quota`],
-//! [`resolver`], [`sched`], [`sockets`], [`sysctl`], [`sysinfo`], [`tcp`], [`time`], [`traffic`]. Each is a thin wrapper that turns one operation
+//! [`inotify`], [`iptables`], [`memory`], [`log_file`], [`mount`], [`netlink`], [`netns`], [`nftables`], [`own_ids`], [`process`], [`program`], [`quota`],
+//! [`resolver`], [`sched`], [`selinux`], [`sockets`], [`sysctl`], [`sysinfo`], [`tcp`], [`time`], [`traffic`]. Each is a thin wrapper that turns one operation
 //! into system calls, and names the operation in its error. Logic that needs no kernel, such as parsing a
 //! mount table or choosing the files for a limit, is in pure functions.
 //!
@@ -30,6 +30,7 @@ pub mod program;
 pub mod quota;
 pub mod resolver;
 pub mod sched;
+pub mod selinux;
 pub mod sockets;
 pub mod sysctl;
 pub mod sysinfo;
