@@ -61,3 +61,4 @@ pub use search_domains::DnsLookup;
 pub use server::volume_stream::{PATH as VOLUME_STREAM_PATH, VolumeStreamProgram};
 pub use server::{TlsError, log_options, query};
 pub use shutdown::offline_stop::stop_pods;
+pub use volumes::selinux::SHARED_VOLUME_TYPE;

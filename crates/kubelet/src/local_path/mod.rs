@@ -31,6 +31,7 @@ use tracing::Instrument as _;
 
 pub use location::{Location, Locations};
 pub use parameters::unsupported_in_class;
+pub(crate) use plan::provisioned;
 use quota::Project;
 
 /// The provisioner's name in StorageClasses.

@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
+use linux::selinux;
+
 use super::owner::chown;
 use super::payload::Files;
 
@@ -32,6 +34,7 @@ pub fn write(dir: &Path, files: &Files, stamp: &str, group: Option<u32>) -> io::
     fs::create_dir(&base)?;
     let _ = fs::remove_file(dir.join(DATA_NEW));
     let made = fill(&base, files, group)
+        .and_then(|()| inherit_label(dir, &base))
         .and_then(|()| symlink(&fresh, dir.join(DATA_NEW)))
         .and_then(|()| fs::rename(dir.join(DATA_NEW), dir.join(DATA)));
     if let Err(error) = made {
@@ -80,6 +83,12 @@ fn fill(base: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
         set(&at, file.mode, file.uid, group)?;
     }
     Ok(())
+}
+
+/// Under some SELinux policies, a new file gets its creator's level instead of the pod's.
+fn inherit_label(dir: &Path, base: &Path) -> io::Result<()> {
+    let Some(label) = selinux::is_enabled().then(|| selinux::label_of(dir)).flatten() else { return Ok(()) };
+    selinux::relabel(base, &label).map_err(|error| io::Error::other(error.chain()))
 }
 
 /// Creates the missing symlinks, and returns all visible names.

@@ -1,14 +1,38 @@
-//! Marks the mounts that the runtime relabels with the container's SELinux context. The runtime ignores the
-//! mark on a node without SELinux.
+//! SELinux labels of volumes. The runtime gives the container's label to the mounts that are marked here, and ignores
+//! the mark on a node without SELinux.
+//!
+//! A local-path volume instead gets one label that all pods may use. Otherwise a new pod would take it away from the
+//! old one in each rolling update, and each start of a container would visit all its files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use api::core::v1::{Container, PersistentVolume, Pod, Volume};
 use cri::v1;
+use linux::selinux::{self, Label};
 
 use super::{VolumeType, claims, setup, volume_type};
+use crate::local_path;
 use crate::pod::spec;
+
+/// Corten's policy module has this type where a new file would not get the level of its directory.
+pub const SHARED_VOLUME_TYPE: &str = "corten_volume_t";
+
+fn is_shared(volume: &PersistentVolume) -> bool {
+    let mut modes = volume.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
+    local_path::provisioned(volume).is_some() && !modes.any(|mode| mode == "ReadWriteOncePod")
+}
+
+/// Labels a local-path volume, unless its top directory has the label. `root` is the kubelet's directory.
+pub fn label_if_shared(root: &Path, volume: &PersistentVolume) -> Result<(), String> {
+    let source = volume.spec.as_ref().and_then(|spec| spec.local.as_ref()).filter(|_| is_shared(volume));
+    let Some(source) = source else { return Ok(()) };
+    let Some(labels) = selinux::container_labels() else { return Ok(()) };
+    let own = Label { kind: SHARED_VOLUME_TYPE.into(), ..labels.file.clone() }.to_string();
+    let label = if selinux::is_valid(&own) { own } else { labels.file.to_string() };
+    selinux::relabel_once(&claims::local_path_of(root, volume, source)?, &label)
+        .map_err(|error| error.chain())
+}
 
 /// Upstream's rules. `has_labels` says whether a driver's file system supports labels.
 fn is_relabelled(
@@ -16,6 +40,9 @@ fn is_relabelled(
     bound: Option<&PersistentVolume>,
     has_labels: impl FnOnce() -> bool,
 ) -> bool {
+    if bound.is_some_and(is_shared) {
+        return false;
+    }
     let bound = bound.and_then(|bound| bound.spec.as_ref());
     match volume_type(volume) {
         // A label on a host path would take it away from the node's own services.
@@ -33,8 +60,8 @@ fn has_labels(mounts: &[linux::mount::Mount], path: &Path) -> bool {
     holder.is_some_and(|it| it.options.iter().chain(&it.super_options).any(|option| option == "seclabel"))
 }
 
-/// `mounts` are in the order of the container's `volumeMounts`. As upstream, only a volume's first mount is
-/// marked.
+/// `mounts` are in the order of the container's `volumeMounts`. Each is marked, since each may have another
+/// `subPath`.
 pub fn mark(
     mounts: &mut [v1::Mount],
     pod: &Pod,
@@ -42,10 +69,9 @@ pub fn mark(
     bound: &BTreeMap<String, PersistentVolume>,
     paths: &BTreeMap<String, PathBuf>,
 ) {
-    let mut seen = BTreeSet::new();
     for (mount, name) in mounts.iter_mut().zip(container.volume_mounts.iter().flatten().map(|it| &it.name)) {
         let volume = spec::spec(pod).volumes.iter().flatten().find(|volume| volume.name == *name);
-        let Some((volume, path)) = volume.zip(paths.get(name)).filter(|_| seen.insert(name)) else {
+        let Some((volume, path)) = volume.zip(paths.get(name)) else {
             continue;
         };
         let supports =
@@ -93,6 +119,20 @@ mod tests {
     }
 
     #[test]
+    fn a_local_path_volume_is_shared_unless_it_is_for_one_pod() {
+        let claim: Volume =
+            tree::from_value(json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}}))
+                .expect("a volume");
+        for (mode, expect) in [("ReadWriteOnce", true), ("ReadWriteOncePod", false)] {
+            let annotations = json!({"pv.kubernetes.io/provisioned-by": local_path::PROVISIONER});
+            let bound = json!({"metadata": {"name": "pvc-1", "annotations": annotations},
+                "spec": {"accessModes": [mode], "local": {"path": "/d/volumes/pvc-1"}}});
+            let bound = tree::from_value(bound).expect("a volume");
+            assert_eq!((is_shared(&bound), is_relabelled(&claim, Some(&bound), || true)), (expect, !expect));
+        }
+    }
+
+    #[test]
     fn the_nearest_mount_decides() {
         let mounts =
             linux::mount::parse("1 0 8:1 / / rw - xfs a rw,seclabel\n2 1 0:9 / /share rw - nfs4 b rw\n");
@@ -103,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_marked_once() {
+    fn every_mount_of_a_volume_is_marked() {
         let volume_mounts = ["a", "b", "a"].map(|name| json!({"name": name, "mountPath": "/m"}));
         let pod = json!({"spec": {"containers": [{"name": "c", "volumeMounts": volume_mounts}],
             "volumes": [{"name": "a", "emptyDir": {}}, {"name": "b", "hostPath": {"path": "/"}}]}});
@@ -111,6 +151,6 @@ mod tests {
         let paths = ["a", "b"].map(|name| (name.to_owned(), PathBuf::from("/p"))).into();
         let mut mounts: [v1::Mount; 3] = Default::default();
         mark(&mut mounts, &pod, &spec::spec(&pod).containers[0], &BTreeMap::new(), &paths);
-        assert_eq!(mounts.map(|mount| mount.selinux_relabel), [true, false, false]);
+        assert_eq!(mounts.map(|mount| mount.selinux_relabel), [true, false, true]);
     }
 }

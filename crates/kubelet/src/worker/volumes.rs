@@ -259,10 +259,13 @@ impl Worker {
     ) -> Result<Vec<v1::Mount>, String> {
         let (dir, paths) = (self.context.pod_dir(spec::uid(pod)), self.volumes.clone());
         let (pod, container, found) = (pod.clone(), container.clone(), self.claims.clone());
+        let root = self.context.config.root_dir.clone();
         self.on_disk(move || {
             let mut claimed =
                 container.volume_mounts.iter().flatten().filter_map(|mount| found.get(&mount.name));
-            claimed.try_for_each(|volume| claims::check_disk(&dir, volume))?;
+            claimed.try_for_each(|volume| {
+                claims::check_disk(&dir, volume).and_then(|()| selinux::label_if_shared(&root, volume))
+            })?;
             let mut all =
                 mounts::volume_mounts(&pod, &container, &dir, &paths, &images, &variables, can_recurse)?;
             selinux::mark(&mut all, &pod, &container, &found, &paths);
