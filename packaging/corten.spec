@@ -13,6 +13,7 @@ Requires: glibc >= @GLIBC@
 Requires: libgcc_s.so.1()(64bit)
 Requires: (runc or containerd.io or moby-runc)
 Requires: nftables
+Requires: (container-selinux if selinux-policy-targeted)
 Recommends: dbus
 Recommends: crun
 Recommends: passt

@@ -8,6 +8,7 @@ pub mod etcd;
 mod fleet;
 mod growth;
 mod history;
+mod idle;
 mod import;
 mod kubectl;
 mod nodes;
@@ -25,6 +26,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
+pub use self::nodes::cluster::{IMAGE as BUSYBOX_IMAGE, sleeping_pod};
+pub use self::servers::lan::Lan;
 use crate::packages;
 use crate::run::{command, run as execute, step};
 use testbed::{Testbed, cpu_seconds, memory_mib};
@@ -32,7 +35,7 @@ use testbed::{Testbed, cpu_seconds, memory_mib};
 /// How long a process idles before its memory and CPU time are measured.
 const IDLE: Duration = Duration::from_secs(60);
 
-const NODE: &[&str] = &["ready", "pods", "memory", "idle"];
+const NODE: &[&str] = &["ready", "pods", "memory", "idle-cpu"];
 
 /// One line of the report. Upstream's figure is a constant, measured on a quiet machine of the same kind.
 struct Row {
@@ -73,7 +76,7 @@ fn program_or_build(benchmark: &str, words: &[String]) -> Result<PathBuf> {
     }
 }
 
-/// Runs the named benchmarks, or all; after `backup`, `clusters`, `dashboard`, `etcd`, `fleet`, `growth`, `import`, `kubectl`, `kubelet`, `proxy`, `runtime`,
+/// Runs the named benchmarks, or all; after `backup`, `clusters`, `dashboard`, `etcd`, `fleet`, `growth`, `idle`, `import`, `kubectl`, `kubelet`, `proxy`, `runtime`,
 /// `servers` or `traffic`, that module's. `--no-build` uses the programs in `target/release` as they are, and
 /// `--dist` uses the one that [`crate::dist`] has built.
 pub fn run(words: &[String]) -> Result<()> {
@@ -84,6 +87,7 @@ pub fn run(words: &[String]) -> Result<()> {
         [first, rest @ ..] if first == "etcd" => return etcd::run(rest),
         [first, rest @ ..] if first == "fleet" => return fleet::run(rest),
         [first, rest @ ..] if first == "growth" => return growth::run(rest),
+        [first, rest @ ..] if first == "idle" => return idle::run(rest),
         [first, rest @ ..] if first == "import" => return import::run(rest),
         [first, rest @ ..] if first == "kubectl" => return kubectl::run(rest),
         [first, rest @ ..] if first == "kubelet" => return nodes::kubelet::run(rest),
@@ -143,7 +147,7 @@ fn node(bed: &mut Testbed, is_selected: &dyn Fn(&str) -> bool, report: &mut Repo
         let here = format!("{first:.2} s (first start; a restart reports Ready after {:.2} s)", again[1]);
         report.add("start to node Ready, images present", here, "–");
     }
-    if !["pods", "memory", "idle"].iter().any(|name| is_selected(name)) {
+    if !["pods", "memory", "idle-cpu"].iter().any(|name| is_selected(name)) {
         return Ok(());
     }
     if is_selected("memory") {
@@ -169,7 +173,7 @@ fn node(bed: &mut Testbed, is_selected: &dyn Fn(&str) -> bool, report: &mut Repo
         );
         report.add("pod created → Running, image present, 20 in a row", here, "–");
     }
-    if is_selected("memory") || is_selected("idle") {
+    if is_selected("memory") || is_selected("idle-cpu") {
         bed.load(&["hold", "--image", image])?;
         idle()?;
         let pid = bed.cluster_pid()?;

@@ -5,10 +5,12 @@ mod bench;
 mod compare_etcd;
 mod compare_kustomize;
 mod conformance;
+mod cross;
 mod derive;
 mod dist;
 #[cfg(test)]
 mod docs;
+mod function_order;
 mod fuzz;
 mod house;
 mod licences;
@@ -16,6 +18,7 @@ mod life;
 mod monitoring;
 mod packages;
 mod packaging;
+mod release;
 mod run;
 mod sample;
 mod simulate;
@@ -29,10 +32,14 @@ use anyhow::{Result, bail};
 const HELP: &str = "\
 cargo xtask up [--no-sample] [corten up's flags]   build, start a cluster, deploy the sample
 cargo xtask test [--full] [nextest's filters]      install what the tests need, run all of them; --full: the long forms too
+cargo xtask test --arch arm64 [cargo test's flags]  the unit tests, cross-compiled and emulated
 cargo xtask test --vm [--help] [STEP...]           install the .deb in a virtual machine with systemd, and try it there
-cargo xtask package [--profile P | --program FILE] .deb, .rpm, archives and checksums in target/packages
+cargo xtask package [--profile P] [--target T | --program FILE]  .deb, .rpm, archives and checksums in target/packages
 cargo xtask package --sign-key FILE [--checksums DIR] sign the checksums with a minisign key; of DIR instead of a new build
+cargo xtask release [--help]                       the signed packages of both architectures, and apt and rpm repositories
+cargo xtask reproduce [--profile P] [--target T]   build the commit twice, in different places, and compare the programs
 cargo xtask dist [--counted]                       the profile-guided release build: target/dist/corten
+cargo xtask order [--program FILE | --print FILE]  list the functions that a node runs, which packages keep together
 cargo xtask bench [--no-build] [--dist] [MEASURE...] benchmark startup, requests, watches and pods
 cargo xtask bench backup [--program FILE]                benchmark backups and restores beside restic
 cargo xtask bench clusters --upstream DIR --etcd FILE    benchmark test clusters beside envtest
@@ -40,6 +47,7 @@ cargo xtask bench dashboard [--program FILE]             benchmark the dashboard
 cargo xtask bench etcd [--etcd FILE] [MEASURE...]    benchmark Corten's etcd against upstream's
 cargo xtask bench fleet [--help] [SIDE:NODES...]         benchmark the life of a cluster with thousands of hollow nodes
 cargo xtask bench growth [--program FILE] [NAME...]      time each feature at a usual size and at ten times that
+cargo xtask bench idle [--program FILE] [--baseline FILE] [--minutes N]  count the writes and wake-ups of idle machines
 cargo xtask bench import [--program FILE]                benchmark the import of a k3s beside a restart
 cargo xtask bench kubectl [--program FILE]               benchmark kubectl beside upstream's
 cargo xtask bench kubelet [--upstream DIR] [--small]     benchmark the kubelet: CSI volumes, and the cost of probed pods
@@ -81,7 +89,10 @@ fn main() -> Result<()> {
         "licences" => licences::write(),
         "derive" => derive::run(),
         "dist" => dist::run(&rest),
+        "order" => function_order::run(&rest),
         "package" => packaging::run(&rest),
+        "release" => release::run(&rest),
+        "reproduce" => release::build::reproduce(&rest),
         "fuzz" => fuzz::run(&rest),
         "" | "help" | "-h" | "--help" => {
             println!("{HELP}");

@@ -1,5 +1,6 @@
 //! Finds the missing system packages that the tasks need, and installs them without disturbing the machine.
 
+pub mod apt;
 mod service_policy;
 mod upstream_kubectl;
 
@@ -56,7 +57,7 @@ pub const BUSYBOX: &[Package] = &[package("busybox-static", &["busybox"], "a she
 pub const TESTS: &[Package] = &[
     package("iproute2", &["ip"], "network namespaces for the tests"),
     package("crun", &["crun"], "the built-in runtime's default, which is compared with containerd"),
-    package("minisign", &["minisign"], "checks the signature of the packages"),
+    package("dnf", &["dnf"], "installs from the release's rpm repository"),
     package("etcd-server", &["etcd"], "the API server over upstream's etcd"),
     package("etcd-client", &["etcdctl"], "comparison with upstream's etcdctl"),
     package("docker-registry", &["docker-registry"], "a registry for the tests of pulls"),
@@ -85,6 +86,15 @@ pub const LIFE: &[Package] = &[
     package("xfsprogs", &["xfs_io"], "shuts a file system down, as a power cut does"),
 ];
 
+/// For `cargo xtask order`.
+pub const PATCHELF: &[Package] = &[package("patchelf", &["patchelf"], "adds the tracer to the program")];
+
+/// For `cargo xtask bench idle`.
+pub const IDLE: &[Package] = &[
+    package("iproute2", &["ip"], "the machines' network"),
+    package("e2fsprogs", &["mkfs.ext4"], "the machines' disks"),
+];
+
 /// For `cargo xtask bench traffic`.
 pub const TRAFFIC: &[Package] = &[
     package("nginx-light", &["nginx"], "the backend, and a proxy to compare with"),
@@ -104,17 +114,33 @@ pub const GROWTH: &[Package] = &[
 pub const PACKAGING: &[Package] = &[
     package("dpkg", &["dpkg-deb"], "builds the .deb"),
     package("rpm", &["rpm", "rpmbuild"], "builds the .rpm"),
-    package("nftables", &["nft"], "goes into kube-proxy's image"),
-    package("iptables", &["iptables"], "goes into kube-proxy's image"),
     package("binutils", &["readelf"], "finds the glibc version that the program needs"),
 ];
 
-/// What goes into the image for test clusters, besides busybox and `nft`.
-pub const CLUSTER_IMAGE: &[Package] = &[
-    package("runc", &["runc"], "starts each container"),
+pub const MINISIGN: &[Package] = &[package("minisign", &["minisign"], "signs the checksums")];
+
+/// What `cargo xtask release` runs besides.
+pub const RELEASE: &[Package] = &[
+    package("apt-utils", &["apt-ftparchive"], "writes the apt repository's indexes"),
+    package("createrepo-c", &["createrepo_c"], "writes the rpm repository's index"),
+    package("gnupg", &["gpg", "gpg-agent"], "signs the repositories"),
+];
+
+pub const TEST_CLUSTERS: &[Package] = &[
     package("passt", &["pasta"], "connects a test cluster to the outside"),
-    package("tini", &["tini"], "the image's first process"),
     package("ca-certificates", &["update-ca-certificates"], "the CAs of public registries"),
+];
+
+/// For programs of another architecture than the machine's.
+pub const CROSS_ARM64: &[Package] = &[
+    package("gcc-aarch64-linux-gnu", &["aarch64-linux-gnu-gcc"], "compiles C for arm64, and links"),
+    package("libc6-dev-arm64-cross", &["/usr/aarch64-linux-gnu/lib/crt1.o"], "arm64's C library"),
+    package("qemu-user-static", &["qemu-aarch64-static"], "runs arm64 programs"),
+];
+pub const CROSS_X86_64: &[Package] = &[
+    package("gcc-x86-64-linux-gnu", &["x86_64-linux-gnu-gcc"], "compiles C for x86-64, and links"),
+    package("libc6-dev-amd64-cross", &["/usr/x86_64-linux-gnu/lib/crt1.o"], "x86-64's C library"),
+    package("qemu-user-static", &["qemu-x86_64-static"], "runs x86-64 programs"),
 ];
 
 /// The tools need Node 26 or later.

@@ -7,18 +7,29 @@ use anyhow::{Context, Result};
 use crate::packages;
 use crate::run::root;
 
-/// Writes the image archives into a directory. `guestbook` is the compiled web tier.
-pub fn write_images(guestbook: &Path, directory: &Path) -> Result<Vec<PathBuf>> {
-    let web = oci::Image::new("guestbook.local/web:1")
-        .program(guestbook, "/guestbook")?
-        .entrypoint(&["/guestbook"])
-        .user("65534:65534");
-    let redis = oci::Image::new("guestbook.local/redis:1")
-        .program(&packages::find("redis-server")?, "/usr/bin/redis-server")?
-        .program(&packages::find("redis-cli")?, "/usr/bin/redis-cli")?
+pub const WEB_PROGRAM: &str = "/guestbook";
+pub const REDIS_PROGRAMS: [&str; 2] = ["/usr/bin/redis-server", "/usr/bin/redis-cli"];
+
+/// Without [`WEB_PROGRAM`].
+pub fn web_image() -> oci::Image {
+    oci::Image::new("guestbook.local/web:1").entrypoint(&[WEB_PROGRAM]).user("65534:65534")
+}
+
+/// Without [`REDIS_PROGRAMS`].
+pub fn redis_image() -> oci::Image {
+    oci::Image::new("guestbook.local/redis:1")
         .directory("/data", 0o777)
         .directory("/tmp", 0o1777)
-        .entrypoint(&["/usr/bin/redis-server", "--dir", "/data", "--save", "60 1", "--protected-mode", "no"]);
+        .entrypoint(&[REDIS_PROGRAMS[0], "--dir", "/data", "--save", "60 1", "--protected-mode", "no"])
+}
+
+/// Writes the image archives into a directory. `guestbook` is the compiled web tier.
+pub fn write_images(guestbook: &Path, directory: &Path) -> Result<Vec<PathBuf>> {
+    let web = web_image().program(guestbook, WEB_PROGRAM)?;
+    let mut redis = redis_image();
+    for path in REDIS_PROGRAMS {
+        redis = redis.program(&packages::find(path.trim_start_matches("/usr/bin/"))?, path)?;
+    }
     let write = |(name, image): (&str, oci::Image)| {
         let file = directory.join(name);
         image.write_to(&file)?;

@@ -1,5 +1,6 @@
 //! `cargo xtask test` and `cargo xtask check`.
 
+mod emulated;
 mod previous_release;
 mod skips;
 mod stores;
@@ -56,6 +57,7 @@ pub fn run(args: &[String]) -> Result<()> {
         return vm::run(args);
     }
     let skip_list = tempfile::NamedTempFile::new()?;
+    let run_tests = if args.iter().any(|arg| arg == "--arch") { emulated::run } else { run_tests };
     let result = run_tests(args, skip_list.path());
     let list = std::fs::read_to_string(&skip_list)?;
     // After a failure, an empty list may mean that no test has run.
@@ -76,7 +78,10 @@ fn run_tests(args: &[String], skip_list: &Path) -> Result<()> {
             packages::RESTIC,
             packages::LIFE,
             packages::PACKAGING,
-            packages::CLUSTER_IMAGE,
+            packages::MINISIGN,
+            packages::RELEASE,
+            if cfg!(target_arch = "aarch64") { packages::CROSS_X86_64 } else { packages::CROSS_ARM64 },
+            packages::TEST_CLUSTERS,
             packages::CURL,
             packages::BROWSER,
         ])
@@ -84,6 +89,7 @@ fn run_tests(args: &[String], skip_list: &Path) -> Result<()> {
     step("npm packages", web::install_tools)?;
     let path = step("an S3 server", packages::install_s3_server)?.map(|path| ("PATH", path));
     let helm = step("Helm", packages::install_helm)?.map(|file| ("CORTEN_TEST_HELM", file));
+    let release_tools = step("the oldest glibc and an SBOM validator", crate::release::test_tools::install)?;
     step("nextest", || {
         if output(&mut command("cargo", &["nextest", "--version"])).is_err() {
             execute(&mut command("cargo", &["install", "--locked", "cargo-nextest"]))?;
@@ -112,6 +118,7 @@ fn run_tests(args: &[String], skip_list: &Path) -> Result<()> {
                 .envs(upstream)
                 .envs(path)
                 .envs(helm)
+                .envs(release_tools)
                 .envs(kubeadm),
         )
     })?;

@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::run::{command, output, root};
+use super::apt::{self, Apt};
+use crate::run::{output, root};
 
 const VERSION: &str = "v1.36.";
 
@@ -24,29 +25,9 @@ pub fn upstream_kubectl() -> Result<PathBuf> {
 }
 
 fn download(program: &Path, suite: &str) -> Result<()> {
-    let targets = ["indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian"];
-    let mirrors = output(&mut command("apt-get", &targets))?;
-    let mirror = mirrors.lines().next().context("apt has no Debian mirror")?;
     let work = tempfile::tempdir()?;
-    let top = work.path().display();
-    for directory in ["lists/partial", "cache/archives/partial"] {
-        std::fs::create_dir_all(work.path().join(directory))?;
-    }
-    std::fs::write(work.path().join("sources.list"), format!("deb {mirror} {suite} main\n"))?;
-    let apt = |args: &[&str]| {
-        let options = [
-            format!("Dir::Etc::sourcelist={top}/sources.list"),
-            "Dir::Etc::sourceparts=-".to_owned(),
-            format!("Dir::State::lists={top}/lists"),
-            "Dir::State::status=/dev/null".to_owned(),
-            format!("Dir::Cache={top}/cache"),
-        ];
-        let options = options.iter().flat_map(|option| ["-o", option]);
-        output(command("apt-get", args).args(options).current_dir(work.path()))
-    };
-    apt(&["update", "-qq"])?;
-    apt(&["download", "-qq", "kubectl"])?;
-    output(command("sh", &["-c", "dpkg -x kubectl_*.deb unpacked"]).current_dir(work.path()))?;
+    Apt::new(oci::archive::architecture(), &[suite])?.download(&["kubectl"], work.path())?;
+    apt::unpack(work.path(), &work.path().join("unpacked"))?;
     let unpacked = work.path().join("unpacked/usr/bin/kubectl");
     let version = output(Command::new(&unpacked).args(["version", "--client"]))?;
     ensure!(version.contains(&format!("Client Version: {VERSION}")), "Debian has {}", version.trim());

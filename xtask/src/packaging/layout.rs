@@ -1,12 +1,13 @@
 //! The file layout of the packages and archives.
 
-use std::ffi::OsString;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
 use super::Program;
-use crate::run::{command, output, root, run};
+use super::reproducible::tool;
+use crate::run::{output, root, run};
 
 /// When invoked under one of these names, `corten` acts as that program.
 pub const COMPONENTS: &[&str] = &[
@@ -22,6 +23,8 @@ pub const COMPONENTS: &[&str] = &[
     "kubectl",
     "kubelet",
 ];
+
+pub const LICENCES: [&str; 2] = ["LICENSE", "THIRD-PARTY.md"];
 
 pub const ZSH: &str = "share/zsh/site-functions/_corten";
 pub const ZSH_ON_DEBIAN: &str = "share/zsh/vendor-completions/_corten";
@@ -43,7 +46,7 @@ pub fn corten(program: &Program, prefix: &Path, zsh_completion: &str) -> Result<
     std::fs::create_dir_all(&manual)?;
     output(program.command(&["man"]).arg(&manual))?;
     ensure!(manual.join("corten.1").exists(), "`corten man` wrote no corten.1");
-    run(command("gzip", &["-9n", "--"]).args(names(&manual)?).current_dir(&manual))?;
+    run(tool("gzip", &["-9n", "--"]).args(names(&manual)?).current_dir(&manual))?;
     let more = "A node also needs nftables, and crun or runc.\n";
     documents(program, more, &prefix.join("share/doc/corten"))
 }
@@ -59,18 +62,13 @@ pub fn etcd(program: &Program, directory: &Path) -> Result<()> {
 fn documents(program: &Program, more_requirements: &str, directory: &Path) -> Result<()> {
     let system = format!("Corten needs Linux on {} with glibc {} or newer.", program.machine, program.glibc);
     write(&directory.join("REQUIREMENTS"), format!("{system}\n{more_requirements}"))?;
-    ["LICENSE", "THIRD-PARTY.md"].iter().try_for_each(|name| copy(&root().join(name), &directory.join(name)))
-}
-
-/// 755 or 644, whatever the builder's umask is.
-pub fn normalize_modes(top: &Path) -> Result<()> {
-    run(command("chmod", &["-R", "u=rwX,go=rX,ug-s"]).arg(top))
+    LICENCES.iter().try_for_each(|name| copy(&root().join(name), &directory.join(name)))
 }
 
 /// The sorted names in a directory.
-pub fn names(directory: &Path) -> Result<Vec<OsString>> {
-    let mut names: Vec<OsString> = std::fs::read_dir(directory)
-        .and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect())
+pub fn names(directory: &Path) -> Result<Vec<String>> {
+    let mut names: Vec<String> = std::fs::read_dir(directory)
+        .and_then(|entries| entries.map(|entry| Ok(entry?.file_name().display().to_string())).collect())
         .with_context(|| format!("listing {}", directory.display()))?;
     names.sort();
     Ok(names)
@@ -78,6 +76,11 @@ pub fn names(directory: &Path) -> Result<Vec<OsString>> {
 
 pub fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
     create(path, || std::fs::write(path, content))
+}
+
+pub fn write_script(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
+    write(path, content)?;
+    Ok(std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))?)
 }
 
 pub fn copy(from: &Path, to: &Path) -> Result<()> {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
+use crate::cross;
 use crate::run::{command, output};
 
 pub struct Program {
@@ -31,7 +32,8 @@ impl Program {
             bail!("{} is not a program for x86-64 or arm64", path.display());
         };
         let glibc = newest_glibc(&elf).with_context(|| format!("{} does not use glibc", path.display()))?;
-        let reply = output(std::process::Command::new(&path).arg("--version"))?;
+        cross::install_emulator(machine)?;
+        let reply = output(cross::command(machine, &path).arg("--version"))?;
         let version = match reply.split_whitespace().collect::<Vec<_>>()[..] {
             ["corten", version, ..] => version.replace('-', "~"),
             _ => bail!("{} is not corten: its --version says {}", path.display(), reply.trim()),
@@ -39,8 +41,9 @@ impl Program {
         Ok(Program { path, version, architecture, machine, glibc })
     }
 
+    /// Through an emulator, if the program is for another architecture.
     pub fn command(&self, args: &[&str]) -> std::process::Command {
-        let mut command = std::process::Command::new(&self.path);
+        let mut command = cross::command(self.machine, &self.path);
         command.args(args);
         command
     }

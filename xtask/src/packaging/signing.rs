@@ -1,66 +1,68 @@
-//! Signs `SHA256SUMS` with minisign, for `corten upgrade`.
+//! Signs files with minisign, for `install.sh` and `corten upgrade`.
 
-use std::path::Path;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use minisign::{KeyAlgorithm, PublicKey, SecretKey, SecretKeyBox};
+use minisign::{KeyAlgorithm, PublicKey, SecretKeyBox};
 
-use super::layout;
+use super::reproducible::{epoch, tool};
+use crate::run::output;
 
-pub const SIGNATURE: &str = "SHA256SUMS.minisig";
+/// A signature's name is its file's with this.
+pub const SUFFIX: &str = ".minisig";
 const PASSWORD_VARIABLE: &str = "MINISIGN_PASSWORD";
 
-/// Reads a key of `minisign -G`. The password of an encrypted one comes from the environment, or from the terminal.
-pub fn read_key(path: &Path) -> Result<SecretKey> {
-    let read = || {
-        let text = std::fs::read_to_string(path)?;
-        let key = match SecretKeyBox::from_string(&text)?.into_unencrypted_secret_key() {
-            Ok(key) => key,
-            Err(_) => {
-                SecretKeyBox::from_string(&text)?.into_secret_key(std::env::var(PASSWORD_VARIABLE).ok())?
-            }
+pub struct SigningKey {
+    path: PathBuf,
+    password: Option<String>,
+    public: String,
+}
+
+impl SigningKey {
+    /// Reads a key of `minisign -G`. The password of an encrypted one comes from the environment, or from the
+    /// terminal.
+    pub fn read(path: &Path) -> Result<SigningKey> {
+        let read = || {
+            let (text, mut password) = (std::fs::read_to_string(path)?, None);
+            let key = match SecretKeyBox::from_string(&text)?.into_unencrypted_secret_key() {
+                Ok(key) => key,
+                Err(_) => {
+                    ensure!(!text.contains("public key"), "this is the public key");
+                    let ask = |_| rpassword::prompt_password(format!("Password of {}: ", path.display()));
+                    password = Some(std::env::var(PASSWORD_VARIABLE).or_else(ask)?);
+                    SecretKeyBox::from_string(&text)?.into_secret_key(password.clone())?
+                }
+            };
+            ensure!(key.algorithm() == KeyAlgorithm::Ed25519, "Corten verifies only Ed25519 signatures");
+            Ok(SigningKey {
+                path: path.to_owned(),
+                password,
+                public: PublicKey::from_secret_key(&key)?.to_base64(),
+            })
         };
-        ensure!(key.algorithm() == KeyAlgorithm::Ed25519, "Corten verifies only Ed25519 signatures");
-        Ok(key)
-    };
-    read().with_context(|| format!("reading the minisign secret key {}", path.display()))
-}
+        read().with_context(|| format!("reading the minisign secret key {}", path.display()))
+    }
 
-/// Returns the public key, as `upgrade-key` takes it.
-pub fn sign(directory: &Path, key: &SecretKey) -> Result<String> {
-    let (public, checksums) =
-        (PublicKey::from_secret_key(key)?, std::fs::read(directory.join("SHA256SUMS"))?);
-    let signature = minisign::sign(Some(&public), key, checksums.as_slice(), None, None)?;
-    layout::write(&directory.join(SIGNATURE), signature.into_string())?;
-    Ok(public.to_base64())
-}
+    /// As `upgrade-key` and `install.sh --key` take it.
+    pub fn public(&self) -> &str {
+        &self.public
+    }
 
-#[cfg(test)]
-mod tests {
-    use super::super::finish;
-    use super::*;
-    use crate::run::{command, output};
+    /// Runs the program, whose signatures are deterministic. Those of the crate are not.
+    pub fn sign(&self, file: &Path) -> Result<()> {
+        let comment =
+            format!("timestamp:{}\tfile:{}", epoch(), file.file_name().unwrap_or_default().display());
+        let (input, mut password) = std::io::pipe()?;
+        writeln!(password, "{}", self.password.as_deref().unwrap_or_default())?;
+        drop(password);
+        let mut minisign = tool("minisign", &["-S", "-t", &comment, "-s"]);
+        output(minisign.arg(&self.path).arg("-m").arg(file).stdin(input))?;
+        self.verify(file)
+    }
 
-    #[test]
-    fn minisign_makes_the_key_and_verifies_the_signature() {
-        prerequisites::require_programs(&["minisign"]);
-        let [keys, packages] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        output(command("minisign", &["-G", "-W", "-p", "key.pub", "-s", "key"]).current_dir(&keys)).unwrap();
-        read_key(&keys.path().join("key.pub")).unwrap_err();
-        let key = read_key(&keys.path().join("key")).unwrap();
-        finish(packages.path()).unwrap();
-        let public = sign(packages.path(), &key).unwrap();
-        assert!(std::fs::read_to_string(keys.path().join("key.pub")).unwrap().contains(&public));
-        let verify =
-            || output(command("minisign", &["-V", "-P", &public, "-m", "SHA256SUMS"]).current_dir(&packages));
-        verify().unwrap();
-
-        // As when the packages of another architecture are added.
-        layout::write(&packages.path().join("more"), "").unwrap();
-        finish(packages.path()).unwrap();
-        assert!(!packages.path().join(SIGNATURE).exists());
-        sign(packages.path(), &key).unwrap();
-        verify().unwrap();
-        output(command("sha256sum", &["--check", "SHA256SUMS"]).current_dir(&packages)).unwrap();
+    pub fn verify(&self, file: &Path) -> Result<()> {
+        output(tool("minisign", &["-V", "-P", &self.public, "-m"]).arg(file).stdin(Stdio::null())).map(drop)
     }
 }

@@ -1,14 +1,20 @@
 //! Tests of the packages and `install.sh`, with a script in place of the binary. `cargo xtask test --vm`
 //! tests the real one.
 
+pub mod engine;
+mod offline;
+mod signature;
+
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
 use super::*;
+use crate::run::{output, root, run as execute};
 
 const PROGRAM: &str = r#"#!/bin/sh
 case $1 in
@@ -17,6 +23,24 @@ man) echo .TH >"$2/corten.1" ;;
 *) printf '[%s]' "${0##*/}" "$@"; echo ;;
 esac
 "#;
+
+/// The `corten` that was built with this test, or the one that `CORTEN` names.
+pub fn built_program() -> PathBuf {
+    // Cargo puts the test into `PROFILE/build/PACKAGE/HASH/out`.
+    let built = || std::env::current_exe().unwrap().ancestors().nth(5).unwrap().join("corten");
+    std::env::var_os("CORTEN").map_or_else(built, PathBuf::from)
+}
+
+pub fn eventually(mut attempt: impl FnMut() -> Result<String>) -> String {
+    let begin = Instant::now();
+    loop {
+        match attempt() {
+            Ok(printed) => return printed,
+            Err(error) => assert!(begin.elapsed() < Duration::from_secs(120), "{error:#}"),
+        }
+        std::thread::sleep(Duration::from_millis(300));
+    }
+}
 
 fn write_script(path: &Path, text: &str) {
     layout::write(path, text).unwrap();
@@ -41,8 +65,14 @@ impl Release {
         };
         write_script(&program.path, PROGRAM);
         let packages = temporary.path().join("the packages");
-        write_all(&program, Compression::Small, &packages).unwrap();
-        Release { temporary, packages, program }
+        let release = Release { temporary, packages, program };
+        release.pack();
+        release
+    }
+
+    fn pack(&self) {
+        write_packages(&self.program, Compression::Small, &self.packages, |_| Ok(())).unwrap();
+        finish(&self.packages).unwrap();
     }
 
     fn archive(&self, name: &str) -> PathBuf {
@@ -85,8 +115,8 @@ fn install_with(release: &Release, format: &str, managers: &[(&str, &str)]) -> S
 fn path_without_kubectl(top: &Path) -> String {
     let tools = top.join("tools");
     if std::fs::create_dir(&tools).is_ok() {
-        let names =
-            "sh cat chmod cp curl grep gzip id ln mkdir mktemp mv readlink rm sha256sum tar tr uname wc";
+        let names = "sh awk b2sum base64 basenc cat chmod cp curl cut grep gzip head id ln mkdir mktemp mv od readlink rm \
+             sha256sum sha512sum tail tar tr uname wc";
         for name in names.split(' ') {
             std::os::unix::fs::symlink(crate::packages::find(name).unwrap(), tools.join(name)).unwrap();
         }
@@ -175,7 +205,8 @@ fn the_installer_takes_a_directory_or_a_url_and_passes_arguments_on() {
     assert_has(&first, &["glibc 2.34", "the prefix/bin/corten install"]);
     assert!(!first.contains("[install]"), "{first}");
     let url = serve(release.packages.clone());
-    let again = release.install(&[&url, "install", "--node-label", "a=b c", "--prefix"]).unwrap();
+    let again =
+        release.install(&["--unsigned", &url, "install", "--node-label", "a=b c", "--prefix"]).unwrap();
     assert_has(&again, &["[corten][install][--node-label][a=b c][--prefix]"]);
     let kubelet = output(&mut Command::new(release.prefix().join("lib/corten/bin/kubelet")));
     assert_eq!(kubelet.unwrap(), "[kubelet]\n");
@@ -197,12 +228,15 @@ fn the_installer_refuses_bad_input_and_installs_nothing() {
     refuses(&[directory, "--format"], "--format needs a value");
     refuses(&[directory, "--format=zip"], "not zip");
     refuses(&[directory, "--format", "deb"], "--prefix works only");
+    refuses(&[directory, "--key", "minisign.pub"], "the second line of minisign.pub");
+    refuses(&[directory, "--key=RW", "--unsigned"], "not both");
     refuses(&[&format!("{url}missing")], "cannot get");
+    refuses(&[&url], "has no key to verify");
 
     let mut archive = std::fs::File::options().append(true).open(release.archive("corten")).unwrap();
     archive.write_all(b"\0").unwrap();
     refuses(&[directory], "does not match SHA256SUMS");
-    refuses(&[&url], "does not match SHA256SUMS");
+    refuses(&["--unsigned", &url], "does not match SHA256SUMS");
 
     let path = release.packages.join("SHA256SUMS");
     let sums = std::fs::read_to_string(&path).unwrap();
@@ -241,7 +275,7 @@ fn an_rpm_is_upgraded_without_repositories_unless_it_lacks_a_dependency() {
 fn a_program_that_does_not_run_here_replaces_nothing() {
     let release = Release::new();
     write_script(&release.program.path, &PROGRAM.replace("*) printf", "*) exit 1; printf"));
-    write_all(&release.program, Compression::Quick, &release.packages).unwrap();
+    release.pack();
     let installed = release.prefix().join("bin/corten");
     write_script(&installed, "the old one");
     assert_has(

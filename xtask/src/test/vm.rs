@@ -3,6 +3,7 @@
 //! The machine is emulated (`tests/vm/testvm`) and slow, so no step asserts a time. Each step sets up the cluster that it
 //! needs, so any of them can be run alone.
 
+mod arm64;
 mod bare_cluster;
 mod builtin_runtime;
 mod cluster;
@@ -10,16 +11,20 @@ mod guest;
 mod isolation;
 mod kubeadm;
 mod machines;
+mod memory_pressure;
 mod nfs;
 mod pod_network;
 mod policy;
 mod proxy;
 mod pulls;
 mod quotas;
+mod registry;
 mod removal;
 mod rootless;
+mod selinux;
 mod service;
 mod shutdown;
+mod small_machines;
 mod upgrade;
 mod wireguard;
 
@@ -30,7 +35,7 @@ use anyhow::{Context, Result, bail, ensure};
 use self::guest::Guest;
 use crate::packaging::{self, Compression, Program};
 use crate::run::{command, output, remove_directory, root, run as execute, step, target};
-use crate::{packages, sample};
+use crate::{cross, packages, sample};
 
 type Step = (&'static str, &'static str, fn(&Scenario) -> Result<()>);
 
@@ -67,14 +72,20 @@ const STEPS: &[Step] = &[
     ),
     ("rt-pulls", "after a power cut during a pull, an image is absent or whole", pulls::power_cuts),
     ("kubeadm", "upstream's kubeadm and Corten's work with their defaults", kubeadm::with_defaults),
+    ("selinux", "with SELinux enforcing, each pod has its own labels in both runtimes", selinux::labels),
 ];
 
 const USAGE: &str = "\
 cargo xtask test --vm [--program FILE] [--previous FILE] [--runtime NAME] [STEP...]
+cargo xtask test --vm --arch arm64 [--program FILE] [--server-program FILE] [STEP...]
+cargo xtask test --vm --memory [--help]
 
   --program FILE    test this corten instead of building one with the profile ci
   --previous FILE   upgrade from this corten instead of building the previous release
   --runtime NAME    run the guestbook on this container runtime instead of the default
+  --memory          run the checks for guests with little memory
+  --arch arm64      cross-build the program, and run the steps for arm64 in such a guest
+  --server-program FILE   the corten for x86-64 that an arm64 worker joins, instead of building one
 
 Without steps, all run in a new guest. Named steps use the guest that an earlier run has left.
 TESTVMS is the directory for images and guests (default: target/vms).
@@ -84,6 +95,7 @@ struct Scenario {
     guest: Guest,
     program: Program,
     previous: Option<PathBuf>,
+    server_program: Option<PathBuf>,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -91,6 +103,8 @@ struct Options {
     program: Option<PathBuf>,
     previous: Option<PathBuf>,
     runtime: Option<String>,
+    is_arm64: bool,
+    server_program: Option<PathBuf>,
     steps: Vec<String>,
 }
 
@@ -105,20 +119,36 @@ impl Options {
                 "--program" => options.program = Some(file()?),
                 "--previous" => options.previous = Some(file()?),
                 "--runtime" => options.runtime = Some(args.next().context("--runtime needs a name")?.clone()),
-                name if STEPS.iter().any(|step| step.0 == name) => options.steps.push(arg.clone()),
-                other => bail!("{other} is neither a flag nor a step\n\n{}", help()),
+                "--server-program" => options.server_program = Some(file()?),
+                "--arch" => match args.next().map(String::as_str) {
+                    Some(name @ ("amd64" | "arm64")) => options.is_arm64 = name == "arm64",
+                    _ => bail!("--arch takes amd64 or arm64"),
+                },
+                _ => options.steps.push(arg.clone()),
             }
         }
-        Ok(options)
+        match options.steps.iter().find(|name| options.all_steps().iter().all(|step| step.0 != *name)) {
+            Some(other) => bail!("{other} is neither a flag nor a step\n\n{}", help()),
+            None => Ok(options),
+        }
+    }
+
+    fn all_steps(&self) -> &'static [Step] {
+        if self.is_arm64 { arm64::STEPS } else { STEPS }
     }
 }
 
 fn help() -> String {
-    let steps: Vec<String> = STEPS.iter().map(|(name, what, _)| format!("  {name:<11} {what}")).collect();
-    format!("{USAGE}\nSteps:\n{}", steps.join("\n"))
+    let list = |steps: &[Step]| {
+        Vec::from_iter(steps.iter().map(|(name, what, _)| format!("  {name:<11} {what}"))).join("\n")
+    };
+    format!("{USAGE}\nSteps:\n{}\n\nSteps for arm64:\n{}", list(STEPS), list(arm64::STEPS))
 }
 
 pub fn run(args: &[String]) -> Result<()> {
+    if args.iter().any(|arg| arg == "--memory") {
+        return small_machines::run(args);
+    }
     if args.iter().any(|arg| arg == "--help") {
         println!("{}", help());
         return Ok(());
@@ -127,12 +157,29 @@ pub fn run(args: &[String]) -> Result<()> {
     ensure!(packages::is_root()?, "guests need root, for their network");
     packages::find("kubectl").context("the steps use kubectl")?;
     packages::install(&[packages::SAMPLE, packages::BUSYBOX, packages::CURL, packages::PACKAGING])?;
-    let program = Program::inspect(&options.program.map_or_else(|| packaging::build("ci"), Ok)?)?;
-    let work = target().join("vm-test");
-    let files = work.join("files");
+    let (work, steps) = (target().join("vm-test"), options.all_steps());
+    let path = match options.program {
+        Some(path) => path,
+        None if options.is_arm64 => cross::build(cross::ARM64, "ci", "corten")?,
+        None => packaging::build("ci")?,
+    };
+    let program = Program::inspect(&path)?;
+    ensure!(
+        (program.architecture == "arm64") == options.is_arm64,
+        "{} is for {1}, so it needs --arch {1}",
+        path.display(),
+        program.architecture
+    );
+    let mut guest = if options.is_arm64 { arm64::guest(&work) } else { Guest::new(&work) };
+    guest.runtime = options.runtime;
+    let files = work.join(if options.is_arm64 { "files-arm64" } else { "files" });
     let scenario =
-        Scenario { guest: Guest::new(&work, options.runtime), program, previous: options.previous };
+        Scenario { guest, program, previous: options.previous, server_program: options.server_program };
     let (guest, all) = (&scenario.guest, options.steps.is_empty());
+    // It needs only a guest of its own.
+    if options.steps == ["selinux"] {
+        return selinux::labels(&scenario);
+    }
     step("the guest", || {
         if all {
             guest.delete()?;
@@ -140,7 +187,7 @@ pub fn run(args: &[String]) -> Result<()> {
         guest.start()
     })?;
     let done = install(&scenario.program, &files, &scenario).and_then(|()| {
-        let mut chosen = STEPS.iter().filter(|step| all || options.steps.iter().any(|name| name == step.0));
+        let mut chosen = steps.iter().filter(|step| all || options.steps.iter().any(|name| name == step.0));
         chosen.try_for_each(|(name, what, act)| {
             step(&format!("{name}: {what}"), || act(&scenario)).with_context(|| format!("step {name}"))
         })
@@ -185,17 +232,28 @@ fn build_tests(selection: &[&str]) -> Result<PathBuf> {
     messages.lines().find_map(executable).context("cargo has built no test program")
 }
 
+/// Replaces `files` with a directory that has only the package.
+fn write_package(program: &Program, files: &Path) -> Result<()> {
+    let packages = files.join("packages");
+    remove_directory(files)?;
+    std::fs::create_dir_all(&packages)?;
+    packaging::write_deb(program, Compression::Quick, &packages)?;
+    packaging::finish(&packages)
+}
+
+fn write_images(directory: &Path) -> Result<()> {
+    execute(&mut command("cargo", &["build", "--quiet", "--profile", "ci", "-p", "guestbook"]))?;
+    sample::write_images(&target().join("ci/guestbook"), directory)?;
+    let busybox = oci::Image::new("test.local/busybox:1").busybox(&packages::find("busybox")?)?;
+    Ok(busybox.write_to(&directory.join("busybox.tar"))?)
+}
+
 /// All that is copied into the guest.
 fn write_files(program: &Program, files: &Path) -> Result<()> {
-    remove_directory(files)?;
-    let [packages, images, manifests] = ["packages", "images", "manifests"].map(|name| files.join(name));
-    [&packages, &images, &manifests].into_iter().try_for_each(std::fs::create_dir_all)?;
-    packaging::write_deb(program, Compression::Quick, &packages)?;
-    packaging::finish(&packages)?;
-    execute(&mut command("cargo", &["build", "--quiet", "--profile", "ci", "-p", "guestbook"]))?;
-    sample::write_images(&target().join("ci/guestbook"), &images)?;
-    let busybox = oci::Image::new("test.local/busybox:1").busybox(&packages::find("busybox")?)?;
-    busybox.write_to(&images.join("busybox.tar"))?;
+    write_package(program, files)?;
+    let [images, manifests] = ["images", "manifests"].map(|name| files.join(name));
+    [&images, &manifests].into_iter().try_for_each(std::fs::create_dir_all)?;
+    if program.architecture == "arm64" { arm64::write_images(&images) } else { write_images(&images) }?;
     for path in sample::manifests()?.into_iter().chain([root().join("tests/vm/witness.yaml")]) {
         // An emulated CPU would do little else than run the sample's probes.
         let relaxed = "periodSeconds: 20\n          timeoutSeconds: 20";
@@ -218,6 +276,9 @@ mod tests {
             Options { program: Some("a".into()), steps: vec!["reboot".to_owned()], ..Options::default() };
         assert_eq!(parse("--vm reboot --program a").unwrap(), expected);
         assert!(parse("--vm boot").unwrap_err().to_string().contains("power-cut"));
+        assert!(parse("--vm mixed --arch arm64").unwrap().is_arm64);
+        assert!(parse("--vm mixed").is_err() && parse("--vm --arch arm64 nfs").is_err());
+        assert!(parse("--vm --arch riscv64").unwrap_err().to_string().contains("amd64 or arm64"));
         assert!(parse("--vm --previous").unwrap_err().to_string().contains("needs a file"));
     }
 }

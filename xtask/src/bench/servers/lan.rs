@@ -1,7 +1,8 @@
-//! Three machines on a switch without an uplink: network namespaces, each with a data directory.
+//! Machines on a switch without an uplink: network namespaces, each with a data directory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::Result;
 use tempfile::TempDir;
@@ -15,6 +16,7 @@ pub struct Lan {
     corten: PathBuf,
     directory: TempDir,
     switch: String,
+    hosts: usize,
 }
 
 fn ip(words: &str) -> Result<()> {
@@ -32,13 +34,20 @@ fn inside(namespace: &str, program: &Path) -> Command {
 }
 
 impl Lan {
+    /// With the machines [`HOSTS`].
     pub fn new(corten: &Path) -> Result<Lan> {
-        let switch = format!("bench{}", std::process::id());
-        let lan = Lan { corten: corten.to_owned(), directory: tempfile::tempdir()?, switch: switch.clone() };
+        Lan::with_hosts(corten, HOSTS.len())
+    }
+
+    pub fn with_hosts(corten: &Path, hosts: usize) -> Result<Lan> {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let switch = format!("bench{}.{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let lan =
+            Lan { corten: corten.to_owned(), directory: tempfile::tempdir()?, switch: switch.clone(), hosts };
         ip(&format!("netns add {switch}"))?;
         ip(&format!("-n {switch} link add name sw up type bridge"))?;
         ip(&format!("-n {switch} addr add {NETWORK}.1/24 dev sw"))?;
-        for host in HOSTS {
+        for host in 0..hosts {
             let namespace = lan.namespace(host);
             ip(&format!("netns add {namespace}"))?;
             ip(&format!(
@@ -57,6 +66,15 @@ impl Lan {
 
     fn namespace(&self, host: usize) -> String {
         format!("{}-{host}", self.switch)
+    }
+
+    pub fn namespace_file(&self, host: usize) -> PathBuf {
+        Path::new("/run/netns").join(self.namespace(host))
+    }
+
+    /// Stops Corten on all machines, and deletes its data.
+    pub fn stop_all(&self) {
+        (0..self.hosts).for_each(|host| drop(self.corten(host, &["down", "--purge", "--grace-period=0"])));
     }
 
     /// A file in the machine's data directory.
@@ -90,8 +108,8 @@ impl Lan {
 
 impl Drop for Lan {
     fn drop(&mut self) {
-        for host in HOSTS {
-            let _ = self.corten(host, &["down", "--purge", "--grace-period=0"]);
+        self.stop_all();
+        for host in 0..self.hosts {
             let _ = ip(&format!("netns del {}", self.namespace(host)));
         }
         let _ = ip(&format!("netns del {}", self.switch));

@@ -1,0 +1,91 @@
+//! Downloads Debian packages of any architecture, with package lists of its own. Nothing is installed.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use tempfile::TempDir;
+
+use crate::run::{command, output};
+
+pub struct Apt {
+    state: TempDir,
+    options: Vec<String>,
+}
+
+impl Apt {
+    /// `architecture` is `amd64` or `arm64`. The packages come from these suites of the machine's Debian mirror, or,
+    /// without any, from the machine's own sources.
+    pub fn new(architecture: &str, suites: &[&str]) -> Result<Apt> {
+        let state = tempfile::tempdir()?;
+        let top = state.path().display();
+        for directory in ["lists/partial", "cache/archives/partial"] {
+            std::fs::create_dir_all(state.path().join(directory))?;
+        }
+        let mut options = vec![
+            format!("APT::Architecture={architecture}"),
+            format!("APT::Architectures={architecture}"),
+            format!("Dir::State={top}"),
+            format!("Dir::State::lists={top}/lists"),
+            "Dir::State::status=/dev/null".to_owned(),
+            format!("Dir::Cache={top}/cache"),
+            "Acquire::Languages=none".to_owned(),
+            "Debug::NoLocking=true".to_owned(),
+        ];
+        if !suites.is_empty() {
+            let mirror = mirror()?;
+            let lines = suites.iter().map(|suite| format!("deb {mirror} {suite} main\n"));
+            std::fs::write(state.path().join("sources.list"), lines.collect::<String>())?;
+            options.extend([
+                format!("Dir::Etc::sourcelist={top}/sources.list"),
+                "Dir::Etc::sourceparts=-".into(),
+            ]);
+        }
+        let apt = Apt { state, options };
+        match output(&mut apt.command(&["update"])) {
+            // One of the machine's sources may lack the architecture, and be needed for nothing.
+            Err(error) if suites.is_empty() => println!("    {error:#}\n    using the other package lists"),
+            result => drop(result?),
+        }
+        Ok(apt)
+    }
+
+    /// Puts the packages' files into an existing directory.
+    pub fn download(&self, names: &[&str], directory: &Path) -> Result<()> {
+        output(self.command(&["download"]).args(names).current_dir(directory)).map(drop)
+    }
+
+    /// The same, with all that the packages depend on.
+    pub fn download_with_dependencies(&self, names: &[&str], directory: &Path) -> Result<()> {
+        let plan = output(self.command(&["install", "--simulate", "--no-install-recommends"]).args(names))?;
+        self.download(&super::planned(&plan), directory)
+    }
+
+    fn command(&self, args: &[&str]) -> Command {
+        let mut apt = command("apt-get", &["-qq"]);
+        apt.args(self.options.iter().flat_map(|option| ["-o", option])).args(args);
+        apt.current_dir(self.state.path());
+        apt
+    }
+}
+
+fn mirror() -> Result<String> {
+    let targets = ["indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian"];
+    let mirrors = output(&mut command("apt-get", &targets))?;
+    Ok(mirrors.lines().next().context("apt has no Debian mirror")?.to_owned())
+}
+
+/// The `.deb` files in a directory, sorted.
+pub fn debs_in(directory: &Path) -> Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(directory).with_context(|| format!("listing {}", directory.display()))?;
+    let mut files = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "deb"));
+    files.sort();
+    Ok(files)
+}
+
+/// Unpacks all packages of a directory into one tree.
+pub fn unpack(directory: &Path, tree: &Path) -> Result<()> {
+    let unpack = |file: &PathBuf| output(command("dpkg-deb", &["--extract"]).arg(file).arg(tree)).map(drop);
+    debs_in(directory)?.iter().try_for_each(unpack)
+}
