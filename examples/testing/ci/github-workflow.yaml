@@ -1,4 +1,4 @@
-# Copy this to .github/workflows, and set the variable CORTEN_PACKAGES to the URL of Corten's packages.
+# Copy this to .github/workflows, and set the variable CORTEN_PACKAGES to the URL of Corten's signed packages.
 name: chart
 on: [push, pull_request]
 permissions:
