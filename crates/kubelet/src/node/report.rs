@@ -13,6 +13,9 @@ use super::heartbeat;
 use super::status::{self, Identity};
 use crate::context::Context;
 
+/// After this time, a status that was changed in the API is written again, however rare the reports are.
+const REPAIR_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
+
 /// The status that this kubelet last wrote, and when.
 pub type LastReport = (NodeStatus, Timestamp);
 
@@ -36,7 +39,8 @@ fn plan(
     let standing = reported.filter(|(last_reported, _)| !is_contradicted(last_reported, there));
     let old = standing.map_or(there, |(last_reported, _)| last_reported);
     let new = status(old);
-    let recent = standing.is_some_and(|(_, at)| now.duration_since(*at) < longest);
+    let age = standing.map(|(_, at)| now.duration_since(*at));
+    let recent = age.is_some_and(|age| age < longest && (age < REPAIR_INTERVAL || is_stored(old, there)));
     if recent && !differs(old, &new) && extended_changes(there, &new).is_empty() {
         return None;
     }
@@ -58,6 +62,26 @@ fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
         s
     };
     still(a) != still(b)
+}
+
+/// Whether the API has all of `own`. Other clients add conditions and resources.
+fn is_stored(own: &NodeStatus, there: &NodeStatus) -> bool {
+    fn contains(whole: &Value, part: &Value) -> bool {
+        match (whole, part) {
+            (Value::Object(_), Value::Object(part)) => {
+                part.iter().all(|(key, value)| match (&**key, value) {
+                    ("conditions", Value::Array(own)) => whole["conditions"]
+                        .as_array()
+                        .is_some_and(|all| own.iter().all(|one| all.contains(one))),
+                    (key, _) => contains(&whole[key], value),
+                })
+            }
+            // The API drops what is empty.
+            (Value::Null, Value::Array(list)) => list.is_empty(),
+            _ => whole == part,
+        }
+    }
+    matches!((tree::to_value(there), tree::to_value(own)), (Ok(there), Ok(own)) if contains(&there, &own))
 }
 
 /// A resource's capacity and allocatable.
@@ -181,6 +205,22 @@ mod tests {
         let info = NodeSystemInfo { boot_id: boot.into(), ..NodeSystemInfo::default() };
         let status: NodeStatus = tree::from_value(status).expect("a status");
         NodeStatus { node_info: Some(info), ..status }
+    }
+
+    #[test]
+    fn with_rare_reports_a_status_that_was_overwritten_is_still_repaired() {
+        let (own, start) = (status_of("True", "a"), Timestamp::UNIX_EPOCH);
+        let reported = (own.clone(), start);
+        let mut extended = own.clone();
+        let foreign = NodeCondition { type_: "NetworkUnavailable".into(), ..NodeCondition::default() };
+        extended.conditions.get_or_insert_default().insert(0, foreign);
+        for (there, first_write) in [(&own, 60), (&extended, 60), (&status_of("True", "restored"), 5)] {
+            let is_written = |minutes: &i64| {
+                let now = start + SignedDuration::from_mins(*minutes);
+                plan(there, Some(&reported), |_| own.clone(), SignedDuration::from_hours(1), now).is_some()
+            };
+            assert_eq!((0..).find(is_written), Some(first_write));
+        }
     }
 
     #[test]
