@@ -28,6 +28,7 @@ fn default_provider() -> CryptoProvider {
 pub fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: crate::suites::preferred(),
+        kx_groups: crate::key_exchange::groups(),
         signature_verification_algorithms: algorithms(),
         ..default_provider()
     }

@@ -6,6 +6,7 @@
 mod ca_bundle;
 mod certificate;
 mod curves;
+mod key_exchange;
 mod key_pair;
 mod suites;
 mod system_roots;
@@ -23,7 +24,7 @@ use rustls::{CipherSuite, ConfigBuilder, DistinguishedName, Error, ServerConfig,
 
 pub use curves::{algorithms, provider};
 pub use key_pair::{cert_resolver, pair};
-pub use suites::accept;
+pub use suites::{accept, finish_handshake};
 pub use system_roots::system_roots;
 pub use verifiers::{client_verifier, server_verifier};
 

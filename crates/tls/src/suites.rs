@@ -6,9 +6,10 @@ use std::sync::Arc;
 use rustls::crypto::ring::ALL_CIPHER_SUITES;
 use rustls::{CipherSuite, ServerConfig, SupportedCipherSuite, server::Acceptor};
 use tokio::io::{self, AsyncRead, AsyncWrite};
-use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::{StartHandshake, TlsStream};
 
-/// Performs a server handshake, and chooses the cipher suite as Go does.
+/// Performs a server handshake, and chooses the cipher suite and the key exchange group as Go does.
 ///
 /// # Errors
 /// An I/O error, or a failed handshake.
@@ -21,9 +22,23 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let mut config = config.clone();
         config.ignore_client_order = server_chooses(begun.client_hello().cipher_suites());
-        begun.into_stream(Arc::new(config)).await
+        finish_handshake(begun, Arc::new(config)).await
     })
     .await
+}
+
+/// For a server that has read the ClientHello itself. It chooses the key exchange group as Go does.
+///
+/// # Errors
+/// An I/O error, or a failed handshake.
+pub async fn finish_handshake<S: AsyncRead + AsyncWrite + Unpin>(
+    begun: StartHandshake<S>,
+    config: Arc<ServerConfig>,
+) -> io::Result<TlsStream<S>> {
+    let offered = begun.client_hello().named_groups().map(<[_]>::to_vec);
+    // `into_stream` replies to the ClientHello at once, so it is called within the scope.
+    crate::key_exchange::with_cheapest_group(offered.as_deref(), async { begun.into_stream(config).await })
+        .await
 }
 
 /// All cipher suites, the fastest on this CPU first.

@@ -226,3 +226,36 @@ fn both_sides_prove_a_key_on_p521() {
         assert_eq!(server.peer_certificates(), Some(&all[1..2]));
     }
 }
+
+#[tokio::test]
+async fn p384_is_only_for_clients_that_have_no_cheaper_group() {
+    use rustls::HandshakeKind;
+    use rustls::crypto::CryptoProvider;
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+
+    let key = PrivateKeyDer::from_pem_slice(include_bytes!("testdata/p521-key.pem")).unwrap();
+    let server = HandshakeOptions::default().server().unwrap().with_no_client_auth();
+    let server = server.with_cert_resolver(cert_resolver(vec![on_curves()[1].clone()], &key).unwrap());
+    for (kx_groups, expected, needs_retry) in [
+        (provider().kx_groups, X25519, false),
+        (vec![X25519, SECP256R1, SECP384R1], X25519, false),
+        (vec![SECP256R1, SECP384R1], SECP256R1, false),
+        (vec![SECP384R1], SECP384R1, false),
+        (vec![SECP384R1, X25519], X25519, true),
+    ] {
+        let client =
+            ClientConfig::builder_with_provider(Arc::new(CryptoProvider { kx_groups, ..provider() }));
+        let client = client.with_safe_default_protocol_versions().unwrap().dangerous();
+        let verifier = Arc::new(InsecureServerVerifier { algorithms: algorithms() });
+        let client = Arc::new(client.with_custom_certificate_verifier(verifier).with_no_client_auth());
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let connect = tokio_rustls::TlsConnector::from(client).connect("node".try_into().unwrap(), near);
+        let (served, _client) = tokio::try_join!(crate::accept(&server, far), connect).unwrap();
+        let (_, connection) = served.get_ref();
+        assert_eq!(connection.negotiated_key_exchange_group().unwrap().name(), expected.name());
+        assert_eq!(
+            connection.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest),
+            needs_retry
+        );
+    }
+}

@@ -87,7 +87,8 @@ pub async fn accept(
             // Which protocol the backend speaks is unknown, so none is agreed on.
             let mut config = ServerConfig::clone(&tls);
             config.alpn_protocols.clear();
-            let handshake = StartHandshake::from_parts(hello, stream).into_stream(Arc::new(config));
+            let handshake =
+                tls::finish_handshake(StartHandshake::from_parts(hello, stream), Arc::new(config));
             let stream = Box::new(timeout_at(deadline, handshake).await.ok()?.ok()?);
             tcp::relay(connection, &route, ClientSide::Terminated(stream)).await;
         }
@@ -105,9 +106,9 @@ async fn https_handshake(
     let name = server_name(&hello.client_hello());
     let host = connection.state.routing.table().host_with_client_certificates(connection.port, &name);
     let start = StartHandshake::from_parts(hello, Socket(stream));
-    let Some(host) = host else { return start.into_stream(tls).await.ok() };
-    let stream =
-        start.into_stream(Arc::new(client_certificate::server_config(&tls, &host).ok()?)).await.ok()?;
+    let Some(host) = host else { return tls::finish_handshake(start, tls).await.ok() };
+    let config = Arc::new(client_certificate::server_config(&tls, &host).ok()?);
+    let stream = tls::finish_handshake(start, config).await.ok()?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     connection.client_chain.get_or_init(|| ClientChain::new(name, chain));
     Some(stream)
