@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tree::json;
 
-use crate::tls::{Authority, connect, listen};
+use crate::tls::{Authority, connect, listen_on};
 use crate::world::World;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
@@ -27,7 +27,7 @@ type PendingResponse = JoinHandle<http::Response<hyper::body::Incoming>>;
 /// A server whose ordinary runtime runs only within [`Server::run`]. At other times its queue is endless.
 struct Server {
     ordinary: Runtime,
-    _urgent: Runtime,
+    _urgent_and_accept: [Runtime; 2],
     clients: Runtime,
     authority: Arc<Authority>,
     address: SocketAddr,
@@ -38,7 +38,8 @@ impl Server {
     fn start() -> Server {
         let threaded = || Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let ordinary = Builder::new_current_thread().enable_all().build().unwrap();
-        let (urgent, clients, authority) = (threaded(), threaded(), Arc::new(Authority::new()));
+        let (urgent, accept, clients, authority) =
+            (threaded(), threaded(), threaded(), Arc::new(Authority::new()));
         let tokens = "node,system:node:a,1,system:nodes\njane,jane,2,dev";
         let token_file = Some(token_file::Tokens::parse(tokens).unwrap());
         let mut config = Config::new(authentication::Config { token_file, ..Default::default() });
@@ -49,10 +50,13 @@ impl Server {
             apiserver::bootstrap::run(&world.server).await.unwrap();
             world.post(LEASES, json!({"metadata": {"name": "a"}})).await.ok();
             world.post("/api/v1/nodes", json!({"metadata": {"name": "a"}})).await.ok();
-            let (address, _) = listen(&world, &authority, &CancellationToken::new()).await;
+            let (address, _) =
+                listen_on(Some(accept.handle().clone()), &world, &authority, &CancellationToken::new()).await;
+            // Lets the listener start.
+            tokio::task::yield_now().await;
             (world, address)
         });
-        Server { ordinary, _urgent: urgent, clients, authority, address, world }
+        Server { ordinary, _urgent_and_accept: [urgent, accept], clients, authority, address, world }
     }
 
     fn run<T>(&self, task: JoinHandle<T>) -> T {
@@ -66,7 +70,7 @@ impl Server {
 
     fn connect(&self) -> Connection {
         let (authority, address) = (self.authority.clone(), self.address);
-        self.run(self.clients.spawn(async move {
+        self.while_busy(self.clients.spawn(async move {
             let stream = TokioIo::new(connect(&authority, address, "h2").await);
             let (sender, connection) = handshake(TokioExecutor::new(), stream).await.unwrap();
             tokio::spawn(connection);
@@ -122,6 +126,24 @@ fn heartbeats_wait_for_no_ordinary_task() {
             text += &String::from_utf8_lossy(&chunks.next().await.unwrap().unwrap());
         }
     }));
+}
+
+/// As after a restart, when the controllers fill their caches and all nodes open their watches.
+#[test]
+fn the_first_heartbeat_of_a_new_connection_waits_for_no_ordinary_task() {
+    let server = Server::start();
+    let (renews_first, watches_first) = (server.connect(), server.connect());
+    assert_eq!(server.while_busy(server.renew(&renews_first, "node", 1)).status(), 200);
+    let watch = server.send(&watches_first, "node", &format!("GET {LEASES}?watch=1"), String::new());
+    assert_eq!(server.while_busy(server.renew(&watches_first, "node", 2)).status(), 200);
+
+    let others = ["jane", "invalid"].map(|token| server.renew(&server.connect(), token, 100));
+    for number in 3..=20 {
+        assert_eq!(server.while_busy(server.renew(&server.connect(), "node", number)).status(), 200);
+    }
+    assert!(!watch.is_finished() && others.iter().all(|request| !request.is_finished()));
+    assert_eq!(server.run(watch).status(), 200);
+    assert_eq!(others.map(|request| server.run(request).status().as_u16()), [200, 401]);
 }
 
 #[test]

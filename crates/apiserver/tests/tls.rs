@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
-use apiserver::server::{serve, tls};
+use apiserver::server::{serve_all, tls};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
@@ -156,6 +156,15 @@ pub async fn listen(
     authority: &Authority,
     shutdown: &CancellationToken,
 ) -> (SocketAddr, JoinHandle<()>) {
+    listen_on(None, w, authority, shutdown).await
+}
+
+pub async fn listen_on(
+    accept_runtime: Option<tokio::runtime::Handle>,
+    w: &World,
+    authority: &Authority,
+    shutdown: &CancellationToken,
+) -> (SocketAddr, JoinHandle<()>) {
     let (chain, key) = authority.certificate();
     let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
     let resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
@@ -163,7 +172,7 @@ pub async fn listen(
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     (
         listener.local_addr().unwrap(),
-        tokio::spawn(serve(w.server.clone(), listener, acceptor, shutdown.clone())),
+        tokio::spawn(serve_all(w.server.clone(), vec![listener], acceptor, accept_runtime, shutdown.clone())),
     )
 }
 

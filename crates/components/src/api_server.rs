@@ -235,8 +235,11 @@ pub(crate) async fn start_after(
     let tls = tls::Acceptor::new(identity, agreement).context("preparing TLS")?;
     let tasks = tasks.independent().graceful();
     let shutdown = tasks.shutdown().clone();
-    let listen =
-        || tasks.vital("apiserver/listener", serve_all(server.clone(), listeners, tls, shutdown.clone()));
+    let accept_runtime = tasks.urgent_runtime().map(|_| crate::executor::accept_runtime()).transpose()?;
+    let listen = || {
+        let listening = serve_all(server.clone(), listeners, tls, accept_runtime, shutdown.clone());
+        tasks.vital("apiserver/listener", listening)
+    };
     let bootstrap = async {
         let created = apiserver::bootstrap::run(&server).await;
         created.map_err(anyhow::Error::new).context("creating the bootstrap objects")

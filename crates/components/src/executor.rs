@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use tasks::{Registry, Tasks};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
 /// The workers of [`runtime`]. A process has one such runtime.
@@ -27,21 +27,34 @@ fn cpus() -> usize {
     std::thread::available_parallelism().map_or(2, |cores| cores.get().min(8))
 }
 
-/// Gives `tasks` the process's runtime for heartbeats, and starts that if needed. It has one worker for two CPUs, and
-/// runs until the process exits.
+/// Gives `tasks` the process's runtime for heartbeats, and starts that if needed.
 pub fn start_urgent_runtime(tasks: &Tasks) -> Result<()> {
     static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
-    let runtime = RUNTIME.get_or_init(|| {
+    tasks.set_urgent_runtime(extra_runtime(&RUNTIME, "urgent", prefer_this_thread)?);
+    Ok(())
+}
+
+/// The process's runtime for the API server's new connections. Any client can keep it busy, so it has no priority.
+pub(crate) fn accept_runtime() -> Result<Handle> {
+    static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
+    extra_runtime(&RUNTIME, "accept", || ())
+}
+
+/// It has one worker for two CPUs, and runs until the process exits.
+fn extra_runtime(
+    runtime: &'static OnceLock<std::io::Result<Runtime>>,
+    name: &str,
+    on_thread_start: fn(),
+) -> Result<Handle> {
+    let runtime = runtime.get_or_init(|| {
         Builder::new_multi_thread()
             .worker_threads((cpus() / 2).max(1))
-            .thread_name("urgent")
-            .on_thread_start(prefer_this_thread)
+            .thread_name(name)
+            .on_thread_start(on_thread_start)
             .enable_all()
             .build()
     });
-    let runtime = runtime.as_ref().context("starting the runtime for heartbeats")?;
-    tasks.set_urgent_runtime(runtime.handle().clone());
-    Ok(())
+    Ok(runtime.as_ref().with_context(|| format!("starting the {name} runtime"))?.handle().clone())
 }
 
 /// For the threads on a heartbeat's path. Where the kernel refuses, they still have their own queues.

@@ -212,6 +212,20 @@ impl Authenticator {
         }
     }
 
+    /// The user of a request, if that is known without waiting for anything.
+    pub(crate) fn identify_locally(
+        &self,
+        peer: &Peer,
+        headers: &HeaderMap,
+        lookup: &Lookup,
+        now: Timestamp,
+    ) -> Option<Arc<UserInfo>> {
+        self.by_peer(peer, headers, now).ok().flatten().or_else(|| {
+            let token = http_plumbing::server::bearer_token(headers)?;
+            Some(self.known(token, None, lookup, now).ok()?.user)
+        })
+    }
+
     /// The user of the client certificate, or the one that a front proxy names. `None` if there is neither.
     pub(crate) fn by_peer(
         &self,

@@ -204,6 +204,8 @@ impl FlowControl {
                 }
                 Ok(admitted)
             }
+            // The level's back-off grows to half a minute, by which time a node is almost NotReady.
+            Err(refusal) if admitted.is_heartbeat() => Err((admitted, refusal)),
             Err(refusal) => {
                 let mut backoffs = self.backoffs.lock().unwrap_or_else(PoisonError::into_inner);
                 let backoff = backoffs.entry(level.clone()).or_default();
@@ -211,6 +213,27 @@ impl FlowControl {
                 Err((admitted, refusal))
             }
         }
+    }
+
+    /// Whether the user is a node or a component that elects a leader. Administrators are not.
+    pub fn expects_heartbeats_from(&self, user: &UserInfo, store: &etcd::Store) -> bool {
+        if !self.fair {
+            return false;
+        }
+        self.catch_up(store);
+        let rules = self.rules.load();
+        ["kube-node-lease", "kube-system"].into_iter().any(|namespace| {
+            let renewal = Attributes {
+                is_resource: true,
+                verb: "update",
+                group: "coordination.k8s.io",
+                resource: "leases",
+                namespace,
+                ..Attributes::default()
+            };
+            let level = rules.classify(user, &renewal).level;
+            level.limited.is_some() && Heartbeat::Lease.has_priority_in(&level.name)
+        })
     }
 
     /// Whether any request is executing or queued. Long-running requests count only while they start.

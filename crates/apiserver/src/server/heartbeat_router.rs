@@ -1,7 +1,8 @@
 //! Chooses which requests of an HTTP/2 connection run in its urgent lane.
 //!
-//! That is decided before a request is authenticated, so it follows from the connection's earlier requests. Its first
-//! heartbeat opens the lane. A client that has sent none never reaches the urgent runtime.
+//! That is decided before a request is authenticated, so it follows from the connection's earlier requests. The lane
+//! opens with the first request if that is from a user who sends heartbeats, and otherwise with the first heartbeat.
+//! No other client reaches the urgent runtime.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -11,6 +12,8 @@ use http_body::Body;
 use http_plumbing::server::StreamExecutor;
 
 use crate::flowcontrol::Heartbeat;
+use crate::request::Peer;
+use crate::state::ApiServer;
 
 /// A larger body stays in the ordinary lane, because all other heartbeats would wait while it is parsed. A Node's
 /// status with its fifty images is smaller.
@@ -28,6 +31,20 @@ pub(super) struct Candidate(Arc<HeartbeatRouter>, Heartbeat);
 impl HeartbeatRouter {
     pub(super) fn new(executor: StreamExecutor) -> Arc<Self> {
         Arc::new(Self { executor, is_demoted: Default::default() })
+    }
+
+    /// Call it for the connection's first request, before [`Self::route`].
+    pub(super) fn greet<B>(&self, server: &Arc<ApiServer>, peer: &Peer, request: &Request<B>) {
+        if request.version() != Version::HTTP_2 || server.tasks.urgent_runtime().is_none() {
+            return;
+        }
+        let (lookup, now) = (server.lookup(), server.clock.now());
+        if let Some(user) = server.authenticator.identify_locally(peer, request.headers(), &lookup, now)
+            && server.revocations.as_ref().is_none_or(|revocations| revocations.check(&user).is_ok())
+            && server.flow.expects_heartbeats_from(&user, server.storage.store())
+        {
+            self.executor.open_urgent_lane();
+        }
     }
 
     /// Call it from hyper's service, for each request.

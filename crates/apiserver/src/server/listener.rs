@@ -1,64 +1,22 @@
-//! The HTTPS listener: accepts connections, runs TLS, serves HTTP/1.1 or HTTP/2, and shuts down gracefully.
-//!
-//! A connection and all its streams are one task (`ConnectionTask`), so an event for 100 watches wakes it once. The
-//! task yields after 2 ms. Heartbeats have a second task, on the urgent runtime (`heartbeat_router`).
+//! The HTTPS listener: accepts connections, and shuts down gracefully.
 
-use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, select_all};
-use http_plumbing::server::{CoalescingStream, ConnectionTask, Head, ReadAhead, StreamExecutor};
-use hyper::{body::Incoming, service::service_fn};
-use hyper_util::{
-    rt::{TokioIo, TokioTimer},
-    server::conn::auto,
-};
-use rustls::ServerConfig;
-use shedding::{Pool, Share, Stream};
+use shedding::{Pool, Share};
 use tokio::{
-    io::{self, AsyncWriteExt},
     net::TcpListener,
-    time::{Instant, sleep, timeout},
+    runtime::Handle,
+    time::{Instant, sleep},
 };
-use tokio_rustls::server::TlsStream;
 use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
 };
 
-use super::{
-    heartbeat_router::HeartbeatRouter,
-    pipeline::MAX_HEADERS,
-    rapid_reset::{RapidResetGuard, UnauthenticatedClient},
-    streams::Streams,
-    tls::Acceptor,
-};
-use crate::request::Peer;
-use crate::response;
+use super::{client_connection, tls::Acceptor};
 use crate::state::ApiServer;
 
-/// A client that has not finished its TLS handshake by then is dropped (Go's server: 10 s).
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How long after the start of the shutdown a client that has begun its handshake may send its first request.
-const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
-/// A connection that has sent no request by then is closed. An HTTP/2 connection that has had no stream for
-/// this long gets a GOAWAY.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The ping interval and timeout. It is long, because a ping queues behind everything that a slow client has
-/// yet to read, and TCP detects dead peers. Upstream sends no pings, but without them hyper would wait
-/// forever for a silent client after a GOAWAY.
-const PING: Duration = Duration::from_secs(10 * 60);
-/// Requests and watches on one connection. Upstream allows 100, which makes clients with many watches open
-/// several connections; here a watch costs little.
-const MAX_STREAMS: u32 = 1024;
-/// Limit on streams that are reset before they are accepted. Exceeding it closes the connection, with its
-/// watches. A client that cancels its work while the server is busy quickly reaches hyper's default of 20.
-/// Upstream lets 400 requests wait.
-const MAX_PENDING_RESETS: usize = 400;
-const MAX_HEADER_BYTES: u32 = 1 << 20;
-/// How much of a request body is buffered before it is read, as upstream.
-const STREAM_WINDOW: u32 = 256 << 10;
-/// Covers all streams. Otherwise the bodies of queued requests would block the bodies of executing ones.
-const CONNECTION_WINDOW: u32 = STREAM_WINDOW * MAX_STREAMS;
 /// How long long-running requests may continue after shutdown begins. Other requests get their full timeout.
 const DRAIN: Duration = Duration::from_secs(10);
 /// Replaces that period if in-flight requests were already awaited before the GOAWAY.
@@ -72,52 +30,52 @@ pub fn serve(
     tls: Acceptor,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    serve_all(server, vec![listener], tls, shutdown)
+    serve_all(server, vec![listener], tls, None, shutdown)
 }
 
 /// As [`serve`], on one or more listeners, which share the limit of connections.
+///
+/// With an `accept_runtime`, connections are established there, so that a node's first heartbeat waits for no ordinary
+/// task (docs/decisions/0049-heartbeats.md).
 #[inline(never)]
 pub fn serve_all(
     server: Arc<ApiServer>,
     listeners: Vec<TcpListener>,
     tls: Acceptor,
+    accept_runtime: Option<Handle>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(accept(server, listeners, tls, shutdown))
+    Box::pin(listen(server, listeners, tls, accept_runtime, shutdown))
 }
 
-async fn accept(
+async fn listen(
     server: Arc<ApiServer>,
     listeners: Vec<TcpListener>,
-    mut tls: Acceptor,
+    tls: Acceptor,
+    accept_runtime: Option<Handle>,
     shutdown: CancellationToken,
 ) {
     super::upkeep::start(&server);
-    let (connections, pool) = (TaskTracker::new(), Pool::new(Share::API_SERVER.capacity()));
+    let (connections, ordinary) = (TaskTracker::new(), Handle::current());
     let sends_retry_after = server.ending.sends_retry_after;
-    // Cancelling this closes the connections gracefully.
+    // Cancelling this closes the listeners, and the connections gracefully.
     let closing = if sends_retry_after { CancellationToken::new() } else { shutdown.clone() };
-    let mut has_listened_enough = pin!(async {
+    let accepting =
+        accept(server.clone(), listeners, tls, connections.clone(), ordinary.clone(), closing.clone());
+    let accepting = AbortOnDropHandle::new(accept_runtime.unwrap_or(ordinary).spawn(accepting));
+    let has_listened_enough = async {
         shutdown.cancelled().await;
         // Watches would hold their connections until the drain is over.
         server.stop();
         if sends_retry_after {
             tokio::join!(server.ending.wait_for_watches(), at_rest(&server, server.settings.request_timeout));
         }
-    });
-    loop {
-        let incoming = select_all(listeners.iter().map(|listener| Box::pin(pool.accept(listener))));
-        let stream = tokio::select! {
-            biased;
-            () = &mut has_listened_enough => break,
-            (stream, ..) = incoming => stream,
-        };
-        let (usage, tls) = (stream.usage(), tls.naming(server.authenticator.authorities()));
-        // A token of its own, since all that wait on one token share its lock.
-        connections.spawn(usage.until_shed(connection(server.clone(), tls, stream, closing.child_token())));
+        closing.cancel();
+        Ok(())
+    };
+    if let Err(error) = tokio::try_join!(has_listened_enough, async { accepting.await? }) {
+        return tracing::error!(%error, "the API server cannot accept connections");
     }
-    drop(listeners);
-    closing.cancel();
     connections.close();
     server.ending.wait_for_watches().await;
     let is_over = async {
@@ -137,214 +95,38 @@ async fn accept(
     }
 }
 
+/// Accepts connections until `closing`, and starts them on this task's runtime.
+async fn accept(
+    server: Arc<ApiServer>,
+    listeners: Vec<TcpListener>,
+    mut tls: Acceptor,
+    connections: TaskTracker,
+    ordinary: Handle,
+    closing: CancellationToken,
+) -> io::Result<()> {
+    // So that this runtime reports their readiness.
+    let register = |listener: TcpListener| TcpListener::from_std(listener.into_std()?);
+    let listeners = listeners.into_iter().map(register).collect::<io::Result<Vec<_>>>()?;
+    let pool = Pool::new(Share::API_SERVER.capacity());
+    loop {
+        let incoming = select_all(listeners.iter().map(|listener| Box::pin(pool.accept(listener))));
+        let stream = tokio::select! {
+            biased;
+            () = closing.cancelled() => return Ok(()),
+            (stream, ..) = incoming => stream,
+        };
+        let (usage, tls) = (stream.usage(), tls.naming(server.authenticator.authorities()));
+        // A token of its own, since all that wait on one token share its lock.
+        let served =
+            client_connection::serve(server.clone(), tls, stream, ordinary.clone(), closing.child_token());
+        connections.spawn(usage.until_shed(served));
+    }
+}
+
 /// Waits until no request is in flight, or `time_limit` has passed.
 async fn at_rest(server: &ApiServer, time_limit: Duration) {
     let last = Instant::now() + time_limit;
     while server.flow.is_busy() && Instant::now() < last {
         sleep(Duration::from_millis(100)).await;
-    }
-}
-
-/// Runs the TLS handshake. A plain HTTP client gets the error text of Go's server, which users search for.
-async fn handshake(
-    tls: &ServerConfig,
-    mut stream: Stream,
-    shutdown: &CancellationToken,
-) -> io::Result<TlsStream<ReadAhead<Stream>>> {
-    let mut first = [0];
-    tokio::select! {
-        biased;
-        peeked = stream.socket().peek(&mut first) => peeked?,
-        () = shutdown.cancelled() => return Err(io::Error::other("the client has sent nothing by the shutdown")),
-    };
-    // An HTTP method starts with a letter; a TLS record never does.
-    if !first[0].is_ascii_uppercase() {
-        return tls::accept(tls, ReadAhead::new(stream)).await;
-    }
-    stream
-        .write_all(b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n")
-        .await?;
-    stream.shutdown().await?;
-    // Closing with unread data resets the connection, which could lose the response.
-    io::copy(&mut stream, &mut io::sink()).await?;
-    Err(io::Error::other("the client sent plain HTTP to the HTTPS port"))
-}
-
-/// Serves a connection. One that has sent no request does not hold up the shutdown.
-async fn connection(
-    server: Arc<ApiServer>,
-    tls: Arc<ServerConfig>,
-    stream: Stream,
-    shutdown: CancellationToken,
-) {
-    let conduct = RapidResetGuard::new(shutdown.child_token());
-    let is_silent = async {
-        shutdown.cancelled().await;
-        sleep(FIRST_REQUEST_GRACE).await;
-        if conduct.has_spoken() {
-            std::future::pending().await
-        }
-    };
-    tokio::select! {
-        biased;
-        () = serve_requests(server, tls, stream, conduct.clone(), &shutdown) => {}
-        () = is_silent => {}
-    }
-}
-
-async fn serve_requests(
-    server: Arc<ApiServer>,
-    tls: Arc<ServerConfig>,
-    stream: Stream,
-    conduct: Arc<RapidResetGuard>,
-    shutdown: &CancellationToken,
-) {
-    let (address, usage) = (stream.peer(), stream.usage());
-    let shaken = timeout(HANDSHAKE, handshake(&tls, stream, shutdown));
-    let stream = match shaken.await.unwrap_or_else(|late| Err(io::Error::from(late))) {
-        Ok(stream) => stream,
-        Err(error) => {
-            server.metrics.failed_handshakes.inc();
-            tracing::debug!(%address, %error, "TLS handshake");
-            return;
-        }
-    };
-    let certificates: Arc<[Vec<u8>]> = stream
-        .get_ref()
-        .1
-        .peer_certificates()
-        .unwrap_or_default()
-        .iter()
-        .map(|certificate| certificate.as_ref().to_vec())
-        .collect();
-    let peer = Peer::Tls { address, certificates };
-    let (wire, begun) = (CoalescingStream::new(stream), StreamExecutor::default());
-    let (noted, router) = (conduct.clone(), HeartbeatRouter::new(begun.clone()));
-    let urgent_runtime = server.tasks.urgent_runtime().cloned();
-    let service = service_fn(move |request: http::Request<Incoming>| {
-        let is_http2 = request.version() == http::Version::HTTP_2;
-        if is_http2 && server.wants_goaway() {
-            noted.goaway.cancel();
-        }
-        let (in_flight, in_use) = (noted.begin_request(is_http2), usage.request());
-        let (long, head, candidate) = (takes_long(&request), Head::of(&request), router.route(&request));
-        let response = server.handle(peer.clone(), request.map(response::incoming));
-        async move {
-            let completed = if long {
-                // Use a separate task, so that the connection's other streams are not delayed.
-                AbortOnDropHandle::new(tokio::spawn(response)).await
-            } else {
-                Ok(response.await)
-            };
-            in_flight.complete(
-                completed.as_ref().is_ok_and(|it| it.extensions().get::<UnauthenticatedClient>().is_some()),
-            );
-            if let (Some(candidate), Ok(response)) = (candidate, &completed) {
-                candidate.complete(response);
-            }
-            completed
-                .map(|response| in_use.until_sent(head.fit(response)))
-                .inspect_err(|error| tracing::error!(%error, "a request panicked"))
-        }
-    });
-    let streams = Streams::new(begun.clone());
-    let mut builder = auto::Builder::new(streams.clone());
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        // This timeout also runs between requests, and load balancers expect idle connections to last a
-        // minute.
-        .header_read_timeout(IDLE_TIMEOUT)
-        .max_headers(MAX_HEADERS)
-        .max_buf_size(MAX_HEADER_BYTES as usize);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(MAX_STREAMS)
-        .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
-        .max_header_list_size(MAX_HEADER_BYTES)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .keep_alive_interval(PING)
-        .keep_alive_timeout(PING);
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(wire.clone()), service).into_owned();
-    // Requests in flight still get their responses.
-    let turns = ConnectionTask::new(connection, wire, begun)
-        .with_urgent_runtime(urgent_runtime, |tls, runtime| tls.get_mut().0.get_mut().move_to(runtime));
-    let ending = async {
-        tokio::select! {
-            biased;
-            () = conduct.goaway.cancelled() => {}
-            () = streams.idle_for(IDLE_TIMEOUT) => {}
-        }
-    };
-    let mut served = pin!(turns.until(ending, |connection| connection.graceful_shutdown()));
-    // That is more than can have been in flight when the first GOAWAY was sent.
-    let mut served = poll_fn(|cx| match conduct.unauthenticated_requests() > MAX_STREAMS {
-        true => Poll::Ready(Ok(())),
-        false => served.as_mut().poll(cx),
-    });
-    let ended = match timeout(IDLE_TIMEOUT, &mut served).await {
-        Ok(ended) => ended,
-        Err(_) if conduct.has_spoken() => served.await,
-        Err(_) => return,
-    };
-    if let Err(error) = ended {
-        tracing::debug!(%address, error = %error, "connection ended");
-    }
-}
-
-/// Whether a request deserves its own task. Lists, collection deletions and discovery documents take
-/// milliseconds of CPU time. Single objects and the start of a watch take too little to be worth a thread
-/// switch.
-fn takes_long<B>(request: &http::Request<B>) -> bool {
-    let uri = request.uri();
-    if !matches!(*request.method(), http::Method::GET | http::Method::DELETE)
-        || uri.query().is_some_and(|query| query.contains("watch="))
-    {
-        return false;
-    }
-    let mut parts = uri.path().split('/').skip(1);
-    let group = match parts.next() {
-        Some("api") => parts.next(),
-        Some("apis") => parts.nth(1),
-        _ => None,
-    };
-    if group.is_none() {
-        return true;
-    }
-    match (parts.next(), parts.count()) {
-        // This also matches a namespace's subresources, which is harmless.
-        (Some("namespaces"), more) => matches!(more, 0 | 2),
-        (_, more) => more == 0,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_takes_long() {
-        for (method, uri, expect) in [
-            ("GET", "/api/v1/pods", true),
-            ("GET", "/api/v1/pods?limit=500", true),
-            ("GET", "/api/v1/pods?watch=true", false),
-            ("GET", "/api/v1/nodes/a", false),
-            ("GET", "/api/v1/namespaces", true),
-            ("GET", "/api/v1/namespaces/a", false),
-            ("GET", "/api/v1/namespaces/a/pods", true),
-            ("GET", "/api/v1/namespaces/a/pods/b", false),
-            ("GET", "/api/v1/namespaces/a/pods/b/log", false),
-            ("GET", "/apis/apps/v1/namespaces/a/deployments", true),
-            ("GET", "/apis/apps/v1/namespaces/a/deployments/b", false),
-            ("DELETE", "/apis/apps/v1/namespaces/a/deployments", true),
-            ("POST", "/apis/apps/v1/namespaces/a/deployments", false),
-            ("GET", "/openapi/v3", true),
-            ("GET", "/apis", true),
-        ] {
-            let request = http::Request::builder().method(method).uri(uri).body(()).unwrap();
-            assert_eq!(takes_long(&request), expect, "{method} {uri}");
-        }
     }
 }

@@ -4,6 +4,7 @@
 //! one request, and [`serve`] feeds it from network connections.
 
 mod chaos_endpoint;
+mod client_connection;
 mod heartbeat_router;
 mod in_process;
 mod listener;

@@ -120,6 +120,31 @@ where
         Self { opener: runtime.map(|runtime| LaneOpener::new(runtime, move_socket)), ..self }
     }
 
+    /// Exchanges frames until `is_done`, or until the connection has ended. It runs no HTTP/2 stream.
+    pub async fn read_until(&mut self, is_done: impl Fn() -> bool) {
+        let (shared, task, waker) = (&self.shared, &self.task, Waker::from(self.connection_bell.clone()));
+        std::future::poll_fn(|cx| {
+            task.waker.register(cx.waker());
+            let has_ended = shared.with_connection(|connection| {
+                shared.poll_connection(connection, &waker);
+                let sent = shared.wire.poll_send(&mut Context::from_waker(&waker));
+                connection.result.is_some() || matches!(sent, Poll::Ready(Err(_)))
+            });
+            if has_ended || is_done() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await
+    }
+
+    /// Prepares a connection that began on another runtime to run on `ordinary`. A requested urgent lane starts now,
+    /// so its streams do not wait for the first turn there.
+    pub fn hand_over(&mut self, ordinary: &Handle) {
+        let Some(opener) = &self.opener else { return };
+        self.urgent_lane = opener.open_if_requested(&self.shared);
+        if self.urgent_lane.is_none() {
+            opener.move_socket(&self.shared, ordinary);
+        }
+    }
+
     /// Runs until the connection ends. Once `ending` is ready, `end` is called to start a graceful shutdown.
     pub async fn until(
         mut self,

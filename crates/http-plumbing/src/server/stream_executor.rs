@@ -40,7 +40,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamE
             }
         }));
         let mut streams = self.lock();
-        if std::mem::take(&mut streams.is_next_urgent) && streams.lane == LaneState::Open {
+        if std::mem::take(&mut streams.is_next_urgent) && streams.lane != LaneState::Closed {
             streams.urgent.push(caught);
         } else {
             streams.ordinary.push(caught);
@@ -49,7 +49,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamE
 }
 
 impl StreamExecutor {
-    /// Gives the connection an urgent lane at the end of this turn. Call it from a stream.
+    /// Gives the connection an urgent lane at the end of this turn. Call it from hyper's service or a stream.
     pub fn open_urgent_lane(&self) {
         let mut streams = self.lock();
         if streams.lane == LaneState::Closed {
@@ -57,7 +57,7 @@ impl StreamExecutor {
         }
     }
 
-    /// Puts the stream whose service hyper is calling into the urgent lane, if that is open.
+    /// Puts the stream whose service hyper is calling into the urgent lane, if the connection has or gets one.
     pub fn mark_urgent(&self) {
         self.lock().is_next_urgent = true;
     }

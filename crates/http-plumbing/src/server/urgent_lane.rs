@@ -209,10 +209,24 @@ where
         if shared.begun.lock().lane != LaneState::Requested {
             return None;
         }
-        let moved = shared.wire.with_inner(|stream| (self.move_socket)(stream, &self.runtime));
-        // After a failure, the next heartbeat asks again.
-        shared.begun.lock().lane = if moved.is_ok() { LaneState::Open } else { LaneState::Closed };
-        moved.inspect_err(|error| tracing::debug!(%error, "moving a socket to the urgent runtime")).ok()?;
+        let has_moved = self.move_socket(shared, &self.runtime);
+        let mut begun = shared.begun.lock();
+        if !has_moved {
+            // The next heartbeat asks again.
+            let urgent = std::mem::take(&mut begun.urgent);
+            begun.ordinary.extend(urgent);
+            begun.lane = LaneState::Closed;
+            shared.streams_bell.wake_by_ref();
+            return None;
+        }
+        begun.lane = LaneState::Open;
+        drop(begun);
         Some((self.spawn)(shared.clone(), &self.runtime))
+    }
+
+    /// If it fails, the socket keeps working with its present runtime.
+    pub(super) fn move_socket(&self, shared: &SharedConnection<C, S>, runtime: &Handle) -> bool {
+        let moved = shared.wire.with_inner(|stream| (self.move_socket)(stream, runtime));
+        moved.inspect_err(|error| tracing::debug!(%error, "moving a socket to another runtime")).is_ok()
     }
 }

@@ -46,7 +46,7 @@ impl LevelState {
     fn by_schema(&self) -> BTreeMap<&str, [u32; 4]> {
         let seated = self.schemas.iter().map(|(name, it)| (&**name, [it.seats, it.requests, 0, 0]));
         let mut all: BTreeMap<_, _> = seated.collect();
-        for waiter in self.queues.iter().flat_map(|queue| &queue.waiters) {
+        for waiter in self.all_queues().flat_map(|queue| &queue.waiters) {
             let [.., seats, requests] = all.entry(&*waiter.schema).or_default();
             (*seats, *requests) = (*seats + waiter.width, *requests + 1);
         }

@@ -3,8 +3,8 @@
 //! A level may use its nominal seats (its share of the total), and may borrow lendable seats that other
 //! levels leave idle. Other requests wait in the level's [`Queues`].
 //!
-//! Heartbeats have as many seats again. A level's other requests hold theirs while they wait for a thread, so after a
-//! restart the nodes' watches would otherwise fill the queues of their own leases.
+//! Heartbeats have as many seats and queues again. A level's other requests hold their seats while they wait for a
+//! thread, so after a restart the nodes' watches would otherwise fill the queues of their own leases.
 
 mod metrics;
 mod request_dump;
@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     classify::{Level, LevelLimits},
     dump::heads,
-    queues::{Queues, Turn, Waiter},
+    queues::{Queue, Queues, Turn, Waiter},
 };
 use crate::metrics::{Wait, WaitTimer};
 use crate::request::{RequestInfo, UserInfo};
@@ -70,8 +70,11 @@ struct LevelState {
     requests: u32,
     /// The heartbeats that execute on seats of their own.
     heartbeats: u32,
+    /// In `queues`.
     waiting: usize,
     queues: Queues,
+    /// Empty while one of the heartbeats' seats is free.
+    heartbeat_queues: Queues,
     schemas: BTreeMap<Arc<str>, SchemaCounts>,
     rejected: BTreeMap<(Arc<str>, Refusal), u64>,
     /// Wait times of queued requests, by schema and by whether they were dispatched.
@@ -89,13 +92,19 @@ struct SchemaCounts {
     seats: u32,
 }
 
+/// What a request occupies while it executes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Seats(u32),
+    HeartbeatSeat,
+}
+
 /// The seats of one executing request, released on drop.
 pub struct Seat {
     levels: Levels,
     level: Arc<str>,
     schema: Arc<str>,
-    width: u32,
-    is_heartbeat_seat: bool,
+    need: Need,
     /// Set if the request was queued, with the time of its dispatch.
     turn: Option<(Turn, Instant)>,
 }
@@ -104,11 +113,10 @@ impl Drop for Seat {
     fn drop(&mut self) {
         let mut state = self.levels.lock();
         state.vacate(&self.level, |room| {
-            room.leave(&self.schema, self.width);
-            room.heartbeats -= u32::from(self.is_heartbeat_seat);
             if let Some((turn, began)) = self.turn.take() {
-                room.queues.end(turn, began.elapsed());
+                room.queues_of(self.need).end(turn, began.elapsed());
             }
+            room.leave(&self.schema, self.need);
         });
         state.dispatch();
     }
@@ -149,21 +157,15 @@ impl Levels {
     /// Acquires seats in a level, queuing if necessary.
     pub async fn enter(&self, claim: Claim<'_>, time_limit: Duration) -> Result<Seat, Refusal> {
         let (level, schema) = (claim.level, claim.schema);
-        let seat = |width, is_heartbeat_seat, turn| Seat {
+        let seat = |need, turn| Seat {
             levels: self.clone(),
             level: level.clone(),
             schema: schema.clone(),
-            width,
-            is_heartbeat_seat,
+            need,
             turn,
         };
-        let (turn, width) = {
+        let (turn, need) = {
             let mut state = self.lock();
-            if claim.is_heartbeat
-                && state.levels.get_mut(level).is_some_and(|room| room.begin_heartbeat(schema))
-            {
-                return Ok(seat(0, true, None));
-            }
             match state.enter(claim) {
                 Ok(turn) => turn,
                 Err(refusal) => {
@@ -172,10 +174,10 @@ impl Levels {
                 }
             }
         };
-        let Some(mut turn) = turn else { return Ok(seat(width, false, None)) };
+        let Some(mut turn) = turn else { return Ok(seat(need, None)) };
         // If the client disconnects while queued, it leaves a stale waiter, or seats that were just granted.
         // `abandoned` cleans up both.
-        let mut abandoned = WaitGuard { levels: self, level, schema, width, turn: &mut turn, late: false };
+        let mut abandoned = WaitGuard { levels: self, level, schema, need, turn: &mut turn, late: false };
         let (began, _waiting) = (Instant::now(), WaitTimer::begin(Wait::Queue));
         let waited = timeout(time_limit, &mut *abandoned.turn).await;
         if let Some(room) = self.lock().levels.get_mut(level) {
@@ -184,7 +186,7 @@ impl Levels {
         match waited {
             Ok(Ok(turn)) => {
                 std::mem::forget(abandoned);
-                Ok(seat(width, false, Some((turn, Instant::now()))))
+                Ok(seat(need, Some((turn, Instant::now()))))
             }
             _ => {
                 abandoned.late = true;
@@ -221,10 +223,10 @@ impl Levels {
                     };
                     vec![
                         name.to_string(),
-                        room.queues.iter().filter(|queue| !queue.waiters.is_empty()).count().to_string(),
+                        room.all_queues().filter(|queue| !queue.waiters.is_empty()).count().to_string(),
                         (room.requests == 0 && room.waiting == 0).to_string(),
                         (!room.current).to_string(),
-                        room.waiting.to_string(),
+                        (room.waiting + room.heartbeat_queues.waiting()).to_string(),
                         room.requests.to_string(),
                         room.schemas.values().map(|seated| seated.dispatched).sum::<u64>().to_string(),
                         refused(false).to_string(),
@@ -244,7 +246,7 @@ impl Levels {
                     "MaxSeatsSum",
                 ];
                 let rows = levels().flat_map(|(name, room)| {
-                    room.queues.iter().enumerate().map(move |(at, queue)| {
+                    room.all_queues().enumerate().map(move |(at, queue)| {
                         let seats = queue.seats().to_string();
                         vec![
                             name.to_string(),
@@ -268,7 +270,7 @@ struct WaitGuard<'a> {
     levels: &'a Levels,
     level: &'a Arc<str>,
     schema: &'a str,
-    width: u32,
+    need: Need,
     turn: &'a mut oneshot::Receiver<Turn>,
     /// The wait timed out.
     late: bool,
@@ -285,10 +287,10 @@ impl Drop for WaitGuard<'_> {
             }
             if let Some(turn) = given {
                 // The request was dispatched at the same moment.
-                room.leave(self.schema, self.width);
-                room.queues.end(turn, Duration::ZERO);
+                room.queues_of(self.need).end(turn, Duration::ZERO);
+                room.leave(self.schema, self.need);
             } else {
-                room.queues.remove_cancelled();
+                room.queues_of(self.need).remove_cancelled();
                 room.waiting = room.queues.waiting();
             }
         });
@@ -297,21 +299,47 @@ impl Drop for WaitGuard<'_> {
     }
 }
 
+impl Need {
+    /// How many of the level's ordinary seats.
+    fn level_seats(self) -> u32 {
+        match self {
+            Need::Seats(width) => width,
+            Need::HeartbeatSeat => 0,
+        }
+    }
+}
+
 impl LevelState {
     fn stays(&self) -> bool {
-        self.current || self.requests > 0 || self.waiting > 0
+        self.current || self.requests > 0 || self.waiting > 0 || self.heartbeat_queues.waiting() > 0
     }
 
-    fn leave(&mut self, schema: &str, width: u32) {
+    fn queues_of(&mut self, need: Need) -> &mut Queues {
+        if need == Need::HeartbeatSeat { &mut self.heartbeat_queues } else { &mut self.queues }
+    }
+
+    /// The heartbeats' come last.
+    fn all_queues(&self) -> impl Iterator<Item = &Queue> {
+        self.queues.iter().chain(self.heartbeat_queues.iter())
+    }
+
+    fn leave(&mut self, schema: &str, need: Need) {
+        let width = need.level_seats();
         self.executing = self.executing.saturating_sub(width);
         self.requests = self.requests.saturating_sub(1);
         if let Some(seated) = self.schemas.get_mut(schema) {
             seated.seats = seated.seats.saturating_sub(width);
             seated.requests = seated.requests.saturating_sub(1);
         }
+        if need == Need::HeartbeatSeat {
+            self.heartbeats -= 1;
+            self.dispatch_heartbeats();
+        }
     }
 
-    fn begin(&mut self, schema: &Arc<str>, width: u32) {
+    fn begin(&mut self, schema: &Arc<str>, need: Need) {
+        let width = need.level_seats();
+        self.heartbeats += u32::from(need == Need::HeartbeatSeat);
         self.executing += width;
         self.requests += 1;
         let seated = self.schemas.entry(schema.clone()).or_default();
@@ -320,14 +348,20 @@ impl LevelState {
         seated.requests += 1;
     }
 
-    /// Takes one of the heartbeats' seats, if one is free.
-    fn begin_heartbeat(&mut self, schema: &Arc<str>) -> bool {
-        let is_free = self.heartbeats < self.nominal;
-        if is_free {
-            self.heartbeats += 1;
-            self.begin(schema, 0);
+    /// Lets a request that has left its queue execute, unless its client is gone.
+    fn begin_turn(&mut self, waiter: Waiter, turn: Turn, need: Need) {
+        match waiter.turn.send(turn) {
+            Ok(()) => self.begin(&waiter.schema, need),
+            Err(turn) => self.queues_of(need).end(turn, Duration::ZERO),
         }
-        is_free
+    }
+
+    fn dispatch_heartbeats(&mut self) {
+        while self.heartbeats < self.nominal
+            && let Some((waiter, turn)) = self.heartbeat_queues.pop()
+        {
+            self.begin_turn(waiter, turn, Need::HeartbeatSeat);
+        }
     }
 
     /// The most seats for one request: 15% of the nominal seats, and at most the nominal seats divided by the
@@ -364,6 +398,7 @@ impl State {
             room.lendable = part(limited.lendable_percent) as u32;
             let most = nominal + limited.borrowing_percent.map_or(seats, part);
             room.most = u32::try_from(most).unwrap_or(u32::MAX);
+            room.dispatch_heartbeats();
         }
         self.dispatch();
     }
@@ -385,8 +420,8 @@ impl State {
         borrowed + (required - room.nominal.max(room.executing)) <= lent
     }
 
-    /// Returns the receiver to wait on if the request is queued, and its number of seats.
-    fn enter(&mut self, claim: Claim<'_>) -> Result<(Option<oneshot::Receiver<Turn>>, u32), Refusal> {
+    /// Returns the receiver to wait on if the request is queued, and what it will occupy.
+    fn enter(&mut self, claim: Claim<'_>) -> Result<(Option<oneshot::Receiver<Turn>>, Need), Refusal> {
         let (level, schema) = (claim.level, claim.schema);
         let width = match claim.width {
             0 | 1 => 1,
@@ -395,17 +430,23 @@ impl State {
         let free = self.has_room(level, width);
         let room = self.levels.entry(level.clone()).or_default();
         let queuing = room.limited.and_then(|limited| limited.queue);
-        // A level without queues always admits one request, even without a free seat, as upstream.
-        if (free || queuing.is_none() && room.requests == 0) && room.waiting == 0 {
-            room.begin(schema, width);
-            return Ok((None, width));
+        let (need, may_begin) = if claim.is_heartbeat && room.limited.is_some() && room.nominal > 0 {
+            (Need::HeartbeatSeat, room.heartbeats < room.nominal)
+        } else {
+            // A level without queues always admits one request, even without a free seat, as upstream.
+            (Need::Seats(width), (free || queuing.is_none() && room.requests == 0) && room.waiting == 0)
+        };
+        if may_begin {
+            room.begin(schema, need);
+            return Ok((None, need));
         }
         let Some(queuing) = queuing else {
             return Err(Refusal::ConcurrencyLimit);
         };
-        let arrived = room.queues.now();
+        let queues = room.queues_of(need);
+        let arrived = queues.now();
         // Check before building the details, so that a rejection is cheap.
-        let line = room.queues.line_for(&queuing, schema, &claim.flow).ok_or(Refusal::QueueFull)?;
+        let line = queues.line_for(&queuing, schema, &claim.flow).ok_or(Refusal::QueueFull)?;
         let (turn, receiver) = oneshot::channel();
         let (since, details) = (Instant::now(), request_dump::details(claim.user, claim.info));
         line.push_back(Waiter {
@@ -417,10 +458,10 @@ impl State {
             details,
             turn,
         });
-        room.waiting += 1;
+        room.waiting += usize::from(need != Need::HeartbeatSeat);
         // The request at the front of a queue may fit now.
         self.dispatch();
-        Ok((Some(receiver), width))
+        Ok((Some(receiver), need))
     }
 
     /// Removes a request from a level. A deleted level is removed with its last request.
@@ -450,10 +491,8 @@ impl State {
             let Some(room) = next.and_then(|name| self.levels.get_mut(&name)) else { return };
             let Some((waiter, turn)) = room.queues.pop() else { return };
             room.waiting -= 1;
-            match waiter.turn.send(turn) {
-                Ok(()) => room.begin(&waiter.schema, waiter.width),
-                Err(turn) => room.queues.end(turn, Duration::ZERO),
-            }
+            let need = Need::Seats(waiter.width);
+            room.begin_turn(waiter, turn, need);
         }
     }
 }
@@ -507,10 +546,22 @@ mod tests {
         assert_eq!(enter(false).await.err(), Some(Refusal::QueueFull));
 
         let (first, _second) = (enter(true).await.ok().unwrap(), enter(true).await.ok().unwrap());
+        let mut abandoned = Box::pin(enter(true));
+        assert!(futures::poll!(&mut abandoned).is_pending(), "the full queue is not theirs");
+        drop(abandoned);
+        let mut third = Box::pin(enter(true));
+        assert!(futures::poll!(&mut third).is_pending());
         assert_eq!(enter(true).await.err(), Some(Refusal::QueueFull), "they have a limit too");
         drop(first);
-        assert!(enter(true).await.is_ok());
+        // Its client leaves just as it gets the seat.
+        drop(third);
+        let fourth = enter(true).await.ok().unwrap();
+        let mut fifth = Box::pin(enter(true));
+        assert!(futures::poll!(&mut fifth).is_pending());
+        drop(fourth);
+        assert!(fifth.await.is_ok());
         assert_eq!(counts(&levels, "only"), (2, 1));
+        assert_eq!(levels.lock().levels["only"].heartbeats, 1);
     }
 
     #[tokio::test]
@@ -598,8 +649,7 @@ mod tests {
                 levels: levels.clone(),
                 level: "a".into(),
                 schema: "a".into(),
-                width: 1,
-                is_heartbeat_seat: false,
+                need: Need::Seats(1),
                 turn: None,
             });
         }

@@ -60,7 +60,7 @@ impl Levels {
         let mut rows = vec![head];
         let state = self.lock();
         for (level, room) in &state.levels {
-            for (at, queue) in room.queues.iter().enumerate() {
+            for (at, queue) in room.all_queues().enumerate() {
                 for (place, waiter) in queue.waiters.iter().enumerate() {
                     let mut row = vec![
                         level.to_string(),
