@@ -77,16 +77,21 @@ impl StallDetector {
         self.disruption_end = Some(now);
     }
 
-    /// Whether every node has had time to report since the last stall. A kubelet's timeout and back-off take 17 s.
+    /// How long a live node may take to try again. A kubelet's timeout and back-off take 17 s.
+    fn retry_time(&self) -> SignedDuration {
+        self.grace / 2
+    }
+
+    /// Whether every node has had time to report since the last stall.
     pub(super) fn may_taint(&self, now: Timestamp) -> bool {
-        !self.is_stalled(now) && is_past(self.stalled, self.grace / 2, now)
+        !self.is_stalled(now) && is_past(self.stalled, self.retry_time(), now)
     }
 
     /// Whether a node's silence counts against it. A large cluster's nodes may take longer than the grace period to
     /// reconnect, so it does not while they keep returning. Each node can prolong that only once.
     pub(super) fn may_mark(&self, now: Timestamp) -> bool {
         self.may_taint(now)
-            && is_past(self.last_return, self.grace / 4, now)
+            && is_past(self.last_return, self.retry_time(), now)
             && is_past(self.disruption_end, self.grace, now)
     }
 }

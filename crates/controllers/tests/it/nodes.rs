@@ -182,6 +182,8 @@ async fn nodes_are_not_marked_while_others_are_still_reconnecting() {
     for connected in 1..20 {
         renew_for(&world, 10, 0..connected).await;
     }
+    // The last one may have just timed out, and be backing off.
+    renew_for(&world, 10, 0..19).await;
     assert_eq!(ever_marked(&world), [""; 0]);
     renew_for(&world, 20, 0..19).await;
     assert_eq!(ever_marked(&world), ["n19"]);
