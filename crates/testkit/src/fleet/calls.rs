@@ -130,6 +130,11 @@ impl Client {
         &self.connection.context
     }
 
+    /// See [`Connection::outage_end`].
+    pub fn outage_end(&self) -> Instant {
+        self.connection.outage_end()
+    }
+
     /// Sends the request once, and returns the body of a successful response.
     pub async fn open(&self, request: &Request) -> Result<RecvStream, Failure> {
         let (mut sender, authority) = self.connection.sender().await;

@@ -1,9 +1,10 @@
 //! An HTTP/2 connection that is opened again when it breaks. It uses `h2` without hyper, which would pass each
 //! request through two more tasks.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use tokio::sync::Mutex;
 use tokio_rustls::TlsConnector;
 
 use super::Context;
+use super::statistics::lock;
 
 /// Go's.
 const STREAM_WINDOW: u32 = 4 << 20;
@@ -31,6 +33,7 @@ pub struct Connection {
     tls: Arc<ClientConfig>,
     /// Locked while dialing, so that requests wait for one attempt.
     state: Mutex<State>,
+    outage_end: std::sync::Mutex<Instant>,
 }
 
 struct State {
@@ -46,8 +49,13 @@ impl Connection {
         tls: Arc<ClientConfig>,
         server: usize,
     ) -> Arc<Connection> {
-        let state = Mutex::new(State { server, open: None });
-        Arc::new(Connection { context: context.clone(), runtime: runtime.clone(), tls, state })
+        let (state, outage_end) = (Mutex::new(State { server, open: None }), Instant::now().into());
+        Arc::new(Connection { context: context.clone(), runtime: runtime.clone(), tls, state, outage_end })
+    }
+
+    /// When it dialed again after a server had last refused it. The handshake that follows is not part of the outage.
+    pub fn outage_end(&self) -> Instant {
+        *lock(&self.outage_end)
     }
 
     /// A handle for one request, and the server that it goes to. Waits until one can be reached.
@@ -67,6 +75,12 @@ impl Connection {
                 Err(error) => {
                     self.context.statistics.record_failure(|| format!("connecting to {address}: {error:#}"));
                     (state.server, state.open) = (state.server + 1, None);
+                    if error
+                        .downcast_ref::<io::Error>()
+                        .is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+                    {
+                        *lock(&self.outage_end) = Instant::now() + REDIAL_DELAY;
+                    }
                     tokio::time::sleep(REDIAL_DELAY).await;
                 }
             }

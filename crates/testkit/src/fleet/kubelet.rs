@@ -1,6 +1,7 @@
 //! One node: its registration, its heartbeats, and the watch of its Node.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use tree::json;
 
 use super::calls::{BACKOFF, Client, Failure, Header, Metadata, Reply, Request, decode};
 use super::credentials::node_name;
-use super::statistics::Latency;
+use super::statistics::{Latency, start_after};
 use super::watch::{Event, Watch};
 use super::{pods, workload};
 
@@ -164,8 +165,9 @@ impl Kubelet {
             statistics.record(Latency::Lag, next_renewal.elapsed());
             statistics.begin_renewal(self.index);
             // Boxed, since every node would pay for its size all the time.
-            let renewed = Box::pin(self.renew_lease(&node_uid, &mut lease_version)).await;
-            statistics.end_renewal(self.index);
+            let mut attempts = Vec::new();
+            let renewed = Box::pin(self.renew_lease(&node_uid, &mut lease_version, &mut attempts)).await;
+            statistics.end_renewal(self.index, start_after(self.client.outage_end(), &attempts));
             self.report(renewed.map(|()| {
                 let mut progress = statistics.progress();
                 if std::mem::replace(&mut restarts, progress.restarts) != progress.restarts {
@@ -184,11 +186,19 @@ impl Kubelet {
         }
     }
 
-    async fn renew_lease(&self, node_uid: &str, version: &mut String) -> Result<()> {
+    /// Adds the time of each attempt to `attempts`.
+    async fn renew_lease(
+        &self,
+        node_uid: &str,
+        version: &mut String,
+        attempts: &mut Vec<Range<std::time::Instant>>,
+    ) -> Result<()> {
         let (path, mut backoff) = (format!("{}/{}", leases(), self.name), BACKOFF);
         loop {
             let request = Request::protobuf(Method::PUT, path.clone(), &self.lease(node_uid, Some(version)))?;
+            let start = std::time::Instant::now();
             let attempt = timeout(HEARTBEAT_TIMEOUT, self.client.attempt(&request)).await;
+            attempts.push(start..std::time::Instant::now());
             let (reply, is_renewed) = match attempt.map_err(Failure::from).flatten() {
                 // An attempt that timed out has been stored after all.
                 Ok(Reply::Conflict) => {

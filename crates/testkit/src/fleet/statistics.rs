@@ -1,6 +1,7 @@
 //! What the fleet has seen: its progress, and the latencies and failures of the current phase.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -13,8 +14,10 @@ pub enum Latency {
     /// A call for one object, by its verb and resource.
     Call(&'static str),
     List(&'static str),
-    /// From a renewal's first attempt until one succeeds.
+    /// From a renewal's first attempt while a server listens, until one succeeds.
     Lease,
+    /// The same with the attempts during an outage, and the client's back-off after them.
+    WholeRenewal,
     PodStart,
     /// How late the network thread began a renewal.
     Lag,
@@ -61,6 +64,11 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Since when a server could have answered a renewal with these attempts.
+pub fn start_after(outage_end: Instant, attempts: &[Range<Instant>]) -> Option<Instant> {
+    attempts.iter().find(|attempt| attempt.end > outage_end).map(|attempt| attempt.start.max(outage_end))
+}
+
 impl Statistics {
     pub fn progress(&self) -> MutexGuard<'_, Progress> {
         lock(&self.progress)
@@ -86,9 +94,11 @@ impl Statistics {
         lock(&self.renewals).insert(node, Instant::now());
     }
 
-    pub fn end_renewal(&self, node: usize) {
-        let start = lock(&self.renewals).remove(&node);
-        start.inspect(|start| self.record(Latency::Lease, start.elapsed()));
+    /// `reachable` is from [`start_after`].
+    pub fn end_renewal(&self, node: usize, reachable: Option<Instant>) {
+        let Some(start) = lock(&self.renewals).remove(&node) else { return };
+        self.record(Latency::Lease, reachable.unwrap_or(start).elapsed());
+        self.record(Latency::WholeRenewal, start.elapsed());
     }
 
     pub fn record_failure(&self, describe: impl FnOnce() -> String) {
@@ -145,6 +155,7 @@ impl Statistics {
                 Latency::Call(name) => (&["call"], name),
                 Latency::List(name) => (&["list"], name),
                 Latency::Lease => (&["lease", "call"], "PUT leases"),
+                Latency::WholeRenewal => (&["wholeRenewal"], "PUT leases"),
                 Latency::PodStart => (&["podStart"], "pods"),
                 Latency::Lag => (&["lag"], "timers"),
             };
@@ -170,8 +181,18 @@ mod tests {
         let count = || statistics.take_report().pointer("/lease/count").and_then(Value::as_u64);
         statistics.begin_renewal(7);
         assert_eq!(count(), Some(1));
-        statistics.end_renewal(7);
+        statistics.end_renewal(7, None);
         assert_eq!([count(), count()], [Some(1), None]);
+    }
+
+    #[test]
+    fn only_an_outage_and_the_back_off_after_it_are_no_latency() {
+        let origin = Instant::now();
+        let at = |second| origin + Duration::from_secs(second);
+        let attempts = [at(1)..at(2), at(4)..at(14), at(15)..at(16)];
+        for (outage_end, start) in [(0, 1), (3, 4), (9, 9), (14, 15)] {
+            assert_eq!(start_after(at(outage_end), &attempts), Some(at(start)));
+        }
     }
 
     #[test]

@@ -46,6 +46,8 @@ pub struct Latency {
 #[serde(rename_all = "camelCase")]
 pub struct Observed {
     lease: Option<Latency>,
+    /// With the time in which no server listened.
+    whole_renewal: Option<Latency>,
     /// Of the kind of call with the worst p99.
     call: Option<Latency>,
     list: Option<Latency>,
@@ -196,6 +198,11 @@ impl RunResult {
                 notes.extend(
                     observed.first_failure.as_ref().map(|failure| format!("first failure: {failure}")),
                 );
+            }
+            if let Some(Latency { max_millis, .. }) =
+                observed.whole_renewal.as_ref().filter(|_| name == "restart")
+            {
+                notes.push(format!("with the outage, the slowest renewal took {:.1} s", max_millis / 1e3));
             }
             if name == "restart" || unready_nodes + evicted_pods + cut_watches > 0 {
                 notes.push(format!(
