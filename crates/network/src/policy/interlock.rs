@@ -90,15 +90,22 @@ type Program = Vec<Instruction>;
 // Offsets in an Ethernet frame.
 const SOURCE_MAC: u32 = 6;
 const ETHER_TYPE: u32 = 12;
+const IPV4_LENGTH: u32 = 16;
+const IPV4_PROTOCOL: u32 = 23;
+const IPV6_PAYLOAD_LENGTH: u32 = 18;
 const IPV6_NEXT_HEADER: u32 = 20;
 const IPV6_HOP_LIMIT: u32 = 21;
 const ICMPV6_TYPE: u32 = 54;
 /// For IPv4 and for IPv6.
 const SOURCE: [u32; 2] = [26, 22];
 const DESTINATION: [u32; 2] = [30, 38];
+const TCP_FLAGS: [u32; 2] = [47, 67];
 const MARK: u32 = (libc::SKF_AD_OFF + libc::SKF_AD_MARK) as u32;
 
 const LINK_LOCAL_PREFIX: u32 = 0xfe80;
+const RST_AND_ACK: u32 = 0x14;
+/// Of IPv4 and of TCP, without options.
+const HEADER_BYTES: u32 = 20;
 /// The ICMPv6 types of neighbour solicitations and advertisements.
 const NEIGHBOUR_DISCOVERY: [u32; 2] = [135, 136];
 
@@ -126,8 +133,19 @@ impl Isolation {
 
     fn ingress_check(&self) -> Program {
         let Some(allowed) = &self.allowed_destinations else { return Program::new() };
-        unless_marked(INGRESS_CHECKED, [match_addresses(DESTINATION, allowed, PASS), verdict(DROP)].concat())
+        let checks = [match_addresses(DESTINATION, allowed, PASS), pass_refusal(), verdict(DROP)];
+        unless_marked(INGRESS_CHECKED, checks.concat())
     }
+}
+
+/// The reset of a `reject` rule, as for a Service without endpoints, goes straight to the bridge's port, so no chain
+/// marks it. It has no payload, and opens nothing.
+fn pass_refusal() -> Program {
+    let [ipv4, ipv6] = TCP_FLAGS.map(|flags| when(BPF_B, flags, RST_AND_ACK, verdict(PASS)));
+    let tcp = libc::IPPROTO_TCP as u32;
+    let ipv4 = when(BPF_H, IPV4_LENGTH, 2 * HEADER_BYTES, when(BPF_B, IPV4_PROTOCOL, tcp, ipv4));
+    let ipv6 = when(BPF_H, IPV6_PAYLOAD_LENGTH, HEADER_BYTES, when(BPF_B, IPV6_NEXT_HEADER, tcp, ipv6));
+    [when(BPF_H, ETHER_TYPE, libc::ETH_P_IP as u32, ipv4), when_ipv6(ipv6)].concat()
 }
 
 /// `None` if it would drop nothing.

@@ -130,9 +130,12 @@ fn gets_reply(socket: &UdpSocket) -> bool {
 
 /// Installs the rules of a Service with one endpoint.
 async fn serve(cluster_ip: &str, port: u16, endpoint: &str) {
+    serve_all(cluster_ip, port, &[endpoint.to_owned()]).await
+}
+
+async fn serve_all(cluster_ip: &str, port: u16, endpoints: &[String]) {
     let spec = json!({"clusterIP": cluster_ip, "clusterIPs": [cluster_ip], "ports": [{"name": "http", "port": port}]});
-    let ports =
-        proxy::observe(&[service("n", "s", spec)], &[slice("n", "s", &[endpoint.to_owned()])], "here");
+    let ports = proxy::observe(&[service("n", "s", spec)], &[slice("n", "s", endpoints)], "here");
     let cluster_cidrs = vec!["10.244.0.0/16".parse().unwrap()];
     let config = proxy::Config { table: "corten-test".into(), cluster_cidrs, ..proxy::Config::new("here") };
     proxy::Tables::new().sync(proxy::plan(&config, &proxy::Node::default(), &ports)).await.unwrap();
@@ -179,6 +182,23 @@ fn ingress_is_filtered_on_the_bridge_and_through_services() {
         until_chain("ingress", false).await;
         assert!(ask_udp(friend, UDP).is_ok());
         assert_eq!(node.handle.metrics().await, "");
+    });
+}
+
+#[test]
+fn a_service_without_endpoints_refuses_an_isolated_pod() {
+    with_world(2, async |world, api| {
+        serve_all("10.96.0.9", 80, &[]).await;
+        let _node = start(&api, |_| {});
+        set_policy(&api, "n", "web", json!({"podSelector": app("pod0"), "policyTypes": ["Ingress"]}));
+        until_chain("ingress", true).await;
+        // The filters follow the table.
+        sleep(QUIET).await;
+        is_dropped(&world.pods[1].namespace, TCP);
+        for pod in &world.pods {
+            let result = ask(&pod.namespace, "10.96.0.9:80").map_err(|error| error.kind());
+            assert_eq!(result, Err(std::io::ErrorKind::ConnectionRefused), "{}", pod.address);
+        }
     });
 }
 
