@@ -30,7 +30,9 @@ impl MachineAddresses {
         }
         let (watch, netlink) = (RouteWatch::open(true)?, Netlink::connect()?);
         let found = machine::client_facing(config, &netlink.links().await?, &netlink.addresses().await?);
-        self.watch = Some(Box::pin(watch.changed()));
+        // Each node that joins adds a route with a gateway, and no address does.
+        self.watch =
+            Some(Box::pin(async move { watch.changed_except(|route, _| route.gateway.is_some()).await }));
         Ok(std::mem::replace(&mut self.current, found) != self.current)
     }
 
