@@ -182,9 +182,7 @@ impl DefaultPreemption {
         let mut known = alone.then(|| rehearsals.of(&pod.template, version, cluster));
         let mut found: Vec<Arc<Victims>> = Vec::new();
         let mut harmless = false;
-        let may_help =
-            |id: &NodeId| diagnosis.rejection_of(*id).is_some_and(|why| why.code == Code::Unschedulable);
-        let nominated = nominated_node(unfit).filter(may_help);
+        let nominated = nominated_node(unfit).filter(|id| diagnosis.rejection_of(*id).is_some_and(may_help));
         for id in nominated.into_iter().chain(nodes.take(eligible).filter(|id| Some(*id) != nominated)) {
             let node = cluster.node(id);
             let outcome = match &mut known {
@@ -263,7 +261,6 @@ fn eligible_nodes<'a>(
     cluster: &'a Cluster,
     start: usize,
 ) -> (usize, Box<dyn Iterator<Item = NodeId> + 'a>) {
-    let may_help = |why: &Rejection| why.code == Code::Unschedulable;
     if diagnosis.pre_filter.as_ref().is_some_and(may_help) {
         let slots = Walk::new(cluster.slots(), start).all().map(|slot| NodeId(slot as u32));
         return (cluster.len(), Box::new(slots.filter(|id| cluster.node(*id).exists())));
@@ -271,6 +268,11 @@ fn eligible_nodes<'a>(
     let count = diagnosis.counts().filter(|(why, _)| may_help(why)).map(|(_, nodes)| nodes).sum();
     let nodes = diagnosis.nodes_refused_from(start).filter(move |(_, why)| may_help(why));
     (count, Box::new(nodes.map(|(node, _)| node)))
+}
+
+/// Whether deleting pods can resolve the rejection.
+fn may_help(why: &Rejection) -> bool {
+    why.code == Code::Unschedulable
 }
 
 /// Deletes the victims, and clears the nominations of lower-priority pods for the node.
