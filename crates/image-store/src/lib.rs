@@ -130,7 +130,7 @@ impl Default for Limits {
             layer_bytes: 128 << 30,
             layer_files: 2_000_000,
             archive_bytes: 512 << 30,
-            zstd_window_bytes: 512 << 20,
+            zstd_window_bytes: 4 * linux::memory::buffer_limit(128 << 20) as u64,
             stall_timeout: Duration::from_secs(60),
             retry_delay: Duration::from_millis(500),
         }
@@ -143,6 +143,8 @@ pub struct RootfsOptions {
     /// For image volumes.
     pub read_only: bool,
     pub user_namespace: Option<UserNamespace>,
+    /// The SELinux label of all files.
+    pub selinux_label: Option<linux::selinux::Label>,
 }
 
 /// The user namespace in which the files must have the image's owners.

@@ -26,6 +26,7 @@ pub mod preflight;
 pub mod problems;
 pub mod purge;
 pub mod resolve;
+pub mod selinux;
 pub mod service;
 pub mod settings;
 pub mod snapshots;

@@ -24,6 +24,8 @@ pub struct Config {
     /// The OCI runtime of each named handler.
     pub handlers: BTreeMap<String, PathBuf>,
     pub systemd_cgroup: bool,
+    /// What the SELinux labels of new pods are derived from. With `None`, they get none.
+    pub selinux_labels: Option<linux::selinux::ContainerLabels>,
     pub network: network::Config,
     /// Where CNI plugins find the pods' network namespaces: [`crate::NETNS_DIR`].
     pub netns_dir: PathBuf,

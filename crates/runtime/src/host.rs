@@ -21,7 +21,6 @@ pub struct Host {
     pub can_limit_swap: bool,
     pub has_hugetlb: bool,
     pub has_apparmor: bool,
-    pub enforces_selinux: bool,
     /// Linux 5.12, for recursively read-only and ID-mapped mounts.
     pub has_mount_setattr: bool,
     pub has_user_namespaces: bool,
@@ -62,7 +61,6 @@ impl Host {
                 && std::env::var_os("container").is_none()
                 // Root of a user namespace loads profiles only into an AppArmor namespace of its own, as LXD gives it.
                 && (!is_in_user_namespace || read("/sys/kernel/security/apparmor/.ns_stacked") == "yes"),
-            enforces_selinux: read("/sys/fs/selinux/enforce") == "1",
             has_mount_setattr: kernel[..] >= [5, 12][..],
             has_user_namespaces: !matches!(&*read("/proc/sys/user/max_user_namespaces"), "" | "0")
                 && own_ids::users().count() >= 2 * IDS_PER_POD,

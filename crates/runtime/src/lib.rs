@@ -26,6 +26,7 @@ mod node;
 mod records;
 mod runtime;
 mod sandbox;
+mod selinux;
 mod service;
 mod spec;
 mod stats;

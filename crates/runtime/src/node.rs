@@ -20,6 +20,7 @@ use crate::monitors::Monitors;
 use crate::network::Network;
 use crate::records::{self, Exit, Layout, Start};
 use crate::sandbox::{Sandbox, netns};
+use crate::selinux::Labeller;
 use crate::task::Task;
 use crate::{Config, files, lock};
 
@@ -35,6 +36,7 @@ pub struct Node {
     pub cgroups: Arc<Cgroups>,
     pub images: image_store::Store,
     pub network: Network,
+    pub labeller: Labeller,
     pub sandboxes: Index<Sandbox>,
     pub containers: Index<Container>,
     pub streams: crate::stream::Server,
@@ -107,6 +109,7 @@ impl Node {
         let node = Arc::new_cyclic(|this| Node {
             this: this.clone(),
             network: Network::new(config.network.clone()),
+            labeller: Labeller::new(config.selinux_labels.clone()),
             config,
             layout,
             host,

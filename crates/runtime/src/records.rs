@@ -97,6 +97,11 @@ pub struct SandboxRecord {
     pub program: String,
     #[prost(bool, tag = "6")]
     pub systemd_cgroup: bool,
+    /// The SELinux labels of its processes and its files. Empty if it has none.
+    #[prost(string, tag = "7")]
+    pub process_label: String,
+    #[prost(string, tag = "8")]
+    pub file_label: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -258,8 +263,13 @@ mod tests {
             handler: "h".into(),
             program: "/runc".into(),
             systemd_cgroup: true,
+            ..Default::default()
         };
-        check_record(sandbox, b"\x08\x01\x12\x05\x12\x03web\x18\x07\x22\x01h\x2a\x05/runc\x30\x01");
+        let golden = b"\x08\x01\x12\x05\x12\x03web\x18\x07\x22\x01h\x2a\x05/runc\x30\x01";
+        check_record(sandbox.clone(), golden);
+        // A reader that does not know these fields skips them.
+        let labelled = SandboxRecord { process_label: "p".into(), file_label: "f".into(), ..sandbox };
+        check_record(labelled, &[&golden[..], b"\x3a\x01p\x42\x01f"].concat());
         let container = ContainerRecord {
             status: v1::ContainerStatus { id: "c".into(), ..Default::default() },
             sandbox_id: "s".into(),

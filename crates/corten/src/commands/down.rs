@@ -76,6 +76,7 @@ pub fn take_down(which: &DataDirFlag, purge: &PurgeFlags, max_grace: Option<Dura
         println!("the cluster in {} has not been started", directory.root.display());
         return finish();
     };
+    machine::selinux::use_domain()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(supervisor::teardown::run(&directory, &settings, max_grace))?;
     // Taking and releasing the lock removes a lock file left by a crash.

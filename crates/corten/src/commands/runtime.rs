@@ -45,6 +45,9 @@ pub struct Flags {
     /// The runtime handler of pods without a RuntimeClass [default: crun, or else runc]
     #[arg(long, value_name = "NAME")]
     default_runtime: Option<String>,
+    /// Give the containers of new pods SELinux labels [default: true where SELinux is enabled]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    selinux: Option<bool>,
     /// Remove all pods and exit. Images stay
     #[arg(long)]
     cleanup: bool,
@@ -55,7 +58,8 @@ pub struct Flags {
 
 fn config(flags: &Flags) -> Result<runtime::Config> {
     let (runtime_handler, default_runtime) = (flags.runtime_handler.clone(), flags.default_runtime.clone());
-    let node = NodeOptions { runtime_handler, default_runtime, ..NodeOptions::default() };
+    let mut node = NodeOptions { runtime_handler, default_runtime, ..NodeOptions::default() };
+    node.k3s.selinux = flags.selinux;
     let handlers = handlers::find_for_builtin(&node)?;
     let requested = handlers::requested_default(&node, |name| handlers.contains_key(name))?;
     let default = requested.map_or(handlers::fastest(&handlers), |name| handlers.get(name));
@@ -72,6 +76,7 @@ fn config(flags: &Flags) -> Result<runtime::Config> {
         images,
         default_handler: default.context("neither crun nor runc is on PATH: install one of them")?.clone(),
         systemd_cgroup: flags.cgroup_driver.map_or_else(systemd::is_init, |it| it == CgroupDriver::Systemd),
+        selinux_labels: machine::selinux::container_labels(&node),
         network: runtime::network::Config {
             conf_dir: absolute(&flags.cni_conf_dir)?,
             bin_dirs: flags.cni_bin_dir.iter().map(absolute).collect::<Result<_>>()?,
@@ -94,6 +99,9 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let _claim = pid_file::claim(&flags.root.join("corten.pid"))?.map_err(|pid| {
         anyhow::anyhow!("process {pid} is already running the runtime in {}", flags.root.display())
     })?;
+    if let Some(problem) = machine::selinux::prepare() {
+        tracing::error!("{problem}");
+    }
     supervisor::runtime::lower_oom_score();
     executor::run(|tasks| async move {
         if flags.cleanup {

@@ -124,6 +124,9 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial:
     if let Some(warning) = machine::ip::node_ips::missing_family(settings.node_ips(), settings.ranges) {
         progress.report(&warning);
     }
+    if let Some(problem) = settings.runs_pods().then(machine::selinux::prepare).flatten() {
+        Problems::of(directory).report(&problem);
+    }
 
     let runtime = executor::runtime()?;
     let reported = CancellationToken::new();

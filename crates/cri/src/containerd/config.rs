@@ -56,6 +56,8 @@ pub struct Config {
     pub restrict_oom_score_adj: bool,
     /// Whether runc creates cgroups through systemd.
     pub systemd_cgroup: bool,
+    /// Whether containers get SELinux labels.
+    pub enable_selinux: bool,
     /// Concurrent layer downloads per image.
     pub max_concurrent_downloads: u32,
     /// The idle timeout of exec, attach and port-forward streams, as a Go duration.
@@ -106,6 +108,7 @@ impl Config {
             snapshotter: "overlayfs".into(),
             restrict_oom_score_adj: true,
             systemd_cgroup: false,
+            enable_selinux: false,
             max_concurrent_downloads: 3,
             stream_idle_timeout: "4h0m0s".into(),
             log_level: "info".into(),
@@ -186,6 +189,9 @@ impl Config {
         set(&cri, "disable_hugetlb_controller", false.into());
         // DRA drivers pass devices by CDI, which is off by default in containerd 1.7.
         set(&cri, "enable_cdi", true.into());
+        if self.enable_selinux {
+            set(&cri, "enable_selinux", true.into());
+        }
         set(&cri, "enable_unprivileged_ports", true.into());
         set(&cri, "enable_unprivileged_icmp", true.into());
         set(&cri, "disable_tcp_service", true.into());
@@ -288,6 +294,14 @@ mod tests {
         let config = Config { snapshotter: "btrfs".into(), ..Config::below(Path::new("/d")) };
         let disabled = read(&config, &["disabled_plugins"]).unwrap().to_string();
         assert!(!disabled.contains("btrfs") && disabled.contains("zfs"), "{disabled}");
+    }
+
+    #[test]
+    fn selinux_is_named_only_where_it_is_used() {
+        for (enable_selinux, expect) in [(true, Some(true.into())), (false, None)] {
+            let config = Config { enable_selinux, ..Config::below(Path::new("/d")) };
+            assert_eq!(read(&config, &["plugins", CRI, "enable_selinux"]), expect);
+        }
     }
 
     #[test]

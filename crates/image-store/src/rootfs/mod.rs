@@ -178,6 +178,9 @@ fn mount(store: &Store, key: &str, record: &RootfsRecord, options: &RootfsOption
     let layers = record.stack.visible();
     // An image without layers has nothing to overlay.
     if record.copied || layers.is_empty() {
+        if let Some(label) = &options.selinux_label {
+            linux::selinux::relabel(&upper, &label.to_string())?;
+        }
         if !record.read_only {
             return Ok(upper);
         }
@@ -197,7 +200,7 @@ fn mount(store: &Store, key: &str, record: &RootfsRecord, options: &RootfsOption
     }
     let mount_from = |parent: &Path| {
         let lowers: Vec<_> = layers.iter().map(|layer| parent.join(layer.hex()).join("fs")).collect();
-        overlay::mount(&home, lowers, record.read_only, store.snapshotter())
+        overlay::mount(&home, lowers, record.read_only, store.snapshotter(), options.selinux_label.as_ref())
     };
     let Some(namespace) = &options.user_namespace else {
         return mount_from(&layout.layers()).map(|()| merged);

@@ -3,6 +3,7 @@
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
+use linux::selinux::Label;
 use nix::mount::MsFlags;
 use rustix::fs::{CWD, FileType, Mode, OFlags, XattrFlags};
 
@@ -26,7 +27,16 @@ fn options(paths: &[String], read_only: bool) -> String {
 }
 
 /// Mounts `lowers`, which go from the top down, in the directory of a root file system.
-pub fn mount(home: &Path, mut lowers: Vec<PathBuf>, read_only: bool, snapshotter: Snapshotter) -> Result<()> {
+pub fn mount(
+    home: &Path,
+    mut lowers: Vec<PathBuf>,
+    read_only: bool,
+    snapshotter: Snapshotter,
+    label: Option<&Label>,
+) -> Result<()> {
+    // The layers are shared, and keep their own labels.
+    let context = label.map(|label| format!(",context=\"{label}\"")).unwrap_or_default();
+    let max_bytes = MAX_PATH_OPTIONS_BYTES.saturating_sub(context.len());
     let [upper, work, merged] = [UPPER, WORK, MERGED].map(|name| home.join(name));
     // After a volatile mount it has a mark that forbids the next one.
     files::remove(&work)?;
@@ -42,7 +52,7 @@ pub fn mount(home: &Path, mut lowers: Vec<PathBuf>, read_only: bool, snapshotter
     let by_name =
         lowers.iter().map(plain).collect::<Option<Vec<_>>>().map(|paths| options(&paths, read_only));
     let mut handles = Vec::new();
-    let options = match by_name.filter(|options| options.len() <= MAX_PATH_OPTIONS_BYTES) {
+    let options = match by_name.filter(|options| options.len() <= max_bytes) {
         Some(options) => options,
         // Real paths are preferred, because monitoring tools read them from the mount table.
         None => {
@@ -56,7 +66,7 @@ pub fn mount(home: &Path, mut lowers: Vec<PathBuf>, read_only: bool, snapshotter
             )
         }
     };
-    if options.len() > MAX_PATH_OPTIONS_BYTES {
+    if options.len() > max_bytes {
         return Err(Error::Limit("the image has too many layers for an overlay mount".into()));
     }
     let xattrs = if snapshotter == Snapshotter::UserOverlay { ",userxattr" } else { "" };
@@ -66,7 +76,7 @@ pub fn mount(home: &Path, mut lowers: Vec<PathBuf>, read_only: bool, snapshotter
             &merged,
             "overlay",
             flags,
-            &format!("{options},index=off{xattrs}{more}"),
+            &format!("{options}{context},index=off{xattrs}{more}"),
         )
     };
     if read_only {
@@ -88,7 +98,7 @@ pub fn probe_overlay(layout: &Layout, snapshotter: Snapshotter) -> Result<()> {
             .map_err(Error::io("creating a whiteout in", &layer))?;
         rustix::fs::setxattr(&layer, snapshotter.overlay_xattr(OPAQUE_XATTR), b"y", XattrFlags::empty())
             .map_err(Error::io("setting an extended attribute of", &layer))?;
-        mount(&home, vec![layer.clone()], false, snapshotter)?;
+        mount(&home, vec![layer.clone()], false, snapshotter, None)?;
         // The kernel falls back to a read-only mount if it cannot use the work directory.
         files::create_directory(&home.join(MERGED).join("written"), 0o700)
     };

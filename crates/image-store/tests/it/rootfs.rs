@@ -133,7 +133,7 @@ async fn a_user_namespace_gets_mapped_layers_or_else_a_copy() {
         let mapping = |host_id| vec![cri::v1::IdMapping { host_id, container_id: 0, length: 65536 }];
         let fd = Arc::new(File::open(fd).unwrap().into());
         let user_namespace = Some(UserNamespace { uids: mapping(100_000), gids: mapping(200_000), fd });
-        let options = RootfsOptions { user_namespace, read_only: false };
+        let options = RootfsOptions { user_namespace, ..RootfsOptions::default() };
         let root = store.mount_rootfs(key, &store.image("a").unwrap(), options).await.unwrap();
         fs::write(root.join("home/file"), "changed").unwrap();
         let owner = |path| fs::metadata(root.join(path)).map(|it| (it.uid(), it.gid())).unwrap();

@@ -146,13 +146,13 @@ fn an_add_on_that_the_user_depends_on_stays_and_the_built_in_one_is_disabled() {
 fn every_refused_key_is_reported_and_only_harmless_ones_are_left_out_unasked() {
     let sorted = |is_server: bool| {
         let (mut config, mut report) = (Config::default(), Report::default());
-        let pairs = "docker=true selinux=true rootless=false vpn-auth=secret log=/a typo=1 data-dir=/a disable=mine \
+        let pairs = "docker=true embedded-registry=true rootless=false vpn-auth=secret log=/a typo=1 data-dir=/a disable=mine \
             disable=traefik node-label=a";
         pairs
             .split(' ')
             .filter_map(|pair| pair.split_once('='))
             .for_each(|(key, value)| config.add(key, value));
-        settings::sort_out(&mut config, is_server, &["selinux".to_owned()], &mut report);
+        settings::sort_out(&mut config, is_server, &["embedded-registry".to_owned()], &mut report);
         assert!(!format!("{report:?}").contains("secret"));
         let kept = Vec::from_iter(
             config.items.iter().filter(|item| !item.is_left_out).map(|item| item.value.as_str()),

@@ -13,6 +13,7 @@ mod name_servers;
 mod network;
 mod pod_network;
 mod programs;
+mod selinux;
 mod stall;
 
 use api::core::v1::{Node, NodeCondition};
@@ -191,6 +192,7 @@ async fn examine_host(target: Target<'_>) -> Vec<Finding> {
         [
             kernel::examine(target.settings.map(Settings::pod_network)),
             Finding::problems_or_ok(cgroups::problems(), "cgroups", "all controllers are available"),
+            selinux::examine(target.settings),
             disk_of_node(target),
             network,
             pod_network::examine(target).await,

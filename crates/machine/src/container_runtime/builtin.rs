@@ -53,6 +53,7 @@ pub fn base_config(directory: &Directory, settings: &Settings) -> runtime::Confi
         default_handler: handlers::fastest(&handlers).cloned().unwrap_or("runc".into()),
         handlers,
         systemd_cgroup: crate::cgroups::uses_systemd(settings),
+        selinux_labels: crate::selinux::container_labels(&settings.node),
         network: runtime::network::Config {
             conf_dir,
             bin_dirs: preflight::CNI_DIRECTORIES.iter().map(PathBuf::from).collect(),

@@ -117,6 +117,7 @@ fn base(directory: &Directory, node: &NodeOptions) -> Config {
     let mut config = Config::below(&directory.containerd());
     config.sandbox_image = pause_image(node).to_owned();
     config.cni_conf_dir = directory.cni();
+    config.enable_selinux = crate::selinux::container_labels(node).is_some();
     if let Some(plugins) = preflight::cni_directory() {
         config.cni_bin_dir = plugins;
     }

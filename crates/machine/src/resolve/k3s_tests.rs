@@ -136,7 +136,7 @@ const KEYS: &[(&str, &str, Verdict)] = &[
     ("rootless", "true", Refused),
     ("secrets-encryption", "true", Works),
     ("secrets-encryption-provider", "aescbc", Accepted),
-    ("selinux", "true", Refused),
+    ("selinux", "true", Works),
     ("server", "https://192.0.2.1:6443", Works),
     ("service-cidr", "10.43.0.0/16", Works),
     ("service-node-port-range", "30000-32767", Works),

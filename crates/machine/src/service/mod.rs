@@ -166,7 +166,7 @@ fn output(program: &str, args: &[&str]) -> Result<std::process::Output> {
     Command::new(path).args(args).stdin(Stdio::null()).output().with_context(|| format!("running {program}"))
 }
 
-fn run(program: &str, args: &[&str]) -> Result<()> {
+pub(crate) fn run(program: &str, args: &[&str]) -> Result<()> {
     let output = output(program, args)?;
     if !output.status.success() {
         bail!("{program} {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim());

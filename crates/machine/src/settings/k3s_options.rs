@@ -26,6 +26,10 @@ pub struct K3sNodeOptions {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = boolean)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protect_kernel_defaults: Option<bool>,
+    /// Give the containers of new pods SELinux labels [default: true where SELinux is enabled]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = boolean)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selinux: Option<bool>,
 }
 
 impl K3sNodeOptions {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use cri::v1::{self, ContainerEventType, NamespaceMode};
 use image_store::{Image, RootfsOptions, UserNamespace};
 use linux::run_blocking;
+use linux::selinux::ContainerLabels;
 use tonic::Code;
 
 use super::{Container, volumes};
@@ -13,7 +14,7 @@ use crate::error::{Context as _, Error, Result};
 use crate::files;
 use crate::node::Node;
 use crate::records::{self, ContainerRecord};
-use crate::sandbox::{self, Sandbox};
+use crate::sandbox::Sandbox;
 use crate::spec::view::View;
 use crate::spec::{self, IdMappings, PidNamespace, signal};
 use crate::task::Task;
@@ -29,6 +30,7 @@ pub struct Draft {
     /// For each mount of `config`: its source, if it is an image volume.
     pub image_volumes: Vec<Option<PathBuf>>,
     pub supports_recursive_read_only: bool,
+    pub selinux: Option<ContainerLabels>,
     pid_namespace: PidNamespace,
 }
 
@@ -64,7 +66,8 @@ async fn prepare(
     config: v1::ContainerConfig,
 ) -> Result<ContainerRecord> {
     let security = spec::security_context(&config);
-    sandbox::check_selinux(security.selinux_options.as_ref(), node)?;
+    let selinux =
+        crate::selinux::for_container(sandbox.selinux.as_deref(), security.selinux_options.as_ref())?;
     if security.privileged && !sandbox.security_context().is_some_and(|pod| pod.privileged) {
         return Err(Error::invalid("no privileged container allowed in sandbox"));
     }
@@ -80,7 +83,8 @@ async fn prepare(
         gids: vec![ids.gids],
         fd: Arc::new(file.into()),
     });
-    let options = RootfsOptions { read_only: false, user_namespace };
+    let selinux_label = selinux.as_ref().map(|labels| labels.file.clone());
+    let options = RootfsOptions { read_only: false, user_namespace, selinux_label };
     let rootfs = node.images.mount_rootfs(id, &image, options.clone()).await?;
     let mut image_volumes = Vec::new();
     for (index, mount) in config.mounts.iter().enumerate() {
@@ -99,6 +103,7 @@ async fn prepare(
         rootfs,
         image_volumes,
         supports_recursive_read_only,
+        selinux,
         pid_namespace,
     };
     run_blocking(move || draft.write()).await
@@ -178,6 +183,7 @@ impl Draft {
             devices: spec::devices::find(&config.devices, security.privileged)?,
             seccomp: spec::seccomp::load(&security)?,
             apparmor: spec::apparmor::prepare(&security, &node.host)?,
+            selinux: self.selinux.as_ref(),
             cdi,
             user: user.clone(),
         })?)?;

@@ -13,8 +13,8 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use super::copy::copy_tree;
 use super::create::Draft;
 use crate::error::{Context as _, Error, Result};
-use crate::files;
 use crate::spec::mounts::{self, Mount};
+use crate::{files, selinux};
 
 /// The CRI's mounts, and where they leave room, the pod's files and the volumes that the image declares.
 pub fn prepare(draft: &Draft, read_only_rootfs: bool) -> Result<Vec<Mount>> {
@@ -22,6 +22,7 @@ pub fn prepare(draft: &Draft, read_only_rootfs: bool) -> Result<Vec<Mount>> {
     let propagates =
         requested.iter().any(|mount| mount.propagation() != MountPropagation::PropagationPrivate);
     let table = if propagates { linux::mount::list_mounts()? } else { Vec::new() };
+    let relabel = |source: &Path| selinux::relabel(source, draft.selinux.as_ref());
     let mut all = Vec::new();
     for (index, mount) in requested.iter().enumerate() {
         let source = match &draft.image_volumes[index] {
@@ -29,6 +30,9 @@ pub fn prepare(draft: &Draft, read_only_rootfs: bool) -> Result<Vec<Mount>> {
             None => {
                 let source = host_source(Path::new(&mount.host_path))?;
                 mounts::check_propagation(mount, &source, &table)?;
+                if mount.selinux_relabel {
+                    relabel(&source)?;
+                }
                 map_ids(draft, index, mount, source)?
             }
         };
@@ -39,12 +43,19 @@ pub fn prepare(draft: &Draft, read_only_rootfs: bool) -> Result<Vec<Mount>> {
         all.iter().all(|mount| mounts::clean(&mount.destination) != destination)
     };
     for mount in draft.sandbox.shared_mounts(read_only_rootfs) {
-        all.extend(is_free(&all, &mount).then_some(mount));
+        if is_free(&all, &mount) {
+            // With the node's IPC namespace, `/dev/shm` is the node's too.
+            if mount.source.starts_with(&draft.sandbox.dir) {
+                relabel(&mount.source)?;
+            }
+            all.push(mount);
+        }
     }
     for (index, path) in draft.image.config.volumes.iter().enumerate() {
         let mount = Mount::private_bind(path, draft.task.record_dir.join(format!("volumes/{index}")), false);
         if is_free(&all, &mount) {
             create_declared(draft, &mount).at("creating the image's volume", &mount.destination)?;
+            relabel(&mount.source)?;
             all.push(mount);
         }
     }

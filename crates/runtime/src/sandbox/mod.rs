@@ -21,6 +21,7 @@ use crate::error::{Context as _, Error, Result};
 use crate::handler::OciRuntime;
 use crate::node::{Node, Reservation};
 use crate::records::{self, Readiness, SandboxRecord};
+use crate::selinux::PodLabels;
 use crate::spec::cgroup::{self, CgroupName};
 use crate::spec::{self, IdMappings};
 use crate::task::Task;
@@ -30,6 +31,7 @@ pub struct Sandbox {
     pub id: String,
     pub record: SandboxRecord,
     pub namespaces: Namespaces,
+    pub selinux: Option<Arc<PodLabels>>,
     /// In the run directory.
     pub dir: PathBuf,
     pub pause: Arc<Task>,
@@ -58,12 +60,8 @@ fn security_context(config: &v1::PodSandboxConfig) -> Option<&v1::LinuxSandboxSe
     config.linux.as_ref()?.security_context.as_ref()
 }
 
-/// Refuses labels where they would be expected to confine a container.
-pub fn check_selinux(options: Option<&v1::SeLinuxOption>, node: &Node) -> Result<()> {
-    if node.host.enforces_selinux && options.is_some_and(|options| *options != v1::SeLinuxOption::default()) {
-        return Err(Error::invalid("SELinux options are not supported by this container runtime"));
-    }
-    Ok(())
+fn pod_uid(config: &v1::PodSandboxConfig) -> &str {
+    config.metadata.as_ref().map_or("", |metadata| &metadata.uid)
 }
 
 /// The OCI runtime enters the user namespace before it opens the container's root.
@@ -90,6 +88,11 @@ impl Sandbox {
                 has_ipc: options.is_none_or(|options| options.ipc() != NamespaceMode::Node),
                 id_mappings: IdMappings::parse(options)?,
             },
+            selinux: node.labeller.recover(
+                pod_uid(&record.config),
+                &record.process_label,
+                &record.file_label,
+            ),
             pause: Arc::new(Task {
                 id: id.to_owned(),
                 oci: OciRuntime::new(node, Path::new(&record.program), record.systemd_cgroup),
@@ -124,10 +127,8 @@ impl Sandbox {
     pub async fn run(node: Arc<Node>, request: v1::RunPodSandboxRequest) -> Result<String> {
         let config = request.config.filter(|config| config.metadata.is_some());
         let config = config.ok_or_else(|| Error::invalid("the sandbox config must include metadata"))?;
-        check_selinux(
-            security_context(&config).and_then(|security| security.selinux_options.as_ref()),
-            &node,
-        )?;
+        let options = security_context(&config).and_then(|security| security.selinux_options.as_ref());
+        let selinux = node.labeller.for_new_pod(pod_uid(&config), options)?;
         let program = node.program(&request.runtime_handler)?;
         let name = node.reserve(unique_name(&config))?;
         let record = SandboxRecord {
@@ -136,6 +137,8 @@ impl Sandbox {
             handler: request.runtime_handler,
             program: program.to_string_lossy().into_owned(),
             systemd_cgroup: node.config.systemd_cgroup,
+            process_label: selinux.as_ref().map(|pod| pod.labels.process.to_string()).unwrap_or_default(),
+            file_label: selinux.as_ref().map(|pod| pod.labels.file.to_string()).unwrap_or_default(),
         };
         let sandbox = Arc::new(Sandbox::new(&node, &crate::random_id(), record, Some(name))?);
         cgroup::check_parent(sandbox.cgroup_parent(), node.config.systemd_cgroup)?;

@@ -50,6 +50,8 @@ impl Sandbox {
         let ids = self.namespaces.id_mappings;
         let owner = ids.map(|ids| (ids.uids.host_id, ids.gids.host_id)).unzip();
         std::os::unix::fs::chown(&rootfs, owner.0, owner.1).at("changing the owner of", &rootfs)?;
+        let selinux = self.selinux.as_ref().map(|pod| &pod.labels);
+        crate::selinux::relabel(&rootfs, selinux)?;
 
         let in_proc = |names: &str| names.split(' ').map(|name| format!("/proc/{name}")).collect();
         let security = v1::LinuxContainerSecurityContext {
@@ -93,6 +95,7 @@ impl Sandbox {
             devices: Vec::new(),
             seccomp: Seccomp::Unconfined,
             apparmor: None,
+            selinux,
             cdi: Default::default(),
         })?;
         self.pause.write_spec(&spec)

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 
 use cri::v1;
 use image_store::ImageConfig;
+use linux::selinux::ContainerLabels;
 use serde_json::{Value, json};
 
 use self::cgroup::CgroupName;
@@ -105,6 +106,7 @@ pub struct Input<'a> {
     pub devices: Vec<Device>,
     pub seccomp: Seccomp,
     pub apparmor: Option<String>,
+    pub selinux: Option<&'a ContainerLabels>,
     pub cdi: cdi::Edits,
 }
 
@@ -143,6 +145,13 @@ pub fn build(input: Input<'_>) -> Result<Value> {
         "devices": devices,
         "namespaces": namespaces(pod, &input.pid_namespace, host.is_cgroup_v2 && !security.privileged),
     });
+    if let Some(labels) = input.selinux {
+        linux["mountLabel"] = labels.file.to_string().into();
+        // As with containerd, the policy chooses for a privileged container: `spc_t`.
+        if !security.privileged {
+            process["selinuxLabel"] = labels.process.to_string().into();
+        }
+    }
     // In a user namespace no rule can be set, and no device created: a container has only those that are bound.
     if !host.is_in_user_namespace() {
         linux["resources"]["devices"] = devices::cgroup_rules(&devices, security.privileged).into();

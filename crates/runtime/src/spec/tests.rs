@@ -42,6 +42,7 @@ fn spec_of(security: v1::LinuxContainerSecurityContext, change: impl FnOnce(&mut
         devices: Vec::new(),
         seccomp: Seccomp::Unconfined,
         apparmor: None,
+        selinux: None,
         cdi: cdi::Edits::default(),
     };
     change(&mut input);
@@ -72,6 +73,22 @@ fn privilege_lifts_the_restrictions() {
     assert_eq!(privileged["linux"]["resources"]["devices"], json!([{"allow": true, "access": "rwm"}]));
     assert_eq!(privileged["mounts"][4]["options"][3], "rw");
     assert_eq!(privileged["process"]["capabilities"]["effective"], json!(["CAP_CHOWN", "CAP_SYS_ADMIN"]));
+}
+
+#[test]
+fn a_privileged_container_has_only_the_label_of_its_files() {
+    use linux::selinux::ContainerLabels;
+    static LABELS: std::sync::LazyLock<Option<ContainerLabels>> =
+        std::sync::LazyLock::new(|| ContainerLabels::parse("process = u:r:c_t\nfile = u:o:f_t"));
+    for (labels, privileged, expected) in [
+        (LABELS.as_ref(), false, json!(["u:r:c_t", "u:o:f_t"])),
+        (LABELS.as_ref(), true, json!([null, "u:o:f_t"])),
+        (None, false, json!([null, null])),
+    ] {
+        let security = v1::LinuxContainerSecurityContext { privileged, ..Default::default() };
+        let spec = spec_of(security, |input| input.selinux = labels);
+        assert_eq!(json!([spec["process"]["selinuxLabel"], spec["linux"]["mountLabel"]]), expected);
+    }
 }
 
 #[test]

@@ -161,6 +161,7 @@ impl Fixture {
             default_handler: "runc".into(),
             handlers: [("second".to_owned(), "runc".into()), ("crun".to_owned(), "crun".into())].into(),
             systemd_cgroup: false,
+            selinux_labels: None,
             network: runtime::network::Config {
                 conf_dir: path("cni"),
                 bin_dirs: vec![path("cni")],

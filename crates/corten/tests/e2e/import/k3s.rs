@@ -15,7 +15,7 @@ const DESCRIBE: &str = "describe() { (cd $1; find . -printf '%p %y %U %m %T@ %l\
 const CHECKSUM: &str = "{ describe /var/lib/rancher; describe /etc/rancher; } | md5sum";
 
 /// As an editor on Windows saves it.
-const CONFIG: &str = "\u{feff}write-kubeconfig-mode: \"0644\"\r\nsecrets-encryption: true\r\nselinux: true\r\n\
+const CONFIG: &str = "\u{feff}write-kubeconfig-mode: \"0644\"\r\nsecrets-encryption: true\r\nnonroot-devices: true\r\n\
     kube-apiserver-arg:\r\n  - audit-policy-file=/var/lib/rancher/k3s/server/audit.yaml\r\n\
     \x20 - audit-log-path=/var/lib/rancher/k3s/server/logs/audit.log";
 
@@ -102,8 +102,11 @@ fn a_k3s_server_and_its_agent_are_imported_whole() {
         until grep -q k3s /proc/$!/comm; do sleep 0.1; done
         corten import k3s || echo refused; echo > hold; wait";
     server.sh(running).ok().has(&["k3s-killall.sh", "refused"]);
-    server.sh("corten import k3s").fails().has(&["selinux is not supported", "--without selinux"]);
-    let import = "corten import k3s --without selinux";
+    server
+        .sh("corten import k3s")
+        .fails()
+        .has(&["nonroot-devices is not supported", "--without nonroot-devices"]);
+    let import = "corten import k3s --without nonroot-devices";
     let damaged =
         format!("head -c 50000 /var/lib/rancher/k3s/server/db/state.db > cut.db; {import} --snapshot cut.db");
     server.sh(&damaged).fails().has(&["cut.db", "malformed"]);
@@ -188,7 +191,7 @@ fn a_k3s_with_embedded_etcd_gets_its_servers_back_and_replaces_its_ca() {
     sh(&first, stop).ok();
 
     step("a disk that fills up loses nothing");
-    let import = "corten import k3s --without selinux";
+    let import = "corten import k3s --without nonroot-devices";
     first.sh(&format!("{import} --dry-run --snapshot snapshot.db")).ok().has(&["objects from snapshot.db"]);
     first.sh("mkdir /var/lib/small; mount -t tmpfs -o size=1m,nr_inodes=5 tmpfs /var/lib/small").ok();
     let small = format!("{import} --default-local-storage-path /var/lib/small/volumes");

@@ -1,0 +1,95 @@
+//! Prepares a machine with SELinux: installs Corten's policy module, and starts programs in its domain.
+//!
+//! The runtime labels the containers. Without SELinux, nothing here has an effect.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use linux::selinux::{self, ContainerLabels};
+
+use crate::problems::Problem;
+use crate::service::run;
+use crate::settings::config_file::DEFAULT_DATA_DIR;
+use crate::settings::options::NodeOptions;
+
+const MODULE: &str = include_str!("corten.cil");
+/// Valid once this version of [`MODULE`], or a later one, is loaded.
+const MODULE_MARK: &str = "system_u:object_r:corten_module_1_t:s0";
+/// Only the reference policy needs it, and gets it.
+const DOMAIN: &str = "system_u:system_r:corten_t:s0";
+/// What [`MODULE`] leaves without a file context in the data directory.
+const LABELLED_BY_CORTEN: [&str; 4] = ["volumes", "kubelet", "containerd", "corten.runtime"];
+
+/// Whether the settings leave containers their labels.
+pub fn is_requested(node: &NodeOptions) -> bool {
+    node.k3s.selinux != Some(false)
+}
+
+/// The policy's labels, if this node's containers get them.
+pub fn container_labels(node: &NodeOptions) -> Option<ContainerLabels> {
+    selinux::container_labels().filter(|_| is_requested(node))
+}
+
+/// For the start of a node, before it has the threads that start programs.
+pub fn prepare() -> Option<Problem> {
+    let is_missing = selinux::container_labels().is_some() && !selinux::is_valid(MODULE_MARK);
+    let installed = if is_missing { install_module() } else { Ok(()) };
+    let error = installed.and(use_domain()).err()?;
+    let remedy =
+        "install policycoreutils, look for a denial with `ausearch -m avc -ts recent`, and restart Corten";
+    Some(Problem::error("SELinux policy module", format!("containers may not start: {error:#}"), remedy))
+}
+
+/// Runs later programs of this thread, and of the threads that it starts, in Corten's domain. The policy would
+/// otherwise move runc, crun, containerd and nft into domains that cannot do their work for a pod.
+pub fn use_domain() -> Result<()> {
+    if selinux::is_enabled() && selinux::is_valid(DOMAIN) {
+        selinux::set_exec_label(DOMAIN)?;
+    }
+    Ok(())
+}
+
+/// containerd labels a container's root when it mounts it, but its snapshotter `native` only binds a directory. So
+/// these directories get the label that all containers may use, as under k3s's policy.
+pub fn label_native_snapshots(config: &cri::containerd::Config) -> Result<()> {
+    let is_needed = config.enable_selinux && config.snapshotter == "native";
+    let Some(labels) = is_needed.then(selinux::container_labels).flatten() else { return Ok(()) };
+    let folder = config.root.join("io.containerd.snapshotter.v1.native/snapshots");
+    let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder);
+    created.with_context(|| format!("creating {}", folder.display()))?;
+    Ok(selinux::relabel_once(&folder, &labels.file.to_string())?)
+}
+
+fn install_module() -> Result<()> {
+    tracing::info!("installing the SELinux policy module corten");
+    // semodule is confined. It may read here, and names the module after its file.
+    let folder = tempfile::tempdir_in(selinux::CONFIGURATION).context(selinux::CONFIGURATION)?;
+    let file = folder.path().join("corten.cil");
+    std::fs::write(&file, MODULE).with_context(|| format!("writing {}", file.display()))?;
+    // The priority of packages' modules. An administrator's own, at 400, takes precedence.
+    run("semodule", &["--priority", "200", "--install", &file.to_string_lossy()])?;
+
+    // What is created from now on gets its label from the module's transitions.
+    let excluded = LABELLED_BY_CORTEN.map(|name| format!("{DEFAULT_DATA_DIR}/{name}"));
+    let existing = excluded.iter().filter(|path| Path::new(path).exists());
+    let mut arguments = Vec::from_iter(existing.flat_map(|path| ["-e", path.as_str()]));
+    arguments.extend(["-i", "-R", DEFAULT_DATA_DIR, "/var/log/pods", "/var/log/containers"]);
+    run("restorecon", &arguments)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_module_has_what_is_looked_for() {
+        let type_of = |label| selinux::Label::parse(label).unwrap().kind;
+        let newest = MODULE.lines().rfind(|line| line.starts_with("(type corten_module_"));
+        assert_eq!(newest, Some(&*format!("(type {})", type_of(MODULE_MARK))));
+        assert!(MODULE.contains(&format!("(type {})", type_of(DOMAIN))));
+        assert!(MODULE.contains(&format!("(type {})", kubelet::SHARED_VOLUME_TYPE)));
+        let names = LABELLED_BY_CORTEN.join("|").replace('.', "\\.");
+        assert!(MODULE.contains(&format!("\"{DEFAULT_DATA_DIR}/({names})/.+\" any ()")));
+    }
+}
