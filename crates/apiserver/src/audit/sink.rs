@@ -72,7 +72,9 @@ pub struct Sink {
     pub(super) name: &'static str,
     mode: Mode,
     queue: mpsc::Sender<Entry>,
-    /// What is left of [`OVERFLOW`].
+    /// [`OVERFLOW`], or less on a small machine.
+    max_overflow: usize,
+    /// What is left of that.
     overflow: Arc<Semaphore>,
     pub(super) lost: Arc<AtomicU64>,
 }
@@ -81,8 +83,9 @@ impl Sink {
     /// Creates a sink and the receiver of its events. `room` is the queue capacity.
     pub fn new(name: &'static str, mode: Mode, room: usize) -> (Sink, mpsc::Receiver<Entry>) {
         let (queue, entries) = mpsc::channel(room.max(1));
-        let overflow = Arc::new(Semaphore::new(OVERFLOW));
-        (Sink { name, mode, queue, overflow, lost: Arc::default() }, entries)
+        let max_overflow = linux::memory::buffer_limit(OVERFLOW);
+        let overflow = Arc::new(Semaphore::new(max_overflow));
+        (Sink { name, mode, queue, max_overflow, overflow, lost: Arc::default() }, entries)
     }
 
     fn entry(&self, event: Bytes, kept: Option<oneshot::Sender<bool>>) -> Entry {
@@ -104,8 +107,11 @@ impl Sink {
         let entry = self.entry(event, Some(sender));
         // An event that waited here would be lost if the client disconnects. But half of the overflow is
         // reserved for final events, which cannot wait.
-        let left =
-            if self.overflow.available_permits() > OVERFLOW / 2 { self.offer(entry) } else { Some(entry) };
+        let left = if self.overflow.available_permits() > self.max_overflow / 2 {
+            self.offer(entry)
+        } else {
+            Some(entry)
+        };
         if let Some(entry) = left {
             let _ = self.queue.send(entry).await;
         }
@@ -115,7 +121,7 @@ impl Sink {
     /// Waits until all earlier events are written or lost. Only for shutdown, because it blocks later events.
     pub(super) async fn flush(&self) {
         // Do not overtake overflowing events.
-        drop(self.overflow.acquire_many(OVERFLOW as u32).await);
+        drop(self.overflow.acquire_many(self.max_overflow as u32).await);
         let (sender, done) = oneshot::channel();
         if self.queue.send(Entry { event: Bytes::new(), kept: Some(sender), loss: Loss(None) }).await.is_ok()
         {
@@ -164,7 +170,7 @@ mod tests {
     #[tokio::test]
     async fn what_waits_for_a_backend_that_is_stuck_has_a_limit() {
         let (sink, mut entries) = Sink::new("log", Mode::Blocking, 1);
-        let event = Bytes::from(vec![b' '; OVERFLOW / 100 - EVENT_OVERHEAD]);
+        let event = Bytes::from(vec![b' '; sink.max_overflow / 100 - EVENT_OVERHEAD]);
         // One event fits in the queue and a hundred in the overflow. In the second round the space is free
         // again.
         for lost in [9, 18] {
@@ -180,7 +186,7 @@ mod tests {
     #[tokio::test]
     async fn requests_that_wait_leave_room_for_last_events() {
         let (sink, _stuck) = Sink::new("log", Mode::Blocking, 1);
-        let event = Bytes::from(vec![b' '; OVERFLOW / 10 - EVENT_OVERHEAD]);
+        let event = Bytes::from(vec![b' '; sink.max_overflow / 10 - EVENT_OVERHEAD]);
         let mut waiting = futures::future::join_all((0..20).map(|_| sink.keep(event.clone())));
         assert!(futures::poll!(&mut waiting).is_pending());
         sink.send(event.clone(), None);

@@ -109,9 +109,15 @@ pub fn front_proxy(ca: &str) -> Result<request_header::Verifier> {
     request_header::Verifier::new(names, allowed, ca.as_bytes()).context("reading the front proxy CA")
 }
 
+/// Upstream's 200 from 800 MiB of memory on, and one for each 4 MiB below that.
+fn mutating_seats(memory: u64) -> u64 {
+    (memory >> 22).clamp(50, 200)
+}
+
 impl Arguments {
     pub fn parse(options: &Options) -> Result<Arguments> {
         let own_issuer = format!("https://kubernetes.default.svc.{}", options.cluster_domain);
+        let seats = mutating_seats(linux::sysinfo::memory().map_or(u64::MAX, |memory| memory.total));
         let mut presets = vec![
             Preset::new("advertise-address", options.advertise_address),
             Preset::new("allow-privileged", true),
@@ -119,6 +125,8 @@ impl Arguments {
             Preset::new("enable-aggregator-routing", true),
             Preset::new("enable-bootstrap-token-auth", true),
             Preset::new("encryption-provider-config-automatic-reload", true),
+            Preset::new("max-mutating-requests-inflight", seats),
+            Preset::new("max-requests-inflight", 2 * seats),
             // The flag rejects 0, and is only used to build URLs.
             Preset::new("secure-port", options.secure_port.max(1)),
             Preset::new("service-account-issuer", &own_issuer),

@@ -62,7 +62,8 @@ impl EtcdFlags {
         let client =
             client::Config { endpoints: self.etcd_servers.clone(), tls, ..client::Config::default() };
         let remote_prefix = self.etcd_prefix.clone();
-        Some(mirror::Config { client, prefix: "/registry".into(), remote_prefix, memory: MEMORY })
+        let memory = linux::memory::buffer_limit(MEMORY);
+        Some(mirror::Config { client, prefix: "/registry".into(), remote_prefix, memory })
     }
 }
 

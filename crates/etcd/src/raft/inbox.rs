@@ -1,6 +1,6 @@
 //! The inbox for messages from other members.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use raft::eraftpb::MessageType;
@@ -11,7 +11,7 @@ use crate::store::StoreInner;
 use crate::sync::Mutex;
 
 /// The maximum bytes of unprocessed messages. Further messages are dropped, which Raft tolerates.
-const MAX_INBOX_BYTES: usize = 64 << 20;
+static MAX_INBOX_BYTES: LazyLock<usize> = LazyLock::new(|| linux::memory::buffer_limit(64 << 20));
 
 pub(super) enum InboxItem {
     Message(u64, Message),
@@ -40,7 +40,8 @@ impl Mailbox {
     fn push(&self, arrived: InboxItem, bytes: usize) {
         let can_wait = self.can_wait(&arrived);
         let mut inbox = self.inbox.lock();
-        if inbox.bytes + bytes <= MAX_INBOX_BYTES {
+        // On a small machine, one message can be larger than the limit.
+        if inbox.bytes == 0 || inbox.bytes + bytes <= *MAX_INBOX_BYTES {
             inbox.bytes += bytes;
             inbox.arrived.push(arrived);
         }

@@ -1,6 +1,7 @@
 //! The recent part of the Raft log, kept in memory for members that lag slightly.
 
 use std::collections::VecDeque;
+use std::sync::LazyLock;
 
 use raft::eraftpb::{Entry, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
@@ -13,7 +14,8 @@ use crate::snapshot::LogEnd;
 const RETAINED_BYTES: usize = 8 << 20;
 /// The bytes to keep of entries that some member still lacks. A member that is further behind gets a
 /// snapshot.
-const RETAINED_BYTES_FOR_LAGGING: usize = 128 << 20;
+static RETAINED_BYTES_FOR_LAGGING: LazyLock<usize> =
+    LazyLock::new(|| linux::memory::buffer_limit(128 << 20).max(RETAINED_BYTES));
 
 pub(super) struct Tail {
     /// The state as of the last applied entry.
@@ -71,7 +73,7 @@ impl Tail {
         while let Some(first) = self.entries.front()
             && first.entry.index <= self.standing.index
             && self.bytes
-                > if first.entry.index <= needed { RETAINED_BYTES } else { RETAINED_BYTES_FOR_LAGGING }
+                > if first.entry.index <= needed { RETAINED_BYTES } else { *RETAINED_BYTES_FOR_LAGGING }
         {
             self.bytes -= size(first);
             self.before = (first.entry.index, first.entry.term);
