@@ -19,6 +19,7 @@ pub mod encryption_keys;
 pub mod ip;
 pub mod kubeconfigs;
 pub mod kubelet_root;
+pub mod memory;
 pub mod node_address;
 pub mod node_settings;
 pub mod pod_logs;

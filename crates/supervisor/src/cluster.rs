@@ -1,6 +1,7 @@
 //! Starts the parts that [`roles`] lists for this machine, and stops them in order.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use client::Client;
@@ -19,6 +20,8 @@ use crate::node_link::NodeLink;
 use crate::progress::Progress;
 use crate::roles::{self, Part};
 use crate::{edge, network, network_status, node, node_metadata, node_ready, runtime, server, store};
+
+const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 /// A running cluster. [`Cluster::run`] waits for shutdown, and stops its parts in order.
 pub struct Cluster<'a> {
@@ -68,6 +71,9 @@ pub async fn start<'a>(
 ) -> Result<Cluster<'a>> {
     if settings.runs_pods() {
         machine::cgroups::prepare(settings)?;
+    }
+    if let Err(error) = machine::memory::protect_service(settings).await {
+        tracing::warn!("protecting the service's memory from reclaim: {error:#}");
     }
     let startup = Startup {
         directory,
@@ -325,6 +331,10 @@ impl Cluster<'_> {
                 return if error.is::<store::Stopped>() { Ok(()) } else { Err(error) };
             }
         };
+        // Much of the program runs only at the start, and its controllers take a moment to settle.
+        if tokio::time::timeout(SETTLING_TIME, self.tasks.shutdown().cancelled()).await.is_err() {
+            linux::memory::release_program_pages();
+        }
         self.tasks.shutdown().cancelled().await;
         parts.stop().await;
         Ok(self.tasks.result()?)

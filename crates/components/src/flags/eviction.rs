@@ -14,9 +14,9 @@ use super::duration;
 #[serde(rename_all = "camelCase")]
 pub struct EvictionFlags {
     /// Evict pods immediately below these thresholds; 0% disables one. Omitted signals keep their threshold
-    /// under `up` and `join`, and have none under `kubelet` [default: memory.available<100Mi, and on
+    /// under `up` and `join`, and have none under `kubelet` [default: memory by the machine's size, and on
     /// each disk 500Mi or 10% of the space and 10000 or 5% of the inodes, whichever is less; `kubelet`
-    /// has nodefs.available<10%, imagefs.available<15% and 5% of the inodes]
+    /// has memory.available<100Mi, nodefs.available<10%, imagefs.available<15% and 5% of the inodes]
     #[arg(long, value_name = "THRESHOLDS")]
     eviction_hard: Option<String>,
     /// Evict pods after a grace period below these thresholds: memory.available<500Mi

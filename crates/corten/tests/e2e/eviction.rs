@@ -45,3 +45,32 @@ fn the_pod_that_takes_the_process_ids_is_evicted() {
     c.until_field("default", &node, pressure, "False");
     c.field("default", "pod/modest", "{.status.phase}").ok().has(&["Running"]);
 }
+
+#[test]
+fn a_pod_that_grows_is_evicted_and_one_that_fills_the_page_cache_is_not() {
+    const LEFT_FOR_PODS: u64 = 160 << 20;
+    let Some(c) = Cluster::prepare(&[]) else { return };
+    let total = linux::sysinfo::memory().expect("the memory").total;
+
+    step("by default, more is kept from the pods than upstream's threshold");
+    c.up_with(&[]).ok();
+    let allocatable = c.words("default", "nodes", "{.items[*].status.allocatable.memory}").concat();
+    let allocatable = apimachinery::quantity::Quantity::parse(&allocatable).expect("a quantity").value();
+    assert!(allocatable < (total - (100 << 20)) as i64, "{allocatable} of {total}");
+
+    step("the cache fills the limit of all pods");
+    c.corten(&["down"], &[]).ok();
+    let reserved = format!("--system-reserved=memory={}", total - LEFT_FOR_PODS);
+    c.up_with(&[&reserved, "--eviction-hard=memory.available<80Mi"]).ok();
+    c.apply(&pod(
+        "reader",
+        "head -c 120000000 /dev/zero >/file; while sync; do cat /file >/dev/null; sleep 1; done",
+    ));
+    c.until_field("default", "pod/reader", "{.status.phase}", "Running");
+
+    step("only the pod that grows goes");
+    c.apply(&pod("greedy", "while :; do head -c 2000000 /dev/zero; sleep 0.2; done | tail"));
+    c.until_field("default", "pod/greedy", "{.status.reason}", "Evicted");
+    c.field("default", "pod/greedy", "{.status.message}").ok().has(&["low on resource: memory"]);
+    c.field("default", "pod/reader", "{.status.phase}").ok().has(&["Running"]);
+}

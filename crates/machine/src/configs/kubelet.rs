@@ -28,6 +28,7 @@ pub fn config(directory: &Directory, settings: &Settings, endpoint: &str) -> Res
     let mut config = requested(directory, settings, &mut warnings)?;
     warnings.iter().for_each(|warning| Problems::of(directory).report(warning));
     config.container_runtime_endpoint = endpoint.to_owned();
+    crate::memory::reserve(&mut config, settings)?;
     config.external_ips = settings.node.node_external_ip.into_iter().flat_map(NodeIps::iter).collect();
     // With any other label the Node could not register; `node_metadata` sets those.
     config.node_labels.retain(|label, _| is_allowed_for_kubelet(label));
@@ -140,6 +141,8 @@ fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
     }
     config.port = settings.kubelet_port;
     config.healthz = None;
+    // The Lease is the heartbeat. A status without news would only make every server write to its disk.
+    config.node_status_report_frequency = std::time::Duration::from_hours(1);
     config.tls_cert_file = directory.pki().join("kubelet.crt");
     config.tls_private_key_file = directory.pki().join("kubelet.key");
     config.client_ca_file = Some(directory.authority());
@@ -161,6 +164,7 @@ fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
         (Signal::ImageBytes, bytes),
         (Signal::ImageInodes, inodes),
     ]);
+    crate::memory::set_threshold(&mut config);
     // An unrelated download that fills the disk is no reason to evict every pod in turn.
     config.eviction.only_if_it_helps = true;
     config

@@ -109,6 +109,7 @@ impl Service {
         match self.manager {
             Manager::Systemd => {
                 run("systemctl", &["disable", UNIT])?;
+                units::remove_memory_protection();
                 // It is an error for a unit that has not failed and is no longer loaded.
                 let _ = run("systemctl", &["reset-failed", UNIT]);
             }

@@ -1,10 +1,14 @@
 //! Finds the systemd unit that runs a process. It may be one that the user wrote, under any name.
 
 use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-use super::{Manager, output, run};
+use super::{Manager, UNIT, output, run};
+
+/// Where systemd keeps the properties that were set until the next boot.
+const RUNTIME_PROPERTIES: &str = "/run/systemd/system.control";
 
 /// The system service in the text of `/proc/PID/cgroup`.
 fn service_in(cgroups: &str) -> Option<&str> {
@@ -46,6 +50,19 @@ pub fn machine_is_stopping() -> bool {
     Manager::detect() == Some(Manager::Systemd)
         && output("systemctl", &["is-system-running"])
             .is_ok_and(|result| result.stdout.trim_ascii() == b"stopping")
+}
+
+/// Removes the `MemoryMin` that the service has set for itself and its slice. systemd must be reloaded afterwards.
+pub(super) fn remove_memory_protection() {
+    let file = |unit: &str| PathBuf::from(format!("{RUNTIME_PROPERTIES}/{unit}.d/50-MemoryMin.conf"));
+    let last_line = |file: &Path| std::fs::read_to_string(file).ok()?.lines().next_back().map(str::to_owned);
+    let Some(own) = last_line(&file(UNIT)) else { return };
+    // Another amount is not ours. A file that stays is gone at the next boot.
+    for file in [UNIT, "system.slice"].map(file).iter().filter(|file| last_line(file).as_ref() == Some(&own))
+    {
+        let _ = std::fs::remove_file(file);
+        let _ = file.parent().map(std::fs::remove_dir);
+    }
 }
 
 #[cfg(test)]

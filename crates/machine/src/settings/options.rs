@@ -103,7 +103,8 @@ pub struct NodeOptions {
     #[arg(long, value_name = "N")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_pods: Option<u32>,
-    /// Resources reserved for the system, which pods cannot use: cpu=500m,memory=500Mi
+    /// Resources reserved for the system, which pods cannot use: cpu=500m,memory=500Mi [default: memory
+    /// and ephemeral-storage by the machine's size]
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub system_reserved: Vec<String>,

@@ -11,6 +11,7 @@ pub fn run(monitor: i32, handover: &Handover) -> Result<()> {
     let _ = nix::sys::prctl::set_name(c"corten-reaper");
     // Connections to the socket must fail when the monitor is gone.
     nix::unistd::dup2_stdin(crate::dev_null::open()?).context("closing the socket")?;
+    linux::memory::release_program_pages();
     let mut has_monitor = true;
     // The exit code is saved before the process is reaped, so a successor that sees it gone finds the code.
     while let Some((pid, code)) = linux::process::peek_exit()? {

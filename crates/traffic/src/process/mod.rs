@@ -96,6 +96,7 @@ fn start(run_directory: &Path, data_directory: &Path) -> Result<(), Error> {
         // They are read once, and that must be now.
         tls::system_roots();
         sandbox::enter().map_err(Error::Sandbox)?;
+        linux::memory::release_program_pages();
 
         let (tasks, access_log) = (Tasks::new(CancellationToken::new()), Arc::<PendingLines>::default());
         let services = RefCell::new(Services::new(resources, access_log.clone(), &tasks));
