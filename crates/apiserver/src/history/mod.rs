@@ -91,7 +91,7 @@ impl History {
         let (mut sealed, mut reseal_at) = (None, Instant::now());
         let record = async {
             loop {
-                let revision = self.storage.store().revision();
+                let revision = self.storage.store().logged_revision();
                 let mut result = self.catch_up().await;
                 if Instant::now() >= checkpoint_at {
                     checkpoint_at = Instant::now() + CHECKPOINT_INTERVAL;
@@ -111,7 +111,7 @@ impl History {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     continue;
                 };
-                let commit = self.storage.store().wait_for(revision + 1);
+                let commit = self.storage.store().wait_for_logged(revision);
                 if let Ok(Err(_stopped)) = tokio::time::timeout_at(checkpoint_at, commit).await {
                     return;
                 }

@@ -19,6 +19,8 @@ pub struct Recorder {
     stream: WatchStream,
     /// Every event through this revision has been read.
     position: i64,
+    /// The revision of the last record.
+    recorded: i64,
     /// The last checkpoint in the files.
     written: Position,
     buffers: Buffers,
@@ -34,8 +36,9 @@ struct Buffers {
 impl Recorder {
     /// Resumes after the last record. A new history begins now.
     pub fn open(config: &Config, storage: &Storage, now: Timestamp) -> Result<Self, Error> {
-        let revision = storage.store().revision();
-        let (mut log, last) = Log::open(config, storage.store().status().cluster_id, revision)?;
+        let store = storage.store();
+        let (mut log, last) = Log::open(config, store.status().cluster_id, store.revision())?;
+        let revision = store.logged_revision();
         log.expire(now.as_millisecond(), 0)?;
         let position = last.map_or(revision, |last| last.revision);
         let mut recorder = Self {
@@ -43,6 +46,7 @@ impl Recorder {
             log,
             stream: watch(storage, position),
             position,
+            recorded: position,
             written: last.unwrap_or(Position { revision: revision - 1, time: now.as_millisecond() }),
             buffers: Buffers::default(),
         };
@@ -74,6 +78,11 @@ impl Recorder {
                 Some(Err(etcd::Error::Compacted { compact_revision })) => {
                     self.position = compact_revision.max(self.position + 1);
                     self.stream = watch(&self.storage, self.position);
+                    // Otherwise the store has only lost renewals of Leases, which are not recorded.
+                    if compact_revision > self.storage.store().compact_revision() {
+                        continue;
+                    }
+                    self.recorded = self.position;
                     let gap = Record::marker(Kind::Gap, self.position, now.as_millisecond());
                     Record { previous: self.written.time, ..gap }.write(&mut self.buffers.frames);
                     tracing::warn!("the history has a gap: the store has compacted changes that it lacks");
@@ -94,11 +103,19 @@ impl Recorder {
 
     /// Without a checkpoint, a restart could not tell a quiet time from a gap.
     pub fn checkpoint(&mut self, now: Timestamp) -> Result<(), Error> {
-        if self.position > self.written.revision {
+        if self.position_to_save() > self.written.revision {
             self.flush(now)?;
         }
         self.buffers = Buffers::default();
         Ok(self.log.expire(now.as_millisecond(), 0)?)
+    }
+
+    /// Renewals that the store has not logged do not move it, so they cause no write here either.
+    fn position_to_save(&self) -> i64 {
+        self.position
+            .min(self.storage.store().logged_revision())
+            .max(self.recorded)
+            .max(self.written.revision)
     }
 
     fn add(&mut self, event: &Event, now: Timestamp) {
@@ -132,15 +149,17 @@ impl Recorder {
             payload: sealed.as_deref().unwrap_or(payload),
         };
         record.write(frames);
+        self.recorded = record.revision;
     }
 
     /// Writes the buffered records and a checkpoint.
     fn flush(&mut self, now: Timestamp) -> Result<(), Error> {
-        let (time, frames) = (now.as_millisecond(), &mut self.buffers.frames);
-        Record::marker(Kind::Checkpoint, self.position, time).write(frames);
+        let (revision, time, frames) =
+            (self.position_to_save(), now.as_millisecond(), &mut self.buffers.frames);
+        Record::marker(Kind::Checkpoint, revision, time).write(frames);
         self.log.append(frames, self.written.revision + 1, time)?;
         frames.clear();
-        self.written = Position { revision: self.position, time };
+        self.written = Position { revision, time };
         Ok(())
     }
 }

@@ -40,11 +40,16 @@ struct Fixture {
     server: Option<Arc<ApiServer>>,
 }
 
-#[allow(clippy::disallowed_methods, reason = "a test gives the writer its thread")]
 fn new_store(cluster_id: u64) -> etcd::Store {
-    let config = etcd::Config { cluster_id, ..etcd::Config::default() };
-    let (store, writer) = etcd::Store::open(config, Arc::new(SimDisk::new())).unwrap();
-    std::thread::spawn(move || writer.run(|| Duration::ZERO));
+    open_store(etcd::Config { cluster_id, ..etcd::Config::default() }, Arc::new(SimDisk::new()))
+}
+
+/// Its clock runs fast, so that it is never busy.
+#[allow(clippy::disallowed_methods, reason = "a test gives the writer its thread")]
+fn open_store(config: etcd::Config, disk: Arc<SimDisk>) -> etcd::Store {
+    let (store, writer) = etcd::Store::open(config, disk).unwrap();
+    let (start, speed) = (std::time::Instant::now(), if store.defers_renewals() { 100_000 } else { 0 });
+    std::thread::spawn(move || writer.run(move || start.elapsed() * speed));
     store
 }
 
@@ -396,6 +401,43 @@ async fn a_torn_tail_and_a_full_disk_lose_nothing_until_a_compaction() {
     let page = fixture.query("").await;
     assert_eq!(column(&page, "name"), ["later", "full", "torn"]);
     assert!(page["warnings"].to_string().contains("are missing: nothing was recording"), "{page}");
+}
+
+#[tokio::test]
+async fn renewals_cause_no_write_and_a_crash_that_loses_them_leaves_no_gap() {
+    let config = etcd::Config { cluster_id: 1, ..etcd::Config::default() }.deferring_renewals(true);
+    let (store_disk, mut fixture) = (Arc::new(SimDisk::new()), Fixture::new().await);
+    (fixture.store, fixture.disk) =
+        (open_store(config.clone(), store_disk.clone()), Arc::new(SimDisk::new()));
+    fixture.restart();
+    fixture.post("/api/v1/namespaces", json!({"metadata": {"name": "a"}})).await;
+    fixture.history().catch_up().await.unwrap();
+    fixture.create_map("before").await;
+    fixture
+        .post("/apis/coordination.k8s.io/v1/namespaces/a/leases", json!({"metadata": {"name": "x"}}))
+        .await;
+    let mut sizes = std::collections::BTreeSet::new();
+    for _ in 0..20 {
+        let lease = fixture.store.get(b"/registry/leases/a/x").unwrap();
+        fixture
+            .store
+            .renew(lease.key.clone(), lease.value.clone(), lease.mod_revision)
+            .await
+            .unwrap()
+            .unwrap();
+        fixture.history().finish().await.unwrap();
+        sizes.insert(fixture.files().concat().len());
+    }
+    // The store logs the first renewal, with a reservation for the others.
+    assert_eq!(sizes.len(), 1, "{sizes:?}");
+
+    let after_power_cut = Arc::new(store_disk.fork(1));
+    after_power_cut.crash();
+    fixture.store = open_store(config, after_power_cut);
+    fixture.restart();
+    fixture.create_map("after").await;
+    let page = fixture.query("").await;
+    assert_eq!((column(&page, "name"), &page["warnings"]), (vec!["after", "before"], &json!([])));
 }
 
 #[tokio::test]
