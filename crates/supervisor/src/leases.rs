@@ -24,8 +24,8 @@ fn config(name: &str, settings: &Settings) -> LeaderConfig {
     // The same at every start, so that a server takes its own lease back without waiting for it to expire. The PID
     // file ensures that the earlier process is gone.
     let identity = format!("{}_corten", settings.node_name);
-    // A lone server renews rarely, since each renewal is a synced write. With several, a renewal must outlast a
-    // Raft election, and no more.
+    // A lone server renews rarely, since no other waits for it. With several, a renewal must outlast a Raft
+    // election, and no more.
     let seconds = if settings.is_replicated() { [5, 4, 1] } else { [30, 25, 10] };
     let [lease_duration, renew_deadline, retry_period] = seconds.map(Duration::from_secs);
     LeaderConfig {
@@ -66,7 +66,8 @@ fn elect(
             while !tasks.shutdown().is_cancelled() {
                 let elector =
                     LeaderElector::new(config.clone(), client.clone(), clock.clone(), entropy.clone())
-                        .with_urgent_runtime(&tasks);
+                        .with_urgent_runtime(&tasks)
+                        .with_few_wake_ups();
                 tokio::select! {
                     biased;
                     true = async { tasks.shutdown().cancelled().await; is_kept() } => {}

@@ -76,7 +76,7 @@ impl SharedConfig {
         let is_encrypting = self.own.is_some() || self.copy.exists();
         let mut last_error = String::new();
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(tasks::until_tick(&linux::time::SystemClock, INTERVAL)).await;
             match self.synchronize().await.map_err(|error| format!("{error:#}")) {
                 Ok(()) if !is_encrypting && self.copy.exists() => {
                     return Restart("to encrypt at rest");

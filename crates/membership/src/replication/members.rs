@@ -44,7 +44,7 @@ pub async fn run(directory: Directory, store: Store, tls: ClientTls, is_witness:
                 tracing::info!(%error, "changing the membership; trying again");
             }
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(tasks::until_tick(&linux::time::SystemClock, INTERVAL)).await;
     }
 }
 

@@ -18,7 +18,7 @@ pub async fn run(store: Store, wire: Wire, tls: ClientTls, own_url: String, hint
     let mut reported = BTreeSet::new();
     let changes = || url_changes(&store.members(), store.status().member_id, &own_url);
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(tasks::until_tick(&linux::time::SystemClock, INTERVAL)).await;
         if store.status().leader == 0 {
             reported.extend(hints.iter().cloned().chain(urls(store.members())));
             reported.remove(&own_url);

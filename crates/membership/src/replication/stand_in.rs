@@ -29,7 +29,7 @@ pub async fn run(server: Arc<ApiServer>, store: Store) {
     };
     let is_ready = |address: Address| async move { server.is_peer_ready(&address).await };
     loop {
-        sleep(CHECK_INTERVAL).await;
+        sleep(tasks::until_tick(&linux::time::SystemClock, CHECK_INTERVAL)).await;
         let chosen = choose(server.stand_in(), || other_servers(store), check_store, is_ready).await;
         server.set_stand_in(chosen);
     }

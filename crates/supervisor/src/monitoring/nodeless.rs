@@ -86,10 +86,11 @@ impl Publisher {
             if let Err(error) = &outcome {
                 tracing::debug!("listing the metrics endpoints of machines without a Node: {error:#}");
             }
+            let pause = tasks::until_tick(&linux::time::SystemClock, RETRY);
             tokio::select! {
                 () = self.changed.notified() => {}
                 // The store does not announce a change of its members.
-                () = sleep(RETRY), if outcome.is_err() || self.config.is_replicated => {}
+                () = sleep(pause), if outcome.is_err() || self.config.is_replicated => {}
             }
         }
     }

@@ -82,7 +82,7 @@ pub async fn run(server: Server, mut changes: watch::Receiver<String>) {
         }
         let members_changed = async {
             while all_servers() == servers {
-                sleep(MEMBERS_INTERVAL).await;
+                sleep(tasks::until_tick(&linux::time::SystemClock, MEMBERS_INTERVAL)).await;
             }
         };
         tokio::select! {
