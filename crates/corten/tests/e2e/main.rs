@@ -26,6 +26,7 @@ mod helm;
 mod history;
 mod host;
 mod host_faults;
+mod idle;
 mod images;
 mod import;
 mod ingress;
