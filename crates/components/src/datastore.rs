@@ -121,8 +121,13 @@ pub fn make_directory(directory: &Path) -> Result<()> {
 
 /// Opens the directory and starts the writer's thread.
 pub fn open(directory: &Path, world: &World) -> Result<Datastore> {
+    open_with(directory, etcd::Config::default(), world)
+}
+
+/// Like [`open`], with the store's sizes and limits.
+pub fn open_with(directory: &Path, config: etcd::Config, world: &World) -> Result<Datastore> {
     make_directory(directory)?;
-    let config = etcd::Config { cluster_id: new_id(world), ..etcd::Config::default() };
+    let config = etcd::Config { cluster_id: new_id(world), ..config };
     let disk = Arc::new(TimedDisk::new(Arc::new(RealDisk::new(directory))));
     let (store, writer) = Store::open(config, disk).map_err(|error| refused(error, directory))?;
     start(store, writer)

@@ -1,12 +1,18 @@
 //! The store that a cluster's settings name, and the client for its socket.
 
 use anyhow::{Result, anyhow, bail};
-use components::datastore::{Datastore, connect, is_members, open};
+use components::datastore::{Datastore, connect, is_members, open_with};
 use components::flags::etcd::EtcdFlags;
 use components::world::World;
 
 use crate::data_dir::Directory;
+use crate::data_dir::trial::Trial;
 use crate::settings::Settings;
+
+/// The configuration of the built-in store, alone or as a member. Deferred renewals need log format 3.
+pub fn config(directory: &Directory) -> etcd::Config {
+    etcd::Config::default().deferring_renewals(!Trial::holds_formats(directory))
+}
 
 /// Opens the store that a cluster's settings name: an external etcd, or the directory.
 ///
@@ -25,7 +31,7 @@ pub async fn of_cluster(directory: &Directory, settings: &Settings, world: &Worl
             "a restore did not finish: run it again, or remove {} to give it up",
             directory.restored_store().display()
         ),
-        None => open(&path, world),
+        None => open_with(&path, config(directory), world),
         Some(_) if has_data && !of_member => bail!(
             "the cluster's data is in {path}, and not in the etcd of --etcd-servers: `corten etcd \
              --data-dir {path} …` serves it as an etcd; move the directory away if it is not needed",

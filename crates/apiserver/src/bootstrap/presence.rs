@@ -15,7 +15,7 @@ use std::{
 use apimachinery::status::Status;
 use etcd::{KeyRange, Put, Range};
 use http::Method;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use tree::{Value, json};
 
 use super::{reconcile, write};
@@ -32,9 +32,10 @@ const ADDRESSES: &str = "/registry/masterleases/";
 /// Seconds after which an address expires unless it is renewed.
 const TTL: i64 = 15;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// The Lease's renewal interval in heartbeats. It is valid for an hour. Upstream renews it ten times as
-/// often.
-const RENEW: u64 = 6;
+/// The interval in heartbeats at which the Lease and the bootstrap objects are checked.
+const CHECK: u64 = 6;
+/// The Lease is valid for an hour, and its renewals are synced. Upstream renews it every ten seconds.
+const RENEW_AFTER: SignedDuration = SignedDuration::from_mins(20);
 const IDENTITY_SECONDS: i64 = 3600;
 /// The interval in heartbeats at which modified StorageVersions are repaired: ten minutes.
 const PUBLISH: u64 = 60;
@@ -95,7 +96,7 @@ impl Presence {
             while next_beat(&server).await {
                 beat += 1;
                 note_legacy_tokens(&server).await;
-                if beat.is_multiple_of(RENEW) {
+                if beat.is_multiple_of(CHECK) {
                     warn(renew(&server).await);
                     // A CA may have been reloaded or have expired.
                     warn(super::keep_trust(&server).await);
@@ -187,12 +188,24 @@ async fn renew(server: &Arc<ApiServer>) -> Result<(), Status> {
     if holder.is_empty() {
         *holder = format!("{}_{}", identity(&server.settings.hostname), meta::uid(&*server.entropy));
     }
-    let mut lease = lease(&server.settings.hostname, &holder, server.clock.now());
+    let now = server.clock.now();
+    let stored = api::resource("coordination.k8s.io", "v1", "leases").and_then(|leases| {
+        server.storage.read(leases, "kube-system", &identity(&server.settings.hostname)).ok()?
+    });
+    let renewed = stored.and_then(|stored| recent_renewal(&stored, &holder, now)).unwrap_or(now);
+    let mut lease = lease(&server.settings.hostname, &holder, renewed);
     if let Some(address) = &server.settings.peer_address {
         lease["metadata"]["annotations"] =
             json!({"kubernetes.io/peer-advertise-address": address.authority()});
     }
     ensure(server, None, &lease, reconcile::contain).await
+}
+
+/// The `renewTime` of a Lease that `holder` need not renew yet.
+fn recent_renewal(lease: &Value, holder: &str, now: Timestamp) -> Option<Timestamp> {
+    let renewed = apimachinery::time::timestamp(lease["spec"]["renewTime"].as_str()?)?;
+    let is_recent = (SignedDuration::ZERO..RENEW_AFTER).contains(&now.duration_since(renewed));
+    (is_recent && lease["spec"]["holderIdentity"] == holder).then_some(renewed)
 }
 
 fn lease(hostname: &str, holder: &str, now: Timestamp) -> Value {
@@ -302,6 +315,18 @@ mod tests {
     fn identities() {
         // The Lease of upstream's server on a host of that name.
         assert_eq!(identity("vm"), "apiserver-wlv32tlttr4jl3gtroqexyxapa");
+    }
+
+    #[test]
+    fn the_lease_is_renewed_after_a_third_of_its_duration() {
+        let renewed: Timestamp = "2026-11-21T12:00:00.000123Z".parse().unwrap();
+        let own = lease("node-a", "x", renewed);
+        for (holder, seconds, is_kept) in
+            [("x", 1199, true), ("x", 1200, false), ("x", -1, false), ("y", 0, false)]
+        {
+            let now = renewed + SignedDuration::from_secs(seconds);
+            assert_eq!(recent_renewal(&own, holder, now), is_kept.then_some(renewed), "{holder} {seconds}");
+        }
     }
 
     #[test]

@@ -65,6 +65,7 @@ impl Scope<'_> {
             if asks && !matches!(plan, Deletion::Nothing) {
                 self.check_deletion(&old, (&options).into()).await?;
             }
+            self.check_lost_renewals(&kv, &old, None)?;
             let is_ours = ours.is_some() || matches!(plan, Deletion::MarkAndRemove(_));
             let marked = match plan {
                 Deletion::Nothing => return Ok((self.after(old, false), false)),

@@ -645,6 +645,7 @@ impl Scope<'_> {
             meta::set(&mut new, "managedFields", old["metadata"].get("managedFields").cloned());
         }
         let _charged = self.check(Operation::Update, &new, Some(&old), options.into()).await?;
+        self.check_lost_renewals(kv, &old, Some(&new))?;
         if meta::deletes_itself(&new, &old) && (hooks.may_delete_on_update)(&new) {
             if !options.dry_run {
                 let beside = (hooks.extra_delete_keys)(self.server, &old);
@@ -668,6 +669,8 @@ impl Scope<'_> {
                 false => self.as_if_stored(new).await.map(Some),
             };
         }
+        // A write that replaces an outdated encryption must last.
+        let is_renewal = self.is_lease_renewal(&new, &old) && !self.server.storage.is_stale(kv);
         let value = self.encode(&mut new, Some((kv, &stored))).await?;
         if value == kv.value && !self.server.storage.is_stale(kv) {
             // Nothing changed: no new revision.
@@ -683,7 +686,10 @@ impl Scope<'_> {
         let beside =
             reservation.as_ref().map(|r| (hooks.extra_write_operations)(self, &new, r)).transpose()?;
         let beside = beside.unwrap_or_default();
-        let written = self.store((key, kv.mod_revision), &mut new, value, beside, owners).await?;
+        let written = match is_renewal {
+            true => self.server.storage.renew(self.resource, key.clone(), value, kv.mod_revision).await?,
+            false => self.store((key, kv.mod_revision), &mut new, value, beside, owners).await?,
+        };
         match written {
             Ok(written) => {
                 self.note_written(&written, new, Some(kv), found);

@@ -8,6 +8,7 @@ mod admissionregistration;
 pub mod authentication;
 pub mod authorization;
 pub mod certificates;
+mod coordination;
 pub mod core;
 pub mod definition;
 pub mod deletion;

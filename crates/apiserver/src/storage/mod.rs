@@ -15,6 +15,7 @@ mod indexes;
 mod items;
 mod leases;
 pub mod list;
+mod renewals;
 mod selection;
 pub mod splice;
 pub(crate) mod write_cache;
@@ -64,6 +65,7 @@ pub struct Storage {
     indexes: Arc<indexes::Indexes>,
     evaluations: Arc<AtomicU64>,
     leases: Arc<leases::Leases>,
+    last_loss: Arc<renewals::LastLoss>,
     /// The TTL of Events in seconds; 0 means none.
     event_ttl: i64,
     /// The metrics of store operations.
@@ -83,6 +85,7 @@ impl Storage {
         let times = StoreTimes::default();
         let store = encryption.as_ref().map_or(store, |encryption| encryption.store());
         Self {
+            last_loss: Arc::new(renewals::LastLoss::new(&store)),
             store,
             encryption,
             encodings: Encodings::new(encoding_bytes),

@@ -252,17 +252,27 @@ mod tests {
         }
     }
 
-    /// The store does not know about trials. Before one of its formats changes, it must learn to write the earlier
-    /// one while [`Trial::holds_formats`].
-    #[test]
-    fn the_store_writes_the_formats_of_the_first_release_with_trials() {
-        let (_temporary, directory) = directory();
+    /// Before another of the store's formats changes, it must learn to write the earlier one while
+    /// [`Trial::holds_formats`].
+    #[tokio::test]
+    async fn the_store_writes_a_newer_format_only_after_the_trial() {
         let world = components::world::World::real();
-        components::datastore::open(&directory.store(), &world).unwrap().close();
-        let files = std::fs::read_dir(directory.store()).unwrap();
-        let contents = files.filter_map(|file| std::fs::read(file.unwrap().path()).ok());
-        let headers =
-            contents.filter(|bytes| bytes.starts_with(b"corten-")).map(|bytes| (bytes[7], bytes[8]));
-        assert_eq!(std::collections::BTreeSet::from_iter(headers), [(b'e', 1), (b'l', 2), (b'm', 1)].into());
+        for (stage, newer) in
+            [(Stage::Trying, None), (Stage::Healthy, None), (Stage::Committed, Some((b'l', 3)))]
+        {
+            let (_temporary, directory) = directory();
+            Trial { stage, ..serde_json::from_str(GOLDEN).unwrap() }.write(&directory).unwrap();
+            let config = crate::cluster_store::config(&directory);
+            let opened = components::datastore::open_with(&directory.store(), config, &world).unwrap();
+            let revision = opened.store.put(etcd::Put::new("/lease", "1")).await.unwrap().revision;
+            opened.store.renew("/lease".into(), "2".into(), revision).await.unwrap().unwrap();
+            opened.close();
+            let files = std::fs::read_dir(directory.store()).unwrap();
+            let contents = files.filter_map(|file| std::fs::read(file.unwrap().path()).ok());
+            let headers =
+                contents.filter(|bytes| bytes.starts_with(b"corten-")).map(|bytes| (bytes[7], bytes[8]));
+            let expected = [(b'e', 1), (b'l', 2), (b'm', 1)].into_iter().chain(newer);
+            assert_eq!(std::collections::BTreeSet::from_iter(headers), expected.collect(), "{stage:?}");
+        }
     }
 }

@@ -11,8 +11,8 @@ use components::world::World;
 use etcd::disk::RealDisk;
 use etcd::raft::{ClientTls, Replica, Start, Wire, add_learner, probe, replace};
 use etcd::{Member, OpenError};
-use machine::Directory;
 use machine::configs::membership::MemberConfig;
+use machine::{Directory, cluster_store};
 use sha2::{Digest as _, Sha256};
 use tasks::Tasks;
 use tokio::sync::mpsc;
@@ -53,8 +53,11 @@ pub async fn open(
     let (outbox, outgoing) = mpsc::unbounded_channel();
     let open = |enrolled: Option<(u64, u64)>| {
         let (cluster_id, id) = enrolled.unwrap_or((datastore::new_id(world), own.id));
-        let config =
-            etcd::Config { cluster_id, member: Member { id, ..own.clone() }, ..etcd::Config::default() };
+        let config = etcd::Config {
+            cluster_id,
+            member: Member { id, ..own.clone() },
+            ..cluster_store::config(directory)
+        };
         let start =
             if replication.peers.is_empty() { Start::Bootstrap(vec![own.clone()]) } else { Start::Join };
         let raft = etcd::raft::Config {
