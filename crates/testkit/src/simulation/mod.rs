@@ -6,7 +6,8 @@
 //! faults, [`workloads`] has the user requests and their invariants, and [`checker`] checks every revision.
 //! `cargo xtask simulate` runs it.
 //!
-//! It does not cover containers, webhooks, extension servers, or API server restarts.
+//! It does not cover containers, webhooks or extension servers. Only `power_cuts`, which follows in each seed, restarts
+//! an API server.
 //!
 //! **Invariant.** A seed always gives the same run. A component breaks this if it reads a real clock, uses
 //! randomness other than the given `Entropy`, or lets the order of a randomly seeded map reach a request. The
@@ -16,6 +17,7 @@ pub mod checker;
 pub mod clock;
 mod faults;
 pub mod network;
+mod power_cuts;
 pub mod random;
 pub mod state;
 #[cfg(test)]
@@ -108,11 +110,25 @@ pub fn run(seed: u64, whole: bool) -> Result<Report> {
 
 fn play(seed: u64, whole: bool) -> Result<Report> {
     let disk = world::disk()?;
+    let report = play_workloads(&disk, seed, whole)?;
+    if report.violation.is_some() {
+        return Ok(report);
+    }
+    runtime()?.block_on(async {
+        let trace = Arc::new(Trace::start(whole));
+        let ended = power_cuts::run(&disk, Random::new(seed), trace.clone()).await;
+        let violation = PANIC.take().or(ended.err().map(|error| format!("{error:#}")));
+        let (hash, lines) = (report.hash ^ trace.hash(), report.lines + trace.count());
+        Ok(Report { violation, hash, lines, trace: [report.trace, trace.lines()].concat(), ..report })
+    })
+}
+
+fn play_workloads(disk: &etcd::disk::SimDisk, seed: u64, whole: bool) -> Result<Report> {
     runtime()?.block_on(async {
         let started = tokio::time::Instant::now();
         let trace = Arc::new(Trace::start(whole));
         let random = Random::new(seed);
-        let world = World::start(&disk, random.fork(), trace.clone()).await?;
+        let world = World::start(disk, random.fork(), trace.clone()).await?;
         let checker = Checker::start(&world);
         let play = Scenario { user: world.user(), checker, processes: start_processes(&world), world, random };
         let ended = tokio::select! {

@@ -53,14 +53,17 @@ pub enum Role {
     Node(u8),
 }
 
+pub(super) fn store_config() -> etcd::Config {
+    etcd::Config { cluster_id: 1, segment_bytes: 1 << 20, ..etcd::Config::default() }
+}
+
 fn open(disk: SimDisk) -> Result<Store> {
-    let config = etcd::Config { cluster_id: 1, segment_bytes: 1 << 20, ..etcd::Config::default() };
-    let (store, writer) = Store::open(config, Arc::new(disk)).map_err(anyhow::Error::new)?;
+    let (store, writer) = Store::open(store_config(), Arc::new(disk)).map_err(anyhow::Error::new)?;
     tokio::spawn(writer.drive());
     Ok(store)
 }
 
-fn server(store: &Store, clock: &Arc<WallClock>, random: &Random) -> Result<Arc<ApiServer>> {
+pub(super) fn server(store: &Store, clock: &Arc<WallClock>, random: &Random) -> Result<Arc<ApiServer>> {
     let mut config = Config::new(authentication::Config::default());
     config.admission = Chain::new(&[], &DISABLED_PLUGINS, Configuration::default());
     config.service_cidrs = vec!["10.96.0.0/16".parse().map_err(|_| anyhow!("parsing the Service CIDR"))?];
@@ -183,6 +186,8 @@ impl World {
         let identity = format!("{}_{:x}", process.name, self.random.next());
         let config = LeaderConfig::new("kube-system", lease, &identity);
         let elector = LeaderElector::new(config, client, self.clock.clone(), Arc::new(self.random.fork()));
+        // One candidate of each kind.
+        let elector = if process.name.ends_with('2') { elector.with_few_wake_ups() } else { elector };
         elector.run(shutdown, work).await;
     }
 
