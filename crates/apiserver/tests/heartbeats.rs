@@ -36,6 +36,10 @@ struct Server {
 
 impl Server {
     fn start() -> Server {
+        Server::with(true)
+    }
+
+    fn with(has_urgent_runtime: bool) -> Server {
         let threaded = || Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let ordinary = Builder::new_current_thread().enable_all().build().unwrap();
         let (urgent, accept, clients, authority) =
@@ -44,7 +48,9 @@ impl Server {
         let token_file = Some(token_file::Tokens::parse(tokens).unwrap());
         let mut config = Config::new(authentication::Config { token_file, ..Default::default() });
         config.authorization = vec![apiserver::authorization::Mode::AlwaysAllow.into()];
-        config.tasks.insert(tasks::Tasks::default()).set_urgent_runtime(urgent.handle().clone());
+        if has_urgent_runtime {
+            config.tasks.insert(tasks::Tasks::default()).set_urgent_runtime(urgent.handle().clone());
+        }
         let (world, address) = ordinary.block_on(async {
             let world = World::with(config);
             apiserver::bootstrap::run(&world.server).await.unwrap();
@@ -144,6 +150,16 @@ fn the_first_heartbeat_of_a_new_connection_waits_for_no_ordinary_task() {
     assert!(!watch.is_finished() && others.iter().all(|request| !request.is_finished()));
     assert_eq!(server.run(watch).status(), 200);
     assert_eq!(others.map(|request| server.run(request).status().as_u16()), [200, 401]);
+}
+
+/// As in a simulated cluster.
+#[test]
+fn without_an_urgent_runtime_heartbeats_are_ordinary_requests() {
+    let server = Server::with(false);
+    let node = server.connect();
+    for number in 1..=3 {
+        assert_eq!(server.run(server.renew(&node, "node", number)).status(), 200);
+    }
 }
 
 #[test]

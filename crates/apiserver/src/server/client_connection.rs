@@ -145,19 +145,21 @@ async fn establish(
         .collect();
     let peer = Peer::Tls { address, certificates };
     let (wire, begun) = (CoalescingStream::new(stream), StreamExecutor::default());
-    let (noted, router) = (conduct.clone(), HeartbeatRouter::new(begun.clone()));
-    let urgent_runtime = server.tasks.urgent_runtime().cloned();
+    let (noted, urgent_runtime) = (conduct.clone(), server.tasks.urgent_runtime().cloned());
+    // Without that runtime, no task would take the urgent streams.
+    let router = urgent_runtime.is_some().then(|| HeartbeatRouter::new(begun.clone()));
     let may_have_urgent_lane = is_http2 && urgent_runtime.is_some();
     let service = service_fn(move |request: http::Request<Incoming>| {
         let is_http2 = request.version() == http::Version::HTTP_2;
         if is_http2 && server.wants_goaway() {
             noted.goaway.cancel();
         }
-        if !noted.has_spoken() {
+        if let Some(router) = router.as_ref().filter(|_| !noted.has_spoken()) {
             router.greet(&server, &peer, &request);
         }
         let (in_flight, in_use) = (noted.begin_request(is_http2), usage.request());
-        let (long, head, candidate) = (takes_long(&request), Head::of(&request), router.route(&request));
+        let (long, head) = (takes_long(&request), Head::of(&request));
+        let candidate = router.as_ref().and_then(|router| router.route(&request));
         let response = server.handle(peer.clone(), request.map(response::incoming));
         async move {
             let completed = if long {

@@ -35,7 +35,7 @@ impl HeartbeatRouter {
 
     /// Call it for the connection's first request, before [`Self::route`].
     pub(super) fn greet<B>(&self, server: &Arc<ApiServer>, peer: &Peer, request: &Request<B>) {
-        if request.version() != Version::HTTP_2 || server.tasks.urgent_runtime().is_none() {
+        if request.version() != Version::HTTP_2 {
             return;
         }
         let (lookup, now) = (server.lookup(), server.clock.now());
