@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 
 /// Tells a Corten program that its standard error is this file, and that it is to rotate it.
 pub const PATH_VARIABLE: &str = "CORTEN_STDERR_FILE";
@@ -29,6 +30,10 @@ pub fn rotate(log: impl AsFd, older: Option<&Path>, limit: u64) -> io::Result<()
     if let Some(older) = older {
         match move_lines(&file, older, limit) {
             Ok(()) => return Ok(()),
+            // That passes, and is no reason to drop lines.
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
+                return Err(error);
+            }
             // It may be what fills the disk.
             Err(_) => drop(fs::remove_file(older)),
         }

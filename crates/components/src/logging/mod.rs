@@ -172,7 +172,11 @@ impl RotatingLog {
 
 impl Write for RotatingLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        log_file::rotate(&self.file, Some(&self.older), self.largest)?;
+        // A rotation fails while the process has no descriptor left, and the lines then say why.
+        let has_failed = log_file::rotate(&self.file, Some(&self.older), self.largest).is_err();
+        if has_failed && self.file.metadata()?.len() >= self.largest.saturating_mul(2) {
+            self.file.set_len(0)?;
+        }
         self.file.write(line)
     }
 
@@ -205,6 +209,18 @@ mod tests {
         let line: serde_json::Value = serde_json::from_reader(file).unwrap();
         let fields = ["object", "verb", "code", "msg"].map(|name| line[name].to_string());
         assert_eq!(fields.join(" "), r#""default/web" "get" 7 "failed""#);
+    }
+
+    #[test]
+    fn a_log_that_cannot_be_rotated_takes_lines_and_still_has_a_limit() {
+        use nix::fcntl::{FcntlArg, SealFlag, fcntl};
+        use nix::sys::memfd::{MFdFlags, memfd_create};
+        // It cannot shrink, so the attempt to empty it shows as an error.
+        let file = File::from(memfd_create("log", MFdFlags::MFD_ALLOW_SEALING).unwrap());
+        fcntl(&file, FcntlArg::F_ADD_SEALS(SealFlag::F_SEAL_SHRINK)).unwrap();
+        let mut log = RotatingLog { file, older: "/nonexistent/a.log.1".into(), largest: 4 };
+        let results = ["one\n", "two\n", "three\n"].map(|line| log.write_all(line.as_bytes()).is_ok());
+        assert_eq!(results, [true, true, false]);
     }
 
     #[test]
