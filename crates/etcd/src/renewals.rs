@@ -70,12 +70,9 @@ impl Store {
     /// # Errors
     /// [`Error::Stopped`] if the store stops first.
     pub async fn wait_for_logged(&self, after: i64) -> Result<(), Error> {
-        let (mut logged, mut tidied) = (self.shared().logged.subscribe(), self.shared().tidied.subscribe());
-        tokio::select! {
-            biased;
-            Ok(_) = logged.wait_for(|logged| *logged > after) => Ok(()),
-            _ = tidied.wait_for(|tidied| tidied.snapshots == u64::MAX) => Err(Error::Stopped),
-        }
+        let mut logged = self.shared().logged.subscribe();
+        let reached = logged.wait_for(|logged| *logged > after || self.shared().hub.stopped()).await;
+        if reached.is_ok_and(|logged| *logged > after) { Ok(()) } else { Err(Error::Stopped) }
     }
 }
 

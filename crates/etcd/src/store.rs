@@ -665,6 +665,15 @@ impl StoreInner {
         }
     }
 
+    /// Ends every request, watch and wait, because nothing writes to the store any more.
+    pub(crate) fn end(&self) {
+        self.queue.close(Error::Stopped);
+        self.hub.stop();
+        self.visible.send_replace(i64::MAX);
+        self.logged.send_modify(|_| {});
+        self.tidied.send_replace(UpkeepProgress { trimmed: i64::MAX, snapshots: u64::MAX });
+    }
+
     /// Publishes the next view, and delivers its events to watchers.
     pub(crate) fn show(&self, view: View, batches: Vec<Arc<Batch>>) {
         let revision = view.revision;

@@ -15,7 +15,7 @@ use crate::mvcc::sequence::{Core, Reply, Request};
 use crate::mvcc::{Entry, View, reservation};
 use crate::queue::Proposal;
 use crate::renewals::{Plan, Renewals};
-use crate::store::{Config, Store, StoreInner, UpkeepProgress};
+use crate::store::{Config, Store, StoreInner};
 use crate::upkeep::{SnapshotPoint, Upkeep};
 use crate::watch::{self, Batch};
 
@@ -304,9 +304,6 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.shared.queue.close(Error::Stopped);
-        self.shared.hub.stop();
-        self.shared.visible.send_replace(i64::MAX);
-        self.shared.tidied.send_replace(UpkeepProgress { trimmed: i64::MAX, snapshots: u64::MAX });
+        self.shared.end();
     }
 }

@@ -417,9 +417,7 @@ impl Mirror {
 
 impl Drop for Mirror {
     fn drop(&mut self) {
-        self.shared.queue.close(Error::Stopped);
-        self.shared.hub.stop();
-        self.shared.visible.send_replace(i64::MAX);
+        self.shared.end();
     }
 }
 

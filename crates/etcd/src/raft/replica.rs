@@ -27,7 +27,7 @@ use crate::mvcc::sequence::{Core, Request};
 use crate::random::Random;
 use crate::renewals::Renewals;
 use crate::snapshot::{Content, SnapshotWriter};
-use crate::store::{self, Store, StoreInner, UpkeepProgress};
+use crate::store::{self, Store, StoreInner};
 use crate::upkeep::{SnapshotPoint, Upkeep};
 
 /// The number of upkeep steps to run while no commit is pending.
@@ -521,10 +521,7 @@ impl Replica {
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        self.shared.queue.close(Error::Stopped);
-        self.shared.hub.stop();
-        self.shared.visible.send_replace(i64::MAX);
-        self.shared.tidied.send_replace(UpkeepProgress { trimmed: i64::MAX, snapshots: u64::MAX });
+        self.shared.end();
     }
 }
 

@@ -172,6 +172,24 @@ fn copies_of_a_store_issue_no_revision_of_its_renewals() {
 }
 
 #[test]
+fn a_wait_for_the_log_ends_with_another_write_or_with_the_store() {
+    let mut lone = Lone::idle();
+    let wait = |store: &Store| -> Pending<()> {
+        let (store, logged) = (store.clone(), store.logged_revision());
+        Box::pin(async move { store.wait_for_logged(logged).await })
+    };
+    let mut waiting = wait(&lone.store);
+    lone.write(LEASE, true).unwrap();
+    assert!(poll(&mut waiting).is_none());
+    lone.write("/other", false).unwrap();
+    assert!(matches!(poll(&mut waiting), Some(Ok(()))));
+    let mut waiting = wait(&lone.store);
+    assert!(poll(&mut waiting).is_none());
+    lone.crash();
+    assert!(matches!(poll(&mut waiting), Some(Err(Error::Stopped))));
+}
+
+#[test]
 fn a_defragmentation_does_not_wait_for_a_write() {
     let mut lone = Lone::idle();
     let (last, store) = (lone.write(LEASE, true).unwrap(), lone.store.clone());

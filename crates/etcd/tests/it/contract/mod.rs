@@ -33,7 +33,7 @@ macro_rules! cases {
     };
 }
 
-cases! { versions pages comparisons counting transactions events newest_everywhere leases compaction limits }
+cases! { versions pages comparisons counting transactions events logged_revisions newest_everywhere leases compaction limits }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn embedded() {
@@ -48,6 +48,17 @@ async fn three_members() {
 #[tokio::test(flavor = "multi_thread")]
 async fn debians_etcd() {
     keep(stores::debian().await).await;
+}
+
+async fn logged_revisions(world: &World) {
+    let store = &world.store;
+    store.linearizable().await.expect("a current store");
+    let before = store.revision();
+    // The wait is polled first, so that it finds nothing new.
+    let (waited, written) =
+        tokio::join!(biased; store.wait_for_logged(before), put(&world.clients[0], "logged", "1"));
+    waited.expect("the store runs");
+    assert_eq!(store.logged_revision(), written.expect("a put"));
 }
 
 fn key(text: &str) -> Bytes {
