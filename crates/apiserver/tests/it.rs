@@ -25,6 +25,7 @@ mod external_auth;
 mod frames;
 mod gates;
 mod heartbeats;
+mod history;
 mod hooks;
 mod indexes;
 mod kubectl;

@@ -78,8 +78,11 @@ impl Recorder {
                 Some(Err(etcd::Error::Compacted { compact_revision })) => {
                     self.position = compact_revision.max(self.position + 1);
                     self.stream = watch(&self.storage, self.position);
-                    // Otherwise the store has only lost renewals of Leases, which are not recorded.
-                    if compact_revision > self.storage.store().compact_revision() {
+                    // The store has only lost renewals of Leases, which are not recorded.
+                    let store = self.storage.store();
+                    if compact_revision > store.compact_revision()
+                        && store.rewrites().contains(&compact_revision)
+                    {
                         continue;
                     }
                     self.recorded = self.position;

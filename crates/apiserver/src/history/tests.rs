@@ -441,6 +441,19 @@ async fn renewals_cause_no_write_and_a_crash_that_loses_them_leaves_no_gap() {
 }
 
 #[tokio::test]
+async fn a_change_that_only_a_restored_state_has_leaves_a_gap() {
+    let mut fixture = Fixture::new().await;
+    fixture.create_map("unrecorded").await;
+    let disk = Arc::new(SimDisk::new());
+    etcd::restore(&*disk, fixture.store.backup()).unwrap();
+    fixture.store = open_store(etcd::Config { cluster_id: 1, ..etcd::Config::default() }, disk);
+    fixture.restart();
+    fixture.create_map("later").await;
+    let page = fixture.query("").await;
+    assert!(page["warnings"].to_string().contains("are missing"), "{page}");
+}
+
+#[tokio::test]
 async fn a_query_reads_only_the_files_that_can_match() {
     let mut reads = Vec::new();
     for files in [1, 6] {
