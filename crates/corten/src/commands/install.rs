@@ -76,6 +76,9 @@ pub fn install(own: Flags) -> Result<ExitCode> {
     let proxies =
         files::proxy_file(std::env::vars_os().map(|(name, value)| (text_of(name), text_of(value))))?;
     directory.create()?;
+    // Now it delays no running cluster, and does not count against the wait for the service. After a failure, the
+    // service tries again and reports the problem.
+    let _ = machine::selinux::ensure_module(|step| println!("{step}"));
 
     control::stop_process(&directory)?;
     match membership {

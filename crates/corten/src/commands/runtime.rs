@@ -99,7 +99,7 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
     let _claim = pid_file::claim(&flags.root.join("corten.pid"))?.map_err(|pid| {
         anyhow::anyhow!("process {pid} is already running the runtime in {}", flags.root.display())
     })?;
-    if let Some(problem) = machine::selinux::prepare() {
+    if let Some(problem) = machine::selinux::prepare(|step| tracing::info!("{step}")) {
         tracing::error!("{problem}");
     }
     supervisor::runtime::lower_oom_score();

@@ -124,7 +124,9 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial:
     if let Some(warning) = machine::ip::node_ips::missing_family(settings.node_ips(), settings.ranges) {
         progress.report(&warning);
     }
-    if let Some(problem) = settings.runs_pods().then(machine::selinux::prepare).flatten() {
+    if settings.runs_pods()
+        && let Some(problem) = machine::selinux::prepare(|step| progress.report(step))
+    {
         Problems::of(directory).report(&problem);
     }
 

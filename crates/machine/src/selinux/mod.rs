@@ -32,10 +32,8 @@ pub fn container_labels(node: &NodeOptions) -> Option<ContainerLabels> {
 }
 
 /// For the start of a node, before it has the threads that start programs.
-pub fn prepare() -> Option<Problem> {
-    let is_missing = selinux::container_labels().is_some() && !selinux::is_valid(MODULE_MARK);
-    let installed = if is_missing { install_module() } else { Ok(()) };
-    let error = installed.and(use_domain()).err()?;
+pub fn prepare(report: impl FnOnce(&str)) -> Option<Problem> {
+    let error = ensure_module(report).and(use_domain()).err()?;
     let remedy =
         "install policycoreutils, look for a denial with `ausearch -m avc -ts recent`, and restart Corten";
     Some(Problem::error("SELinux policy module", format!("containers may not start: {error:#}"), remedy))
@@ -61,8 +59,12 @@ pub fn label_native_snapshots(config: &cri::containerd::Config) -> Result<()> {
     Ok(selinux::relabel_once(&folder, &labels.file.to_string())?)
 }
 
-fn install_module() -> Result<()> {
-    tracing::info!("installing the SELinux policy module corten");
+/// Installs the policy module if it is missing. That takes minutes on a small machine, so `report` is called first.
+pub fn ensure_module(report: impl FnOnce(&str)) -> Result<()> {
+    if selinux::container_labels().is_none() || selinux::is_valid(MODULE_MARK) {
+        return Ok(());
+    }
+    report("installing the SELinux policy module corten, which compiles the whole policy");
     // semodule is confined. It may read here, and names the module after its file.
     let folder = tempfile::tempdir_in(selinux::CONFIGURATION).context(selinux::CONFIGURATION)?;
     let file = folder.path().join("corten.cil");
