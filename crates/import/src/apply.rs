@@ -78,7 +78,9 @@ impl Plan {
         // For the day when the user uninstalls the old distribution.
         files::Content::File(format!("{description}\n").into(), 0o600)
             .write(&directory.logs().join("import.log"))?;
-        let flags = up_flags::Flags::parse(&arguments)?;
+        let mut flags = up_flags::Flags::parse(&arguments)?;
+        // The pods must fit as they did.
+        flags.node.scale_reservations.get_or_insert(false);
         let settings = match survey.role {
             Role::FirstServer(objects) => {
                 // Before there is a store, which this would read.

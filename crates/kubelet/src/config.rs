@@ -118,8 +118,6 @@ pub struct Config {
     pub eviction: Eviction,
     /// The quantities subtracted from Allocatable, by resource name.
     pub reserved: BTreeMap<String, String>,
-    /// The reserved memory is a default, and is not taken from pods that the node already has.
-    pub memory_reservation_yields: bool,
     pub seccomp_default: bool,
     /// The sysctls that pods may set in addition to the safe ones: names, or prefixes that end in `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
@@ -213,7 +211,6 @@ impl Config {
             external_cloud_provider: false,
             eviction: Eviction::default(),
             reserved: BTreeMap::new(),
-            memory_reservation_yields: false,
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
             serialize_image_pulls: true,

@@ -12,8 +12,6 @@ use crate::settings::options::ContainerRuntime;
 use crate::settings::{Role, Settings};
 
 const MIB: u64 = 1 << 20;
-/// Upstream's threshold for `memory.available`.
-const UPSTREAM_THRESHOLD: u64 = 100 * MIB;
 /// For containerd or another runtime's daemon, and its shims.
 const OTHER_RUNTIME: u64 = 64 * MIB;
 
@@ -63,20 +61,29 @@ fn whole_mib(bytes: u64) -> u64 {
     bytes / MIB * MIB
 }
 
+/// A node that was set up without these defaults may have pods that need all of its memory.
+fn is_scaled(settings: &Settings) -> bool {
+    settings.node.scale_reservations == Some(true)
+}
+
 fn threshold(total: u64) -> Threshold {
-    let amount = scaled(total, 2).min(whole_mib(total / 10));
-    Threshold::Phased { initial: amount.min(UPSTREAM_THRESHOLD), amount }
+    Threshold::Amount(scaled(total, 2).min(whole_mib(total / 10)))
 }
 
 /// Sets the default of `memory.available`, before the user's settings are applied.
-pub(crate) fn set_threshold(config: &mut kubelet::Config) {
-    if let Ok(memory) = linux::sysinfo::memory() {
+pub(crate) fn set_threshold(config: &mut kubelet::Config, settings: &Settings) {
+    if is_scaled(settings)
+        && let Ok(memory) = linux::sysinfo::memory()
+    {
         config.eviction.hard.insert(Signal::Memory, threshold(memory.total));
     }
 }
 
 /// Reserves memory and disk space, each unless the user's settings reserve an amount of it.
 pub(crate) fn reserve(config: &mut kubelet::Config, settings: &Settings) -> Result<()> {
+    if !is_scaled(settings) {
+        return Ok(());
+    }
     // The kubelet's directory may not exist yet.
     let disk = config.root_dir.ancestors().find_map(|path| linux::mount::usage(path).ok());
     let capacities = [linux::sysinfo::memory()?.total, disk.map_or(0, |disk| disk.capacity)];
@@ -90,7 +97,6 @@ fn reserve_for(config: &mut kubelet::Config, load: Load, [memory, disk]: [u64; 2
         ("memory", load.reserved_memory(memory, threshold(Signal::Memory, memory))),
         ("ephemeral-storage", load.reserved_disk(disk, threshold(Signal::NodeBytes, disk))),
     ];
-    config.memory_reservation_yields = !config.reserved.contains_key("memory");
     for (name, bytes) in amounts {
         config.reserved.entry(name.to_owned()).or_insert_with(|| format!("{}Mi", bytes / MIB));
     }
@@ -175,14 +181,14 @@ mod tests {
             config.eviction.hard = [(Signal::Memory, Threshold::Amount(threshold * MIB))].into();
             reserve_for(&mut config, SERVER, [4096 * MIB, 4000 * MIB]);
             let [memory, disk] = ["memory", "ephemeral-storage"].map(|name| &config.reserved[name]);
-            format!("{memory} {disk} {}", config.memory_reservation_yields)
+            format!("{memory} {disk}")
         };
-        assert_eq!(reserved(&[("cpu", "1")], 100), "384Mi 400Mi true");
-        assert_eq!(reserved(&[("memory", "0")], 100), "0 400Mi false");
-        assert_eq!(reserved(&[("ephemeral-storage", "1Gi")], 100), "384Mi 1Gi true");
+        assert_eq!(reserved(&[("cpu", "1")], 100), "384Mi 400Mi");
+        assert_eq!(reserved(&[("memory", "0")], 100), "0 400Mi");
+        assert_eq!(reserved(&[("ephemeral-storage", "1Gi")], 100), "384Mi 1Gi");
         // The kubelet refuses to reserve more than the threshold leaves.
-        assert_eq!(reserved(&[], 4000), "72Mi 400Mi true");
-        assert_eq!(reserved(&[], 5000), "0Mi 400Mi true");
+        assert_eq!(reserved(&[], 4000), "72Mi 400Mi");
+        assert_eq!(reserved(&[], 5000), "0Mi 400Mi");
     }
 
     #[test]

@@ -174,13 +174,6 @@ impl Allocations {
         Ok(())
     }
 
-    /// The memory requests of all admitted pods.
-    pub fn admitted_memory(&self) -> i64 {
-        let table = self.table();
-        let admitted = table.entries.values().filter(|entry| entry.turn.is_none());
-        admitted.filter_map(|entry| entry.holds.requests.get("memory").copied()).fold(0, i64::saturating_add)
-    }
-
     /// Frees the allocation of a pod that has terminated or is gone.
     pub fn release(&self, uid: &str) {
         self.table().free(uid);

@@ -1,7 +1,7 @@
 //! The pure logic of node-pressure eviction: which thresholds are met, and which pod to evict.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,8 +89,6 @@ pub struct History {
     broken: BTreeMap<usize, (Duration, bool)>,
     /// When each signal last met a threshold.
     last: BTreeMap<Signal, Duration>,
-    /// The indexes of the rules with a [`Threshold::Phased`] whose full amount applies.
-    phased_in: BTreeSet<usize>,
 }
 
 /// A threshold that is met and requires eviction.
@@ -134,20 +132,13 @@ pub fn plan(
     before: &History,
     now: Duration,
 ) -> Plan {
-    let mut history = History { broken: BTreeMap::new(), ..before.clone() };
+    let mut history = History { broken: BTreeMap::new(), last: before.last.clone() };
     history.last.retain(|_, at| now.saturating_sub(*at) < settings.transition);
     let (mut shortage, mut interval) = (None, settings.period);
     for (place, rule) in rules(settings).into_iter().enumerate() {
         let Some(&Observation { available, capacity }) = readings.get(&rule.signal) else { continue };
         let (since, was_due) = before.broken.get(&place).copied().unwrap_or((now, false));
-        let mut threshold = rule.threshold.of(capacity);
-        if let Threshold::Phased { initial, amount } = rule.threshold {
-            if available / 2 >= amount {
-                history.phased_in.insert(place);
-            } else if !history.phased_in.contains(&place) {
-                threshold = initial;
-            }
-        }
+        let threshold = rule.threshold.of(capacity);
         let enough = threshold.saturating_add(rule.reclaim.map_or(0, |more| more.of(capacity)));
         let required = if was_due { enough } else { threshold };
         if available >= required {

@@ -47,19 +47,6 @@ fn grace_reclaim_and_transition() {
 }
 
 #[test]
-fn a_larger_threshold_evicts_nothing_on_a_node_that_starts_below_it() {
-    let hard = BTreeMap::from([(Signal::Memory, Threshold::Phased { initial: 100, amount: 300 })]);
-    let (settings, mut history) = (Eviction { hard, ..Eviction::default() }, History::default());
-    for (available, threshold) in
-        [(200, None), (99, Some(100)), (599, None), (200, None), (600, None), (299, Some(300))]
-    {
-        let got = plan(&settings, &readings(&[(Signal::Memory, available)]), &history, Duration::ZERO);
-        assert_eq!(got.shortage.map(|shortage| shortage.threshold), threshold, "{available}");
-        history = got.history;
-    }
-}
-
-#[test]
 fn memory_is_checked_more_often_when_little_is_left() {
     // In MiB, above a threshold of 100. A shortage that no eviction ends is not worth more checks.
     for (node, pods, seconds) in [(4000, 4000, 10), (4000, 356, 4), (228, 4000, 2), (101, 101, 1), (9, 9, 10)]

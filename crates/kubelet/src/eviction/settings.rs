@@ -85,19 +85,13 @@ pub enum Threshold {
     Share(f64),
     /// An amount or a fraction, whichever is less.
     Lesser(u64, f64),
-    /// An amount that applies once twice as much has been available, and a smaller one until then. So a node that
-    /// starts with less evicts no pod for it.
-    Phased {
-        initial: u64,
-        amount: u64,
-    },
 }
 
 impl Threshold {
     /// The threshold as an absolute amount, given `capacity`.
     pub fn of(self, capacity: u64) -> u64 {
         match self {
-            Threshold::Amount(amount) | Threshold::Phased { amount, .. } => amount,
+            Threshold::Amount(amount) => amount,
             Threshold::Share(share) => (capacity as f64 * share) as u64,
             Threshold::Lesser(amount, share) => amount.min(Threshold::Share(share).of(capacity)),
         }

@@ -164,7 +164,7 @@ fn defaults(directory: &Directory, settings: &Settings) -> kubelet::Config {
         (Signal::ImageBytes, bytes),
         (Signal::ImageInodes, inodes),
     ]);
-    crate::memory::set_threshold(&mut config);
+    crate::memory::set_threshold(&mut config, settings);
     // An unrelated download that fills the disk is no reason to evict every pod in turn.
     config.eviction.only_if_it_helps = true;
     config

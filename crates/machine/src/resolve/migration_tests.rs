@@ -157,6 +157,27 @@ fn only_enable_turns_on_what_the_migration_has_disabled() {
 }
 
 #[test]
+fn only_a_new_node_reserves_memory_without_being_asked() {
+    let reserves = |directory: &Directory, line: &str| {
+        let settings = start(directory, line).unwrap();
+        let config = crate::configs::kubelet::config(directory, &settings, "unix:///none").unwrap();
+        let upstream = kubelet::config::Eviction::default().hard;
+        let signal = kubelet::config::Signal::Memory;
+        assert!(!config.reserved.is_empty() || config.eviction.hard[&signal] == upstream[&signal], "{line}");
+        config.reserved.contains_key("memory")
+    };
+    let (_temporary, existing) = sample("0.2.0-server");
+    let lines =
+        ["", "", "--scale-reservations", "", "--scale-reservations=false", "", "--reset scale-reservations"];
+    assert_eq!(lines.map(|line| reserves(&existing, line)), [false, false, true, true, false, false, true]);
+
+    let temporary = tempfile::tempdir().unwrap();
+    let new = Directory::new(temporary.path()).unwrap();
+    new.create().unwrap();
+    assert_eq!(["--node-name a --node-ip 192.0.2.3", ""].map(|line| reserves(&new, line)), [true, true]);
+}
+
+#[test]
 fn a_migrated_node_can_change_its_runtime() {
     let (_temporary, directory) = sample("0.1.0-server");
     let runtime = |line: &str| start(&directory, line).map(|settings| settings.own_runtime());

@@ -103,11 +103,15 @@ pub struct NodeOptions {
     #[arg(long, value_name = "N")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_pods: Option<u32>,
-    /// Resources reserved for the system, which pods cannot use: cpu=500m,memory=500Mi [default: memory
-    /// and ephemeral-storage by the machine's size]
+    /// Resources reserved for the system, which pods cannot use: cpu=500m,memory=500Mi
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub system_reserved: Vec<String>,
+    /// Reserve memory and disk space, and set the memory eviction threshold, by the machine's size [default: true
+    /// on a new node]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scale_reservations: Option<bool>,
     /// The resolv.conf with the name servers for pods and the cluster DNS [default: the host's]
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
