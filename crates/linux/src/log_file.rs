@@ -163,16 +163,17 @@ mod tests {
             return prerequisites::skip_unsupported("a temporary directory on ext4 or XFS");
         }
         let mut all = Vec::new();
-        for round in 0..10 {
-            let first = round * 6000;
-            append(&log, first..first + 4500);
+        // The log stays below twice its limit, beyond which the oldest lines are dropped.
+        for first in (10_000..60_000).step_by(5000) {
+            append(&log, first..first + 4000);
             std::thread::scope(|scope| {
-                scope.spawn(|| append(&log, first + 4500..first + 6000));
+                scope.spawn(|| append(&log, first + 4000..first + 5000));
                 rotate(&log, Some(&older), LIMIT).unwrap();
             });
             all.extend(numbers(&older));
         }
         all.extend(numbers(&path));
-        assert_eq!(all, Vec::from_iter(0..60_000));
+        assert_eq!(all.iter().zip(10_000..).find(|(found, expected)| *found != expected), None);
+        assert_eq!(all.len(), 50_000);
     }
 }
