@@ -162,13 +162,12 @@ async fn a_client_that_would_resume_its_session_is_asked_again() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let authority = Authority::new();
     let (chain, key) = authority.certificate();
-    let acceptor =
-        TlsAcceptor::from(tls::server_config(shown(chain, key), &tls::HandshakeOptions::default()).unwrap());
+    let config = tls::server_config(shown(chain, key), &tls::HandshakeOptions::default()).unwrap();
     let connector = TlsConnector::from(Arc::new(authority.client(&[])));
     for _ in 0..2 {
         let (near, far) = tokio::io::duplex(64 << 10);
         let connect = connector.connect(ServerName::try_from("127.0.0.1").unwrap(), near);
-        let (mut server, mut client) = tokio::try_join!(acceptor.accept(far), connect).unwrap();
+        let (mut server, mut client) = tokio::try_join!(::tls::accept(&config, far), connect).unwrap();
         assert_eq!(server.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
         // Tickets come after the handshake.
         server.write_u8(1).await.unwrap();

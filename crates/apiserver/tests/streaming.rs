@@ -22,7 +22,6 @@ use tokio::{
     net::TcpListener,
     sync::mpsc,
 };
-use tokio_rustls::TlsAcceptor;
 use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::{Message, protocol::Role},
@@ -98,15 +97,15 @@ impl Streams {
             .with_no_client_auth()
             .with_single_cert(chain, key)
             .unwrap();
-        let acceptor = TlsAcceptor::from(Arc::new(config));
+        let config = Arc::new(config);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (got, kubelet) = mpsc::channel(1);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, got) = (acceptor.clone(), got.clone());
+                let (config, got) = (config.clone(), got.clone());
                 tokio::spawn(async move {
-                    let stream = acceptor.accept(stream).await.unwrap();
+                    let stream = ::tls::accept(&config, stream).await.unwrap();
                     // This kubelet would resume a session, and never see a certificate that was renewed since.
                     assert_eq!(stream.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
                     let service = service_fn(move |request| {

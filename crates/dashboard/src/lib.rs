@@ -33,7 +33,6 @@ use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use shedding::{Pool, Share, Stream};
 use tokio::net::TcpListener;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use sessions::Sessions;
@@ -96,7 +95,7 @@ impl Dashboard {
         let stream: Box<dyn Wire> = match &self.audience {
             Audience::Local { .. } => Box::new(stream),
             Audience::Team { tls, .. } => {
-                let handshake = TlsAcceptor::from(tls.clone()).accept(stream);
+                let handshake = ::tls::accept(tls, stream);
                 let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };
                 Box::new(stream)
             }

@@ -213,7 +213,8 @@ fn both_sides_prove_a_key_on_p521() {
         let client = client.with_custom_certificate_verifier(Arc::new(InsecureServerVerifier { algorithms }));
         let client = Arc::new(client.with_client_cert_resolver(shown.clone()));
         let mut client = ClientConnection::new(client, ServerName::try_from("node").unwrap()).unwrap();
-        for _ in 0..2 {
+        // Without `accept`, the server asks for P-384 in one more round.
+        for _ in 0..3 {
             let (mut there, mut back) = (Vec::new(), Vec::new());
             client.write_tls(&mut there).unwrap();
             server.read_tls(&mut &there[..]).unwrap();
