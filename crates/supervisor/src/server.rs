@@ -132,6 +132,10 @@ pub async fn start_api_server(
         arguments.build(credentials, identity, opened.store.clone(), world, tasks, |config| {
             config.encryption = encryption.clone();
             config.history = history;
+            // Boards from one image share a host name, and would keep taking one identity Lease from each other.
+            if apimachinery::names::is_label_value(&settings.node_name).is_empty() {
+                config.hostname = settings.node_name.clone();
+            }
             config.whole = true;
             config.chaos = machine::test_node::is_test_node();
             if addons::helm::Config::of(directory, settings).is_some() {

@@ -59,6 +59,8 @@ fn an_idle_server_and_worker_change_no_file() {
         let ready = get(&["daemonset/web", "-o=jsonpath={.status.numberReady}"]);
         if ready == "2" { Ok(()) } else { Err(ready) }
     });
+    // Servers with one host name must not take turns at writing one Lease.
+    assert_ne!(get(&["leases", "-n=kube-system", "-l=kubernetes.io/hostname=server", "-o=name"]), "");
     let pods = get(&["pods", "-o=name"]);
     let activity = || {
         let probes = |pod| server.kubectl(&["exec", pod, "--", "sh", "-c", "cat /dev/shm/probes"], "").out;
