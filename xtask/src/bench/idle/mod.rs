@@ -26,8 +26,8 @@ const WORKER: usize = 3;
 const LONE_SERVER: usize = 4;
 /// Longer than the longest period of a write, which is that of a Node's status.
 const DEFAULT_MINUTES: u64 = 61;
-/// After a start, until its changes are saved and the kernel has written them.
-const SETTLE_TIME: Duration = Duration::from_secs(90);
+/// Until the store has compacted the changes of the start, and has written its snapshot without them.
+const SETTLE_TIME: Duration = Duration::from_mins(11);
 /// Shorter than the life of an idle thread of Tokio's.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The default schedule's. They are taken by hand, so that the time of the run does not matter.
@@ -117,11 +117,15 @@ impl Drop for Side {
 }
 
 fn measure(sides: &[Side], minutes: u64) -> Result<Vec<Figures>> {
+    // Any program on this machine that calls `sync` flushes all disks. This one counts those flushes.
+    let directory = tempfile::tempdir()?;
+    let unused = Disk::mount(directory.path())?;
     std::thread::sleep(SETTLE_TIME);
     let roles = sides.iter().map(Side::roles).collect::<Result<Vec<_>>>()?;
     let machines =
         Vec::from_iter(sides.iter().zip(&roles).flat_map(|(side, hosts)| hosts.map(|host| (side, host))));
     let before = machines.iter().map(|(side, host)| side.disks[*host].sync()).collect::<Result<Vec<_>>>()?;
+    let unused_before = unused.sync()?;
     let count = |(side, host): &(&Side, usize)| WakeUps::start(&side.lan.namespace_file(*host));
     let mut wake_ups = machines.iter().map(count).collect::<Result<Vec<_>>>()?;
     let start = Instant::now();
@@ -131,6 +135,7 @@ fn measure(sides: &[Side], minutes: u64) -> Result<Vec<Figures>> {
     }
     let seconds = start.elapsed().as_secs_f64();
     let after = machines.iter().map(|(side, host)| side.disks[*host].writes()).collect::<Result<Vec<_>>>()?;
+    let foreign_flushes = unused.writes()?.since(unused_before).flushes;
     for (side, hosts) in sides.iter().zip(&roles) {
         if side.roles()? != *hosts {
             println!("    the servers have elected another leader meanwhile, and the figures include that");
@@ -145,7 +150,7 @@ fn measure(sides: &[Side], minutes: u64) -> Result<Vec<Figures>> {
         let megabytes = per_day(idle.bytes, snapshot.bytes) / 1e6;
         rows.push([
             megabytes,
-            per_day(idle.flushes, snapshot.flushes),
+            per_day(idle.flushes.saturating_sub(foreign_flushes), snapshot.flushes),
             wake_ups[index].count() as f64 / seconds,
         ]);
     }
