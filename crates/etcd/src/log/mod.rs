@@ -101,8 +101,9 @@ pub(crate) struct Log {
     pub spares: Spares,
     cluster_id: u64,
     segment_bytes: u64,
-    /// The kind of new segments.
+    /// The kind of the tail, and the kind that the next write needs.
     kind: FileKind,
+    needed_kind: FileKind,
     tail: Arc<Segment>,
     chain: Chain,
     /// Where the next record goes.
@@ -110,7 +111,7 @@ pub(crate) struct Log {
     /// The last segment's length, including preallocated space.
     allocated: u64,
     zeros_to: u64,
-    /// The tail takes no more records: it may hold remains of a failed write after `offset`, or its format is too old.
+    /// The tail may hold remains of a failed write after `offset`.
     unclean: bool,
     /// The next write, and the offset, payload length and kind of each record in it.
     buffer: Vec<u8>,
@@ -143,6 +144,7 @@ impl Log {
             cluster_id,
             segment_bytes,
             kind,
+            needed_kind: kind,
             chain: Chain { salt: tail.salt, ..chain },
             tail,
             offset: FILE_HEADER as u64,
@@ -248,8 +250,8 @@ impl Log {
 
     /// Adds the record of an encoded entry or pack. The first pack starts a segment of the newer format.
     fn add_encoded(&mut self, payload: &[u8]) {
-        if self.kind == FileKind::Segment && pack::Pack::read(payload).is_some() {
-            (self.kind, self.unclean) = (FileKind::SegmentWithPacks, true);
+        if pack::Pack::read(payload).is_some() {
+            self.needed_kind = FileKind::SegmentWithPacks;
         }
         self.add(ENTRY, |into| into.extend_from_slice(payload));
     }
@@ -280,6 +282,7 @@ impl Log {
         loop {
             self.buffer.clear();
             self.records.clear();
+            self.needed_kind = self.kind;
             let added = add(self);
             if !self.must_roll() {
                 return Ok(added);
@@ -293,7 +296,7 @@ impl Log {
     /// Whether the next write must go to a new segment.
     fn must_roll(&self) -> bool {
         let full = self.offset + self.buffer.len() as u64 > self.segment_bytes;
-        self.unclean || full && self.offset > FILE_HEADER as u64
+        self.unclean || self.needed_kind != self.kind || full && self.offset > FILE_HEADER as u64
     }
 
     fn try_write(&mut self) -> Result<LogEnd, AppendError> {
@@ -378,16 +381,21 @@ impl Log {
             }
         };
         let number = self.tail.number + 1;
-        if self.spares.are_kept() {
+        let (kind, changes_format) = (self.needed_kind, self.needed_kind != self.kind);
+        if self.spares.are_kept() && !changes_format {
             self.fill_up()?;
         }
         let Chain { next_seq, prev, .. } = self.chain;
-        let header =
-            FileHeader { kind: self.kind, cluster_id: self.cluster_id, number, first_seq: next_seq, prev };
-        let created = self
-            .spares
-            .take(&*self.disk, TEMPORARY)
-            .and_then(|file| Ok((file.size()?, create(file, &header, self.segment_bytes)?)));
+        let header = FileHeader { kind, cluster_id: self.cluster_id, number, first_seq: next_seq, prev };
+        let create_with = |size| {
+            let file = self.spares.take(&*self.disk, TEMPORARY)?;
+            io::Result::Ok((file.size()?, create(file, &header, size)?))
+        };
+        let created = match create_with(self.segment_bytes) {
+            // The tail has space left, into which the new segment can grow once the tail is truncated.
+            Err(error) if changes_format && no_space(&error) => create_with(0),
+            created => created,
+        };
         let (written, (segment, allocated)) = created.map_err(|error| {
             // The file may not exist, and does no harm if it stays.
             let _ = self.disk.remove(TEMPORARY);
@@ -409,6 +417,7 @@ impl Log {
         self.disk.rename(TEMPORARY, &segment_name(number)).map_err(failed("renaming a log segment"))?;
         self.disk.sync_dir().map_err(|error| AppendError::Broken("syncing the data directory", error))?;
         self.tail = self.segments.add(segment);
+        self.kind = kind;
         self.derivations = Derivations::default();
         self.chain.salt = self.tail.salt;
         self.offset = FILE_HEADER as u64;

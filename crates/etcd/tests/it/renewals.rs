@@ -190,6 +190,17 @@ fn a_wait_for_the_log_ends_with_another_write_or_with_the_store() {
 }
 
 #[test]
+fn the_first_reservation_needs_no_space_for_a_second_segment() {
+    let config = Config { segment_bytes: 64 << 10, ..small() }.deferring_renewals(true);
+    let mut lone = Lone::open(&SimDisk::new(), config);
+    lone.disk.set_faults(Faults { capacity: Some(96 << 10), ..Faults::default() });
+    for (key, is_renewal) in [(LEASE, false), (LEASE, true), ("/other", false), (LEASE, true)] {
+        lone.write(key, is_renewal).unwrap();
+    }
+    assert!(lone.store.logged_revision() < lone.store.revision());
+}
+
+#[test]
 fn a_defragmentation_does_not_wait_for_a_write() {
     let mut lone = Lone::idle();
     let (last, store) = (lone.write(LEASE, true).unwrap(), lone.store.clone());
