@@ -12,16 +12,14 @@ use etcd::KeyValue;
 use tree::Value;
 
 use crate::state::scope::Scope;
-
-/// The renewals of longer Leases are durable, so that no Lease is held off for longer than this.
-const MAX_DURATION: Duration = Duration::from_mins(5);
+use crate::storage::MAX_DEFERRED_LEASE;
 
 /// The holder and the duration of a Lease whose renewals need not be durable.
 fn short_term(lease: &Value) -> Option<(&str, Duration)> {
     let spec = &lease["spec"];
     let holder = spec["holderIdentity"].as_str().filter(|holder| !holder.is_empty())?;
     let duration = Duration::from_secs(u64::try_from(spec["leaseDurationSeconds"].as_i64()?).ok()?);
-    (duration <= MAX_DURATION).then_some((holder, duration))
+    (duration <= MAX_DEFERRED_LEASE).then_some((holder, duration))
 }
 
 /// Whether the update has a new `renewTime` for the same holder.
@@ -64,7 +62,7 @@ impl Scope<'_> {
     ) -> Result<(), Status> {
         let since_loss = self.is_lease().then(|| self.server.storage.time_since_loss(kv)).flatten();
         let Some((since_loss, (holder, duration))) = since_loss.zip(short_term(old)) else { return Ok(()) };
-        if since_loss >= duration || new.is_some_and(|new| new == old || renews(new, old)) {
+        if since_loss >= duration || new.is_some_and(|new| renews(new, old)) {
             return Ok(());
         }
         let seconds = duration.saturating_sub(since_loss).as_secs() + 1;

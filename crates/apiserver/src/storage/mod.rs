@@ -49,6 +49,7 @@ use crate::{conversion, crd, meta, strategy};
 pub use self::{
     frames::{METADATA_ONLY, metadata_only},
     items::{ItemReader, Rows},
+    renewals::MAX_DEFERRED_LEASE,
     selection::Selection,
     write_cache::{CachedWarnings, LastApply, WriteCache},
     writes::ExtraOperations,

@@ -115,6 +115,7 @@ impl Coordinator {
         let mut writes = FuturesUnordered::new();
         for kv in store.range(&etcd::Range::prefix(format!("{}/", apiserver::storage::ROOT)))?.kvs {
             if !is_unreadable(&kv.value) && storage.is_stale(&kv) {
+                storage.wait_out_loss(&kv).await;
                 // If another write is first, that one has the new key.
                 writes.push(
                     store.put_if(Put::new(kv.key.clone(), kv.value.clone()).lease(kv.lease), kv.mod_revision),

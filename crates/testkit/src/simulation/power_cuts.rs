@@ -113,6 +113,12 @@ impl Election {
                 first.await.is_err_and(|error| error.is_gone()),
                 "a watch from the lost #{before} got no 410"
             );
+            // Under a new encryption key, even this would store a new revision.
+            let unchanged = client.update(&found).await;
+            ensure!(
+                unchanged.is_err_and(|error| error.is_conflict()),
+                "the Lease was written after it lost #{before}"
+            );
             let deleted = client.delete::<Lease>(NAMESPACE, NAME, &client::background()).await;
             ensure!(
                 deleted.is_err_and(|error| error.is_conflict()),
