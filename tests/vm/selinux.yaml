@@ -84,7 +84,8 @@ spec:
   containers:
   - name: of-pod
     image: test.local/busybox:1
-    command: [sleep, "1000005"]
+    command: [sh, -c, "tty >/dev/tty; exec sleep 1000005"]
+    tty: true
   - name: own
     image: test.local/busybox:1
     command: [sleep, "1000006"]

@@ -205,17 +205,28 @@ pub fn run(args: &[String]) -> Result<()> {
 
 /// Installs the package, unless the guest has this program from an earlier run.
 fn install(program: &Program, files: &Path, scenario: &Scenario) -> Result<()> {
-    const DIGEST: &str = "/root/installed";
     let guest = &scenario.guest;
-    let digest = output(command("sha256sum", &[]).stdin(std::fs::File::open(&program.path)?))?;
-    if !files.exists()
-        || guest.expect(&format!("test -e /usr/bin/corten; cat {DIGEST}"), digest.trim()).is_err()
-    {
+    unless_installed(guest, program, files, || {
         step("the package and the images", || {
             write_files(program, files)?;
             guest.put(files, guest::FILES)
         })?;
-        step("install: the package starts nothing", || service::install_package(scenario))?;
+        step("install: the package starts nothing", || service::install_package(scenario))
+    })
+}
+
+fn unless_installed(
+    guest: &Guest,
+    program: &Program,
+    files: &Path,
+    install: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    const DIGEST: &str = "/root/installed";
+    let digest = output(command("sha256sum", &[]).stdin(std::fs::File::open(&program.path)?))?;
+    if !files.exists()
+        || guest.expect(&format!("test -e /usr/bin/corten; cat {DIGEST}"), digest.trim()).is_err()
+    {
+        install()?;
         guest.sh(&format!("echo '{}' >{DIGEST}; sync", digest.trim()))?;
     }
     Ok(())

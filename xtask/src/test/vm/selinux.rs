@@ -28,28 +28,33 @@ pub fn labels(scenario: &Scenario) -> Result<()> {
     })?;
     step("the module goes with the package", || {
         bare::remove(guest)?;
-        guest.sh("dpkg --remove corten; ! semodule --list-modules | grep -x corten")
+        guest.sh("dpkg --remove corten; semodule --list-modules >modules; ! grep -x corten modules")
     })?;
     guest.delete()
 }
 
+/// A guest that a failure has left is used again, since it has compiled the policy.
 fn start_guest(scenario: &Scenario) -> Result<Guest> {
     let work = target().join("vm-test");
     let guest =
         Guest::other("corten-selinux", 30, &work).with("TESTVM_APPEND", "security=selinux enforcing=1");
-    guest.delete()?;
-    run(command("tests/vm/selinux-image", &[]).env("TESTVMS", &guest.machines))?;
-    run(&mut guest.testvm(&["up", &guest.name, "30", "selinux"]))?;
+    if guest.sh("true").is_err() {
+        guest.delete()?;
+        run(command("tests/vm/selinux-image", &[]).env("TESTVMS", &guest.machines))?;
+        run(&mut guest.testvm(&["up", &guest.name, "30", "selinux"]))?;
+    }
     guest.expect("getenforce", "Enforcing")?;
 
     let files = work.join("files-selinux");
-    super::write_package(&scenario.program, &files)?;
-    std::fs::create_dir(files.join("images"))?;
-    let busybox = oci::Image::new("test.local/busybox:1").busybox(&packages::find("busybox")?)?;
-    busybox.write_to(&files.join("images/busybox.tar"))?;
-    guest.put(&files, FILES)?;
-    service::run_installer(&guest)?;
-    guest.sh("mkdir /root/private; echo private >/root/private/file; restorecon -R /root")?;
+    super::unless_installed(&guest, &scenario.program, &files, || {
+        super::write_package(&scenario.program, &files)?;
+        std::fs::create_dir(files.join("images"))?;
+        let busybox = oci::Image::new("test.local/busybox:1").busybox(&packages::find("busybox")?)?;
+        busybox.write_to(&files.join("images/busybox.tar"))?;
+        guest.put(&files, FILES)?;
+        service::run_installer(&guest).map(drop)
+    })?;
+    guest.sh("mkdir -p /root/private; echo private >/root/private/file; restorecon -R /root/private")?;
     Ok(guest)
 }
 
@@ -126,10 +131,10 @@ fn check_files(guest: &Guest, level: &str) -> Result<()> {
     let script = "for file in /new /dev/shm/new /scratch/new /memory/new /dev/termination-log; do echo own >$file; done
                   chown 1000 /scratch/new; echo shared >/shared/file
                   cat /etc/hosts /etc/resolv.conf >/dev/null; echo $(cat /secret/key /one /two /downward/name)";
-    expect_in(guest, "owner", "first", script, "secret first second owner")?;
+    expect_in(guest, "owner", "first", script, "secretfirstsecondowner")?;
     expect_in(guest, "owner", "second", "cat /scratch/new /dev/shm/new", "own\nown")?;
     ensure!(guest.kubectl(&["logs", "owner", "-c", "second"])? == "logged", "the log is not complete");
-    guest.kubectl(&["exec", "-t", "-i", "owner", "-c", "first", "--", "true"])?;
+    ensure!(guest.kubectl(&["logs", "options", "-c", "of-pod"])? == "/dev/pts/0", "no terminal works");
 
     let paths = "./ new dev/shm dev/termination-log etc/hosts etc/resolv.conf scratch/new memory secret/key one two \
                  downward/name";
