@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Context;
-use super::connection::Connection;
+use super::connection::{Connection, Times};
 use super::statistics::Latency;
 
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
@@ -130,9 +130,8 @@ impl Client {
         &self.connection.context
     }
 
-    /// See [`Connection::outage_end`].
-    pub fn outage_end(&self) -> Instant {
-        self.connection.outage_end()
+    pub fn connection_times(&self) -> Times {
+        self.connection.times()
     }
 
     /// Sends the request once, and returns the body of a successful response.

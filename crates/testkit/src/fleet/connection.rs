@@ -33,7 +33,15 @@ pub struct Connection {
     tls: Arc<ClientConfig>,
     /// Locked while dialing, so that requests wait for one attempt.
     state: Mutex<State>,
-    outage_end: std::sync::Mutex<Instant>,
+    times: std::sync::Mutex<Times>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Times {
+    /// When it dialed again after a server had last refused it.
+    pub outage_end: Instant,
+    /// The end of its last handshake.
+    pub established: Instant,
 }
 
 struct State {
@@ -49,13 +57,13 @@ impl Connection {
         tls: Arc<ClientConfig>,
         server: usize,
     ) -> Arc<Connection> {
-        let (state, outage_end) = (Mutex::new(State { server, open: None }), Instant::now().into());
-        Arc::new(Connection { context: context.clone(), runtime: runtime.clone(), tls, state, outage_end })
+        let (state, now) = (Mutex::new(State { server, open: None }), Instant::now());
+        let times = Times { outage_end: now, established: now }.into();
+        Arc::new(Connection { context: context.clone(), runtime: runtime.clone(), tls, state, times })
     }
 
-    /// When it dialed again after a server had last refused it. The handshake that follows is not part of the outage.
-    pub fn outage_end(&self) -> Instant {
-        *lock(&self.outage_end)
+    pub fn times(&self) -> Times {
+        *lock(&self.times)
     }
 
     /// A handle for one request, and the server that it goes to. Waits until one can be reached.
@@ -71,7 +79,7 @@ impl Connection {
             let address = servers[state.server % servers.len()];
             let dialed = self.runtime.spawn(dial(address, self.tls.clone())).await;
             match dialed.unwrap_or_else(|error| Err(error.into())) {
-                Ok(open) => state.open = Some(open),
+                Ok(open) => (state.open, lock(&self.times).established) = (Some(open), Instant::now()),
                 Err(error) => {
                     self.context.statistics.record_failure(|| format!("connecting to {address}: {error:#}"));
                     (state.server, state.open) = (state.server + 1, None);
@@ -79,7 +87,7 @@ impl Connection {
                         .downcast_ref::<io::Error>()
                         .is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
                     {
-                        *lock(&self.outage_end) = Instant::now() + REDIAL_DELAY;
+                        lock(&self.times).outage_end = Instant::now() + REDIAL_DELAY;
                     }
                     tokio::time::sleep(REDIAL_DELAY).await;
                 }

@@ -167,7 +167,11 @@ impl Kubelet {
             // Boxed, since every node would pay for its size all the time.
             let mut attempts = Vec::new();
             let renewed = Box::pin(self.renew_lease(&node_uid, &mut lease_version, &mut attempts)).await;
-            statistics.end_renewal(self.index, start_after(self.client.outage_end(), &attempts));
+            let times = self.client.connection_times();
+            statistics.end_renewal(self.index, start_after(times.outage_end, &attempts));
+            if let Some(start) = start_after(times.established, &attempts) {
+                statistics.record(Latency::ConnectedRenewal, start.elapsed());
+            }
             self.report(renewed.map(|()| {
                 let mut progress = statistics.progress();
                 if std::mem::replace(&mut restarts, progress.restarts) != progress.restarts {

@@ -18,6 +18,8 @@ pub enum Latency {
     Lease,
     /// The same with the attempts during an outage, and the client's back-off after them.
     WholeRenewal,
+    /// The same from the end of the connection's handshake.
+    ConnectedRenewal,
     PodStart,
     /// How late the network thread began a renewal.
     Lag,
@@ -64,9 +66,9 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Since when a server could have answered a renewal with these attempts.
-pub fn start_after(outage_end: Instant, attempts: &[Range<Instant>]) -> Option<Instant> {
-    attempts.iter().find(|attempt| attempt.end > outage_end).map(|attempt| attempt.start.max(outage_end))
+/// The start of a renewal with these attempts, without the time before `moment` and a back-off that spans it.
+pub fn start_after(moment: Instant, attempts: &[Range<Instant>]) -> Option<Instant> {
+    attempts.iter().find(|attempt| attempt.end > moment).map(|attempt| attempt.start.max(moment))
 }
 
 impl Statistics {
@@ -156,6 +158,7 @@ impl Statistics {
                 Latency::List(name) => (&["list"], name),
                 Latency::Lease => (&["lease", "call"], "PUT leases"),
                 Latency::WholeRenewal => (&["wholeRenewal"], "PUT leases"),
+                Latency::ConnectedRenewal => (&["connectedRenewal"], "PUT leases"),
                 Latency::PodStart => (&["podStart"], "pods"),
                 Latency::Lag => (&["lag"], "timers"),
             };

@@ -48,6 +48,8 @@ pub struct Observed {
     lease: Option<Latency>,
     /// With the time in which no server listened.
     whole_renewal: Option<Latency>,
+    /// Without the wait for a handshake.
+    connected_renewal: Option<Latency>,
     /// Of the kind of call with the worst p99.
     call: Option<Latency>,
     list: Option<Latency>,
@@ -199,10 +201,17 @@ impl RunResult {
                     observed.first_failure.as_ref().map(|failure| format!("first failure: {failure}")),
                 );
             }
-            if let Some(Latency { max_millis, .. }) =
-                observed.whole_renewal.as_ref().filter(|_| name == "restart")
+            if let ("restart", Some(whole), Some(connected)) =
+                (name.as_str(), &observed.whole_renewal, &observed.connected_renewal)
             {
-                notes.push(format!("with the outage, the slowest renewal took {:.1} s", max_millis / 1e3));
+                notes.push(format!(
+                    "with the outage, the slowest renewal took {:.1} s",
+                    whole.max_millis / 1e3
+                ));
+                notes.push(format!(
+                    "from the end of the handshake, the lease p99 is {:.0} ms",
+                    connected.p99_millis
+                ));
             }
             if name == "restart" || unready_nodes + evicted_pods + cut_watches > 0 {
                 notes.push(format!(
