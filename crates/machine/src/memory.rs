@@ -34,14 +34,14 @@ impl Load {
     /// The memory for Corten's processes, with the code that they run: upstream's `kubeReserved`.
     fn own_memory(self, total: u64) -> u64 {
         let own =
-            if self.is_server { scaled(total, 4).max(56 * MIB) } else { scaled(total, 2).max(24 * MIB) };
-        (own + if self.has_other_runtime { OTHER_RUNTIME } else { 0 }).min(total / 3)
+            if self.is_server { scaled(total, 4).max(88 * MIB) } else { scaled(total, 2).max(48 * MIB) };
+        (own + if self.has_other_runtime { OTHER_RUNTIME } else { 0 }).min(total / 2)
     }
 
-    /// With the memory for the kernel and the system's services: upstream's `systemReserved`. Pods keep at least a
+    /// With the memory for the kernel and the system's services, with their code: upstream's `systemReserved`. Pods keep at least a
     /// quarter of what the eviction threshold leaves.
     fn reserved_memory(self, total: u64, threshold: u64) -> u64 {
-        let system = scaled(total, 2).max(48 * MIB);
+        let system = scaled(total, 2).max(80 * MIB);
         whole_mib((system + self.own_memory(total)).min(total.saturating_sub(threshold) / 4 * 3))
     }
 
@@ -157,9 +157,9 @@ mod tests {
     fn reservations_and_the_threshold_follow_the_machine() {
         // In MiB: the memory, the threshold, and the reservations of a server and a worker.
         for row in [
-            [128, 12, 87, 72],
-            [256, 25, 112, 80],
-            [512, 45, 138, 93],
+            [128, 12, 87, 87],
+            [256, 25, 168, 128],
+            [512, 45, 170, 128],
             [4096, 128, 384, 256],
             [16_384, 256, 768, 512],
             [262_144, 1024, 3072, 2048],
