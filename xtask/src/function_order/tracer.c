@@ -1,6 +1,7 @@
 /* Lets training.rs see which functions run. The program's code is mapped from the file DIRECTORY/<its command>, in
  * which functions begin with a breakpoint. The first call restores the original byte in that file. x86-64 only. */
 #define _GNU_SOURCE
+#include <dlfcn.h>
 #include <fcntl.h>
 #include <link.h>
 #include <signal.h>
@@ -17,6 +18,16 @@ static void restore(int signal, siginfo_t *info, void *context) {
     greg_t *next = &((ucontext_t *)context)->uc_mcontext.gregs[REG_RIP];
     size_t offset = (unsigned char *)--*next - code;
     code[offset] = original[offset];
+}
+
+/* A breakpoint kills a thread that blocks its signal. jemalloc's thread blocks all, and runs functions that the linker
+ * has folded with Rust's. */
+int pthread_sigmask(int how, const sigset_t *signals, sigset_t *old) {
+    int (*next)(int, const sigset_t *, sigset_t *) = dlsym(RTLD_NEXT, "pthread_sigmask");
+    if (!signals) return next(how, NULL, old);
+    sigset_t others = *signals;
+    sigdelset(&others, SIGTRAP);
+    return next(how, &others, old);
 }
 
 static int map_code(struct dl_phdr_info *program, size_t size, void *traced) {
@@ -38,7 +49,8 @@ __attribute__((constructor)) static void start(int count, char **arguments) {
     snprintf(path, sizeof path, "%s/%s", DIRECTORY, count > 1 ? arguments[1] : "");
     int traced = open(path, O_RDWR);
     if (traced < 0) return;
-    sigaction(SIGTRAP, &(struct sigaction){.sa_sigaction = restore, .sa_flags = SA_SIGINFO}, NULL);
+    /* The handler of another signal may interrupt this one, and has a breakpoint too. */
+    sigaction(SIGTRAP, &(struct sigaction){.sa_sigaction = restore, .sa_flags = SA_SIGINFO | SA_NODEFER}, NULL);
     dl_iterate_phdr(map_code, &traced);
     close(traced);
 }
