@@ -125,6 +125,10 @@ verify_in_awk() {
         P[1] = 65517; P[16] = 32767
         D = add(0, -1, divide("56129 1", "56130 1")) # -121665 / 121666
         if (split(s, S) != 32 || split(hash, H) != 64) exit 1
+        # S must be below the order of the group, or a signature would have several forms.
+        split("237 211 245 92 26 99 18 88 214 156 247 162 222 249 222 20", L); L[32] = 16
+        for (n = 1; n <= 32; n++) is_below = (S[n] - L[n] - is_below < 0)
+        if (!is_below) exit 1
         decode(base, 0, B); decode(key, 1, A); decode(r, 0, R)
         # S * B - H * A must be R.
         Q["x"] = 0; Q["y"] = 1; Q["z"] = 1; Q["t"] = 0
@@ -168,7 +172,7 @@ fetch_checksums() {
     fetch SHA256SUMS
     if [ "$unsigned" = yes ]; then
         return
-    elif [ -n "${CORTEN_NO_RESTART:-}" ] && [ "$0" = "$source/install.sh" ]; then
+    elif [ -z "$given_key" ] && [ -n "${CORTEN_NO_RESTART:-}" ] && [ "$0" = "$source/install.sh" ]; then
         return # `corten upgrade` has verified this script and the checksums with the machine's own keys.
     elif [ -n "$key" ]; then
         for tool in b2sum base64 basenc od sha512sum; do
@@ -241,7 +245,8 @@ install_deb() {
 }
 
 install_rpm() {
-    set -- --upgrade --replacepkgs "$work/$file"
+    # The signature is that of SHA256SUMS. By default, RPM 6 refuses a package without one of its own.
+    set -- --upgrade --replacepkgs --nosignature "$work/$file"
     # An upgrade that lacks no dependency needs only rpm. The others fail while a repository is out of reach, and skip
     # another build of the installed version.
     if rpm --query --quiet corten 2>/dev/null && rpm --test "$@" >/dev/null 2>&1; then
