@@ -41,6 +41,7 @@ pub use config::{Config, MonitorCommand};
 pub use error::Error;
 pub use runtime::{Runtime, teardown};
 pub use sandbox::netns::{NETNS_DIR, share_netns_dir};
+pub use selinux::layer_label;
 
 /// In the `Version` response, and so in container IDs: `corten://…`.
 pub const NAME: &str = "corten";

@@ -20,7 +20,7 @@ use crate::monitors::Monitors;
 use crate::network::Network;
 use crate::records::{self, Exit, Layout, Start};
 use crate::sandbox::{Sandbox, netns};
-use crate::selinux::Labeller;
+use crate::selinux::{Labeller, layer_label};
 use crate::task::Task;
 use crate::{Config, files, lock};
 
@@ -106,6 +106,9 @@ impl Node {
         crate::dev_null::repair(&host);
         layout.prepare_oci_state(&host.boot_id)?;
         let images = image_store::Store::open(config.images.clone()).await?;
+        if let Some(labels) = &config.selinux_labels {
+            images.label_layers(layer_label(labels)).await?;
+        }
         let node = Arc::new_cyclic(|this| Node {
             this: this.clone(),
             network: Network::new(config.network.clone()),

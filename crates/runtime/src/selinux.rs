@@ -86,6 +86,13 @@ pub fn for_container(
     check_in_policy(&labels).map(|()| Some(labels))
 }
 
+/// The label of image layers, which every container may read and run. Some kernels check it despite a mount's
+/// `context=`.
+pub fn layer_label(defaults: &ContainerLabels) -> String {
+    let read_only = Label { kind: "container_ro_file_t".into(), ..defaults.file.clone() }.to_string();
+    if selinux::is_valid(&read_only) { read_only } else { defaults.file.to_string() }
+}
+
 /// Gives a file, or a directory with its contents, to the container with these labels.
 pub fn relabel(path: &Path, labels: Option<&ContainerLabels>) -> Result<()> {
     Ok(labels.map_or(Ok(()), |labels| selinux::relabel(path, &labels.file.to_string()))?)

@@ -129,6 +129,9 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial:
     {
         Problems::of(directory).report(&problem);
     }
+    if let Err(error) = machine::selinux::protect_snapshots(directory) {
+        progress.report(&format!("warning: SELinux does not protect the snapshots: {error:#}"));
+    }
 
     let runtime = executor::runtime()?;
     let reported = CancellationToken::new();

@@ -34,7 +34,7 @@ pub fn mount(
     snapshotter: Snapshotter,
     label: Option<&Label>,
 ) -> Result<()> {
-    // The layers are shared, and keep their own labels.
+    // The layers are shared, and have the label of `Store::label_layers`.
     let context = label.map(|label| format!(",context=\"{label}\"")).unwrap_or_default();
     let max_bytes = MAX_PATH_OPTIONS_BYTES.saturating_sub(context.len());
     let [upper, work, merged] = [UPPER, WORK, MERGED].map(|name| home.join(name));

@@ -116,6 +116,15 @@ impl Store {
         run_blocking(move || open::open(config)).await
     }
 
+    /// Gives the layers an SELinux label, which later ones inherit. Shared layers are left to their own store.
+    pub async fn label_layers(&self, label: String) -> Result<()> {
+        if self.0.layout.shared_layers.is_some() {
+            return Ok(());
+        }
+        let layers = self.0.layout.layers();
+        run_blocking(move || Ok(linux::selinux::relabel_once(&layers, &label)?)).await
+    }
+
     fn new(config: Config, layout: Layout, role: Role, state: State, lock: File) -> Store {
         let (state, writing) = (Mutex::new(state), Mutex::new(()));
         Store(Arc::new(Shared { config, layout, role, state, writing, _lock: lock }))

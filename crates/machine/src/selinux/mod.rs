@@ -8,6 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use linux::selinux::{self, ContainerLabels};
 
+use crate::data_dir::Directory;
 use crate::problems::Problem;
 use crate::service::run;
 use crate::settings::config_file::DEFAULT_DATA_DIR;
@@ -48,15 +49,38 @@ pub fn use_domain() -> Result<()> {
     Ok(())
 }
 
-/// containerd labels a container's root when it mounts it, but its snapshotter `native` only binds a directory. So
-/// these directories get the label that all containers may use, as under k3s's policy.
-pub fn label_native_snapshots(config: &cri::containerd::Config) -> Result<()> {
-    let is_needed = config.enable_selinux && config.snapshotter == "native";
-    let Some(labels) = is_needed.then(selinux::container_labels).flatten() else { return Ok(()) };
-    let folder = config.root.join("io.containerd.snapshotter.v1.native/snapshots");
-    let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder);
+/// Labels containerd's layers. Its snapshotter `native` only binds a directory as a container's root, so those get the
+/// label that all containers may use, as under k3s's policy.
+pub fn label_containerd_snapshots(config: &cri::containerd::Config) -> Result<()> {
+    let Some(labels) = config.enable_selinux.then(selinux::container_labels).flatten() else { return Ok(()) };
+    let label = match config.snapshotter.as_str() {
+        "native" => labels.file.to_string(),
+        "overlayfs" => runtime::layer_label(&labels),
+        _ => return Ok(()),
+    };
+    let folder = format!("io.containerd.snapshotter.v1.{}/snapshots", config.snapshotter);
+    create_with_label(&config.root.join(folder), &label)
+}
+
+/// Keeps the cluster's snapshots from containers. Fedora's policy gives a new directory of that name to all of them.
+pub fn protect_snapshots(directory: &Directory) -> Result<()> {
+    let (snapshots, Some(labels)) = (directory.snapshots(None), selinux::container_labels()) else {
+        return Ok(());
+    };
+    // Any other label is the administrator's.
+    let is_for_containers = |label: String| label.split(':').nth(2) == Some(&labels.file.kind);
+    match snapshots.parent().and_then(selinux::label_of) {
+        Some(label) if selinux::label_of(&snapshots).is_none_or(is_for_containers) => {
+            create_with_label(&snapshots, &label)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn create_with_label(folder: &Path, label: &str) -> Result<()> {
+    let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
     created.with_context(|| format!("creating {}", folder.display()))?;
-    Ok(selinux::relabel_once(&folder, &labels.file.to_string())?)
+    Ok(selinux::relabel_once(folder, label)?)
 }
 
 /// Installs the policy module if it is missing. That takes minutes on a small machine, so `report` is called first.

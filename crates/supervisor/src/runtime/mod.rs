@@ -99,7 +99,7 @@ pub async fn start(directory: &Directory, settings: &Settings, tasks: &Tasks) ->
     for problem in &problems {
         Problems::of(directory).report(problem);
     }
-    machine::selinux::label_native_snapshots(&config)?;
+    machine::selinux::label_containerd_snapshots(&config)?;
     let containerd = Containerd::build(config.clone()).context("preparing containerd")?;
     let handle = containerd.handle();
     let shutdown = tasks.shutdown().clone();

@@ -72,6 +72,11 @@ fn upgrade(guest: &Guest, Scenario { previous, .. }: &Scenario) -> Result<()> {
     guest.sh("corten install")?;
     guest.expect("corten check || true", "ok: SELinux: enforcing")?;
     guest.expect(&format!("stat -c %C {DATA}/cluster.json"), "container_var_lib_t")?;
+    guest.expect(&format!("stat -c %C {DATA}/snapshots"), "container_var_lib_t")?;
+    eventually("the old layers have their label", || {
+        let label = format!("stat -c %C {DATA}/corten.runtime/images/layers/*/fs/bin/busybox");
+        guest.expect(&label, "container_ro_file_t")
+    })?;
     eventually("exec works", || bare::expect(guest, WITNESS, "cat /data/file", "earlier"))?;
     ensure!(process()? == before, "the container was replaced");
 
