@@ -1,6 +1,7 @@
 //! Checks the licences of the binary's dependencies, and writes the list that ships with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
@@ -40,18 +41,21 @@ fn allowed(expression: &str) -> bool {
         .all(|part| part.split(" OR ").any(|licence| ALLOWED.contains(&licence.trim())))
 }
 
-/// name and version → (licence, repository), of everything that the binary is built from.
-fn third_party() -> Result<BTreeMap<String, (String, String)>> {
+/// Cargo's metadata of the crates that are not ours.
+fn crates() -> Result<Vec<Value>> {
     let metadata = output(&mut command(
         "cargo",
         &["metadata", "--format-version", "1", "--locked", "--filter-platform", "x86_64-unknown-linux-gnu"],
     ))?;
     let metadata: Value = serde_json::from_str(&metadata).context("reading cargo's metadata")?;
+    let packages = metadata["packages"].as_array().into_iter().flatten();
+    Ok(packages.filter(|package| !package["source"].is_null()).cloned().collect())
+}
+
+/// name and version → (licence, repository), of everything that the binary is built from.
+fn third_party() -> Result<BTreeMap<String, (String, String)>> {
     let mut all = BTreeMap::new();
-    for package in metadata["packages"].as_array().into_iter().flatten() {
-        if package["source"].is_null() {
-            continue;
-        }
+    for package in crates()? {
         let text = |field: &str| package[field].as_str().unwrap_or_default().to_owned();
         all.insert(format!("{} {}", text("name"), text("version")), (text("license"), text("repository")));
     }
@@ -69,6 +73,47 @@ fn render(all: &BTreeMap<String, (String, String)>) -> String {
         text.push_str(&format!("| {package} | {licence} | {repository} |\n"));
     }
     text
+}
+
+/// The files that a package has about licences, by name. MIT and BSD require their notices to come with a binary, so
+/// the list is followed by those of the libraries.
+pub fn packaged() -> Result<[(&'static str, Vec<u8>); 2]> {
+    let mut directories = vec![("the dashboard".to_owned(), web::directory().join("vendor"))];
+    for package in crates()? {
+        let text = |field: &str| package[field].as_str().unwrap_or_default();
+        let directory = Path::new(text("manifest_path")).with_file_name("");
+        directories.push((format!("{} {}", text("name"), text("version")), directory));
+    }
+    let mut users: BTreeMap<Vec<u8>, BTreeSet<&str>> = BTreeMap::new();
+    for (name, directory) in &directories {
+        // A C library is one level down.
+        for file in notices_in(directory, 1)? {
+            users.entry(std::fs::read(file)?).or_default().insert(name);
+        }
+    }
+    let mut list = std::fs::read(root().join(FILE)).with_context(|| format!("reading {FILE}"))?;
+    for (notice, names) in users {
+        list.extend(format!("\n## {}\n\n`````\n", Vec::from_iter(names).join(", ")).bytes());
+        list.extend(notice);
+        list.extend(b"\n`````\n");
+    }
+    Ok([("LICENSE", std::fs::read(root().join("LICENSE"))?), (FILE, list)])
+}
+
+fn notices_in(directory: &Path, depth: u32) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory).with_context(|| format!("listing {}", directory.display()))? {
+        let entry = entry?;
+        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().to_uppercase());
+        let is_notice =
+            ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"].iter().any(|word| name.contains(word));
+        if !path.is_dir() {
+            files.extend((is_notice && !name.ends_with(".RS")).then_some(path));
+        } else if let Some(depth) = depth.checked_sub(1) {
+            files.extend(notices_in(&path, depth)?);
+        }
+    }
+    Ok(files)
 }
 
 pub fn write() -> Result<()> {
@@ -96,7 +141,16 @@ pub fn check() -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::allowed;
+    use super::*;
+
+    #[test]
+    fn a_package_has_the_notices_of_crates_c_libraries_and_scripts() {
+        let [_, (_, list)] = packaged().unwrap();
+        let list = String::from_utf8_lossy(&list);
+        for holder in ["Tokio Contributors", "Jason Evans", "The xterm.js authors"] {
+            assert!(list.contains(holder), "{holder}");
+        }
+    }
 
     #[test]
     fn expressions() {

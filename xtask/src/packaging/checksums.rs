@@ -71,5 +71,5 @@ fn fill_offline_archive(directory: &Path, platform: &str, top: &Path) -> Result<
     for name in names.iter().filter(|name| directory.join(name).exists()) {
         layout::copy(&directory.join(name), &top.join(name))?;
     }
-    layout::LICENCES.iter().try_for_each(|name| layout::copy(&root().join(name), &top.join(name)))
+    layout::licences(top)
 }

@@ -10,7 +10,7 @@ use super::debian::{self, Debian, Package};
 use super::reproducible::tool;
 use super::selection::Selection;
 use super::{Compression, Program, layout};
-use crate::run::{output, root, run};
+use crate::run::{output, run};
 
 /// What containerd 1.6 and 1.7 ask for by default.
 const OLDER_PAUSE_IMAGES: [&str; 2] = ["registry.k8s.io/pause:3.6", "registry.k8s.io/pause:3.8"];
@@ -60,8 +60,8 @@ pub(super) fn components<'a>(
         files.program(&path, &path)?;
     }
     let mut image = components::with_iptables_links(components::without_programs(names));
-    for name in layout::LICENCES {
-        image = image.copy(&root().join(name), &format!("/usr/share/doc/corten/{name}"), 0o644)?;
+    for (name, text) in crate::licences::packaged()? {
+        image = image.file(&format!("/usr/share/doc/corten/{name}"), text, 0o644);
     }
     Ok((image, files))
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::Program;
 use super::reproducible::tool;
-use crate::run::{output, root, run};
+use crate::run::{output, run};
 
 /// When invoked under one of these names, `corten` acts as that program.
 pub const COMPONENTS: &[&str] = &[
@@ -23,8 +23,6 @@ pub const COMPONENTS: &[&str] = &[
     "kubectl",
     "kubelet",
 ];
-
-pub const LICENCES: [&str; 2] = ["LICENSE", "THIRD-PARTY.md"];
 
 pub const ZSH: &str = "share/zsh/site-functions/_corten";
 pub const ZSH_ON_DEBIAN: &str = "share/zsh/vendor-completions/_corten";
@@ -62,7 +60,11 @@ pub fn etcd(program: &Program, directory: &Path) -> Result<()> {
 fn documents(program: &Program, more_requirements: &str, directory: &Path) -> Result<()> {
     let system = format!("Corten needs Linux on {} with glibc {} or newer.", program.machine, program.glibc);
     write(&directory.join("REQUIREMENTS"), format!("{system}\n{more_requirements}"))?;
-    LICENCES.iter().try_for_each(|name| copy(&root().join(name), &directory.join(name)))
+    licences(directory)
+}
+
+pub fn licences(directory: &Path) -> Result<()> {
+    crate::licences::packaged()?.iter().try_for_each(|(name, text)| write(&directory.join(name), text))
 }
 
 /// The sorted names in a directory.

@@ -56,7 +56,9 @@ pub fn write(program: &Program, archives: &[(String, Vec<&Package>)], directory:
         let description = "Linked dynamically. The machine provides it.";
         graph.add(Some(&corten), json!({ "type": "library", "name": name, "description": description }));
     }
-    let distribution = distribution();
+    // Scanners match a package against the advisories of its distribution's release.
+    let distribution = (os_release("ID", "debian"), os_release("VERSION_ID", "sid"));
+    graph.add(None, json!({ "type": "operating-system", "name": distribution.0, "version": distribution.1 }));
     for (name, packages) in archives {
         let hashes = hashes_of(&std::fs::read(directory.join(name))?);
         let archive = graph.add(None, json!({ "type": "file", "name": name, "hashes": hashes }));
@@ -172,9 +174,18 @@ fn c_library(name: &str, version: &str, package: &Value) -> Result<Option<Value>
     }))
 }
 
-fn add_debian_package(graph: &mut Graph, parent: &str, distribution: &str, package: &Package) {
+fn add_debian_package(
+    graph: &mut Graph,
+    parent: &str,
+    (vendor, release): &(String, String),
+    package: &Package,
+) {
     let component = |name: &str, version: &str, qualifiers: String| {
-        let purl = format!("pkg:deb/{distribution}/{}@{}?{qualifiers}", encode(name), encode(version));
+        let purl = format!(
+            "pkg:deb/{vendor}/{}@{}?{qualifiers}&distro={vendor}-{release}",
+            encode(name),
+            encode(version)
+        );
         json!({ "type": "library", "name": name, "version": version, "purl": purl })
     };
     let mut binary = component(&package.name, &package.version, format!("arch={}", package.architecture));
@@ -186,9 +197,10 @@ fn add_debian_package(graph: &mut Graph, parent: &str, distribution: &str, packa
 }
 
 /// The packages come from the build machine's apt sources.
-fn distribution() -> String {
+fn os_release(key: &str, default: &str) -> String {
     let release = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
-    release.lines().find_map(|line| line.strip_prefix("ID=")).unwrap_or("debian").trim_matches('"').to_owned()
+    let value = release.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+    value.unwrap_or(default).trim_matches('"').to_owned()
 }
 
 /// What the compilers and the linker have written about themselves into the program.

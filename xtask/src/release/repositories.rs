@@ -56,7 +56,7 @@ fn verified_files(directory: &Path, keys: &Keys) -> Result<Vec<PathBuf>> {
     let checked = verify().with_context(|| {
         format!(
             "{0} is not as this key has signed it, so the repositories stay as they are. Restore or remove it; after \
-             a change of keys, run cargo xtask package --checksums {0} --sign-key FILE",
+             a change of keys, verify it with the old key, and run cargo xtask package --checksums {0} --sign-key FILE",
             directory.display()
         )
     })?;
