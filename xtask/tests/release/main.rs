@@ -90,6 +90,9 @@ impl Drop for Releaser {
 
 #[test]
 fn two_releases_are_identical_and_say_what_is_in_them() {
+    if !prerequisites::is_full_run() {
+        return;
+    }
     let releaser = Releaser::new();
     let programs = ["x86_64", "aarch64"].map(|machine| releaser.compile(machine, "1.2.0", "")).join(" ");
     // Others may commit meanwhile.
