@@ -9,6 +9,7 @@ pub mod build;
 mod glibc;
 mod openpgp;
 mod repositories;
+mod sources;
 pub mod test_tools;
 
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ cargo xtask release --unsigned [OPTION...]
   --output DIR           default: target/releases. The versions that are there stay in the repositories
   --debian-packages DIR  put into the images the same Debian packages as the release in DIR, not today's
   --program FILE         pack this program instead of building; once for each architecture
-  --quick                compress quickly, for a trial";
+  --quick                for a trial: compress quickly, and leave out Debian's source packages";
 
 /// The archive of the `.deb` files from which the images were made.
 const DEBIAN_PACKAGES: &str = "corten-debian-packages";
@@ -118,6 +119,10 @@ pub fn run(args: &[String]) -> Result<()> {
     }
     let output = std::path::absolute(options.output.unwrap_or_else(|| target().join("releases")))?;
     let compression = if options.is_quick { Compression::Quick } else { Compression::Small };
+    if keys.is_some() && !options.is_quick {
+        let packages = inputs.iter().flat_map(|(_, debian)| &debian.packages);
+        step("Debian's source packages", || sources::add(packages, &output.join(sources::DIRECTORY)))?;
+    }
     let directory = write(&inputs, keys.as_ref(), compression, &output)?;
     print!("{}", std::fs::read_to_string(directory.join(CHECKSUMS))?);
     println!("the release is in {}", directory.display());

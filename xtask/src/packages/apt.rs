@@ -1,5 +1,6 @@
 //! Downloads Debian packages of any architecture, with package lists of its own. Nothing is installed.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -17,6 +18,20 @@ impl Apt {
     /// `architecture` is `amd64` or `arm64`. The packages come from these suites of the machine's Debian mirror, or,
     /// without any, from the machine's own sources.
     pub fn new(architecture: &str, suites: &[&str]) -> Result<Apt> {
+        let lines = |mirror| String::from_iter(suites.iter().map(|it| format!("deb {mirror} {it} main\n")));
+        let list = if suites.is_empty() { None } else { Some(lines(mirror()?)) };
+        Apt::with_list(architecture, list)
+    }
+
+    /// For the source packages of the Debian suites among the machine's sources.
+    pub fn for_sources() -> Result<Apt> {
+        let format = "deb-src $(REPO_URI) $(RELEASE) $(COMPONENT)";
+        let targets = ["indextargets", "--format", format, "Origin: Debian", "Identifier: Packages"];
+        let list = output(&mut Apt::new("amd64", &[])?.command(&targets))?;
+        Apt::with_list("amd64", Some(list))
+    }
+
+    fn with_list(architecture: &str, list: Option<String>) -> Result<Apt> {
         let state = tempfile::tempdir()?;
         let top = state.path().display();
         for directory in ["lists/partial", "cache/archives/partial"] {
@@ -32,10 +47,8 @@ impl Apt {
             "Acquire::Languages=none".to_owned(),
             "Debug::NoLocking=true".to_owned(),
         ];
-        if !suites.is_empty() {
-            let mirror = mirror()?;
-            let lines = suites.iter().map(|suite| format!("deb {mirror} {suite} main\n"));
-            std::fs::write(state.path().join("sources.list"), lines.collect::<String>())?;
+        if let Some(list) = &list {
+            std::fs::write(state.path().join("sources.list"), list)?;
             options.extend([
                 format!("Dir::Etc::sourcelist={top}/sources.list"),
                 "Dir::Etc::sourceparts=-".into(),
@@ -44,7 +57,7 @@ impl Apt {
         let apt = Apt { state, options };
         match output(&mut apt.command(&["update"])) {
             // One of the machine's sources may lack the architecture, and be needed for nothing.
-            Err(error) if suites.is_empty() => println!("    {error:#}\n    using the other package lists"),
+            Err(error) if list.is_none() => println!("    {error:#}\n    using the other package lists"),
             result => drop(result?),
         }
         Ok(apt)
@@ -59,6 +72,12 @@ impl Apt {
     pub fn download_with_dependencies(&self, names: &[&str], directory: &Path) -> Result<()> {
         let plan = output(self.command(&["install", "--simulate", "--no-install-recommends"]).args(names))?;
         self.download(&super::planned(&plan), directory)
+    }
+
+    /// Each of `sources` is `NAME=VERSION`.
+    pub fn download_sources(&self, sources: &BTreeSet<String>, directory: &Path) -> Result<()> {
+        let mut apt = self.command(&["source", "--download-only", "--only-source"]);
+        output(apt.args(sources).current_dir(directory)).map(drop)
     }
 
     fn command(&self, args: &[&str]) -> Command {
