@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use crate::run::{command, output, root};
-use crate::web;
+use crate::run::{cargo_packages, command, root};
+use crate::{cross, web};
 
 /// Licences that are compatible with Apache-2.0 in one binary.
 const ALLOWED: &[&str] = &[
@@ -43,13 +43,8 @@ fn allowed(expression: &str) -> bool {
 
 /// Cargo's metadata of the crates that are not ours.
 fn crates() -> Result<Vec<Value>> {
-    let metadata = output(&mut command(
-        "cargo",
-        &["metadata", "--format-version", "1", "--locked", "--filter-platform", "x86_64-unknown-linux-gnu"],
-    ))?;
-    let metadata: Value = serde_json::from_str(&metadata).context("reading cargo's metadata")?;
-    let packages = metadata["packages"].as_array().into_iter().flatten();
-    Ok(packages.filter(|package| !package["source"].is_null()).cloned().collect())
+    let packages = cargo_packages(command("cargo", &[]).current_dir(root()), cross::X86_64)?;
+    Ok(packages.into_iter().filter(|package| !package["source"].is_null()).collect())
 }
 
 /// name and version → (licence, repository), of everything that the binary is built from.

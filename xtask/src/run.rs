@@ -56,6 +56,14 @@ pub fn output(command: &mut Command) -> Result<String> {
     String::from_utf8(output.stdout).with_context(|| format!("reading the output of: {text}"))
 }
 
+/// The packages of `cargo metadata` for a target. `cargo` has no arguments yet.
+pub fn cargo_packages(cargo: &mut Command, target: &str) -> Result<Vec<serde_json::Value>> {
+    let text =
+        output(cargo.args(["metadata", "--format-version=1", "--locked", "--filter-platform", target]))?;
+    let mut metadata: serde_json::Value = serde_json::from_str(&text).context("reading cargo's metadata")?;
+    serde_json::from_value(metadata["packages"].take()).context("reading cargo's metadata")
+}
+
 fn describe(command: &Command) -> String {
     let mut words = vec![command.get_program().to_string_lossy().into_owned()];
     words.extend(command.get_args().map(|arg| arg.to_string_lossy().into_owned()));

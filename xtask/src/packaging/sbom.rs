@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 use super::debian::Package;
 use super::selection::needed_libraries;
 use super::{Program, layout, reproducible};
-use crate::run::{command, output, root};
+use crate::run::{cargo_packages, command, output, root};
 use crate::web;
 
 /// Components and their dependencies, by `bom-ref`.
@@ -91,8 +91,7 @@ fn add_crates(graph: &mut Graph, target: &str) -> Result<String> {
     let cargo = |args: &[&str]| {
         output(command("cargo", args).args(["--locked", "--color=never"]).current_dir(root()))
     };
-    let metadata: Value =
-        serde_json::from_str(&cargo(&["metadata", "--format-version=1", "--filter-platform", target])?)?;
+    let packages = cargo_packages(command("cargo", &[]).current_dir(root()), target)?;
     let lock = std::fs::read_to_string(root().join("Cargo.lock"))?;
     // The metadata has the features of the whole workspace, and so more crates than the program.
     let tree = cargo(&[
@@ -108,8 +107,8 @@ fn add_crates(graph: &mut Graph, target: &str) -> Result<String> {
     for line in tree.lines() {
         let (depth, name, version) =
             parse_tree_line(line).with_context(|| format!("cargo tree printed {line:?}"))?;
-        let mut packages = metadata["packages"].as_array().into_iter().flatten();
         let package = packages
+            .iter()
             .find(|it| it["name"] == name && it["version"] == version)
             .with_context(|| format!("cargo's metadata lacks {name} {version}"))?;
         // Scanners would take a crate of the workspace for the registry's of that name.

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::cross;
 use crate::packaging::layout;
 use crate::packaging::reproducible::{epoch, tool};
-use crate::run::{command, output, root, run, step, target};
+use crate::run::{cargo_packages, command, output, root, run, step, target};
 
 /// The beginnings of the variables that reach the build. They find the tools and the crates, and change no code.
 const INHERITED: &[&str] = &[
@@ -112,14 +112,10 @@ impl Build<'_> {
 
     /// Where cargo keeps the dependencies' sources. That differs by user, and by mirror.
     fn crate_directories(self, checkout: &Path, variables: &[(&str, &OsStr)]) -> Result<BTreeSet<PathBuf>> {
-        let mut cargo = command(
-            "cargo",
-            &["metadata", "--locked", "--format-version=1", "--filter-platform", self.triple],
-        );
-        let metadata: Value =
-            serde_json::from_str(&output(cargo.envs(variables.iter().copied()).current_dir(checkout))?)?;
-        let dependencies =
-            metadata["packages"].as_array().into_iter().flatten().filter(|it| !it["source"].is_null());
+        let mut cargo = command("cargo", &[]);
+        let packages =
+            cargo_packages(cargo.envs(variables.iter().copied()).current_dir(checkout), self.triple)?;
+        let dependencies = packages.iter().filter(|it| !it["source"].is_null());
         let directory = |package: &Value| {
             Some(Path::new(package["manifest_path"].as_str()?).ancestors().nth(2)?.to_owned())
         };
