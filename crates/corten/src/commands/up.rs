@@ -129,8 +129,10 @@ fn serve(flags: &Flags, directory: &Directory, progress: &Progress, run: &trial:
     {
         Problems::of(directory).report(&problem);
     }
-    if let Err(error) = machine::selinux::protect_snapshots(directory) {
-        progress.report(&format!("warning: SELinux does not protect the snapshots: {error:#}"));
+    if settings.role() != Role::Worker
+        && let Some(problem) = machine::selinux::protect_snapshots(directory)
+    {
+        Problems::of(directory).report(&problem);
     }
 
     let runtime = executor::runtime()?;

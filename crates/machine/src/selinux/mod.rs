@@ -21,6 +21,7 @@ const MODULE_MARK: &str = "system_u:object_r:corten_module_1_t:s0";
 const DOMAIN: &str = "system_u:system_r:corten_t:s0";
 /// What [`MODULE`] leaves without a file context in the data directory.
 const LABELLED_BY_CORTEN: [&str; 4] = ["volumes", "kubelet", "containerd", "corten.runtime"];
+const LOOK_FOR_DENIAL: &str = "look for a denial with `ausearch -m avc -ts recent`, and restart Corten";
 
 /// Whether the settings leave containers their labels.
 pub fn is_requested(node: &NodeOptions) -> bool {
@@ -35,8 +36,7 @@ pub fn container_labels(node: &NodeOptions) -> Option<ContainerLabels> {
 /// For the start of a node, before it has the threads that start programs.
 pub fn prepare(report: impl FnOnce(&str)) -> Option<Problem> {
     let error = ensure_module(report).and(use_domain()).err()?;
-    let remedy =
-        "install policycoreutils, look for a denial with `ausearch -m avc -ts recent`, and restart Corten";
+    let remedy = format!("install policycoreutils, {LOOK_FOR_DENIAL}");
     Some(Problem::error("SELinux policy module", format!("containers may not start: {error:#}"), remedy))
 }
 
@@ -63,18 +63,17 @@ pub fn label_containerd_snapshots(config: &cri::containerd::Config) -> Result<()
 }
 
 /// Keeps the cluster's snapshots from containers. Fedora's policy gives a new directory of that name to all of them.
-pub fn protect_snapshots(directory: &Directory) -> Result<()> {
-    let (snapshots, Some(labels)) = (directory.snapshots(None), selinux::container_labels()) else {
-        return Ok(());
-    };
+pub fn protect_snapshots(directory: &Directory) -> Option<Problem> {
+    let (snapshots, labels) = (directory.snapshots(None), selinux::container_labels()?);
+    let is_for_containers =
+        |label| selinux::Label::parse(label).is_some_and(|it| it.kind == labels.file.kind);
     // Any other label is the administrator's.
-    let is_for_containers = |label: String| label.split(':').nth(2) == Some(&labels.file.kind);
-    match snapshots.parent().and_then(selinux::label_of) {
-        Some(label) if selinux::label_of(&snapshots).is_none_or(is_for_containers) => {
-            create_with_label(&snapshots, &label)
-        }
-        _ => Ok(()),
+    if !selinux::label_of(&snapshots).as_deref().is_none_or(is_for_containers) {
+        return None;
     }
+    let error = create_with_label(&snapshots, &selinux::label_of(snapshots.parent()?)?).err()?;
+    let message = format!("a container that mounts {} can read them: {error:#}", snapshots.display());
+    Some(Problem::warning("SELinux label of the snapshots", message, LOOK_FOR_DENIAL))
 }
 
 fn create_with_label(folder: &Path, label: &str) -> Result<()> {
