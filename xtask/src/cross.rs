@@ -11,9 +11,6 @@ use crate::run::{self, output, target as target_directory};
 pub const ARM64: &str = "aarch64-unknown-linux-gnu";
 pub const X86_64: &str = "x86_64-unknown-linux-gnu";
 
-/// The newest Rust whose sources conda-forge has, for a machine on which rustup can add no target.
-const FALLBACK_RUST: &str = "1.96.0";
-
 /// The kernel's name for a target's architecture: `aarch64` or `x86_64`.
 pub fn machine(target: &str) -> Result<&'static str> {
     match target {
@@ -38,15 +35,11 @@ pub fn cargo(target: &str, verb: &[&str]) -> Result<Command> {
     let mut cargo = run::command("cargo", verb);
     if !is_native(machine) {
         packages::install(&[tools(machine)])?;
-        if let Some(programs) = fallback_toolchain(target)? {
-            cargo = run::command(&programs.join("cargo").to_string_lossy(), verb);
-            cargo.args(["-Zbuild-std", "--ignore-rust-version"]);
-            cargo.env("RUSTC", programs.join("rustc")).env("RUSTC_BOOTSTRAP", "1");
-        }
+        add_standard_library(target)?;
         let setting = |name: &str| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
-        if std::env::var_os(setting("LINKER")).is_none() {
-            cargo.env(setting("LINKER"), format!("{machine}-linux-gnu-gcc"));
-        }
+        // Also the user's own choice, since a release's build inherits few variables.
+        let linker = std::env::var(setting("LINKER")).unwrap_or_else(|_| format!("{machine}-linux-gnu-gcc"));
+        cargo.env(setting("LINKER"), linker);
         cargo.env(setting("RUNNER"), emulator(machine).join(" "));
     }
     cargo.args(["--locked", "--target", target]);
@@ -83,32 +76,13 @@ fn emulator(machine: &str) -> [String; 5] {
     [format!("qemu-{machine}-static"), "-cpu".into(), cpu.into(), "-L".into(), libraries]
 }
 
-/// `None` if the machine's own Rust has the target, or rustup can add it. Otherwise the directory with the programs of
-/// an older Rust, which compiles the standard library from its sources.
-fn fallback_toolchain(target: &str) -> Result<Option<PathBuf>> {
+fn add_standard_library(target: &str) -> Result<()> {
     let libraries = output(&mut run::command("rustc", &["--print", "target-libdir", "--target", target]))?;
     if Path::new(libraries.trim()).is_dir() {
-        return Ok(None);
+        return Ok(());
     }
-    let prefix = target_directory().join("rust");
-    if !prefix.join("bin/rustc").is_file() {
-        if output(&mut run::command("rustup", &["target", "add", target])).is_ok() {
-            return Ok(None);
-        }
-        let own_library = format!("rust-std-{}-unknown-linux-gnu", std::env::consts::ARCH);
-        let names = ["rust", "rust-src", &own_library].map(|name| format!("{name}={FALLBACK_RUST}"));
-        // Without its dependencies, which are a C compiler of conda's own.
-        let create = ["create", "--yes", "--quiet", "--no-deps", "--override-channels", "-c", "conda-forge"];
-        run::run(run::command("micromamba", &create).args(names).arg("-p").arg(&prefix)).with_context(
-            || {
-                format!(
-                    "Rust has no standard library for {target}; install it with `rustup target add {target}`"
-                )
-            },
-        )?;
-    }
-    println!("    Rust has no standard library for {target}, so conda-forge's Rust {FALLBACK_RUST} builds");
-    Ok(Some(prefix.join("bin")))
+    run::run(&mut run::command("rustup", &["target", "add", target]))
+        .with_context(|| format!("Rust has no standard library for {target}"))
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ impl Build<'_> {
         remove_other_variables(&mut cargo);
 
         // Paths are in panic messages, assertions and debugging information. The last match wins.
-        let mut paths = vec![(checkout.to_owned(), "/corten"), (target().join("rust"), "/rust")];
+        let mut paths = vec![(checkout.to_owned(), "/corten")];
         paths.extend(self.crate_directories(checkout, variables)?.into_iter().map(|it| (it, "/crates")));
         paths.push((target_directory.to_owned(), "/target"));
         // A compiler sees its working directory without symlinks.
