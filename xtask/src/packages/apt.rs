@@ -55,9 +55,11 @@ impl Apt {
             ]);
         }
         let apt = Apt { state, options };
-        match output(&mut apt.command(&["update"])) {
-            // One of the machine's sources may lack the architecture, and be needed for nothing.
-            Err(error) if list.is_none() => println!("    {error:#}\n    using the other package lists"),
+        match output(&mut apt.command(&["update", "--error-on=any"])) {
+            // Another vendor's source is needed for nothing. Without one of Debian's, security updates would be missing.
+            Err(error) if list.is_none() && !error.to_string().contains("debian") => {
+                println!("    {error:#}\n    using the other package lists");
+            }
             result => drop(result?),
         }
         Ok(apt)
