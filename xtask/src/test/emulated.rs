@@ -9,7 +9,7 @@ use crate::run::{run as execute, step};
 use crate::{cross, packages};
 
 /// What runs only on a developer's machine.
-const EXCLUDED: [&str; 6] = ["fuzz", "kube-rs", "life", "testkit", "website-operator", "xtask"];
+const EXCLUDED: [&str; 7] = ["fuzz", "kube-rs", "life", "testkit", "upstream", "website-operator", "xtask"];
 
 /// Other arguments go to `cargo test`. Unlike nextest, it runs a crate's tests in one process, so that qemu
 /// translates the code once.
@@ -21,8 +21,12 @@ pub fn run(args: &[String], skip_list: &Path) -> Result<()> {
         packages::install(&[packages::CLUSTER, packages::BUSYBOX, packages::TESTS, packages::RESTIC])
     })?;
     let mut cargo = cross::cargo(cross::ARM64, &["test"])?;
-    cargo.args(["--profile", "ci", "--lib", "--bins", "--no-fail-fast"]);
-    if !others.iter().any(|arg| arg == "-p" || arg == "--package") {
+    cargo.args(["--profile", "ci", "--bins", "--no-fail-fast"]);
+    // It has no library.
+    if !others.iter().any(|arg| arg.trim_start_matches("-p").trim_start_matches("--package=") == "corten") {
+        cargo.arg("--lib");
+    }
+    if !others.iter().any(|arg| arg.starts_with("-p") || arg.starts_with("--package")) {
         cargo.arg("--workspace").args(EXCLUDED.iter().flat_map(|package| ["--exclude", package]));
     }
     if std::env::consts::ARCH != "aarch64" {

@@ -99,6 +99,9 @@ mod tests {
 
     #[test]
     fn only_open_files_can_be_examined() {
+        if !prerequisites::is_native("seccomp") {
+            return;
+        }
         let (kept, deleted) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempfile().unwrap());
         let examine = || {
             seccompiler::apply_filter(&filter().unwrap()).unwrap();

@@ -420,6 +420,9 @@ async fn a_server_that_always_suggests_renewal_gets_five_orders_a_week() {
 /// It runs itself again, since the proxy comes from the environment.
 #[tokio::test]
 async fn orders_go_through_the_proxy_of_the_environment() {
+    if !prerequisites::is_native("a start of the test's own program") {
+        return;
+    }
     const IS_CHILD: &str = "CORTEN_TEST_ACME_PROXY";
     if std::env::var_os(IS_CHILD).is_some() {
         let mut f = Fixture::new().await;
