@@ -40,9 +40,11 @@ fn replay(name: &str) {
             faults.push(format!("{what}: {why}"));
         }
     };
-    let vectors = files(&here.join("../../shared/spec/v1.36/vectors"));
-    for path in corpus.iter().chain(vectors.iter().filter(|path| is_for(target, path))) {
+    for path in corpus {
         check(path.display().to_string(), &std::fs::read(path).expect("a file"));
+    }
+    for (name, bytes) in full_objects(target) {
+        check(name, &bytes);
     }
     for (what, bytes) in hostile_inputs::inputs(target) {
         check(format!("hostile: {what}"), &bytes);
@@ -50,15 +52,17 @@ fn replay(name: &str) {
     assert!(faults.is_empty(), "{} of {name}:\n{}", faults.len(), faults.join("\n"));
 }
 
-/// The reference data holds an object of each kind in JSON and in protobuf.
-fn is_for(target: &Target, path: &Path) -> bool {
-    let extension = path.extension().and_then(|extension| extension.to_str());
-    match target.name {
-        "protobuf" => extension == Some("pb"),
-        "json" | "yaml" => extension == Some("json"),
-        "rules" => extension == Some("pb"),
-        _ => false,
-    }
+/// Upstream's test object of each kind, if the target reads objects.
+fn full_objects(target: &Target) -> Vec<(String, Vec<u8>)> {
+    let is_protobuf = match target.name {
+        "protobuf" | "rules" => true,
+        "json" | "yaml" => false,
+        _ => return Vec::new(),
+    };
+    let all = upstream::vectors::all(api::schema(), |(group, version, kind)| {
+        api::object_type(group, version, kind)
+    });
+    all.unwrap().into_iter().map(|it| (it.name, if is_protobuf { it.pb } else { it.json })).collect()
 }
 
 macro_rules! replay {

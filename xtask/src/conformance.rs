@@ -14,7 +14,7 @@ use crate::run::root;
 const RESULTS: &str = "docs/conformance.tsv";
 const PAGE: &str = "docs/conformance.md";
 const OWN: &str = "docs/own-tests.tsv";
-const LIST: &str = "../shared/spec/v1.36/conformance.tsv";
+const LIST: &str = "upstream/1.36/conformance.txt";
 
 /// The first line of the table of totals, by which it is found in the page.
 const TOTALS_HEADER: &str = "| SIG | tests | passed | failed | not run |\n";
@@ -46,13 +46,11 @@ pub fn run(reports: &[String]) -> Result<()> {
     std::fs::write(root().join(PAGE), page).with_context(|| format!("writing {PAGE}"))
 }
 
-/// (SIG, name) of every conformance test: lines of SIG, source file and name.
+/// (SIG, name) of every conformance test. A name starts with its SIG.
 fn conformance_tests(list: &str) -> Result<Vec<(String, String)>> {
+    let sig = |name: &str| Some(name.strip_prefix('[')?.split_once(']')?.0.to_owned());
     list.lines()
-        .map(|line| match line.split('\t').collect::<Vec<_>>()[..] {
-            [sig, _, name] => Ok((sig.to_owned(), name.to_owned())),
-            _ => bail!("not a line of three columns: {line}"),
-        })
+        .map(|name| Ok((sig(name).with_context(|| format!("no SIG in {name}"))?, name.to_owned())))
         .collect()
 }
 
@@ -176,8 +174,7 @@ mod tests {
     </testsuite></testsuites>"#;
 
     fn tests() -> Vec<(String, String)> {
-        let list = "sig-a\tf.go\t[sig-a] one [Conformance]\nsig-a\tf.go\t[sig-a] two [Conformance]\n\
-                    sig-b\tf.go\t[sig-b] three [Conformance]";
+        let list = "[sig-a] one [Conformance]\n[sig-a] two [Conformance]\n[sig-b] three [Conformance]";
         conformance_tests(list).unwrap()
     }
 

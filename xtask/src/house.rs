@@ -33,6 +33,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("streaming", "apimachinery tree"),
     ("cel", "apimachinery go-compat tree"),
     ("apiextensions", "apimachinery cel tree"),
+    ("upstream", "apimachinery"),
     ("api", "apimachinery tree"),
     ("kinds", "api apiextensions apimachinery cel go-compat tree"),
     ("etcd", "clock exposition go-compat http-plumbing linux shedding tls"),

@@ -1,12 +1,11 @@
 //! Developer tasks: `cargo xtask up`, `test`, `package`, `dist`, `bench`, `simulate`, `check`, `conformance`,
-//! `derive`, `licences`.
+//! `upstream`, `licences`.
 
 mod bench;
 mod compare_etcd;
 mod compare_kustomize;
 mod conformance;
 mod cross;
-mod derive;
 mod dist;
 #[cfg(test)]
 mod docs;
@@ -67,7 +66,7 @@ cargo xtask life [--seed N | --seeds A..B] [--help] run five machines through ac
 cargo xtask monitoring CHART                       run the rules and dashboards of kube-prometheus-stack in a real Prometheus
 cargo xtask fuzz [TARGET...] [--seconds N]          fuzz the parsers of client input
 cargo xtask licences                               write THIRD-PARTY.md
-cargo xtask derive                                 generate crates/api/tables from the reference data";
+cargo xtask upstream [--help] [VERSION]            derive the tables from a release of Kubernetes, and list what has changed";
 
 fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
@@ -87,7 +86,7 @@ fn main() -> Result<()> {
         "life" => life::run(&rest),
         "monitoring" => monitoring::run(&rest),
         "licences" => licences::write(),
-        "derive" => derive::run(),
+        "upstream" => run::run(run::command("cargo", &["run", "--quiet", "-p", "upstream", "--"]).args(rest)),
         "dist" => dist::run(&rest),
         "order" => function_order::run(&rest),
         "package" => packaging::run(&rest),

@@ -5,7 +5,7 @@
 //! that code only once.
 //!
 //! The tables are [`schema`] (the field plan of every type) and [`resources`] (which resources are served,
-//! and where they are stored). `cargo xtask derive` generates them in `tables/`. This crate has no behaviour:
+//! and where they are stored). `cargo xtask upstream` generates them in `tables/`. This crate has no behaviour:
 //! defaults and validation are in `kinds`.
 
 mod descriptions;

@@ -1,13 +1,12 @@
 //! Tests the codec against upstream's test data: one fully populated object of every kind, as JSON and as
 //! protobuf.
 
-use std::path::{Path, PathBuf};
-
 use apimachinery::codec::protobuf::{self, Head, envelope};
 use apimachinery::codec::{json, normal_form};
-use apimachinery::gvk;
 use apimachinery::schema::{Omit, Schema, Shape, Type, TypeId};
 use tree::{Value, json};
+use upstream::facts::{Facts, Subject};
+use upstream::vectors::{self, Vector};
 
 mod apply;
 mod generator;
@@ -17,45 +16,9 @@ mod round_trip;
 #[path = "../src/tables/types.rs"]
 mod types;
 
-/// `None` if the reference data is missing.
-fn vectors() -> Option<PathBuf> {
-    Some(prerequisites::reference_data()?.join("vectors"))
-}
-
-/// One test object.
-///
-/// The few `.after_roundtrip` files next to the vectors are ignored: they show how the version after v1.36
-/// handles the object (a `status` that v1.36's CSINode does not have).
-struct Vector {
-    name: String,
-    ty: TypeId,
-    json: Vec<u8>,
-    pb: Vec<u8>,
-}
-
 /// Every vector whose kind is in the tables.
-fn load(dir: &Path) -> Vec<Vector> {
-    load_as(dir, |(group, version, kind)| api::object_type(group, version, kind))
-}
-
-/// Every vector for whose group, version and kind there is a type.
-fn load_as(dir: &Path, type_of: impl Fn((&str, &str, &str)) -> Option<TypeId>) -> Vec<Vector> {
-    let mut names: Vec<String> = std::fs::read_dir(dir)
-        .unwrap()
-        .filter_map(|entry| entry.unwrap().file_name().into_string().ok())
-        .filter_map(|name| name.strip_suffix(".pb").map(str::to_owned))
-        .filter(|name| !name.ends_with(".after_roundtrip"))
-        .collect();
-    names.sort();
-    let read = |name: &str| std::fs::read(dir.join(name));
-    let vector = |name: String| {
-        let (json, pb) = (read(&format!("{name}.json")).unwrap(), read(&format!("{name}.pb")).unwrap());
-        let meta = envelope::unwrap(&pb).unwrap();
-        let (group, version) = gvk::split(meta.api_version).unwrap();
-        let ty = type_of((group, version, meta.kind))?;
-        Some(Vector { name, ty, json, pb })
-    };
-    names.into_iter().filter_map(vector).collect()
+fn load() -> Vec<Vector> {
+    vectors::all(api::schema(), |(group, version, kind)| api::object_type(group, version, kind)).unwrap()
 }
 
 fn parse(bytes: &[u8]) -> Value {
@@ -72,16 +35,11 @@ fn without_type(mut value: Value) -> Value {
 
 #[test]
 fn every_vector_comes_back_in_every_encoding() {
-    let Some(dir) = vectors() else { return };
-    assert_eq!(load(&dir).len(), 131, "vectors whose kind the program has");
-    let (schema, kinds) =
-        types::parse(concat!(include_str!("../tables/types.txt"), include_str!("unserved.txt"))).unwrap();
-    let vectors = load_as(&dir, |named| {
-        // A watch event is the only vector without a kind.
-        let named = if named.2.is_empty() { ("", "v1", "WatchEvent") } else { named };
-        let found = kinds.iter().find(|(kind, _)| *kind == named);
-        Some(found.unwrap_or_else(|| panic!("no type for {named:?}")).1)
-    });
+    assert_eq!(load().len(), 131, "vectors whose kind the program has");
+    let others = upstream::tables::types(Facts::read(upstream::SERVED).unwrap().text(Subject::OtherTypes));
+    let (schema, kinds) = types::parse([api::table_texts()[0], &others].concat().leak()).unwrap();
+    let type_of = |named: (&str, &str, &str)| Some(kinds.iter().find(|(kind, _)| *kind == named)?.1);
+    let vectors = vectors::all(&schema, type_of).unwrap();
     assert_eq!(vectors.len(), 184);
     let schema = &schema;
     let mut faults = Vec::new();
@@ -173,8 +131,7 @@ fn round(schema: &Schema, v: &Vector) -> Result<(), String> {
 
 #[test]
 fn typed_structs_read_and_write_protobuf_as_they_do_json() {
-    let Some(dir) = vectors() else { return };
-    let vectors = load(&dir);
+    let vectors = load();
     fn check<T>(vectors: &[Vector], name: &str)
     where
         T: serde::de::DeserializeOwned + serde::Serialize + PartialEq + std::fmt::Debug,
@@ -244,7 +201,6 @@ struct PartialContainer {
 /// Picked fields equal the same fields of the fully decoded object.
 #[test]
 fn fields_are_picked() {
-    let Some(dir) = vectors() else { return };
     let schema = api::schema();
     let expected = [
         "/metadata/name",
@@ -254,7 +210,7 @@ fn fields_are_picked() {
         "/status/podIPs/0/ip",
         "/no/such",
     ];
-    for Vector { name, ty, pb, .. } in load(&dir) {
+    for Vector { name, ty, pb, .. } in load() {
         let raw = envelope::unwrap(&pb).unwrap().raw;
         let (whole, picked) =
             (protobuf::decode(schema, ty, raw).unwrap(), protobuf::pick(schema, ty, raw, &expected).unwrap());

@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The variable that names the file of skips. Each line is `PACKAGE TEST: needs WHAT`.
 pub const SKIP_LIST: &str = "CORTEN_SKIP_LIST";
@@ -133,16 +133,4 @@ pub fn variable(name: &str) -> Option<OsString> {
         skip_missing(&format!("the variable {name}"));
     }
     value
-}
-
-/// The directory of upstream's reference data. Without it, a skip is recorded.
-#[track_caller]
-pub fn reference_data() -> Option<PathBuf> {
-    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/spec/v1.36");
-    let directory = std::env::var_os("CORTEN_SPEC").map_or_else(default, PathBuf::from);
-    if !directory.exists() {
-        skip_missing("upstream's reference data in the directory that CORTEN_SPEC names");
-        return None;
-    }
-    Some(directory)
 }

@@ -1,5 +1,4 @@
-//! The committed type and resource tables, and their parsers. `cargo xtask derive` generates the tables from
-//! the reference data.
+//! The committed type and resource tables, and their parsers. `cargo xtask upstream` generates the tables.
 
 use std::sync::LazyLock;
 

@@ -1,17 +1,16 @@
-//! Compares discovery with upstream's reference data, if that is present.
+//! Compares discovery with the digests of upstream's documents.
 
 use std::collections::BTreeMap;
 
 use super::*;
 use apimachinery::schema::ResourceRef;
+use upstream::facts::Facts;
 
 use crate::feature_gates::Gates;
 use crate::runtime_config::ServedResources;
 
-/// The reference data, or `None` where a checkout has none (never in CI).
-fn reference() -> Option<Value> {
-    let bytes = std::fs::read(prerequisites::reference_data()?.join("discovery.json")).unwrap();
-    Some(serde_json::from_slice(&bytes).unwrap())
+fn digest(value: &Value) -> String {
+    upstream::facts::json_digest(serde_json::to_value(value).unwrap())
 }
 
 /// Groups, versions and resources by name, so that differences are readable.
@@ -40,8 +39,9 @@ fn all(served: &ServedResources) -> Vec<ResourceRef> {
 
 #[test]
 fn aggregated_as_upstream() {
-    let Some(reference) = reference() else { return };
-    let all = flatten(&reference["aggregated_apis"]);
+    let facts = Facts::read(upstream::SERVED).unwrap();
+    let mut all = facts.digests("discovery");
+    all.remove("v1");
     // Upstream's file also lists alpha and beta versions, which are off by default.
     let stable = |key: &str| {
         let version = key.split('/').nth(1).unwrap();
@@ -54,7 +54,7 @@ fn aggregated_as_upstream() {
     for (served, theirs) in [(ServedResources::default(), theirs), (everything, all)] {
         let ours = flatten(&aggregated::document(false, &self::all(&served)));
         for (key, expect) in &theirs {
-            assert_eq!(ours.get(key), Some(expect), "{key}");
+            assert_eq!(ours.get(*key).map(digest).as_deref(), Some(*expect), "{key}: {:?}", ours.get(*key));
         }
         assert_eq!(ours.len(), theirs.len());
     }
@@ -62,8 +62,8 @@ fn aggregated_as_upstream() {
 
 #[test]
 fn core_as_upstream() {
-    let Some(reference) = reference() else { return };
-    assert_eq!(legacy::resources(&all(&ServedResources::default()), "", "v1").unwrap(), reference["api_v1"]);
+    let ours = legacy::resources(&all(&ServedResources::default()), "", "v1").unwrap();
+    assert_eq!(digest(&ours), Facts::read(upstream::SERVED).unwrap().digests("discovery")["v1"], "{ours}");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use go_compat::parse_bool;
 
-/// `Name stage on|off [locked]`, sorted by name. From the `kube_features.go` of v1.36.
+/// `Name stage on|off [locked]`, sorted by name. `cargo xtask upstream` writes it.
 const TABLE: &str = include_str!("features.txt");
 
 /// Gates that are supported both on and off. They decide whether a version enabled by `--runtime-config` has

@@ -210,19 +210,16 @@ fn object(ty: &Type, words: &mut Descriptions, any: Option<&Description>) -> Val
     Value::Object(out)
 }
 
-/// The Go types that upstream marks as enums, sorted. Their constants are the allowed values. Values that the
-/// field plan lacks, because they are written as conversions, follow the name.
+/// The Go types that upstream marks as enums, sorted. Their constants are the allowed values.
 const ENUMS: &str = include_str!("enums.txt");
 
 /// A field's allowed values, sorted, if upstream's schema lists them.
 fn values(field: &Field) -> Vec<&'static str> {
-    let Some(named) = field.named.and_then(|id| api::schema().named(id)) else { return Vec::new() };
-    let listed = ENUMS.lines().find_map(|line| {
-        let mut words = line.split(' ');
-        (words.next() == Some(&named.name)).then_some(words)
-    });
-    let Some(listed) = listed else { return Vec::new() };
-    let mut values: Vec<&str> = named.values.iter().map(|value| &**value).chain(listed).collect();
+    let named = field.named.and_then(|id| api::schema().named(id));
+    let Some(named) = named.filter(|named| ENUMS.lines().any(|name| name == &*named.name)) else {
+        return Vec::new();
+    };
+    let mut values: Vec<&str> = named.values.iter().map(|value| &**value).collect();
     values.sort_unstable();
     values
 }

@@ -1,29 +1,27 @@
-//! Generates the table of served resources, from discovery and upstream's storage layout.
+//! The resources, from upstream's discovery documents.
+//!
+//! The lines are those of `crates/api/src/tables/resources.rs`. A resource can also have the versions in which its
+//! kind is `introduced=`, `deprecated=` and `removed=`, and a `successor=<group>/<version>/<Kind>`.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
+use regex::Regex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::{Source, strings};
+use super::types::{Definitions, from_go};
+use super::{import_path, list, strings, text};
+use crate::repository::Release;
 
-/// Versions that upstream v1.36 stores although a newer one is served
-/// (`pkg/kubeapiserver/default_storage_factory_builder.go`).
-const STORED_AS: [(&str, &str, &str); 9] = [
-    ("admissionregistration.k8s.io", "mutatingadmissionpolicies", "v1beta1"),
-    ("admissionregistration.k8s.io", "mutatingadmissionpolicybindings", "v1beta1"),
-    ("certificates.k8s.io", "clustertrustbundles", "v1beta1"),
-    ("certificates.k8s.io", "podcertificaterequests", "v1beta1"),
-    ("coordination.k8s.io", "leasecandidates", "v1beta1"),
-    ("resource.k8s.io", "devicetaintrules", "v1alpha3"),
-    ("resource.k8s.io", "resourcepoolstatusrequests", "v1alpha3"),
-    ("scheduling.k8s.io", "podgroups", "v1alpha2"),
-    ("scheduling.k8s.io", "workloads", "v1alpha2"),
-];
+pub const AGGREGATED: &str = "api/discovery/aggregated_v2.json";
+pub const CORE: &str = "api/discovery/api__v1.json";
+const LIFECYCLES: &str = r"^staging/src/k8s.io/api/\w+/\w+/zz_generated.prerelease-lifecycle\.go$";
+pub const INPUTS: [&str; 2] = ["^api/discovery/", LIFECYCLES];
 
-/// Storage prefixes that are not the resource's name (same file, `SpecialDefaultResourcePrefixes`; the two
+/// Storage prefixes that are not the resource's name (upstream's `SpecialDefaultResourcePrefixes`; the two
 /// groups that are served by servers of their own put their group first).
 fn prefix(group: &str, plural: &str) -> String {
     match (group, plural) {
@@ -51,7 +49,7 @@ fn package_of(group: &str) -> String {
 }
 
 /// The group of a package, the other way round; `package` ends in the version.
-pub(super) fn group_of(package: &str) -> String {
+pub fn group_of(package: &str) -> String {
     let base = package.rsplit_once('.').map_or("", |(base, _)| base);
     let short = base.rsplit('.').next().unwrap_or_default();
     match short {
@@ -71,35 +69,58 @@ struct Row<'a> {
     resource: Value,
 }
 
-pub(super) fn table(discovery: &Value, source: &Source) -> Result<String> {
-    let mut rows: Vec<Row> = core(&discovery["api_v1"])?;
-    for group in discovery["aggregated_apis"]["items"].as_array().context("groups")? {
-        let name = group["metadata"]["name"].as_str().context("a group has a name")?;
-        for version in group["versions"].as_array().context("versions")? {
-            let v = version["version"].as_str().context("a version has a name")?;
-            for resource in version["resources"].as_array().context("resources")? {
-                rows.push(Row { group: name, version: v, resource: resource.clone() });
-            }
+struct Table<'a> {
+    release: &'a Release,
+    definitions: &'a Definitions,
+    rows: Vec<Row<'a>>,
+    lifecycles: BTreeMap<String, String>,
+}
+
+pub fn table(release: &Release, definitions: &Definitions) -> Result<String> {
+    let (groups, mut rows) = (release.json(AGGREGATED)?, core(&release.json(CORE)?)?);
+    for group in list(&groups, "items")? {
+        for version in list(group, "versions")? {
+            let (resources, group, version) =
+                (list(version, "resources")?, text(&group["metadata"]["name"]), text(&version["version"]));
+            rows.extend(resources.iter().map(|it| Row { group, version, resource: it.clone() }));
         }
     }
-    let mut out = String::from(
-        "# Made by `cargo xtask derive`. The layout is described in crates/api/src/tables/resources.rs.\n",
-    );
-    let mut last = None;
-    for row in &rows {
-        if last != Some((row.group, row.version)) {
-            writeln!(out, "version {}", join(row.group, row.version))?;
-            last = Some((row.group, row.version));
+    let (table, mut out) =
+        (Table { release, definitions, rows, lifecycles: lifecycles(release)? }, String::new());
+    for rows in table.rows.chunk_by(|a, b| (a.group, a.version) == (b.group, b.version)) {
+        writeln!(out, "version {}", join(rows[0].group, rows[0].version))?;
+        for row in rows {
+            table
+                .write_row(row, &mut out)
+                .with_context(|| format!("resource {}", row.resource["resource"]))?;
         }
-        write_row(row, &rows, source, &mut out)?;
     }
     Ok(out)
 }
 
+/// The words of each type's lifecycle.
+fn lifecycles(release: &Release) -> Result<BTreeMap<String, String>> {
+    let method = Regex::new(concat!(
+        r"func \(in \*(\w+)\) APILifecycle(\w+)\(.*\n\treturn ",
+        r#"(?:1, (\d+)|.*Group: "(.*)", Version: "(.*)", Kind: "(.*)")"#
+    ))?;
+    let mut words: BTreeMap<String, String> = BTreeMap::new();
+    for path in release.paths(LIFECYCLES)? {
+        for found in method.captures_iter(release.text(path)?) {
+            let words = words.entry(from_go(&format!("{}.{}", import_path(path), &found[1]))).or_default();
+            match found.get(3) {
+                Some(minor) => write!(words, " {}=1.{}", found[2].to_lowercase(), minor.as_str())?,
+                None => write!(words, " successor={}/{}/{}", &found[4], &found[5], &found[6])?,
+            }
+        }
+    }
+    Ok(words)
+}
+
 /// The core group comes as a legacy list: subresources are entries of their own (`pods/log`).
-fn core(list: &Value) -> Result<Vec<Row<'static>>> {
+fn core(document: &Value) -> Result<Vec<Row<'static>>> {
     let mut rows: Vec<Row> = Vec::new();
-    for entry in list["resources"].as_array().context("api_v1 resources")? {
+    for entry in list(document, "resources")? {
         let name = entry["name"].as_str().context("a resource has a name")?;
         let kind = serde_json::json!({
             "group": entry["group"], "version": entry["version"], "kind": entry["kind"],
@@ -128,65 +149,73 @@ fn core(list: &Value) -> Result<Vec<Row<'static>>> {
     Ok(rows)
 }
 
-fn write_row(row: &Row, rows: &[Row], source: &Source, out: &mut String) -> Result<()> {
-    let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
-    let r = &row.resource;
-    let (plural, kind) = (text(&r["resource"]), text(&r["responseKind"]["kind"]));
-    let scope = if r["scope"] == "Namespaced" { "namespaced" } else { "cluster" };
-    let words = |v: &Value| strings(v).collect::<Vec<_>>().join(",");
-    write!(out, " resource {plural} {kind} {scope}")?;
-    for (key, value) in [
-        ("singular", text(&r["singularResource"])),
-        ("short", words(&r["shortNames"])),
-        ("in", words(&r["categories"])),
-        ("verbs", words(&r["verbs"])),
-    ] {
-        if !value.is_empty() {
-            write!(out, " {key}={value}")?;
+impl Table<'_> {
+    fn write_row(&self, row: &Row, out: &mut String) -> Result<()> {
+        let resource = &row.resource;
+        let (plural, kind) = (text(&resource["resource"]), text(&resource["responseKind"]["kind"]));
+        let scope = if resource["scope"] == "Namespaced" { "namespaced" } else { "cluster" };
+        let words = |list: &Value| Vec::from_iter(strings(list)).join(",");
+        write!(out, " resource {plural} {kind} {scope}")?;
+        for (key, value) in [
+            ("singular", text(&resource["singularResource"]).to_owned()),
+            ("short", words(&resource["shortNames"])),
+            ("in", words(&resource["categories"])),
+            ("verbs", words(&resource["verbs"])),
+        ] {
+            if !value.is_empty() {
+                write!(out, " {key}={value}")?;
+            }
         }
-    }
-    let (own_group, own_version) = kind_version(&r["responseKind"], row);
-    let object = format!("{}.{own_version}.{kind}", package_of(&own_group));
-    anyhow::ensure!(source.messages.contains_key(&object), "{plural}: no type {object}");
-    write!(out, " object={object}")?;
-    let list = format!("{object}List");
-    if strings(&r["verbs"]).any(|v| v == "list") {
-        anyhow::ensure!(source.messages.contains_key(&list), "{plural}: no type {list}");
-        write!(out, " list={list}")?;
-    }
-    if strings(&r["verbs"]).any(|v| v == "list") && plural != "componentstatuses" {
-        let (group, version) = stored_as(row, &plural, rows);
-        let hash = Sha256::digest(format!("{group}/{version}/{kind}"));
-        let hash = base64::engine::general_purpose::STANDARD.encode(&hash[..8]);
-        if let Some(given) = r["storageVersionHash"].as_str() {
-            anyhow::ensure!(given == hash, "{plural}: storageVersionHash {given} expected, {hash} made");
+        let (group, version) = kind_version(&resource["responseKind"], row);
+        let object = self.type_name(&group, &version, kind)?;
+        write!(out, " object={object}")?;
+        if strings(&resource["verbs"]).any(|verb| verb == "list") {
+            write!(out, " list={}", self.type_name(&group, &version, &format!("{kind}List"))?)?;
         }
-        let stored = format!("{}.{version}.{kind}", package_of(&group));
-        write!(out, " at={} as={stored} hash={hash}", prefix(row.group, &plural))?;
-        let shared = rows.iter().any(|other| {
-            (other.group, other.version) != (row.group, row.version)
-                && other.resource["resource"] == r["resource"]
-                && (other.group == row.group || (plural == "events"))
-        });
-        if shared {
-            out.push_str(" shared");
+        if let Some(hash) = self.storage_version_hash(row)? {
+            // Events of both groups are stored as core ones.
+            let same = |other: &&Row| {
+                other.resource["resource"] == plural && (other.group == row.group || plural == "events")
+            };
+            let versions = Vec::from_iter(self.rows.iter().filter(same));
+            let stored = versions.iter().find(|it| hash_of(it.group, it.version, kind) == hash);
+            // Upstream stores CRDs in a version that it does not serve. Corten takes the preferred one.
+            let stored = stored.or(versions.first()).unwrap_or(&row);
+            let hash = hash_of(stored.group, stored.version, kind);
+            let stored = self.type_name(stored.group, stored.version, kind)?;
+            write!(out, " at={} as={stored} hash={hash}", prefix(row.group, plural))?;
+            if versions.len() > 1 {
+                out.push_str(" shared");
+            }
         }
+        writeln!(out, "{}", self.lifecycles.get(&object).map_or("", String::as_str))?;
+        for sub in resource["subresources"].as_array().into_iter().flatten() {
+            let (name, kind) = (text(&sub["subresource"]), text(&sub["responseKind"]["kind"]));
+            let (group, version) = kind_version(&sub["responseKind"], row);
+            let (object, verbs) = (self.type_name(&group, &version, kind)?, words(&sub["verbs"]));
+            writeln!(out, "  sub {name} {kind} {} verbs={verbs} object={object}", join(&group, &version))?;
+        }
+        Ok(())
     }
-    out.push('\n');
-    for sub in r["subresources"].as_array().into_iter().flatten() {
-        let (group, version) = kind_version(&sub["responseKind"], row);
-        let kind = text(&sub["responseKind"]["kind"]);
-        let object = format!("{}.{version}.{kind}", package_of(&group));
-        anyhow::ensure!(source.messages.contains_key(&object), "{plural}: no type {object}");
-        let name = text(&sub["subresource"]);
-        writeln!(
-            out,
-            "  sub {name} {kind} {} verbs={} object={object}",
-            join(&group, &version),
-            words(&sub["verbs"])
-        )?;
+
+    fn type_name(&self, group: &str, version: &str, kind: &str) -> Result<String> {
+        let name = format!("{}.{version}.{kind}", package_of(group));
+        ensure!(self.definitions.has_type(&name), "there is no type {name}");
+        Ok(name)
     }
-    Ok(())
+
+    /// Only the older form of discovery has it.
+    fn storage_version_hash(&self, row: &Row) -> Result<Option<String>> {
+        let path = format!("api/discovery/apis__{}__{}.json", row.group, row.version);
+        let document = self.release.json(if row.group.is_empty() { CORE } else { &path })?;
+        let entry = list(&document, "resources")?.iter().find(|it| it["name"] == row.resource["resource"]);
+        Ok(entry.and_then(|it| it["storageVersionHash"].as_str()).map(str::to_owned))
+    }
+}
+
+fn hash_of(group: &str, version: &str, kind: &str) -> String {
+    base64::engine::general_purpose::STANDARD
+        .encode(&Sha256::digest(format!("{group}/{version}/{kind}"))[..8])
 }
 
 /// Discovery leaves group and version empty where they are the resource's own.
@@ -196,19 +225,6 @@ fn kind_version(kind: &Value, row: &Row) -> (String, String) {
         ("", "") => (row.group.to_owned(), row.version.to_owned()),
         (group, version) => (group.to_owned(), version.to_owned()),
     }
-}
-
-/// The group and version that a resource is stored as: the most preferred one that has it, except
-/// [`STORED_AS`]. Events of both groups are stored as core ones.
-fn stored_as(row: &Row, plural: &str, rows: &[Row]) -> (String, String) {
-    if plural == "events" {
-        return (String::new(), "v1".into());
-    }
-    let fixed = STORED_AS.iter().find(|(group, resource, _)| *group == row.group && *resource == plural);
-    let preferred = rows.iter().find(|r| r.group == row.group && r.resource["resource"] == plural);
-    let version =
-        fixed.map_or_else(|| preferred.map_or(row.version, |r| r.version), |(_, _, version)| version);
-    (row.group.to_owned(), version.to_owned())
 }
 
 fn join(group: &str, version: &str) -> String {

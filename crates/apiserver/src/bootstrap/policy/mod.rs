@@ -179,6 +179,19 @@ mod tests {
     }
 
     #[test]
+    fn the_permissions_are_upstreams() {
+        let is_upstreams = |it: &&Value| it["metadata"]["name"] != "corten:aggregated-metrics-reader";
+        let objects = objects(&Gates::default());
+        let objects =
+            Vec::from_iter(objects.iter().filter(is_upstreams).map(|it| serde_json::to_value(it).unwrap()));
+        let ours = upstream::derive::rbac_facts(&objects).unwrap();
+        let facts = upstream::facts::Facts::read(upstream::SERVED).unwrap();
+        let [ours, theirs] = [&ours, facts.text(upstream::facts::Subject::Rbac)].map(upstream::facts::blocks);
+        ours.iter().zip(&theirs).for_each(|(ours, theirs)| assert_eq!(ours, theirs));
+        assert_eq!(ours.len(), theirs.len());
+    }
+
+    #[test]
     fn samples() {
         let objects = objects(&Gates::default());
         let find = |kind: &str, name: &str| {

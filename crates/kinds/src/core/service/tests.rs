@@ -23,6 +23,7 @@ fn create() {
     let ip = |list: &[&str]| json!({"spec": {"clusterIP": list.first(), "clusterIPs": list}});
     table().create(&[
         (spec(json!({"selector": {"NoUppercaseOrSpecialCharsLike=Equals": "b"}})), &["spec.selector: Invalid"]),
+        (json!({"metadata": {"name": "1st"}}), &[]),
         (spec(json!({"sessionAffinity": "foo"})), &["spec.sessionAffinity: NotSupported"]),
         (spec(json!({"sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 5}}, "sessionAffinity": "ClientIP"})), &[]),
         (spec(json!({"sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 86401}}, "sessionAffinity": "ClientIP"})),
