@@ -82,6 +82,8 @@ fn value(schema: &Schema, shape: &Shape, name: &str, tag: u16) -> Value {
         }),
         Shape::Message(ty) => message(schema, *ty),
         Shape::List(list) => json!([value(schema, &list.element, name, tag)]),
+        // Upstream cannot set a time that is the value of a map.
+        Shape::Map(map) if map.value == Shape::Time => json!({ format!("{name}Key"): null }),
         Shape::Map(map) => json!({ format!("{name}Key"): value(schema, &map.value, name, tag) }),
         // Only FieldsV1 occurs: upstream has no test object of a CRD.
         Shape::FieldsV1
