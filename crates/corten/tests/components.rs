@@ -300,6 +300,7 @@ impl Machine {
         let mut command = Command::new(CORTEN);
         without_proxy(&mut command).arg(name).args(flags).stdin(Stdio::null()).current_dir(&self.dir);
         command.env(task_panics::SOCKET_VARIABLE, log.with_extension("sock"));
+        command.env("NOTIFY_SOCKET", log.with_extension("notify")).env("WATCHDOG_USEC", "60000000");
         command.stdout(file.try_clone().unwrap()).stderr(file);
         self.programs.push(Program { name, child: command.spawn().unwrap(), log });
     }
@@ -456,7 +457,14 @@ impl Machine {
             format!("--node-ip={}", self.address),
             format!("--root-dir={}", self.path("k")),
         ];
+        let systemd = std::os::unix::net::UnixDatagram::bind(self.dir.join("kubelet.notify")).unwrap();
         self.start("kubelet", &flags);
+        systemd.set_nonblocking(true).unwrap();
+        let mut message = [0; 10];
+        eventually("systemd's watchdog is notified", || {
+            systemd.recv(&mut message).map(drop).map_err(|e| e.to_string())
+        });
+        assert_eq!(&message, b"WATCHDOG=1");
     }
 
     /// Lets kubelets request client certificates, as kubeadm does.

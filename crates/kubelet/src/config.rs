@@ -11,6 +11,8 @@ use tls::HandshakeOptions;
 
 pub use crate::cm::CgroupDriver;
 pub use crate::cm::cpus::settings::CpuManagerSettings;
+pub use crate::cm::memory::settings::MemorySettings;
+pub use crate::cm::numa::settings::TopologySettings;
 pub use crate::cm::swap::SwapBehavior;
 pub use crate::cm::userns::DEFAULT_IDS_PER_POD;
 pub use crate::eviction::settings::{Eviction, Signal, SignalValues, Threshold};
@@ -90,12 +92,17 @@ pub struct Config {
     pub system_cgroups: String,
     pub swap_behavior: SwapBehavior,
     pub cpu_manager: CpuManagerSettings,
+    pub memory_manager: MemorySettings,
+    pub topology_manager: TopologySettings,
     /// How many user and group IDs a pod with a user namespace gets (`userNamespaces.idsPerPod`).
     pub ids_per_pod: u32,
     pub shutdown: GracefulShutdown,
     /// Whether the kubelet creates QoS and pod cgroups (`cgroupsPerQOS`).
     pub cgroups_per_qos: bool,
     pub cpu_cfs_quota: bool,
+    pub cpu_cfs_quota_period: Duration,
+    /// The longest back-off of a container that keeps failing.
+    pub max_container_restart_period: Duration,
     /// Whether a container's other processes survive when one is OOM-killed. With cgroup v1 they always do.
     pub single_process_oom_kill: bool,
     /// The file or directory of static pod manifests; `None` disables static pods.
@@ -154,6 +161,11 @@ impl Config {
         Ok(client.with_timeout(self.runtime_request_timeout))
     }
 
+    /// The CFS period in microseconds; `None` if CPU limits are not enforced.
+    pub(crate) fn cpu_period(&self) -> Option<u64> {
+        u64::try_from(self.cpu_cfs_quota_period.as_micros()).ok().filter(|_| self.cpu_cfs_quota)
+    }
+
     /// Upstream's defaults, including its directory layout, for a node with this name.
     pub fn new(node_name: &str) -> Config {
         Config {
@@ -193,10 +205,14 @@ impl Config {
             system_cgroups: String::new(),
             swap_behavior: SwapBehavior::default(),
             cpu_manager: CpuManagerSettings::default(),
+            memory_manager: MemorySettings::default(),
+            topology_manager: TopologySettings::default(),
             ids_per_pod: DEFAULT_IDS_PER_POD,
             shutdown: GracefulShutdown::default(),
             cgroups_per_qos: true,
             cpu_cfs_quota: true,
+            cpu_cfs_quota_period: Duration::from_micros(crate::pod::resources::DEFAULT_CPU_PERIOD),
+            max_container_restart_period: crate::pod::backoff::LONGEST,
             single_process_oom_kill: false,
             static_pod_path: None,
             static_pod_url: None,

@@ -65,6 +65,8 @@ pub struct Context {
     pub terminations: Terminations,
     pub cgroups: CgroupManager,
     pub cpus: crate::cm::cpus::CpuManager,
+    pub memory: Option<crate::cm::memory::MemoryManager>,
+    pub topology: Option<crate::cm::numa::TopologyManager>,
     pub huge_pages: crate::cm::hugepages::HugePages,
     pub user_namespaces: crate::cm::userns::UserNamespaces,
     pub csi: crate::csi::Csi,
@@ -123,9 +125,14 @@ impl Context {
         }
     }
 
-    /// Whether a pod's cgroup gets a CFS quota. It would throttle exclusive CPUs for no gain.
-    pub fn limits_pod_cpu(&self, pod: &Pod) -> bool {
-        self.config.cpu_cfs_quota && !self.cpus.has_exclusive(spec::uid(pod))
+    /// Frees the exclusive CPUs and the memory of the pods with these UIDs, which have no running container.
+    pub fn release_assignments(&self, has_ended: impl Fn(&str) -> bool) -> Result<(), String> {
+        self.cpus.release(&has_ended).and(self.memory.as_ref().map_or(Ok(()), |it| it.release(&has_ended)))
+    }
+
+    /// `None` if a pod's cgroup gets no CFS quota. One would throttle exclusive CPUs for no gain.
+    pub fn pod_cpu_period(&self, pod: &Pod) -> Option<u64> {
+        self.config.cpu_period().filter(|_| !self.cpus.has_exclusive(spec::uid(pod)))
     }
 
     /// Why this node cannot enforce the limits of a container, if it cannot.

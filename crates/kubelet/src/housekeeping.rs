@@ -75,6 +75,9 @@ async fn once(context: &Arc<Context>, pods: &Pods, removals: &mut Removals) {
     }
     let orphan = |uid: &str| !claimed(uid) && !alive.contains(&uid.to_owned());
     context.devices.release_orphans(orphan);
+    if let Err(error) = context.release_assignments(orphan) {
+        tracing::warn!("releasing the CPUs and the memory of pods that are gone: {error}");
+    }
     removals.retain(|_, task| !task.is_finished());
     let entries = std::fs::read_dir(context.config.root_dir.join("pods")).into_iter().flatten().flatten();
     for uid in entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).filter(|uid| orphan(uid))

@@ -18,6 +18,8 @@ use tokio_util::sync::CancellationToken;
 use crate::cm::CgroupManager;
 use crate::cm::cpus::CpuManager;
 use crate::cm::hugepages::{self, HugePages};
+use crate::cm::memory::MemoryManager;
+use crate::cm::numa::TopologyManager;
 use crate::cm::userns::UserNamespaces;
 use crate::config::Config;
 use crate::context::{Context, Machine, Readiness};
@@ -141,6 +143,9 @@ impl Kubelet {
         }
         node::check_reserved(&config, &machine, linux::sysinfo::max_tasks()).map_err(Error::Machine)?;
         let cpus = CpuManager::new(&config, &cgroups).map_err(Error::Machine)?;
+        let withheld = machine.memory - node::allocatable(&config, &machine)[1];
+        let memory_manager = MemoryManager::new(&config, &cgroups, withheld).map_err(Error::Machine)?;
+        let topology = TopologyManager::new(&config.topology_manager).map_err(Error::Machine)?;
         let providers = config.credential_providers.as_ref().map(|paths| Providers::load(paths, &client));
         let providers = providers.transpose().map_err(Error::CredentialProviders)?.unwrap_or_default();
         let host_ips: Vec<String> = match config.node_ips.is_empty() {
@@ -189,6 +194,8 @@ impl Kubelet {
             terminations: Default::default(),
             cgroups,
             cpus,
+            memory: memory_manager,
+            topology,
             huge_pages,
             user_namespaces: UserNamespaces::new(&config),
             csi: crate::csi::Csi::new(&config),

@@ -8,7 +8,10 @@
 //! controllers ("hybrid", usually at `/sys/fs/cgroup/unified`) is treated as v1. The extra hierarchy gets the
 //! directories too, because container runtimes use it for bookkeeping.
 
+mod contention;
 mod host;
+
+pub use self::contention::{Pressure, Stall, Swap};
 
 use crate::mount::{self, Mount};
 use crate::{Error, Result};

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cri::v1;
-use linux::cgroup::{Cgroups, Stats};
+use linux::cgroup::{Cgroups, Stall, Stats};
 use linux::run_blocking;
 use tokio::time::{Instant, timeout};
 
@@ -62,13 +62,13 @@ impl<'a> Reading<'a> {
         Some(Reading { cgroups, group, stats: cgroups.stats(group).ok()?, timestamp: crate::now() })
     }
 
-    /// These files exist in cgroup v2 only.
-    fn file(&self, name: &str) -> Option<String> {
-        std::fs::read_to_string(self.cgroups.directory("memory", self.group).ok()?.join(name)).ok()
-    }
-
     fn pressure(&self, resource: &str) -> Option<v1::PsiStats> {
-        self.file(&format!("{resource}.pressure")).map(|text| parse_pressure(&text))
+        // The CRI counts nanoseconds.
+        let data = |Stall { total_us, averages: [avg10, avg60, avg300] }| {
+            Some(v1::PsiData { total: total_us.saturating_mul(1000), avg10, avg60, avg300 })
+        };
+        let pressure = self.cgroups.pressure(self.group, resource)?;
+        Some(v1::PsiStats { full: data(pressure.full), some: data(pressure.some) })
     }
 
     fn cpu(&self, sample: &CpuSample) -> v1::CpuUsage {
@@ -95,12 +95,11 @@ impl<'a> Reading<'a> {
     }
 
     fn swap(&self) -> Option<v1::SwapUsage> {
-        let number = |name| self.file(name)?.trim().parse::<u64>().ok();
-        let used = number("memory.swap.current")?;
+        let swap = self.cgroups.swap(self.group)?;
         Some(v1::SwapUsage {
             timestamp: self.timestamp,
-            swap_available_bytes: number("memory.swap.max").and_then(|max| value(max.saturating_sub(used))),
-            swap_usage_bytes: value(used),
+            swap_available_bytes: swap.available().and_then(value),
+            swap_usage_bytes: value(swap.usage),
         })
     }
 
@@ -197,22 +196,6 @@ fn parse_interfaces(text: &str) -> Vec<v1::NetworkInterfaceUsage> {
     lines.map(interface).collect()
 }
 
-fn parse_pressure(text: &str) -> v1::PsiStats {
-    let data = |kind: &str| {
-        let line = text.lines().find(|line| line.starts_with(kind))?;
-        let field = |key: &str| line.split(' ').find_map(|field| field.strip_prefix(key));
-        let average = |key| field(key)?.parse().ok();
-        Some(v1::PsiData {
-            // The kernel counts microseconds, and the CRI nanoseconds.
-            total: field("total=")?.parse::<u64>().ok()?.saturating_mul(1000),
-            avg10: average("avg10=")?,
-            avg60: average("avg60=")?,
-            avg300: average("avg300=")?,
-        })
-    };
-    v1::PsiStats { full: data("full"), some: data("some") }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -227,9 +210,6 @@ mod tests {
 
     #[test]
     fn kernel_files_are_parsed() {
-        let pressure = parse_pressure("some avg10=1.50 avg60=0.25 avg300=0.00 total=7\n");
-        let some = v1::PsiData { total: 7000, avg10: 1.5, avg60: 0.25, avg300: 0.0 };
-        assert_eq!(pressure, v1::PsiStats { some: Some(some), full: None });
         let devices =
             "Inter-| Receive\n face |bytes\n    lo: 1 1 0 0 0 0 0 0 1 1 0\n  eth0: 10 1 2 0 0 0 0 0 30 1 4\n";
         let [eth0] = &parse_interfaces(devices)[..] else { panic!("not one interface") };

@@ -8,7 +8,7 @@ use anyhow::{Result, bail};
 use machine::Directory;
 use machine::data_dir::run_record::{Log, Outcome, RunRecord};
 use machine::problems::{Problem, Severity};
-use machine::service::notify;
+use systemd::notify;
 
 /// The prefixes of a start's last line, without and with errors.
 const READY: &str = "ready after";

@@ -7,6 +7,7 @@
 
 mod bus;
 mod logind;
+pub mod notify;
 mod slices;
 
 pub use bus::has_system_bus;

@@ -2,6 +2,7 @@
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 
@@ -18,6 +19,19 @@ pub fn status(text: &str) {
     send(&format!("STATUS={}", text.replace('\n', " ")));
 }
 
+/// How often [`alive`] must be called, if the unit has `WatchdogSec`.
+pub fn watchdog_interval() -> Option<Duration> {
+    // Other processes of the unit inherit the variables.
+    let is_own = std::env::var("WATCHDOG_PID").ok().is_none_or(|pid| pid.parse() == Ok(std::process::id()));
+    let timeout =
+        std::env::var("WATCHDOG_USEC").ok()?.parse().ok().filter(|timeout| is_own && *timeout > 0)?;
+    Some(Duration::from_micros(timeout) / 2)
+}
+
+pub fn alive() {
+    send("WATCHDOG=1");
+}
+
 fn send(message: &str) {
     let Some(name) = std::env::var_os(SOCKET) else { return };
     let send = || {
@@ -26,7 +40,7 @@ fn send(message: &str) {
             None => SocketAddr::from_pathname(&name)?,
         };
         let socket = UnixDatagram::unbound()?;
-        socket.set_write_timeout(Some(std::time::Duration::from_secs(5)))?;
+        socket.set_write_timeout(Some(Duration::from_secs(5)))?;
         socket.send_to_addr(message.as_bytes(), &address)
     };
     if let Err(error) = send() {

@@ -19,8 +19,6 @@ const CLIENT: &[FieldDefault] = &[("clientConnection.contentType", PROTOBUF, JSO
 const KUBELET: &[FieldDefault] = &[
     ("configMapAndSecretChangeDetectionStrategy", r#""Watch""#, ""),
     ("contentType", PROTOBUF, JSON_ONLY),
-    ("cpuCFSQuotaPeriod", r#""100ms""#, ""),
-    ("crashLoopBackOff.maxContainerRestartPeriod", r#""5m""#, ""),
     ("enableDebugFlagsHandler", "true", "the log level cannot be changed at run time"),
     ("enableProfilingHandler", "true", PROFILING),
     ("failCgroupV1", "true", "the kubelet also runs on cgroup v1"),
@@ -32,7 +30,6 @@ const KUBELET: &[FieldDefault] = &[
     // It applies only under the feature gate MemoryQoS.
     ("memoryThrottlingFactor", "0.9", ""),
     ("memoryReservationPolicy", r#""None""#, ""),
-    ("topologyManagerScope", r#""container""#, ""),
 ];
 
 const PROXY: &[FieldDefault] = &[

@@ -87,6 +87,9 @@ struct File {
     cgroups_per_qos: Option<bool>,
     #[serde(rename = "cpuCFSQuota")]
     cpu_cfs_quota: Option<bool>,
+    #[serde(rename = "cpuCFSQuotaPeriod")]
+    cpu_cfs_quota_period: Option<String>,
+    crash_loop_back_off: CrashLoopBackOff,
     #[serde(rename = "singleProcessOOMKill")]
     single_process_oom_kill: Option<bool>,
     register_node: Option<bool>,
@@ -131,10 +134,28 @@ struct File {
     cpu_manager_reconcile_period: Option<String>,
     #[serde(rename = "reservedSystemCPUs")]
     reserved_system_cpus: String,
+    memory_manager_policy: String,
+    reserved_memory: Vec<ReservedMemory>,
+    topology_manager_policy: String,
+    topology_manager_scope: String,
+    topology_manager_policy_options: BTreeMap<String, String>,
     user_namespaces: UserNamespaces,
     shutdown_grace_period: Option<String>,
     shutdown_grace_period_critical_pods: Option<String>,
     shutdown_grace_period_by_pod_priority: Option<Vec<PeriodByPriority>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct CrashLoopBackOff {
+    max_container_restart_period: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct ReservedMemory {
+    numa_node: i64,
+    limits: BTreeMap<String, api::resource::Quantity>,
 }
 
 #[derive(Default, Deserialize)]
@@ -251,6 +272,11 @@ fn set_resources(file: &File, config: &mut Config) -> Result<()> {
         Some("LimitedSwap") => config.swap_behavior = SwapBehavior::LimitedSwap,
         Some(other) => bail!("memorySwap.swapBehavior {other:?}: give NoSwap or LimitedSwap"),
     }
+    set_duration(
+        &mut config.cpu_cfs_quota_period,
+        file.cpu_cfs_quota_period.as_deref(),
+        "cpuCFSQuotaPeriod",
+    )?;
     let cpus = &mut config.cpu_manager;
     cpus.set_policy(&file.cpu_manager_policy).map_err(anyhow::Error::msg)?;
     cpus.set_options(&file.cpu_manager_policy_options).map_err(anyhow::Error::msg)?;
@@ -263,6 +289,18 @@ fn set_resources(file: &File, config: &mut Config) -> Result<()> {
         config.ids_per_pod = ids.filter(|ids| ids.is_multiple_of(DEFAULT_IDS_PER_POD)).with_context(|| {
             format!("userNamespaces.idsPerPod {given}: give a positive multiple of {DEFAULT_IDS_PER_POD} below 2^31")
         })?;
+    }
+    Ok(())
+}
+
+fn set_numa(file: &File, config: &mut Config) -> Result<(), String> {
+    let (topology, memory) = (&mut config.topology_manager, &mut config.memory_manager);
+    topology.set_policy(&file.topology_manager_policy)?;
+    topology.set_scope(&file.topology_manager_scope)?;
+    topology.set_options(&file.topology_manager_policy_options)?;
+    memory.set_policy(&file.memory_manager_policy)?;
+    for ReservedMemory { numa_node, limits } in &file.reserved_memory {
+        limits.iter().try_for_each(|(name, amount)| memory.reserve(*numa_node, name, &amount.0))?;
     }
     Ok(())
 }
@@ -281,7 +319,14 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<ProcessSet
             name.parse().map_err(|error| anyhow::anyhow!("cgroupDriver {name:?}: {error}"))?;
     }
     set_resources(&file, config)?;
+    set_numa(&file, config).map_err(anyhow::Error::msg)?;
     set_shutdown(&file, &mut config.shutdown)?;
+    let (longest, name) =
+        (&mut config.max_container_restart_period, "crashLoopBackOff.maxContainerRestartPeriod");
+    set_duration(longest, file.crash_loop_back_off.max_container_restart_period.as_deref(), name)?;
+    if !(Duration::from_secs(1)..=Duration::from_mins(5)).contains(longest) {
+        bail!("{name} must be between 1s and 5m");
+    }
     let times = [
         file.authentication.webhook.cache_ttl.as_deref(),
         file.authorization.webhook.cache_authorized_ttl.as_deref(),
@@ -564,6 +609,34 @@ mod tests {
             Ok(|c| c.swap_behavior == SwapBehavior::LimitedSwap),
         );
         check("memorySwap: {swapBehavior: UnlimitedSwap}", Err("give NoSwap or LimitedSwap"));
+    }
+
+    #[test]
+    fn periods_of_quotas_and_restarts() {
+        check("cpuCFSQuotaPeriod: 10ms", Ok(|c| c.cpu_cfs_quota_period.as_millis() == 10));
+        let restart = |period: &str| format!("crashLoopBackOff: {{maxContainerRestartPeriod: {period}}}");
+        check(&restart("2s"), Ok(|c| c.max_container_restart_period.as_secs() == 2));
+        check(&restart("500ms"), Err("must be between 1s and 5m"));
+        check(&restart("301s"), Err("must be between 1s and 5m"));
+    }
+
+    #[test]
+    fn the_topology_and_memory_managers() {
+        check(
+            "topologyManagerPolicy: restricted\ntopologyManagerScope: pod",
+            Ok(|c| c.topology_manager.is_pod_scope),
+        );
+        check("topologyManagerPolicy: strict", Err("give none, best-effort"));
+        let option = |text: &str| format!("topologyManagerPolicyOptions: {{{text}}}");
+        check(&option("prefer-closest-numa-nodes: 'true'"), Ok(|c| c.topology_manager.prefers_closest));
+        check(&option("max-allowable-numa-nodes: '16'"), Ok(|c| c.topology_manager.max_nodes == 16));
+        check(&option("max-allowable-numa-nodes: '17'"), Err("give 8 to 16"));
+        check(&option("other: 'true'"), Err("other is unknown"));
+        check(
+            "memoryManagerPolicy: Static\nreservedMemory: [{numaNode: 1, limits: {memory: 1Ki}}]",
+            Ok(|c| c.memory_manager.is_static && c.memory_manager.reserved == [(1, 1024)].into()),
+        );
+        check("memoryManagerPolicy: static", Err("give None or Static"));
     }
 
     #[test]

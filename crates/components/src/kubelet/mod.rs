@@ -10,6 +10,7 @@ mod kernel;
 pub mod metrics;
 pub mod network_gate;
 mod node_flags;
+mod numa_flags;
 pub mod reservations;
 mod resource_flags;
 mod serving_certificate;
@@ -55,6 +56,8 @@ pub struct Flags {
     node: node_flags::NodeFlags,
     #[command(flatten)]
     resources: resource_flags::ResourceFlags,
+    #[command(flatten)]
+    numa: numa_flags::NumaFlags,
     #[command(flatten)]
     absent: UnsupportedFlags<KubeletTable>,
     #[command(flatten)]
@@ -381,6 +384,7 @@ fn apply_flags(
     }
     flags.node.apply(&mut config)?;
     flags.resources.apply(&mut config)?;
+    flags.numa.apply(&mut config)?;
     Ok((config, process))
 }
 
@@ -395,9 +399,25 @@ fn check_host(process: &ProcessSettings) -> Result<()> {
     Ok(())
 }
 
+/// As upstream, systemd restarts a kubelet that stays unhealthy if its unit has `WatchdogSec`.
+fn notify_watchdog(tasks: &tasks::Tasks) {
+    let Some(interval) = systemd::notify::watchdog_interval() else { return };
+    let registry = tasks.registry().clone();
+    tasks.job("watchdog", async move {
+        loop {
+            match registry.health() {
+                Ok(()) => systemd::notify::alive(),
+                Err(reason) => tracing::warn!("not notifying systemd's watchdog: {reason}"),
+            }
+            tokio::time::sleep(interval).await;
+        }
+    });
+}
+
 pub fn run(flags: Flags) -> Result<ExitCode> {
     execute(&flags.common.over_file(flags.config.as_deref()), |world, tasks| async move {
         flags.absent.warn_of_ignored();
+        notify_watchdog(&tasks);
         let (kubeconfig, cert_dir) = (flags.kubeconfig.kubeconfig.clone(), flags.cert_dir.clone());
         let bootstrap_kubeconfig = flags.bootstrap_kubeconfig.clone();
         let (mut config, process) = configure(flags)?;

@@ -32,6 +32,9 @@ pub struct ResourceFlags {
     /// How many image pulls may exceed --registry-qps in a burst [default: 10]
     #[arg(long, value_name = "N")]
     registry_burst: Option<u32>,
+    /// The period over which CPU limits are enforced, from 1ms to 1s [default: 100ms]
+    #[arg(long, value_name = "DURATION", value_parser = crate::flags::positive_duration)]
+    cpu_cfs_quota_period: Option<Duration>,
     /// With static, containers of Guaranteed pods that request whole CPUs get them to themselves [default:
     /// none]
     #[arg(long, value_name = "POLICY", value_parser = ["none", "static"])]
@@ -59,6 +62,14 @@ pub fn set_rate(limit: &mut RateLimit, qps: Option<u32>, burst: Option<u32>) {
     limit.burst = burst.filter(|burst| *burst > 0).unwrap_or(limit.burst);
 }
 
+pub fn options(entries: &[String]) -> Result<BTreeMap<String, String>> {
+    let pair = |entry: &String| {
+        let (name, value) = entry.split_once('=').with_context(|| format!("{entry:?}: give NAME=VALUE"))?;
+        Ok((name.trim().to_owned(), value.trim().to_owned()))
+    };
+    entries.iter().filter(|entry| !entry.is_empty()).map(pair).collect()
+}
+
 impl ResourceFlags {
     /// Applies the flags over the file's settings, and checks the result. The reservations must be final.
     pub fn apply(self, config: &mut Config) -> Result<()> {
@@ -66,18 +77,18 @@ impl ResourceFlags {
         set_rate(&mut config.api_rate, self.kube_api_qps, self.kube_api_burst);
         set_rate(&mut config.event_rate, self.event_qps, self.event_burst);
         set_rate(&mut config.pull_rate, self.registry_qps, self.registry_burst);
+        config.cpu_cfs_quota_period = self.cpu_cfs_quota_period.unwrap_or(config.cpu_cfs_quota_period);
+        ensure!(
+            (Duration::from_millis(1)..=Duration::from_secs(1)).contains(&config.cpu_cfs_quota_period),
+            "cpuCFSQuotaPeriod (--cpu-cfs-quota-period) must be between 1ms and 1s"
+        );
         let cpus = &mut config.cpu_manager;
         if let Some(name) = &self.cpu_manager_policy {
             cpus.set_policy(name).map_err(Error::msg)?;
         }
         if let Some(entries) = &self.cpu_manager_policy_options {
-            let pair = |entry: &String| {
-                entry.split_once('=').map(|(k, v)| (k.trim().to_owned(), v.trim().to_owned()))
-            };
-            let options: Option<BTreeMap<_, _>> =
-                entries.iter().filter(|entry| !entry.is_empty()).map(pair).collect();
-            let options = options.context("--cpu-manager-policy-options: give NAME=true or NAME=false")?;
-            cpus.set_options(&options).map_err(Error::msg)?;
+            cpus.set_options(&options(entries).context("--cpu-manager-policy-options")?)
+                .map_err(Error::msg)?;
         }
         if let Some(list) = &self.reserved_cpus {
             cpus.set_reserved(list).map_err(Error::msg).context("--reserved-cpus")?;

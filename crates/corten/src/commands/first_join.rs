@@ -7,10 +7,11 @@ use components::environment::is_detached;
 use machine::problems::{Problem, Problems};
 use machine::resolve::join_options::must_join;
 use machine::resolve::up_flags::Flags;
-use machine::service::{Manager, notify};
+use machine::service::Manager;
 use machine::{Directory, Role, Settings};
 use membership::join;
 use supervisor::progress::Progress;
+use systemd::notify;
 
 const SUBJECT: &str = "joining";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -10,8 +10,8 @@ use components::logging;
 use machine::container_runtime::{builtin, handlers};
 use machine::data_dir::pid_file;
 use machine::preflight;
-use machine::service::notify;
 use machine::settings::options::{CgroupDriver, NodeOptions};
+use systemd::notify;
 
 #[derive(Args)]
 pub struct Flags {

@@ -17,11 +17,11 @@ use components::logging;
 use machine::Directory;
 use machine::data_dir::restart_notice::RestartNotice;
 use machine::data_dir::trial::{ProgramTrial, Stage, Trial};
-use machine::service::notify;
 use membership::rollout::Switch;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+use systemd::notify;
 use tokio_util::sync::CancellationToken;
 
 use super::re_exec;

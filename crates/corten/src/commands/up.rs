@@ -15,10 +15,11 @@ use machine::data_dir::{pid_file, reserve};
 use machine::preflight::{self, check_machine};
 use machine::problems::Problems;
 use machine::resolve::up_flags::{Flags, MOVED};
-use machine::service::{Manager, notify, units};
+use machine::service::{Manager, units};
 use machine::{Directory, Role, Settings, cgroups, check, container_runtime, node_address, resolve};
 use membership::replication::Restart;
 use supervisor::progress::Progress;
+use systemd::notify;
 use tokio_util::sync::CancellationToken;
 
 use super::{detach, first_join, re_exec, trial};

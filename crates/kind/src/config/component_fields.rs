@@ -16,6 +16,7 @@ pub const KUBELET_FLAGS: &[(&str, &str)] = &[
     ("containerLogMaxFiles", "container-log-max-files"),
     ("containerLogMaxSize", "container-log-max-size"),
     ("cpuCFSQuota", "cpu-cfs-quota"),
+    ("cpuCFSQuotaPeriod", "cpu-cfs-quota-period"),
     ("cpuManagerPolicy", "cpu-manager-policy"),
     ("cpuManagerPolicyOptions", "cpu-manager-policy-options"),
     ("cpuManagerReconcilePeriod", "cpu-manager-reconcile-period"),
@@ -38,6 +39,7 @@ pub const KUBELET_FLAGS: &[(&str, &str)] = &[
     ("kubeReserved", "kube-reserved"),
     ("logging.verbosity", "v"),
     ("maxPods", "max-pods"),
+    ("memoryManagerPolicy", "memory-manager-policy"),
     ("nodeStatusUpdateFrequency", "node-status-update-frequency"),
     ("podPidsLimit", "pod-max-pids"),
     ("protectKernelDefaults", "protect-kernel-defaults"),
@@ -51,6 +53,9 @@ pub const KUBELET_FLAGS: &[(&str, &str)] = &[
     ("staticPodPath", "pod-manifest-path"),
     ("syncFrequency", "sync-frequency"),
     ("systemReserved", "system-reserved"),
+    ("topologyManagerPolicy", "topology-manager-policy"),
+    ("topologyManagerPolicyOptions", "topology-manager-policy-options"),
+    ("topologyManagerScope", "topology-manager-scope"),
 ];
 
 /// Each field with the reason why it has no effect.

@@ -115,16 +115,16 @@ fn escape(component: &str) -> String {
 }
 
 /// The limits of a pod's cgroup (upstream's `ResourceConfigForPod`).
-pub fn pod_resources(pod: &Pod, enforce_cpu_limits: bool) -> Resources {
+pub fn pod_resources(pod: &Pod, cpu_period: Option<u64>) -> Resources {
     let total = resources::total(pod);
     let mut out =
         Resources { cpu_shares: Some(resources::shares(total.cpu_request)), ..Resources::default() };
     match resources::qos_class(pod) {
         "BestEffort" => out.cpu_shares = Some(resources::shares(0)),
         _ => {
-            if let Some(limit) = total.cpu_limit.filter(|l| *l > 0 && enforce_cpu_limits) {
-                out.cpu_quota_us = Some(resources::quota(limit));
-                out.cpu_period_us = Some(resources::CPU_PERIOD);
+            if let Some((limit, period)) = total.cpu_limit.filter(|l| *l > 0).zip(cpu_period) {
+                out.cpu_quota_us = Some(resources::quota(limit, period));
+                out.cpu_period_us = Some(period);
             }
             out.memory_limit = total.memory_limit.filter(|l| *l > 0);
         }
@@ -146,12 +146,12 @@ pub fn widest(from: Total, to: Total) -> Total {
 
 /// The limits of a pod's cgroup after a resize. Absent limits are set to unlimited explicitly, to clear
 /// earlier ones.
-pub fn resized(total: Total, enforce_cpu_limits: bool) -> Resources {
-    let cpu_limit = total.cpu_limit.filter(|l| *l > 0 && enforce_cpu_limits);
+pub fn resized(total: Total, cpu_period: Option<u64>) -> Resources {
+    let cpu_limit = total.cpu_limit.filter(|l| *l > 0).zip(cpu_period);
     Resources {
         cpu_shares: Some(resources::shares(total.cpu_request)),
-        cpu_quota_us: Some(cpu_limit.map_or(-1, resources::quota)),
-        cpu_period_us: Some(resources::CPU_PERIOD),
+        cpu_quota_us: Some(cpu_limit.map_or(-1, |(limit, period)| resources::quota(limit, period))),
+        cpu_period_us: cpu_period,
         memory_limit: Some(total.memory_limit.filter(|l| *l > 0).unwrap_or(-1)),
         ..Resources::default()
     }

@@ -5,7 +5,8 @@
 //! always read from the files.
 //!
 //! [`cgroups`] defines the names and limits of the cgroups. [`allocations`] tracks the resources that are
-//! allocated to pods. [`cpus`], [`hugepages`], [`swap`] and [`userns`] each manage one kind of resource.
+//! allocated to pods. [`cpus`], [`memory`], [`hugepages`], [`swap`] and [`userns`] each manage one kind of
+//! resource, and [`numa`] aligns them.
 //! [`limits`] has the PID limit, and the controllers that a container needs.
 
 pub mod allocations;
@@ -14,6 +15,8 @@ pub mod cpus;
 mod driver;
 pub mod hugepages;
 pub mod limits;
+pub mod memory;
+pub mod numa;
 pub mod process_cgroups;
 pub mod qos;
 mod slices;

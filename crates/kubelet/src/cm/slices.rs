@@ -3,7 +3,7 @@
 use linux::cgroup::{Cgroups, Resources, Version, weight_of_shares};
 use systemd::{Manager, SliceLimit};
 
-use crate::pod::resources::CPU_PERIOD;
+use crate::pod::resources::DEFAULT_CPU_PERIOD;
 
 const MICROSECONDS: u64 = 1_000_000;
 
@@ -46,7 +46,7 @@ pub async fn stop(group: &str) -> systemd::Result<()> {
 /// Rounds the CPU quota up to a whole percent of a CPU, which is how systemd stores it. runc rounds container
 /// quotas up, and cgroup v1 rejects a child quota above its parent's.
 fn round_quota(resources: &Resources) -> Resources {
-    let percent = (resources.cpu_period_us.unwrap_or(CPU_PERIOD) / 100).max(1);
+    let percent = (resources.cpu_period_us.unwrap_or(DEFAULT_CPU_PERIOD) / 100).max(1);
     let round = |quota: i64| match u64::try_from(quota) {
         Ok(quota) => i64::try_from(quota.next_multiple_of(percent)).unwrap_or(i64::MAX),
         Err(_) => quota,
@@ -54,11 +54,10 @@ fn round_quota(resources: &Resources) -> Resources {
     Resources { cpu_quota_us: resources.cpu_quota_us.map(round), ..*resources }
 }
 
-/// Converts limits to systemd properties. The CPU period is omitted, because the kubelet's equals systemd's
-/// default.
+/// Converts limits to systemd properties.
 fn limits(version: Version, resources: &Resources) -> Vec<SliceLimit> {
     let limit = |value: i64| u64::try_from(value).unwrap_or(u64::MAX);
-    let period = resources.cpu_period_us.unwrap_or(CPU_PERIOD);
+    let period = resources.cpu_period_us.unwrap_or(DEFAULT_CPU_PERIOD);
     let per_second = |quota: i64| match u64::try_from(quota) {
         Ok(quota @ 1..) => quota.checked_mul(MICROSECONDS).map_or(u64::MAX, |total| total / period),
         _ => u64::MAX,
@@ -70,6 +69,7 @@ fn limits(version: Version, resources: &Resources) -> Vec<SliceLimit> {
     let all = [
         weight,
         ("CPUQuotaPerSecUSec", resources.cpu_quota_us.map(per_second)),
+        ("CPUQuotaPeriodUSec", Some(period).filter(|period| *period != DEFAULT_CPU_PERIOD)),
         (memory, resources.memory_limit.map(limit)),
         ("TasksMax", resources.pids_limit.map(limit)),
     ];
@@ -93,6 +93,13 @@ mod tests {
         let quota = ("CPUQuotaPerSecUSec", 20_000);
         assert_eq!(limits(Version::V2, &given), [("CPUWeight", 39), quota, ("MemoryMax", 4096)]);
         assert_eq!(limits(Version::V1, &given), [("CPUShares", 1024), quota, ("MemoryLimit", 4096)]);
+
+        let short =
+            Resources { cpu_quota_us: Some(5_000), cpu_period_us: Some(10_000), ..Resources::default() };
+        assert_eq!(
+            limits(Version::V2, &short),
+            [("CPUQuotaPerSecUSec", 500_000), ("CPUQuotaPeriodUSec", 10_000)]
+        );
 
         let unlimited = Some(-1);
         let none = Resources {

@@ -1,5 +1,5 @@
 //! The pod resources API, through which monitoring agents and CNI plugins learn which container has which
-//! devices and CPUs.
+//! devices, CPUs and memory.
 
 use std::sync::Arc;
 
@@ -9,12 +9,13 @@ use plugin_api::devices::pod_resources::pod_resources_lister_server::{
 };
 use plugin_api::devices::pod_resources::{
     AllocatableResourcesRequest, AllocatableResourcesResponse, CdiDevice, ClaimResource, ContainerDevices,
-    ContainerResources, DynamicResource, GetPodResourcesRequest, GetPodResourcesResponse,
+    ContainerMemory, ContainerResources, DynamicResource, GetPodResourcesRequest, GetPodResourcesResponse,
     ListPodResourcesRequest, ListPodResourcesResponse, NumaNode, PodResources, TopologyInfo,
 };
 use tonic::{Request, Response, Status};
 
 use super::device_plugin::{DeviceEntry, NO_NUMA_NODE};
+use crate::cm::memory::policy::Block;
 use crate::context::Context;
 use crate::plugins;
 use crate::pod::spec;
@@ -40,6 +41,11 @@ fn devices(entries: Vec<DeviceEntry>) -> Vec<ContainerDevices> {
             .then(|| TopologyInfo { nodes: vec![NumaNode { id: numa_node }] }),
     };
     entries.into_iter().map(device).collect()
+}
+
+fn memory(Block { nodes, resource, bytes }: Block) -> ContainerMemory {
+    let topology = Some(TopologyInfo { nodes: nodes.ids().map(|id| NumaNode { id }).collect() });
+    ContainerMemory { memory_type: resource, size: bytes.unsigned_abs(), topology }
 }
 
 impl Lister {
@@ -70,6 +76,7 @@ impl Lister {
             name: name.clone(),
             devices: devices(context.devices.plugins.container_devices(uid, name)),
             cpu_ids: context.cpus.exclusive(uid, name).into_iter().map(i64::from).collect(),
+            memory: context.memory.iter().flat_map(|it| it.blocks(uid, name)).map(memory).collect(),
             dynamic_resources: claims.collect(),
         }
     }
@@ -95,6 +102,7 @@ impl PodResourcesLister for Lister {
         Ok(Response::new(AllocatableResourcesResponse {
             devices: devices(self.context.devices.plugins.healthy_devices()),
             cpu_ids: self.context.cpus.allocatable().into_iter().map(i64::from).collect(),
+            memory: self.context.memory.iter().flat_map(|it| it.allocatable()).map(memory).collect(),
         }))
     }
 

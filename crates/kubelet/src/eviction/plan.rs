@@ -250,6 +250,13 @@ fn message(shortage: &Shortage, chosen: &Candidate) -> String {
     let mut out = format!(
         "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. "
     );
+    let own = spec::spec(&chosen.pod).resources.as_ref().and_then(|it| it.requests.as_ref()?.get(resource));
+    if let Some((requested, used)) = own.zip(chosen.used).filter(|_| resource == "memory") {
+        let (name, used, requested) = (spec::name(&chosen.pod), text(used), &requested.0);
+        out.push_str(&format!(
+            "Pod {name} was using {used}, request is {requested}, has larger consumption of {resource}. "
+        ));
+    }
     for (name, used) in &chosen.containers {
         let requested = spec::container(&chosen.pod, name).map_or(0, |c| resources::request(&c, resource));
         let requested = u64::try_from(requested).unwrap_or_default();

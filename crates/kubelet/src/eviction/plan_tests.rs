@@ -195,6 +195,13 @@ fn what_is_reported_to_a_victim() {
              Container c was using 3Mi, request is 1Mi, has larger consumption of memory. "
         );
     }
+    let pod = pod("p", json!({"resources": {"requests": {"memory": "2Mi"}}, "containers": []}));
+    let whole = Candidate { pod: Arc::new(pod), used: Some(3 << 20), containers: Default::default() };
+    let message = message(&shortage(Signal::Memory, true), &whole);
+    assert!(
+        message.ends_with(". Pod p was using 3Mi, request is 2Mi, has larger consumption of memory. "),
+        "{message}"
+    );
 }
 
 #[test]

@@ -58,7 +58,7 @@ impl Images {
         providers: Providers,
         config: &Config,
     ) -> Images {
-        let state = State { backoff: Backoff::for_containers(), errors: BTreeMap::new() };
+        let state = State { backoff: Backoff::up_to(crate::pod::backoff::LONGEST), errors: BTreeMap::new() };
         let access = Access::new(&config.root_dir, config.image_verification.clone());
         let only_pulled = config.image_gc.only_pulled;
         Images {

@@ -222,13 +222,15 @@ async fn register(context: &Context, status: api::core::v1::NodeStatus) -> Resul
         }),
         status: Some(status),
     };
-    match context.client.create(&node).await {
+    let refusal = match context.client.create(&node).await {
         Ok(_) => return Ok(true),
-        Err(error) if error.is_already_exists() => {}
+        // A kubelet that may not create its Node can use one that was created for it.
+        Err(error) if error.is_already_exists() || error.is_forbidden() => error,
         Err(error) => return Err(error.chain()),
-    }
-    // The Node already exists, and its labels may have changed.
-    let there: Node = context.client.get("", &config.node_name).await.map_err(|e| e.chain())?;
+    };
+    // The labels of an existing Node may have changed.
+    let there = context.client.get("", &config.node_name).await;
+    let there: Node = there.map_err(|error| if refusal.is_forbidden() { refusal } else { error }.chain())?;
     let have = there.metadata.labels.unwrap_or_default();
     let missing: BTreeMap<_, _> =
         labels(config).into_iter().filter(|(k, v)| have.get(k) != Some(v)).collect();

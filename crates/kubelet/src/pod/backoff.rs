@@ -8,6 +8,8 @@ use api::core::v1::{Container, Pod};
 use apimachinery::clock;
 use jiff::Timestamp;
 
+pub const LONGEST: Duration = Duration::from_secs(300);
+
 /// The back-off key of a container. Changing its image or resources resets the back-off.
 pub fn container_key(pod: &Pod, container: &Container) -> String {
     let whole = &super::spec::spec(pod).resources;
@@ -19,6 +21,7 @@ pub fn container_key(pod: &Pod, container: &Container) -> String {
 pub struct Backoff {
     first: Duration,
     longest: Duration,
+    reset_after: Duration,
     entries: BTreeMap<String, Entry>,
 }
 
@@ -39,12 +42,13 @@ impl Entry {
 
 impl Backoff {
     pub fn new(first: Duration, longest: Duration) -> Backoff {
-        Backoff { first, longest, entries: BTreeMap::new() }
+        Backoff { first, longest, reset_after: longest * 2, entries: BTreeMap::new() }
     }
 
-    /// 10 s to 5 min, for containers that crash and images that cannot be pulled.
-    pub fn for_containers() -> Backoff {
-        Backoff::new(Duration::from_secs(10), Duration::from_secs(300))
+    /// From 10 s, for containers that crash and images that cannot be pulled. As upstream, it is always reset after
+    /// ten minutes.
+    pub fn up_to(longest: Duration) -> Backoff {
+        Backoff { reset_after: LONGEST * 2, ..Backoff::new(longest.min(Duration::from_secs(10)), longest) }
     }
 
     /// The end of the back-off and its delay, for a failure at `event`. `None` means no wait.
@@ -88,7 +92,7 @@ impl Backoff {
     }
 
     fn expired(&self, event: Timestamp, updated: Timestamp) -> bool {
-        event.duration_since(updated) > jiff::SignedDuration::try_from(self.longest * 2).unwrap_or_default()
+        event.duration_since(updated) > jiff::SignedDuration::try_from(self.reset_after).unwrap_or_default()
     }
 }
 
@@ -107,7 +111,7 @@ mod tests {
 
     #[test]
     fn it_doubles_up_to_a_limit_and_forgets() {
-        let mut b = Backoff::for_containers();
+        let mut b = Backoff::up_to(LONGEST);
         let mut now = 1_000_000;
         assert_eq!(b.until("k", at(now), at(now)), None, "the first restart is at once");
         for expect in [10, 20, 40, 80, 160, 300, 300] {
@@ -133,7 +137,7 @@ mod tests {
 
     #[test]
     fn old_keys_go() {
-        let mut b = Backoff::for_containers();
+        let mut b = Backoff::up_to(LONGEST);
         b.next("old", at(0), at(0));
         b.next("new", at(600), at(600));
         assert_eq!(b.prune(at(601)), ["old"]);
@@ -142,10 +146,19 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_set_back_does_not_prolong_the_wait() {
-        let mut b = Backoff::for_containers();
+        let mut b = Backoff::up_to(LONGEST);
         b.next("k", at(5000), at(5000));
         assert_eq!(b.until_since_update("k", at(5001)), Some(at(5010)));
         assert_eq!(b.until_since_update("k", at(1000)), None);
         assert_eq!(b.until("k", at(5001), at(1000)), None);
+    }
+
+    #[test]
+    fn a_short_limit_does_not_reset_it_sooner() {
+        let mut b = Backoff::up_to(Duration::from_secs(15));
+        b.next("c", at(0), at(0));
+        b.next("c", at(500), at(500));
+        assert_eq!(b.until("c", at(1000), at(1000)), Some((at(1015), Duration::from_secs(15))));
+        assert_eq!(b.until("c", at(1101), at(1101)), None);
     }
 }

@@ -20,8 +20,8 @@ pub struct Input {
     pub mounts: Vec<v1::Mount>,
     pub devices: Vec<v1::Device>,
     pub memory_capacity: i64,
-    /// Whether CPU limits are enforced (upstream's `--cpu-cfs-quota`).
-    pub cpu_quota: bool,
+    /// See [`crate::Config::cpu_period`].
+    pub cpu_period: Option<u64>,
     /// Whether an OOM kill terminates all of the container's processes (`memory.oom.group`).
     pub oom_group: bool,
     pub node: security::Node,
@@ -45,7 +45,7 @@ pub fn config(pod: &Pod, container: &Container, input: &Input) -> Result<v1::Con
         list.iter().flatten().map(|word| env::expand(word, &budget, value)).collect::<Result<_, _>>()
     };
     let attempt = u32::try_from(input.restart_count).unwrap_or_default();
-    let mut resources = linux_resources(pod, container, input.cpu_quota, input.memory_capacity);
+    let mut resources = linux_resources(pod, container, input.cpu_period, input.memory_capacity);
     resources.unified.extend(input.oom_group.then(|| ("memory.oom.group".into(), "1".into())));
     Ok(v1::ContainerConfig {
         metadata: Some(v1::ContainerMetadata { name: container.name.clone(), attempt }),
@@ -81,17 +81,17 @@ pub fn config(pod: &Pod, container: &Container, input: &Input) -> Result<v1::Con
     })
 }
 
-/// A container's cgroup settings and OOM score. `cpu_limits` says whether CPU limits are enforced.
+/// A container's cgroup settings and OOM score. Without `cpu_period`, CPU limits are not enforced.
 pub fn linux_resources(
     pod: &Pod,
     container: &Container,
-    cpu_limits: bool,
+    cpu_period: Option<u64>,
     memory_capacity: i64,
 ) -> v1::LinuxContainerResources {
-    let quota = resources::quota(resources::limit_in(pod, container, "cpu"));
+    let quota = |period| resources::quota(resources::limit_in(pod, container, "cpu"), period);
     v1::LinuxContainerResources {
-        cpu_period: if cpu_limits { resources::CPU_PERIOD as i64 } else { 0 },
-        cpu_quota: if cpu_limits { quota } else { 0 },
+        cpu_period: cpu_period.map_or(0, u64::cast_signed),
+        cpu_quota: cpu_period.map_or(0, quota),
         cpu_shares: resources::shares(resources::request_in(pod, container, "cpu")) as i64,
         memory_limit_in_bytes: resources::limit_in(pod, container, "memory"),
         oom_score_adj: resources::oom_score_adj(pod, container, memory_capacity),
@@ -116,7 +116,7 @@ mod tests {
             restart_count: 3,
             env: [("A".into(), "1".into())].into(),
             memory_capacity: 1 << 30,
-            cpu_quota: true,
+            cpu_period: Some(resources::DEFAULT_CPU_PERIOD),
             oom_group: true,
             ..Input::default()
         };

@@ -94,6 +94,7 @@ mod tests {
     fn host_names() {
         for (spec, kernel, domain) in [
             (tree::json!({}), "web-0", ""),
+            (tree::json!({"hostnameOverride": "other", "hostname": "h", "subdomain": "s"}), "other", ""),
             (tree::json!({"hostname": "h", "subdomain": "s"}), "h", "s.n.svc.c.local"),
             (
                 tree::json!({"subdomain": "s", "setHostnameAsFQDN": true}),

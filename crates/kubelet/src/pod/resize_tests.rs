@@ -109,7 +109,7 @@ fn the_group_is_never_too_narrow() {
         ("1 -", "1 -/1 -", (-1, -1), (100_000, -1)),
     ] {
         let [from, to] = [before, after].map(|text| resources::total(&pod(&[("a", text)], Value::Null)));
-        let got = [cgroups::widest(from, to), to].map(|total| cgroups::resized(total, true));
+        let got = [cgroups::widest(from, to), to].map(|total| cgroups::resized(total, Some(100_000)));
         let expect = [meanwhile, then].map(|(cpu, memory): (i64, i64)| (Some(cpu), Some(memory)));
         assert_eq!(got.map(|r| (r.cpu_quota_us, r.memory_limit)), expect, "{before} to {after}");
     }

@@ -9,8 +9,8 @@ pub use kinds::core::pod::qos_class_of as qos_class;
 
 use super::spec;
 
-/// The CFS period in microseconds (upstream's `--cpu-cfs-quota-period`).
-pub const CPU_PERIOD: u64 = 100_000;
+/// In microseconds. It is the kernel's and systemd's too.
+pub const DEFAULT_CPU_PERIOD: u64 = 100_000;
 const MIN_SHARES: u64 = 2;
 const MAX_SHARES: u64 = 262_144;
 const MIN_QUOTA: i64 = 1_000;
@@ -63,6 +63,18 @@ pub fn amount(list: Option<&List>, name: &str) -> i64 {
     number.map(|n| if name == "cpu" { n.milli_value() } else { n.value() }).unwrap_or_default()
 }
 
+/// Whether the static policies of the CPU and memory managers apply to a pod.
+pub fn has_exclusive_resources(pod: &Pod) -> bool {
+    qos_class(pod) == "Guaranteed" && !kinds::pod::resources::has_pod_level(spec::spec(pod))
+}
+
+/// Whether a resize changes a container's request in a Guaranteed pod. As upstream, the static policies forbid
+/// that even for fractions of a CPU, because they could become whole ones.
+pub fn resizes_guaranteed(allocated: &Pod, desired: &Pod, name: &str) -> bool {
+    let requests = |pod| spec::in_start_order(pod).map(|container| request(container, name));
+    qos_class(desired) == "Guaranteed" && !requests(allocated).eq(requests(desired))
+}
+
 /// Converts millicores to CPU shares.
 pub fn shares(milli: i64) -> u64 {
     let shares = u64::try_from(milli).unwrap_or_default().saturating_mul(1024) / 1000;
@@ -70,8 +82,8 @@ pub fn shares(milli: i64) -> u64 {
 }
 
 /// Converts millicores to a CFS quota in microseconds per period; 0 means no limit.
-pub fn quota(milli: i64) -> i64 {
-    if milli == 0 { 0 } else { (milli.saturating_mul(CPU_PERIOD as i64) / 1000).max(MIN_QUOTA) }
+pub fn quota(milli: i64, period: u64) -> i64 {
+    if milli == 0 { 0 } else { (milli.saturating_mul(period.cast_signed()) / 1000).max(MIN_QUOTA) }
 }
 
 /// A container's `oom_score_adj`, from -997 to 1000.
@@ -109,7 +121,7 @@ fn spare_memory(pod: &Pod) -> i64 {
 
 /// The pod's total. Regular containers are summed, an init container counts if it needs more, and sidecars
 /// add to both.
-fn sum(pod: &Pod, of: &dyn Fn(&Container) -> i64) -> i64 {
+pub fn sum(pod: &Pod, of: &dyn Fn(&Container) -> i64) -> i64 {
     let mut running = spec::spec(pod).containers.iter().map(of).fold(0, i64::saturating_add);
     let (mut sidecars, mut peak) = (0_i64, 0_i64);
     for init in spec::init_containers(pod) {
@@ -222,7 +234,7 @@ mod tests {
             container(&[("memory", "768Mi")], &[("cpu", "2")]).resources;
         pod.status.get_or_insert_default().qos_class = Some("Burstable".into());
         let got = |c: &Container| {
-            let has = crate::pod::container::linux_resources(&pod, c, true, 1 << 30);
+            let has = crate::pod::container::linux_resources(&pod, c, Some(DEFAULT_CPU_PERIOD), 1 << 30);
             (has.cpu_quota, has.cpu_shares, has.oom_score_adj)
         };
         assert_eq!([got(&bare), got(&own)], [(200_000, 2048, 750), (100_000, 1024, 500)]);
@@ -245,7 +257,11 @@ mod tests {
             (1000, 1024, 100_000),
             (1_000_000, 262_144, 100_000_000),
         ] {
-            assert_eq!((shares(milli), quota(milli)), (expect_shares, expect_quota), "{milli}");
+            assert_eq!(
+                (shares(milli), quota(milli, DEFAULT_CPU_PERIOD)),
+                (expect_shares, expect_quota),
+                "{milli}"
+            );
         }
     }
 
@@ -264,7 +280,7 @@ mod tests {
         let p = pod(vec![huge.clone(), huge.clone()]);
         assert_eq!((total(&p).cpu_request, total(&p).memory_limit), (i64::MAX, Some(i64::MAX)));
         assert_eq!(oom_score_adj(&p, &huge, 1 << 30), 3);
-        assert_eq!(quota(i64::MAX), i64::MAX / 1000);
+        assert_eq!(quota(i64::MAX, DEFAULT_CPU_PERIOD), i64::MAX / 1000);
         assert_eq!(crate::cm::cgroups::class_shares("Burstable", [&p, &p].into_iter()), MAX_SHARES);
     }
 }

@@ -94,6 +94,11 @@ pub fn init_containers(pod: &Pod) -> &[Container] {
     spec(pod).init_containers.as_deref().unwrap_or_default()
 }
 
+/// The init containers, and then the regular ones.
+pub fn in_start_order(pod: &Pod) -> impl Iterator<Item = &Container> {
+    init_containers(pod).iter().chain(&spec(pod).containers)
+}
+
 /// Whether an init container is a sidecar, which keeps running beside the regular containers (KEP-753).
 pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")

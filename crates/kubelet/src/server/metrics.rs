@@ -7,13 +7,14 @@ use api::core::v1::Pod;
 use exposition::Samples;
 use http::{Response, StatusCode};
 use jiff::Timestamp;
+use linux::cgroup::Swap;
 use tree::{List, Value, json};
 
 use super::{Body, ServerState, full, json_of, query, text};
 use crate::pod::runtime_state::State;
 use crate::pod::{labels, spec};
-use crate::stats::cadvisor;
 use crate::stats::usage::{self, Snapshot, Usage};
+use crate::stats::{cadvisor, contention};
 use crate::{local_path, metrics, volumes};
 
 pub const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -62,7 +63,11 @@ pub fn probes(shared: &ServerState) -> Response<Body> {
 
 /// `/metrics/resource`, which metrics-server scrapes.
 pub fn resource(shared: &ServerState) -> Response<Body> {
-    full(StatusCode::OK, TEXT, resources(&usage::read(&shared.context, &shared.pods)))
+    // Without swap, reading its files would only make each scrape slower.
+    let has_swap = linux::sysinfo::memory().is_ok_and(|memory| memory.swap_total > 0);
+    let cgroups = shared.context.cgroups.files().filter(|_| has_swap);
+    let swap = |usage: &Usage| cgroups.and_then(|it| contention::swap(it, &usage.group)).unwrap_or_default();
+    full(StatusCode::OK, TEXT, resources(&usage::read(&shared.context, &shared.pods), swap))
 }
 
 /// Values by their labels.
@@ -70,25 +75,31 @@ type Values = Vec<(String, f64)>;
 
 /// Renders upstream's metrics (`pkg/kubelet/metrics/collectors/resource_metrics.go`), each sample with a
 /// timestamp.
-fn resources(seen: &Snapshot) -> String {
+fn resources(seen: &Snapshot, swap: impl Fn(&Usage) -> Swap) -> String {
     const NANO: f64 = 1e9;
     let cpu = |usage: &Usage| usage.stats.cpu_ns as f64 / NANO;
     let memory = |usage: &Usage| usage.stats.memory_working_set as f64;
-    let mut container: [Values; 3] = Default::default();
-    let mut pod: [Values; 2] = Default::default();
+    let mut container: [Values; 5] = Default::default();
+    let mut pod: [Values; 3] = Default::default();
     for one in &seen.pods {
         let [namespace, name] = [("namespace", spec::namespace(&one.pod)), ("pod", spec::name(&one.pod))];
         for each in &one.containers {
             let of = exposition::labels(&[("container", &each.name), namespace, name]);
             container[0].push((of.clone(), cpu(&each.usage)));
             container[1].push((of.clone(), memory(&each.usage)));
+            let swap = swap(&each.usage);
+            container[3].push((of.clone(), swap.usage as f64));
+            container[4].extend(swap.limit.map(|limit| (of.clone(), limit as f64)));
             container[2].extend(each.started.map(|at| (of, at.as_millisecond() as f64 / 1e3)));
         }
         let of = exposition::labels(&[namespace, name]);
         pod[0].push((of.clone(), cpu(&one.usage)));
-        pod[1].push((of, memory(&one.usage)));
+        pod[1].push((of.clone(), memory(&one.usage)));
+        pod[2].push((of, swap(&one.usage).usage as f64));
     }
-    let ([container_cpu, container_memory, container_start], [pod_cpu, pod_memory]) = (container, pod);
+    let [container_cpu, container_memory, container_start, container_swap, container_swap_limit] = container;
+    let [pod_cpu, pod_memory, pod_swap] = pod;
+    const SWAP: &str = "[ALPHA] Current swap usage in bytes.";
     const CPU: &str = "[STABLE] Cumulative CPU time consumed, in core-seconds.";
     const MEMORY: &str = "[STABLE] Current memory working set in bytes.";
     let families = [
@@ -99,10 +110,14 @@ fn resources(seen: &Snapshot) -> String {
             "[STABLE] Start time of the container, in seconds since the Unix epoch.",
             container_start,
         ),
+        ("container_swap_limit_bytes", "[ALPHA] Swap limit in bytes.", container_swap_limit),
+        ("container_swap_usage_bytes", SWAP, container_swap),
         ("node_cpu_usage_seconds_total", CPU, vec![(String::new(), cpu(&seen.node))]),
         ("node_memory_working_set_bytes", MEMORY, vec![(String::new(), memory(&seen.node))]),
+        ("node_swap_usage_bytes", SWAP, vec![(String::new(), swap(&seen.node).usage as f64)]),
         ("pod_cpu_usage_seconds_total", CPU, pod_cpu),
         ("pod_memory_working_set_bytes", MEMORY, pod_memory),
+        ("pod_swap_usage_bytes", SWAP, pod_swap),
     ];
     let at = seen.at.as_millisecond();
     let mut out = String::new();
@@ -123,7 +138,14 @@ pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
     let total = u64::try_from(context.machine.memory).unwrap_or_default();
     let (layers, mut volumes) =
         if brief { Default::default() } else { tokio::join!(layers(shared), volumes_by_pod(shared)) };
-    let mut node = figures(&seen.node, seen.at, Some(total));
+    let figures = |usage: &Usage, total: Option<u64>| {
+        let mut out = figures(usage, seen.at, total);
+        if let Some(cgroups) = context.cgroups.files().filter(|_| !brief) {
+            contention::add_to_summary(&mut out, cgroups, &usage.group, seen.at);
+        }
+        out
+    };
+    let mut node = figures(&seen.node, Some(total));
     node["nodeName"] = json!(context.config.node_name);
     node["systemContainers"] = json!([]);
     node["startTime"] = json!(linux::sysinfo::uptime().ok().and_then(|seconds| {
@@ -146,7 +168,7 @@ pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
                 .containers
                 .iter()
                 .map(|each| {
-                    let mut out = figures(&each.usage, seen.at, None);
+                    let mut out = figures(&each.usage, None);
                     out["name"] = json!(each.name);
                     out["startTime"] = json!(each.started.map(apimachinery::time::format));
                     if let Some(layer) = layers.get(&(spec::uid(&one.pod).to_owned(), each.name.clone())) {
@@ -155,7 +177,7 @@ pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
                     out
                 })
                 .collect();
-            let mut out = figures(&one.usage, seen.at, None);
+            let mut out = figures(&one.usage, None);
             out["podRef"] = pod_reference(&one.pod);
             out["startTime"] = json!(one.started.map(apimachinery::time::format));
             out["containers"] = containers.into();

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use exposition::Samples;
-use linux::cgroup::{Cgroups, Stats};
+use linux::cgroup::{Cgroups, Pressure, Stats};
 use linux::traffic::{self, Traffic};
 
+use super::contention;
 use super::io::{self, DeviceIo};
 use super::usage::{self, ContainerUsage, PodUsage, Usage};
 use crate::context::Context;
@@ -15,7 +16,7 @@ use crate::pods::Pods;
 
 /// A metric's name without `container_`, its help text, and its value. If the name contains `seconds`, the
 /// value is in nanoseconds.
-type Family<T> = (&'static str, &'static str, fn(&T) -> u64);
+type Family<'a, T> = (&'a str, &'static str, fn(&T) -> u64);
 
 const CGROUP_METRICS: &[Family<Stats>] = &[
     ("cpu_usage_seconds_total", "Cumulative CPU time consumed, in seconds.", |s| s.cpu_ns),
@@ -92,6 +93,7 @@ pub fn render(context: &Context, pods: &Pods) -> String {
     let mut page = String::new();
     if let Some(cgroups) = context.cgroups.files() {
         write_swap_and_io(&mut page, cgroups, &groups);
+        write_pressure(&mut page, cgroups, &groups);
     }
     write(&mut page, FILE_SYSTEM_METRICS, file_system.as_slice());
     let mut groups = Vec::from_iter(groups.into_iter().map(|(labels, usage)| (labels, usage.stats)));
@@ -116,7 +118,7 @@ pub fn render(context: &Context, pods: &Pods) -> String {
 fn write_swap_and_io(page: &mut String, cgroups: &Cgroups, groups: &[(String, &Usage)]) {
     let (mut swap, mut disks, mut paths) = (Vec::new(), Vec::new(), BTreeMap::new());
     for (labels, usage) in groups {
-        swap.push((labels.clone(), io::swap_bytes(cgroups, &usage.group)));
+        swap.push((labels.clone(), cgroups.swap(&usage.group).unwrap_or_default().usage));
         for (number, counts) in io::block_io(cgroups, &usage.group) {
             if let Some(path) = paths.entry(number).or_insert_with_key(|number| io::device_path(number)) {
                 disks.push((with_device(labels, path), counts));
@@ -125,6 +127,26 @@ fn write_swap_and_io(page: &mut String, cgroups: &Cgroups, groups: &[(String, &U
     }
     write(page, SWAP_METRICS, &swap);
     write(page, IO_METRICS, &disks);
+}
+
+fn write_pressure(page: &mut String, cgroups: &Cgroups, groups: &[(String, &Usage)]) {
+    for resource in contention::RESOURCES {
+        let read = |(labels, usage): &(String, &Usage)| {
+            Some((labels.clone(), cgroups.pressure(&usage.group, resource)?))
+        };
+        let series = Vec::from_iter(groups.iter().filter_map(read));
+        let [stalled, waiting] =
+            ["stalled", "waiting"].map(|it| format!("pressure_{resource}_{it}_seconds_total"));
+        let families: [Family<Pressure>; 2] = [
+            (&stalled, "Total time in which no task could run for lack of this resource.", |it| {
+                it.full.total_us * 1000
+            }),
+            (&waiting, "Total time in which a task waited for this resource.", |it| it.some.total_us * 1000),
+        ];
+        if !series.is_empty() {
+            write(page, &families, &series);
+        }
+    }
 }
 
 /// The file system of the kubelet's root directory, which cAdvisor reports for the root cgroup.
@@ -178,5 +200,25 @@ fn write<T>(page: &mut String, families: &[Family<T>], series: &[(String, T)]) {
         let name = format!("container_{name}");
         let mut family = Samples::by_name(page, &name, help);
         series.iter().for_each(|(of, it)| family.series(&format!("{of}{more}"), value(it) as f64 / unit));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pressure_is_in_seconds() {
+        let text = "some avg10=0.00 avg60=0.00 avg300=0.00 total=1500000\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=0\n";
+        let (_root, cgroups) = io::tests::cgroups_with("cgroup2", &[("cpu.pressure", text)]);
+        let (mut page, usage) = (String::new(), Usage { group: "/pod".into(), ..Usage::default() });
+        write_pressure(&mut page, &cgroups, &[("pod=\"a\"".to_owned(), &usage)]);
+        assert_eq!(
+            Vec::from_iter(page.lines().filter(|line| !line.starts_with('#'))),
+            [
+                "container_pressure_cpu_stalled_seconds_total{pod=\"a\"} 0",
+                "container_pressure_cpu_waiting_seconds_total{pod=\"a\"} 1.5"
+            ]
+        );
     }
 }

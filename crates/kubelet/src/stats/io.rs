@@ -1,4 +1,4 @@
-//! Reads what [`linux::cgroup::Stats`] lacks: a cgroup's block I/O and its swap usage.
+//! Reads what [`linux::cgroup::Stats`] lacks: a cgroup's block I/O.
 
 use std::collections::BTreeMap;
 
@@ -71,16 +71,6 @@ fn parse_v1(operations: &str, bytes: &str) -> BTreeMap<String, DeviceIo> {
     devices
 }
 
-/// Zero if the kernel does not account swap.
-pub fn swap_bytes(cgroups: &Cgroups, group: &str) -> u64 {
-    let (file, prefix) = match cgroups.version() {
-        Version::V1 => ("memory.stat", "total_swap "),
-        Version::V2 => ("memory.swap.current", ""),
-    };
-    let text = read(cgroups, "memory", group, file);
-    text.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok()).unwrap_or_default()
-}
-
 /// The path of a block device, such as `/dev/sda`, by its number.
 pub fn device_path(number: &str) -> Option<String> {
     let uevent = std::fs::read_to_string(format!("/sys/dev/block/{number}/uevent")).ok()?;
@@ -88,10 +78,32 @@ pub fn device_path(number: &str) -> Option<String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use linux::mount::Mount;
 
     use super::*;
+
+    /// A hierarchy whose cgroup `/pod` has these files.
+    pub fn cgroups_with(fs_type: &str, files: &[(&str, &str)]) -> (tempfile::TempDir, Cgroups) {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("pod")).unwrap();
+        for (name, text) in files {
+            std::fs::write(root.path().join("pod").join(name), text).unwrap();
+        }
+        let mount = Mount {
+            id: 2,
+            parent: 1,
+            device: (0, 1),
+            root: "/".into(),
+            target: root.path().into(),
+            options: Vec::new(),
+            propagation: Vec::new(),
+            fs_type: fs_type.into(),
+            source: fs_type.into(),
+            super_options: vec!["blkio".into(), "memory".into()],
+        };
+        (root, Cgroups::from_mounts(&[mount]).unwrap())
+    }
 
     #[test]
     fn both_cgroup_versions_give_the_same_figures() {
@@ -101,35 +113,14 @@ mod tests {
                 "8:0 Read 1\n8:0 Write 2\n8:0 Sync 3\n8:0 Total 3\nTotal 3\n",
             ),
             ("blkio.throttle.io_service_bytes_recursive", "8:0 Read 512\n8:0 Write 8192\nTotal 8704\n"),
-            ("memory.stat", "swap 1\ntotal_swapcached 2\ntotal_swap 4096\n"),
         ];
-        let v2: &[(&str, &str)] = &[
-            ("io.stat", "7:1 \n8:0 rbytes=512 wbytes=8192 rios=1 wios=2 dbytes=9 dios=9\n"),
-            ("memory.swap.current", "4096\n"),
-        ];
+        let v2: &[(&str, &str)] =
+            &[("io.stat", "7:1 \n8:0 rbytes=512 wbytes=8192 rios=1 wios=2 dbytes=9 dios=9\n")];
         for (fs_type, files) in [("cgroup", v1), ("cgroup2", v2)] {
-            let root = tempfile::tempdir().unwrap();
-            std::fs::create_dir(root.path().join("pod")).unwrap();
-            for (name, text) in files {
-                std::fs::write(root.path().join("pod").join(name), text).unwrap();
-            }
-            let mount = Mount {
-                id: 2,
-                parent: 1,
-                device: (0, 1),
-                root: "/".into(),
-                target: root.path().into(),
-                options: Vec::new(),
-                propagation: Vec::new(),
-                fs_type: fs_type.into(),
-                source: fs_type.into(),
-                super_options: vec!["blkio".into(), "memory".into()],
-            };
-            let cgroups = Cgroups::from_mounts(&[mount]).unwrap();
+            let (_root, cgroups) = cgroups_with(fs_type, files);
             let io = DeviceIo { reads: 1, writes: 2, read_bytes: 512, written_bytes: 8192 };
             assert_eq!(block_io(&cgroups, "/pod"), BTreeMap::from([("8:0".to_owned(), io)]), "{fs_type}");
-            assert_eq!(swap_bytes(&cgroups, "/pod"), 4096, "{fs_type}");
-            assert_eq!((block_io(&cgroups, "/gone").len(), swap_bytes(&cgroups, "/gone")), (0, 0));
+            assert_eq!((block_io(&cgroups, "/gone").len(), cgroups.swap("/gone")), (0, None));
         }
     }
 }

@@ -4,5 +4,6 @@
 //! server exposes both.
 
 pub mod cadvisor;
+pub mod contention;
 mod io;
 pub mod usage;

@@ -6,20 +6,17 @@ use std::time::Duration;
 
 use api::core::v1::Pod;
 
+use super::assign::TERMINATION_POLL;
 use super::{RETRY, Step, Worker};
-use crate::cm::cpus::CpuError;
 use crate::images::describe;
 use crate::pod::admission::{self, AdmissionState, Decision};
 use crate::pod::refusal::{self, Outcome, Refusal};
-use crate::pod::resize::{self, ResizeState};
 use crate::pod::runtime_state::PodRuntimeState;
 use crate::pod::status::Verdict;
 use crate::pod::{security, spec};
 
 /// How long to wait for the workers of older pods to finish their admission.
 const ADMISSION_RETRY: Duration = Duration::from_millis(100);
-/// How often a pod checks whether the pods that it replaces have terminated.
-const TERMINATION_POLL: Duration = Duration::from_millis(250);
 
 impl Worker {
     /// Runs admission. No status is written and nothing is started before it has passed, because a start time
@@ -70,37 +67,10 @@ impl Worker {
             return Err(Step::Wait(TERMINATION_POLL));
         }
         if standing != AdmissionState::Exempt {
-            self.admit_cpus(pod, standing == AdmissionState::New)?;
-            self.admit_devices(pod, observed).await?;
+            self.assign(pod, observed, standing == AdmissionState::New).await?;
         }
         self.admitted = true;
         Ok(())
-    }
-
-    /// A pod that an earlier kubelet admitted is not rejected for lack of exclusive CPUs.
-    fn admit_cpus(&mut self, pod: &Arc<Pod>, is_new: bool) -> Result<(), Step> {
-        let context = self.context.clone();
-        if !context.config.cpu_manager.is_static {
-            return Ok(());
-        }
-        let allocated = resize::with(pod, &ResizeState::of(pod).allocated);
-        match context.cpus.admit(&allocated, |uid| context.allocations.is_leaving(uid)) {
-            Ok(()) => Ok(()),
-            Err(CpuError::Busy) => Err(Step::Wait(TERMINATION_POLL)),
-            Err(CpuError::Checkpoint(error)) => {
-                context.events.pod(pod, true, "FailedToAssignCPUs", &error);
-                Err(Step::Failed)
-            }
-            Err(CpuError::Rejected(verdict)) if is_new => {
-                self.reject(pod, &verdict.reason, &verdict.message);
-                Err(Step::Again)
-            }
-            Err(CpuError::Rejected(verdict)) => {
-                let message = format!("The pod keeps running, but on shared CPUs: {}", verdict.message);
-                context.events.pod(pod, true, "FailedToAssignCPUs", &message);
-                Ok(())
-            }
-        }
     }
 
     /// The Node is read from the API server only before a rejection or preemption, or while the cache has

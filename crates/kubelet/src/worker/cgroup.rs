@@ -20,7 +20,7 @@ impl Worker {
         }
         let limits = Resources {
             pids_limit: Some(context.cgroups.pod_pids_limit),
-            ..cgroups::pod_resources(pod, context.limits_pod_cpu(pod))
+            ..cgroups::pod_resources(pod, context.pod_cpu_period(pod))
         };
         let created = context.cgroups.create(&group, &limits).await;
         let Err(error) = created.and_then(|()| context.huge_pages.limit_pod(files, &group, pod)) else {
@@ -60,6 +60,12 @@ impl Worker {
             context.fit_resources(pod, container, limits);
             // From here on, only `cpus::reconcile` changes the cpuset.
             limits.cpuset_cpus = context.cpus.cpuset(spec::uid(pod), &container.name).unwrap_or_default();
+            if let Some(memory) = &context.memory {
+                limits.cpuset_mems = memory.cpuset(spec::uid(pod), &container.name).unwrap_or_default();
+                if let Err(error) = memory.release_before(pod, &container.name) {
+                    tracing::warn!("releasing the memory of init containers: {error}");
+                }
+            }
         }
     }
 }

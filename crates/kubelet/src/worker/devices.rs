@@ -7,6 +7,7 @@ use api::core::v1::{Container, Pod, PodStatus};
 use cri::v1;
 
 use super::{Step, Worker};
+use crate::cm::numa::Affinities;
 use crate::devices::device_plugin::{self, AllocationError};
 use crate::devices::{WAITING, cdi, dra};
 use crate::pod::admission::{self, AdmissionState};
@@ -21,11 +22,12 @@ fn asks_for_devices(pod: &Pod) -> bool {
 }
 
 impl Worker {
-    /// The last step of admission, also for a pod that an earlier kubelet admitted.
+    /// Also for a pod that an earlier kubelet admitted.
     pub(super) async fn admit_devices(
         &mut self,
         pod: &Arc<Pod>,
         observed: &PodRuntimeState,
+        affinities: &Affinities,
     ) -> Result<(), Step> {
         if !asks_for_devices(pod) {
             return Ok(());
@@ -43,7 +45,7 @@ impl Worker {
         let allocate = Box::pin(async {
             let mut last_reason = String::new();
             loop {
-                match device_plugin::allocate(&context, pod).await {
+                match device_plugin::allocate(&context, pod, affinities).await {
                     Ok(()) => return Ok(()),
                     Err(AllocationError::Unavailable(why) | AllocationError::Failure(why)) => {
                         return Err(why);
@@ -84,7 +86,7 @@ impl Worker {
             return Ok(());
         }
         let context = self.context.clone();
-        match Box::pin(device_plugin::allocate(&context, pod)).await {
+        match Box::pin(device_plugin::allocate(&context, pod, &Affinities::new())).await {
             Ok(()) => {}
             // The devices did not come back after a restart of the machine. A controller can replace the pod.
             Err(AllocationError::Unavailable(why))

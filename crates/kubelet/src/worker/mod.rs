@@ -5,6 +5,7 @@
 //! *terminated*. It never returns to an earlier stage.
 
 mod admit;
+mod assign;
 mod cgroup;
 mod claims;
 mod devices;
@@ -167,6 +168,7 @@ pub fn spawn(
     let (span, tasks) = (tracing::error_span!("sync", pod = %spec::full_name(&pod)), context.tasks.clone());
     let worker = Worker {
         writer: span.in_scope(|| Writer::spawn(context.client.clone(), receiver.clone(), &tasks)),
+        backoff: Backoff::up_to(context.config.max_container_restart_period),
         context,
         desired: receiver,
         wake,
@@ -174,7 +176,6 @@ pub fn spawn(
         stage: Stage::Running,
         shown,
         reasons: Reasons::new(),
-        backoff: Backoff::for_containers(),
         verdict: None,
         volumes: BTreeMap::new(),
         claims: BTreeMap::new(),

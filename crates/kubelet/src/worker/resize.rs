@@ -30,6 +30,7 @@ impl Worker {
         let before = resize::with(pod, &resizing.allocated);
         let forbidden = swap::forbids_resize(context.swap_behavior(), &before, pod)
             .or_else(|| context.cpus.forbids_resize(&before, pod))
+            .or_else(|| context.memory.as_ref()?.forbids_resize(&before, pod))
             .map(str::to_owned)
             .or_else(|| {
                 let mut containers = spec::init_containers(pod).iter().chain(&spec::spec(pod).containers);
@@ -91,7 +92,7 @@ impl Worker {
     async fn try_resize(&mut self, pod: &Arc<Pod>, updates: &[Update]) -> Result<(), String> {
         let context = self.context.clone();
         let Some(resizing) = &mut self.resizing else { return Ok(()) };
-        let (cpu_limits, pod_cpu_limit) = (context.config.cpu_cfs_quota, context.limits_pod_cpu(pod));
+        let (cpu_period, pod_cpu_period) = (context.config.cpu_period(), context.pod_cpu_period(pod));
         let manager = &context.cgroups;
         let group = manager.tree().pod(pod);
         let check = |whose: &str, group: &str, limit: Option<i64>| {
@@ -103,7 +104,7 @@ impl Worker {
         let to = resources::total(pod);
         let from = resizing.group.unwrap_or(to);
         let meanwhile = cgroups::widest(from, to);
-        manager.set(&group, &cgroups::resized(meanwhile, pod_cpu_limit)).await?;
+        manager.set(&group, &cgroups::resized(meanwhile, pod_cpu_period)).await?;
         resizing.group = Some(meanwhile);
         let less =
             resize::lowered(from.memory_limit.unwrap_or_default(), to.memory_limit.unwrap_or_default());
@@ -114,13 +115,13 @@ impl Worker {
         }
         for update in updates {
             let Some(container) = spec::container(pod, &update.name) else { continue };
-            let mut limits = container::linux_resources(pod, &container, cpu_limits, context.machine.memory);
+            let mut limits = container::linux_resources(pod, &container, cpu_period, context.machine.memory);
             context.fit_resources(pod, &container, &mut limits);
             let client = &context.runtime.client;
             client.update_container_resources(&update.id, limits).await.map_err(|e| describe(&e))?;
             resizing.note(pod, &container);
         }
-        manager.set(&group, &cgroups::resized(to, pod_cpu_limit)).await?;
+        manager.set(&group, &cgroups::resized(to, pod_cpu_period)).await?;
         resizing.note_pod(pod);
         Ok(())
     }

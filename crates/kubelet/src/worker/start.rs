@@ -364,7 +364,7 @@ impl Worker {
                 mounts: all,
                 devices: claims::devices(pod, container, &self.volumes)?,
                 memory_capacity: context.machine.memory,
-                cpu_quota: context.config.cpu_cfs_quota,
+                cpu_period: context.config.cpu_period(),
                 oom_group: !context.config.single_process_oom_kill
                     && memory_group.is_some_and(|group| group.join("memory.oom.group").exists()),
                 node: security::Node {

@@ -259,7 +259,8 @@ impl Worker {
         self.context.objects.unregister(pod);
         self.context.allocations.release(uid);
         // These come first, because a volume's driver may be slow and the next pod may be waiting for them.
-        let freed = self.context.cpus.release(uid).and(self.context.user_namespaces.release(uid));
+        let freed =
+            self.context.release_assignments(|it| it == uid).and(self.context.user_namespaces.release(uid));
         let (devices, volumes) = (self.release_devices(pod).await, self.release_volumes(pod).await);
         devices.and(volumes).and(freed)?;
         self.context.cgroups.remove(&self.context.cgroups.tree().pod(pod)).await

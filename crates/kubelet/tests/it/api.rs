@@ -33,6 +33,8 @@ struct State {
     refusals: Vec<u16>,
     /// The resource whose watches stay open but deliver no events.
     muted: String,
+    /// The resource that cannot be created.
+    forbidden: String,
     /// How long creating a pod takes. If the client cancels earlier, no pod is created.
     admission: std::time::Duration,
 }
@@ -165,6 +167,10 @@ impl Api {
         self.state.lock().expect("lock").muted = resource.into();
     }
 
+    pub fn forbid_creating(&self, resource: &str) {
+        self.state.lock().expect("lock").forbidden = resource.to_owned();
+    }
+
     /// Events about an object: reason and message.
     pub fn events(&self, name: &str) -> Vec<(String, String)> {
         let state = self.state.lock().expect("lock");
@@ -230,6 +236,9 @@ impl Api {
         *state.request_counts.entry((request.method().to_string(), at.resource.clone())).or_default() += 1;
         if state.down {
             return reply(500, &json!({}));
+        }
+        if request.method() == Method::POST && at.resource == state.forbidden {
+            return reply(403, &json!({"kind": "Status", "code": 403, "reason": "Forbidden"}));
         }
         if let Some(code) =
             state.refusals.pop_if(|_| request.method() == Method::PATCH && at.resource == "pods")

@@ -55,6 +55,7 @@ async fn a_pod_runs_and_goes() {
     let api_node = node.api.until("the node ready", |api| api.get("api/v1", "nodes", "", "n1").filter(ready));
     let api_node = api_node.await;
     assert_eq!(api_node["status"]["nodeInfo"]["kubeletVersion"], "v1.36.2");
+    assert_eq!(api_node["status"]["nodeInfo"]["kubeProxyVersion"].as_str().unwrap_or_default(), "");
     assert_eq!(api_node["status"]["capacity"]["pods"], "110");
     node.api
         .until("the lease", |api| api.get("apis/coordination.k8s.io/v1", "leases", "kube-node-lease", "n1"))
@@ -402,6 +403,10 @@ async fn a_pod_does_not_run_without_what_it_asks_for() {
     node.create("users", json!({"hostUsers": false, "containers": [shell(WAIT)]}));
     let sysctls = json!({"sysctls": [{"name": "kernel.msgmax", "value": "10000"}]});
     node.create("sysctl", json!({"securityContext": sysctls, "containers": [shell(WAIT)]}));
+    let (mut mounts, volume) = (shell(WAIT), json!({"name": "git", "gitRepo": {"repository": "/none"}}));
+    mounts["volumeMounts"] = json!([{"name": "git", "mountPath": "/git"}]);
+    node.create("git", json!({"containers": [mounts], "volumes": [volume]}));
+    until_event(&node, "git", "FailedMount", "git").await;
     until_event(&node, "users", "FailedCreatePodSandBox", "spec.hostUsers").await;
     node.api.until("pending", |api| api.pod("users").filter(|p| phase(p) == "Pending")).await;
     let failed = node.api.until("failed", |api| api.pod("sysctl").filter(|p| phase(p) == "Failed")).await;
@@ -683,6 +688,50 @@ async fn a_second_failed_start_is_shown_before_the_third() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rule_restarts_a_container_after_the_configured_back_off() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("rules").await;
+    node.stop_kubelet().await;
+    node.config.max_container_restart_period = Duration::from_secs(2);
+    node.start_kubelet().await;
+    for (name, code) in [("again", 42), ("once", 1)] {
+        let rule = json!({"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}});
+        node.create(
+            name,
+            json!({"restartPolicy": "Never", "containers": [{"name": "c", "restartPolicy": "Never",
+            "restartPolicyRules": [rule], "command": ["sh", "-c", format!("exit {code}")]}]}),
+        );
+    }
+    let waits_again = |pod: &Value| {
+        let (status, message) = (container(pod, "c"), &container(pod, "c")["state"]["waiting"]["message"]);
+        status["restartCount"].as_u64() >= Some(2)
+            && message.as_str().is_some_and(|it| it.contains("back-off 2s "))
+    };
+    node.api.until("the second back-off", |api| api.pod("again").filter(waits_again)).await;
+    let once = node.api.until("failed", |api| api.pod("once").filter(|pod| phase(pod) == "Failed")).await;
+    assert_eq!(container(&once, "c")["restartCount"], 0);
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kubelet_that_may_not_create_its_node_uses_the_one_that_exists() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("given").await;
+    node.api.until("the Node", |api| api.get("api/v1", "nodes", "", "given")).await;
+    node.stop_kubelet().await;
+    node.api.forbid_creating("nodes");
+    node.config.node_labels.insert("new".into(), "label".into());
+    node.start_kubelet().await;
+    let is_labelled = |own: &Value| own["metadata"]["labels"]["new"] == "label";
+    node.api.until("the label", |api| api.get("api/v1", "nodes", "", "given").filter(is_labelled)).await;
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn probes_decide() {
     if !node::possible() {
         return;
@@ -695,6 +744,10 @@ async fn probes_decide() {
         "command": ["sh", "-c", "httpd -f -p 8080 -h /tmp"],
         "startupProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "failureThreshold": 30},
         "readinessProbe": {"httpGet": {"path": "/page", "port": 8080}, "periodSeconds": 1, "failureThreshold": 1}}]}));
+    let mut slow = shell(WAIT);
+    slow["readinessProbe"] = exec("sleep 1000");
+    node.create("slow", json!({"containers": [slow]}));
+    until_event(&node, "slow", "Unhealthy", "timed out").await;
     until_ready(&node, "live").await;
     let gate = node
         .api

@@ -246,6 +246,8 @@ async fn the_metrics_that_monitoring_reads_exist_and_count_right() {
         .map(|suffix| format!(r#"container_fs_writes_{suffix} container="c" device="{}""#, device.0));
     until_values(&node, "/metrics/cadvisor", &[(&count, Some(8.0)), (&bytes, Some(32768.0))]).await;
     let summary: Value = serde_json::from_str(&get(&node, "/stats/summary").await).unwrap();
+    assert!(summary["node"]["swap"]["swapAvailableBytes"].is_u64(), "{summary}");
+    assert!(get(&node, "/metrics/resource").await.contains("\npod_swap_usage_bytes{"));
     let volume = &summary["pods"][0]["volume"][0];
     assert_eq!(
         (&volume["pvcRef"]["name"], &volume["usedBytes"]),

@@ -1,6 +1,7 @@
 //! Preemption, exclusive CPUs, resizes with a restart, and credential providers.
 
 use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
 
 use base64::Engine as _;
 use kubelet::config::CredentialProviderPaths;
@@ -79,6 +80,72 @@ fn cgroup_files(node: &Node, pod: &Value, controller: &str, [v1, v2]: [&str; 2])
 }
 
 const QUOTA: [&str; 2] = ["cpu.cfs_quota_us", "cpu.max"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quotas_follow_the_configured_period() {
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("period").await;
+    restart_with_one_cpu(&mut node, |config| config.cpu_cfs_quota_period = Duration::from_millis(20)).await;
+    node.create("p", with(guaranteed("500m", "64Mi")));
+    let pod = until_ready(&node, "p").await;
+    assert_eq!(cgroup_files(&node, &pod, "cpu", QUOTA), ["10000", "10000"]);
+    resize(&node, "p", 2, &guaranteed("250m", "64Mi"));
+    node.api
+        .until("the resize", |_| (cgroup_files(&node, &pod, "cpu", QUOTA) == ["5000", "5000"]).then_some(()))
+        .await;
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guaranteed_pod_is_aligned_and_keeps_its_memory_across_a_restart() {
+    if linux::sysinfo::cpu_count() < 2 {
+        return prerequisites::skip_unsupported("two CPUs");
+    }
+    if !node::possible() {
+        return;
+    }
+    let mut node = Node::start("numa").await;
+    let align = |config: &mut kubelet::Config| {
+        (config.cpu_manager.is_static, config.memory_manager.is_static) = (true, true);
+        config.topology_manager.set_policy("single-numa-node").expect("a policy");
+    };
+    restart_with_one_cpu(&mut node, align).await;
+    node.create("first", with(guaranteed("1", "64Mi")));
+    let first = until_ready(&node, "first").await;
+    let file = node.config.root_dir.join("memory_manager_state");
+    let entries = || {
+        serde_json::from_slice::<Value>(&std::fs::read(&file).expect("a checkpoint")).expect("JSON")["entries"].clone()
+    };
+    let (before, uid) = (entries(), first["metadata"]["uid"].as_str().expect("a uid"));
+    let block = &before[uid]["c"][0];
+    assert_eq!(block["size"], 64 << 20);
+    let mems = cgroup_files(&node, &first, "cpuset", ["cpuset.mems"; 2]);
+    assert_eq!(mems[0], block["numaAffinity"][0].to_string());
+
+    restart_with_one_cpu(&mut node, |_| {}).await;
+    resize(&node, "first", 2, &guaranteed("1", "80Mi"));
+    until_event(&node, "first", "ResizeInfeasible", "Memory Manager policy").await;
+    assert_eq!(entries(), before);
+
+    // The successor of a force-deleted pod waits for its place.
+    node.api.forget_pod("first");
+    let mut spec = with(guaranteed("1", "32Mi"));
+    spec["initContainers"] =
+        json!([{"name": "i", "command": ["true"], "resources": guaranteed("1", "96Mi")}]);
+    node.create("second", spec);
+    let second = until_ready(&node, "second").await;
+    let own = entries()[second["metadata"]["uid"].as_str().expect("a uid")].clone();
+    assert_eq!((&own["c"][0]["size"], &own["i"]), (&json!(32 << 20), &Value::Null));
+    node.api.until("the release", |_| entries()[uid].is_null().then_some(())).await;
+
+    node.stop_kubelet().await;
+    node.api.forget_pod("second");
+    node.start_kubelet().await;
+    node.api.until("the release of an orphan", |_| entries().is_null().then_some(())).await;
+    node.end().await;
+}
 
 async fn allowed_cpus(node: &Node, name: &str) -> String {
     let status = node.exec(name, "c", &["cat", "/proc/1/status"]).await;
@@ -179,7 +246,6 @@ async fn a_container_keeps_its_exclusive_cpu_across_a_restart() {
     // A pod that is deleted while no kubelet runs gives its CPU back.
     node.stop_kubelet().await;
     node.api.forget_pod("second");
-    node.config.cpu_manager.reconcile_period = std::time::Duration::from_millis(100);
     node.start_kubelet().await;
     until_cpus(&node, "shared", |cpus| cpus == all).await;
     assert!(state()["entries"].is_null());

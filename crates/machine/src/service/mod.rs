@@ -1,7 +1,6 @@
 //! Corten as a service of systemd or OpenRC: installing it, and starting and stopping it through its manager.
 
 pub mod files;
-pub mod notify;
 pub mod units;
 
 use std::path::{Path, PathBuf};

@@ -6,11 +6,11 @@
 //! **Invariant.** An assignment is in the checkpoint before a container uses it.
 
 mod checkpoint;
-mod policy;
+pub mod policy;
 pub mod reconcile;
-mod set;
+pub mod set;
 pub mod settings;
-mod topology;
+pub mod topology;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,10 +19,11 @@ use api::core::v1::Pod;
 use tokio::sync::Notify;
 
 use super::CgroupManager;
+use super::numa::Affinities;
 use crate::config::Config;
-use crate::pod::spec;
 use crate::pod::status::Verdict;
-use policy::{Assignments, StaticPolicy};
+use crate::pod::{resources, spec};
+use policy::{Assignments, CpuDraft, StaticPolicy};
 use topology::Topology;
 
 /// Upstream's message for a resize that the static policy forbids.
@@ -42,9 +43,9 @@ struct State {
     changed: Notify,
 }
 
-/// Why a pod got no CPUs.
+/// Why a pod got no CPUs, or no memory.
 #[derive(Debug)]
-pub enum CpuError {
+pub enum AssignmentError {
     /// Pods that are terminating still have them.
     Busy,
     Rejected(Verdict),
@@ -101,9 +102,21 @@ impl CpuManager {
         Ok(CpuManager { state: Some(Box::new(state)) })
     }
 
+    /// As if the pods whose UIDs are `ignored` had released their CPUs.
+    pub fn draft<'a>(&'a self, pod: &'a Pod, ignored: impl Fn(&str) -> bool) -> Option<CpuDraft<'a>> {
+        let state = self.state.as_ref()?;
+        let all = state.assignments();
+        Some(state.policy.draft(pod, all.iter().filter(|(uid, _)| !ignored(uid)).map(|(_, cpus)| cpus)))
+    }
+
     /// Gives a pod its exclusive CPUs, unless it already has them. `is_leaving` says whether the pod with a
     /// UID is about to release its own.
-    pub fn admit(&self, pod: &Pod, is_leaving: impl Fn(&str) -> bool) -> Result<(), CpuError> {
+    pub fn admit(
+        &self,
+        pod: &Pod,
+        affinities: &Affinities,
+        is_leaving: impl Fn(&str) -> bool,
+    ) -> Result<(), AssignmentError> {
         let Some(state) = &self.state else { return Ok(()) };
         // After a restart, the pod's running containers may not be where they belong.
         state.changed.notify_one();
@@ -111,34 +124,39 @@ impl CpuManager {
         if all.contains_key(uid) {
             return Ok(());
         }
-        let Ok(cpus) = state.policy.plan(pod, all.values()) else {
+        let Ok(cpus) = state.policy.plan(pod, all.values(), affinities) else {
             let staying = all.iter().filter(|(uid, _)| !is_leaving(uid)).map(|(_, cpus)| cpus);
-            return Err(state.policy.plan(pod, staying).map_or_else(CpuError::Rejected, |_| CpuError::Busy));
+            return Err(state
+                .policy
+                .plan(pod, staying, affinities)
+                .map_or_else(AssignmentError::Rejected, |_| AssignmentError::Busy));
         };
         if cpus.is_empty() {
             return Ok(());
         }
-        state.commit(&mut all, |next| drop(next.insert(uid.to_owned(), cpus))).map_err(CpuError::Checkpoint)
+        state
+            .commit(&mut all, |next| drop(next.insert(uid.to_owned(), cpus)))
+            .map_err(AssignmentError::Checkpoint)
     }
 
-    /// Returns the CPUs of a pod whose containers have exited for good to the shared pool.
-    pub fn release(&self, uid: &str) -> Result<(), String> {
-        self.release_unless(uid, || false)
-    }
-
-    /// `is_needed` is called under the lock that [`CpuManager::admit`] takes.
-    fn release_unless(&self, uid: &str, is_needed: impl FnOnce() -> bool) -> Result<(), String> {
+    /// Returns the CPUs of the pods with these UIDs, whose containers have exited for good, to the shared pool.
+    /// `has_ended` is called under the lock that [`CpuManager::admit`] takes.
+    pub fn release(&self, has_ended: impl Fn(&str) -> bool) -> Result<(), String> {
         let Some(state) = &self.state else { return Ok(()) };
         let mut all = state.assignments();
-        if !all.contains_key(uid) || is_needed() {
+        if !all.keys().any(|uid| has_ended(uid)) {
             return Ok(());
         }
-        state.commit(&mut all, |next| drop(next.remove(uid)))
+        state.commit(&mut all, |next| next.retain(|uid, _| !has_ended(uid)))
     }
 
-    /// The UIDs of the pods that have exclusive CPUs.
-    fn holders(&self) -> Vec<String> {
-        self.state.iter().flat_map(|state| state.assignments().clone().into_keys()).collect()
+    /// The NUMA nodes of the CPUs that a container has to itself.
+    pub fn numa_nodes(&self, pod_uid: &str, container: &str) -> Vec<i64> {
+        let cpus = self.exclusive(pod_uid, container);
+        self.state
+            .iter()
+            .flat_map(|state| cpus.iter().flat_map(|cpu| state.policy.numa_node(*cpu).ids()))
+            .collect()
     }
 
     pub fn has_exclusive(&self, pod_uid: &str) -> bool {
@@ -168,6 +186,7 @@ impl CpuManager {
 
     /// Why the policy forbids a resize, if it does.
     pub fn forbids_resize(&self, allocated: &Pod, desired: &Pod) -> Option<&'static str> {
-        (self.state.is_some() && policy::resizes_cpu(allocated, desired)).then_some(INFEASIBLE_RESIZE)
+        (self.state.is_some() && resources::resizes_guaranteed(allocated, desired, "cpu"))
+            .then_some(INFEASIBLE_RESIZE)
     }
 }

@@ -7,6 +7,8 @@ use api::core::v1::{Container, Pod};
 use super::set::{self, CpuSet};
 use super::settings::CpuManagerSettings;
 use super::topology::Topology;
+use crate::cm::numa::hints::{Hint, Nodes, Units};
+use crate::cm::numa::{self, Affinities, Draft, Scope};
 use crate::pod::status::Verdict;
 use crate::pod::{admission, resources, spec};
 
@@ -29,17 +31,6 @@ fn union<'a>(pods: impl IntoIterator<Item = &'a PodCpus>) -> CpuSet {
     pods.into_iter().flat_map(BTreeMap::values).flatten().copied().collect()
 }
 
-fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
-    spec::init_containers(pod).iter().chain(&spec::spec(pod).containers)
-}
-
-/// Whether a resize changes the CPU request of a container in a Guaranteed pod. As upstream, the policy
-/// forbids that even for fractions of a CPU, because they could become whole ones.
-pub fn resizes_cpu(allocated: &Pod, desired: &Pod) -> bool {
-    let requests = |pod| containers(pod).map(|container| resources::request(container, "cpu"));
-    resources::qos_class(desired) == "Guaranteed" && !requests(allocated).eq(requests(desired))
-}
-
 impl StaticPolicy {
     /// `reserved_count` applies if the settings name no reserved CPUs.
     pub fn new(topology: Topology, settings: &CpuManagerSettings, reserved_count: usize) -> StaticPolicy {
@@ -54,6 +45,10 @@ impl StaticPolicy {
     /// The CPUs that containers can get to themselves.
     pub fn allocatable(&self) -> CpuSet {
         &self.topology.all() - &self.reserved
+    }
+
+    pub fn numa_node(&self, cpu: u32) -> Nodes {
+        self.topology.numa_node(cpu)
     }
 
     /// The CPUs that no container has to itself, without the reserved ones if the reservation is strict.
@@ -87,37 +82,27 @@ impl StaticPolicy {
         removed
     }
 
-    /// Chooses CPUs for the containers of a Guaranteed pod that request whole ones. The CPUs of an init
-    /// container are reused by those that start after it has exited. The error is upstream's.
+    pub fn draft<'a, 'b>(
+        &'a self,
+        pod: &'a Pod,
+        others: impl IntoIterator<Item = &'b PodCpus>,
+    ) -> CpuDraft<'a> {
+        let mut free = &self.allocatable() - &union(others);
+        if self.full_cores_only {
+            free = self.topology.whole_cores(&free);
+        }
+        CpuDraft { policy: self, pod, free, reusable: CpuSet::new(), planned: PodCpus::new() }
+    }
+
+    /// Chooses CPUs for the containers of a Guaranteed pod that request whole ones. The error is upstream's.
     pub fn plan<'a>(
         &self,
         pod: &Pod,
         others: impl IntoIterator<Item = &'a PodCpus>,
+        affinities: &Affinities,
     ) -> Result<PodCpus, Verdict> {
-        let mut planned = PodCpus::new();
-        if resources::qos_class(pod) != "Guaranteed" || kinds::pod::resources::has_pod_level(spec::spec(pod))
-        {
-            return Ok(planned);
-        }
-        let (mut free, mut reusable) = (&self.allocatable() - &union(others), CpuSet::new());
-        if self.full_cores_only {
-            free = self.topology.whole_cores(&free);
-        }
-        for container in containers(pod) {
-            let milli = usize::try_from(resources::request(container, "cpu")).unwrap_or_default();
-            if milli == 0 || !milli.is_multiple_of(1000) {
-                continue;
-            }
-            let count = milli / 1000;
-            self.check(count, free.len() + reusable.len())?;
-            let mut cpus = self.topology.take(&reusable, count);
-            cpus.extend(self.topology.take(&free, count - cpus.len()));
-            free = &free - &cpus;
-            reusable =
-                if spec::is_plain_init(pod, &container.name) { &reusable | &cpus } else { &reusable - &cpus };
-            planned.insert(container.name.clone(), cpus);
-        }
-        Ok(planned)
+        let mut draft = self.draft(pod, others);
+        numa::allocate_all(&mut draft, pod, affinities).map(|()| draft.planned)
     }
 
     fn check(&self, count: usize, available: usize) -> Result<(), Verdict> {
@@ -137,6 +122,55 @@ impl StaticPolicy {
             (admission::UNEXPECTED_ERROR, format!("not enough cpus available to satisfy request: {numbers}"))
         };
         Err(Verdict { reason: reason.into(), message })
+    }
+}
+
+pub struct CpuDraft<'a> {
+    policy: &'a StaticPolicy,
+    pod: &'a Pod,
+    free: CpuSet,
+    /// The CPUs of an init container are reused by those that start after it has exited.
+    reusable: CpuSet,
+    planned: PodCpus,
+}
+
+impl CpuDraft<'_> {
+    /// How many exclusive CPUs are requested, if any.
+    fn count(&self, scope: Scope) -> Option<usize> {
+        let whole = |container: &Container| match resources::request(container, "cpu") {
+            milli if milli % 1000 == 0 => milli / 1000,
+            _ => 0,
+        };
+        let count = usize::try_from(scope.amount(&whole)).ok();
+        count.filter(|count| *count > 0 && resources::has_exclusive_resources(self.pod))
+    }
+}
+
+impl Draft for CpuDraft<'_> {
+    fn hints(&self, all: Nodes, scope: Scope) -> Vec<Vec<Hint>> {
+        let topology = &self.policy.topology;
+        let nodes = |cpus: &CpuSet| cpus.iter().map(|cpu| topology.numa_node(*cpu)).collect();
+        let units =
+            Units { all: nodes(&topology.all()), free: nodes(&self.free), reusable: nodes(&self.reusable) };
+        Vec::from_iter(self.count(scope).map(|count| units.hints(all, count)))
+    }
+
+    fn allocate(&mut self, container: &Container, affinity: Option<Nodes>) -> Result<(), Verdict> {
+        let Some(count) = self.count(Scope::Container(container)) else { return Ok(()) };
+        self.policy.check(count, self.free.len() + self.reusable.len())?;
+        let (topology, mut cpus) = (&self.policy.topology, CpuSet::new());
+        let is_aligned = |cpu: &u32| affinity.is_none_or(|nodes| nodes.overlaps(topology.numa_node(*cpu)));
+        for aligned in [true, false] {
+            for pool in [&self.reusable, &self.free] {
+                let candidates = pool.iter().copied().filter(|cpu| is_aligned(cpu) == aligned).collect();
+                cpus.extend(topology.take(&candidates, count - cpus.len()));
+            }
+        }
+        self.free = &self.free - &cpus;
+        let is_init = spec::is_plain_init(self.pod, &container.name);
+        self.reusable = if is_init { &self.reusable | &cpus } else { &self.reusable - &cpus };
+        self.planned.insert(container.name.clone(), cpus);
+        Ok(())
     }
 }
 
@@ -173,7 +207,7 @@ mod tests {
     }
 
     fn outcome(policy: &StaticPolicy, pod: &Pod, used: &str) -> String {
-        match policy.plan(pod, [&holding(used)]) {
+        match policy.plan(pod, [&holding(used)], &Affinities::new()) {
             Ok(cpus) => cpus.iter().map(|(name, cpus)| format!("{name}={} ", set::format(cpus))).collect(),
             Err(verdict) => format!("{}: {}", verdict.reason, verdict.message),
         }
@@ -238,7 +272,11 @@ mod tests {
     #[test]
     fn a_resize_of_cpu_is_recognized() {
         for (desired, expect) in [("s=1 a=1000m", false), ("s=1 a=2", true), ("s=500m a=1", true)] {
-            assert_eq!(resizes_cpu(&pod("s=1 a=1"), &pod(desired)), expect, "{desired}");
+            assert_eq!(
+                resources::resizes_guaranteed(&pod("s=1 a=1"), &pod(desired), "cpu"),
+                expect,
+                "{desired}"
+            );
         }
     }
 }

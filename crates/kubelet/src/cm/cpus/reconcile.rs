@@ -1,6 +1,6 @@
 //! Moves running containers to their current cpusets, since the shared pool changes as pods come and go.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cri::v1;
@@ -30,15 +30,6 @@ async fn reconcile(context: &Context, pods: &Pods, applied: &mut AppliedCpusets)
     let client = &context.runtime.client;
     let state = Some(v1::ContainerStateValue { state: v1::ContainerState::ContainerRunning as i32 });
     let running = client.list_containers(Some(v1::ContainerFilter { state, ..Default::default() })).await?;
-    let in_use: BTreeSet<&String> = running.iter().filter_map(|c| c.labels.get(labels::POD_UID)).collect();
-    // These pods were deleted while no kubelet ran. One that is just not known yet gets CPUs at its admission.
-    for uid in context.cpus.holders() {
-        if !in_use.contains(&uid)
-            && let Err(error) = context.cpus.release_unless(&uid, || pods.get(&uid).is_some())
-        {
-            tracing::warn!(uid, "releasing the CPUs of a pod that is gone: {error}");
-        }
-    }
     let mut before = std::mem::take(applied);
     for container in &running {
         // The runtime may also have containers of other kubelets.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::set::{self, CpuSet};
+use crate::cm::numa::hints::Nodes;
 
 pub const DEVICES: &str = "/sys/devices/system/cpu";
 
@@ -15,6 +16,8 @@ const CORE: usize = 2;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
     cpus: BTreeMap<u32, Groups>,
+    /// Which of the groups is the NUMA node.
+    numa_level: usize,
 }
 
 fn line(path: &Path) -> Result<String, String> {
@@ -30,10 +33,11 @@ impl Topology {
     /// `cpus` has each CPU's socket, NUMA node and core.
     pub fn new(mut cpus: BTreeMap<u32, Groups>) -> Topology {
         let count = |level: usize| sizes(cpus.values(), level).len();
-        if count(0) >= count(1) {
+        let numa_level = usize::from(count(0) < count(1));
+        if numa_level == 0 {
             cpus.values_mut().for_each(|groups| groups.swap(0, 1));
         }
-        Topology { cpus }
+        Topology { cpus, numa_level }
     }
 
     pub fn read(devices: &Path) -> Result<Topology, String> {
@@ -52,6 +56,10 @@ impl Topology {
 
     pub fn all(&self) -> CpuSet {
         self.cpus.keys().copied().collect()
+    }
+
+    pub fn numa_node(&self, cpu: u32) -> Nodes {
+        Nodes::of(self.cpus.get(&cpu).map(|groups| groups[self.numa_level]))
     }
 
     pub fn threads_per_core(&self) -> usize {

@@ -3,9 +3,10 @@
 //! [`endpoint`] observes the plugins, [`plan`] decides which devices a container gets, and this file calls the
 //! plugins and keeps the checkpoint.
 
+mod alignment;
 mod checkpoint;
 mod endpoint;
-mod plan;
+pub mod plan;
 mod response;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 
 use super::checkpoint_file::CheckpointFile;
 use super::{KeyedLocks, call_for_pod, lock};
+use crate::cm::numa::Affinities;
 use crate::context::Context;
 use crate::pod::spec;
 use endpoint::Endpoint;
@@ -176,11 +178,30 @@ impl Manager {
     }
 }
 
+/// Why a pod cannot have its devices yet, if it may soon.
+pub fn reason_to_wait(context: &Context, pod: &Pod) -> Option<String> {
+    let (lasting, now) = (context.devices.lasting_pods(), Instant::now());
+    let state = lock(&context.devices.plugins.state);
+    requests(pod).iter().find_map(|request| match state.plan(pod, request, &lasting, now) {
+        Plan::Wait(why) => Some(why),
+        _ => None,
+    })
+}
+
+/// With `ignores_leaving`, as if the pods that are terminating had released their devices.
+pub fn draft<'a>(context: &Context, pod: &'a Pod, ignores_leaving: bool) -> alignment::DeviceDraft<'a> {
+    let mut draft = lock(&context.devices.plugins.state).draft(pod);
+    if ignores_leaving {
+        draft.keep_only(&context.devices.lasting_pods());
+    }
+    draft
+}
+
 /// Gives all of a pod's containers the devices that they do not have yet. Cancel-safe.
-pub async fn allocate(context: &Context, pod: &Pod) -> Result<(), AllocationError> {
+pub async fn allocate(context: &Context, pod: &Pod, affinities: &Affinities) -> Result<(), AllocationError> {
     let manager = &context.devices.plugins;
     let requests = requests(pod);
-    for request in &requests {
+    for (index, request) in requests.iter().enumerate() {
         let plan = || {
             let lasting = context.devices.lasting_pods();
             lock(&manager.state).plan(pod, request, &lasting, Instant::now())
@@ -194,7 +215,18 @@ pub async fn allocate(context: &Context, pod: &Pod) -> Result<(), AllocationErro
             Plan::Nothing => {}
             Plan::Wait(why) => return Err(AllocationError::Wait(why)),
             Plan::Reject(why) => return Err(AllocationError::Unavailable(why)),
-            Plan::Allocate { reused, free } => {
+            Plan::Allocate { mut reused, mut free } => {
+                if let Some(affinity) = affinities.get(&request.container)
+                    && let Some(resource) = lock(&manager.state).resources.get(&request.resource)
+                {
+                    resource.align(*affinity, request.count, &mut reused, &mut free);
+                    // A later container's nodes were chosen for what the draft has left, so the plugin has no choice.
+                    if affinity.count() > 1
+                        && requests[index + 1..].iter().any(|it| it.resource == request.resource)
+                    {
+                        reused = plan::choose(request.count, &reused, &free, &[]);
+                    }
+                }
                 let allocation = ask_plugin(context, pod, request, reused, free).await;
                 let allocation = allocation.map_err(AllocationError::Failure)?;
                 lock(&manager.state).allocations.push(allocation);

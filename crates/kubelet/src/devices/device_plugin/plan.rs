@@ -113,7 +113,7 @@ pub struct DeviceRequest {
 pub fn requests(pod: &Pod) -> Vec<DeviceRequest> {
     let mappings = spec::status(pod).extended_resource_claim_status.iter().flat_map(|s| &s.request_mappings);
     let mut requests = Vec::new();
-    for container in spec::init_containers(pod).iter().chain(&spec::spec(pod).containers) {
+    for container in spec::in_start_order(pod) {
         let limits = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
         let Some(limits) = limits.filter(|limits| limits.keys().any(|name| is_extended(name))) else {
             continue;
@@ -159,6 +159,30 @@ impl State {
         self.allocations.iter().filter(move |a| a.pod == pod && a.container == container)
     }
 
+    fn held(&self, resource: &str, by: impl Fn(&Allocation) -> bool) -> BTreeSet<&String> {
+        self.allocations
+            .iter()
+            .filter(|a| a.resource == resource && by(a))
+            .flat_map(Allocation::ids)
+            .collect()
+    }
+
+    /// The devices that the pod's next container can reuse, and those that are free.
+    pub fn supply(&self, pod: &Pod, resource: &str) -> (Vec<String>, Vec<String>) {
+        // An init container has exited by the time that a later container starts, unless it is a sidecar.
+        let [of_init, of_others] = [true, false].map(|is_init| {
+            self.held(resource, |a| {
+                a.pod == spec::uid(pod) && spec::is_plain_init(pod, &a.container) == is_init
+            })
+        });
+        let (held, healthy) = (
+            self.held(resource, |_| true),
+            self.resources.get(resource).into_iter().flat_map(Resource::healthy),
+        );
+        let free = healthy.map(|(id, _)| id).filter(|id| !held.contains(id));
+        (of_init.difference(&of_others).copied().cloned().collect(), free.cloned().collect())
+    }
+
     /// `lasting` has the UIDs of the pods that are not about to release their devices.
     pub fn plan(&self, pod: &Pod, request: &DeviceRequest, lasting: &BTreeSet<String>, now: Instant) -> Plan {
         let (uid, name) = (spec::uid(pod), &request.resource);
@@ -196,27 +220,25 @@ impl State {
             None => {}
         }
 
-        let held = |by: &dyn Fn(&Allocation) -> bool| {
-            BTreeSet::from_iter(allocations.clone().filter(|a| by(a)).flat_map(Allocation::ids))
-        };
-        // An init container has exited by the time that a later container starts, unless it is a sidecar.
-        let of_init = held(&|a| a.pod == uid && spec::is_plain_init(pod, &a.container));
-        let of_others = held(&|a| a.pod == uid && !spec::is_plain_init(pod, &a.container));
-        let reused =
-            Vec::from_iter(of_init.difference(&of_others).take(request.count).map(|id| (*id).clone()));
+        let (mut reused, free) = self.supply(pod, name);
+        reused.truncate(request.count);
         let needed = request.count - reused.len();
-        let free = Vec::from_iter(healthy.difference(&held(&|_| true)).map(|id| (*id).clone()));
         if free.len() >= needed {
             return Plan::Allocate { reused, free };
         }
-        if healthy.difference(&held(&|a| a.pod == uid || lasting.contains(&a.pod))).count() >= needed {
+        if healthy.difference(&self.held(name, |a| a.pod == uid || lasting.contains(&a.pod))).count()
+            >= needed
+        {
             return Plan::Wait(format!("a terminating pod still has the devices of {name}"));
         }
-        let available = free.len();
-        Plan::Reject(format!(
-            "requested number of devices unavailable for {name}. Requested: {needed}, Available: {available}"
-        ))
+        Plan::Reject(too_few(name, needed, free.len()))
     }
+}
+
+pub fn too_few(resource: &str, needed: usize, available: usize) -> String {
+    format!(
+        "requested number of devices unavailable for {resource}. Requested: {needed}, Available: {available}"
+    )
 }
 
 /// Picks `count` devices. The plugin's preference counts only as far as the devices are free.
