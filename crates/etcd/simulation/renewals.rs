@@ -104,9 +104,13 @@ impl Losses {
                 earlier.push(kv);
             }
             if is_rewrite {
-                losses.rewrites.insert(*revision, surviving.last().copied().unwrap_or_default());
+                losses.rewrites.insert(*revision, 0);
             }
             surviving.insert(*revision);
+        }
+        // Only the last rewrite of a write-off shows all that is lost.
+        for (rewrite, last) in &mut losses.rewrites {
+            *last = surviving.range(..*rewrite).next_back().copied().unwrap_or_default();
         }
         if let Some(lost) = losses.renewals.iter().find(|lost| losses.rewrite_after(**lost).is_none()) {
             return Err(format!("revision {lost} is lost, but a later one has survived"));

@@ -1,6 +1,7 @@
 //! What the log says about [renewals](crate::renewals) that it does not hold: which revisions and keys they may have,
 //! and which of them a crash has taken. Both are settings, so they are replicated and in every snapshot.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -46,9 +47,9 @@ impl Reservation {
         Effect::Set { key: name, value: Some(value.into()) }
     }
 
-    /// The revision at which a write-off puts the keys again.
-    fn rewritten_at(&self) -> i64 {
-        self.limit + 1
+    /// The revisions at which a write-off puts the keys again. Each has its own, so that a watch can resume after any.
+    fn rewritten_at(&self) -> RangeInclusive<i64> {
+        self.limit + 1..=self.limit + self.keys.len().max(1) as i64
     }
 }
 
@@ -77,14 +78,14 @@ impl View {
             (lost.first..lost.limit).contains(&revision) && lost.keys.iter().any(|key| keys.contains(key))
         };
         match self.losses().find(|(_, lost)| is_hit(lost)) {
-            Some((_, lost)) => Err(Error::Compacted { compact_revision: lost.rewritten_at() }),
+            Some((_, lost)) => Err(Error::Compacted { compact_revision: *lost.rewritten_at().start() }),
             None => Ok(()),
         }
     }
 
     /// The revisions at which write-offs have put keys again, in order.
     pub(crate) fn rewrites(&self) -> Vec<i64> {
-        self.losses().map(|(_, lost)| lost.rewritten_at()).collect()
+        self.losses().flat_map(|(_, lost)| lost.rewritten_at()).collect()
     }
 }
 
@@ -93,12 +94,12 @@ impl View {
 ///
 /// The result depends only on `view`. So a standalone store may show it before it is logged.
 pub(crate) fn write_off(view: &View) -> Vec<Entry> {
-    let Some(reservation) = Reservation::of(view).filter(|_| view.has_reserved_revisions()) else {
+    let Some(mut reservation) = Reservation::of(view).filter(|_| view.has_reserved_revisions()) else {
         return Vec::new();
     };
+    reservation.keys.retain(|key| view.keys.get(key).is_some());
     let lost = Reservation { first: view.revision + 1, ..reservation };
-    let revision = lost.rewritten_at();
-    let put_again = |kv: &Arc<KeyValue>| {
+    let put_again = |kv: &Arc<KeyValue>, revision| {
         Effect::Put(Arc::new(KeyValue {
             key: kv.key.clone(),
             value: kv.value.clone(),
@@ -109,16 +110,19 @@ pub(crate) fn write_off(view: &View) -> Vec<Entry> {
             ..KeyValue::default()
         }))
     };
-    let puts = lost.keys.iter().filter_map(|key| view.keys.get(key)).map(put_again).collect();
+    let mut keys = lost.keys.iter().filter_map(|key| view.keys.get(key));
+    let rewrite =
+        |revision| Entry { revision, effects: Vec::from_iter(keys.next().map(|kv| put_again(kv, revision))) };
     let is_obsolete = |old: &Reservation| {
         let is_untouched =
-            |key: &Bytes| view.keys.get(key).is_some_and(|kv| kv.mod_revision == old.rewritten_at());
+            |key: &Bytes| view.keys.get(key).is_some_and(|kv| old.rewritten_at().contains(&kv.mod_revision));
         old.limit < view.compact_revision && !old.keys.iter().any(is_untouched)
     };
     let obsolete = view.losses().filter(|(_, old)| is_obsolete(old)).map(|(name, _)| name.clone());
     let mut settings: Vec<Effect> =
         obsolete.chain([RESERVATION]).map(|key| Effect::Set { key, value: None }).collect();
     settings.push(lost.set(format!("{LOST}{:016x}", lost.limit).into()));
-    let unused = (lost.first..revision).map(|revision| Entry { revision, effects: Vec::new() });
-    unused.chain([puts, settings].map(|effects| Entry { revision, effects })).collect()
+    let unused = (lost.first..=lost.limit).map(|revision| Entry { revision, effects: Vec::new() });
+    let last = Entry { revision: *lost.rewritten_at().end(), effects: settings };
+    unused.chain(lost.rewritten_at().map(rewrite)).chain([last]).collect()
 }

@@ -121,6 +121,26 @@ fn renewals_are_durable_by_default_and_in_a_busy_store() {
 }
 
 #[test]
+fn a_watch_can_resume_between_the_keys_of_a_write_off() {
+    let mut lone = Lone::idle();
+    for (key, is_renewal) in
+        [("/leases/other", false), ("/leases/other", true), (LEASE, true), ("/leases/other", true)]
+    {
+        lone.write(key, is_renewal).unwrap();
+    }
+    let logged = lone.store.logged_revision();
+    let lone = Lone::open(&lone.crash(), small());
+    let [first, second] = &events(&lone.store, KeyRange::prefix("/leases/"), logged).unwrap()[..] else {
+        panic!("not two")
+    };
+    assert_eq!(lone.store.rewrites(), [first.mod_revision, second.mod_revision]);
+    assert_eq!(
+        events(&lone.store, KeyRange::prefix("/leases/"), first.mod_revision).unwrap(),
+        std::slice::from_ref(second)
+    );
+}
+
+#[test]
 fn a_crash_concerns_only_the_clients_of_lost_renewals() {
     let mut lone = Lone::idle();
     let (logged, lost) = (lone.store.get(LEASE.as_bytes()).unwrap(), lone.write(LEASE, true).unwrap());
