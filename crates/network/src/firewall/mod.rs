@@ -91,8 +91,9 @@ struct IptablesPass {
 async fn insert_rules(config: &Config) -> linux::Result<IptablesPass> {
     let (mut result, mut depends_on_nodes) = (Ok(false), false);
     for family in config.families() {
-        let opened = match list(family).await {
-            Ok(listing) => {
+        let opened = match list_if_used(family).await {
+            Ok(None) => Ok(false),
+            Ok(Some(listing)) => {
                 depends_on_nodes |= plan::denies_forwarding(&listing);
                 apply(family, &plan::plan(config, family, &listing)).await
             }
@@ -240,7 +241,8 @@ pub async fn inspect(config: &Config) -> Inspection {
     let is_closed = async {
         let mut is_closed = false;
         for family in config.families() {
-            is_closed |= !plan::plan(config, family, &list(family).await?).is_empty();
+            let listing = list_if_used(family).await?;
+            is_closed |= listing.is_some_and(|listing| !plan::plan(config, family, &listing).is_empty());
         }
         linux::Result::Ok(is_closed)
     };
@@ -283,6 +285,23 @@ pub async fn cleanup(config: &Config) -> linux::Result<()> {
 /// The comment that identifies our rules.
 fn comment(bridge: &str) -> String {
     format!("corten {bridge}")
+}
+
+/// `None` if the machine has neither the program nor a table that it would have created.
+async fn list_if_used(family: IpFamily) -> linux::Result<Option<String>> {
+    let missing = match list(family).await {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => error,
+        listing => return listing.map(Some),
+    };
+    let (legacy, table_family) = match family {
+        IpFamily::V4 => ("/proc/thread-self/net/ip_tables_names", nftables::Family::Ip),
+        IpFamily::V6 => ("/proc/thread-self/net/ip6_tables_names", nftables::Family::Ip6),
+    };
+    let mut is_used = std::fs::read_to_string(legacy).is_ok_and(|names| names.contains("filter"));
+    for chain in ["INPUT", "FORWARD"] {
+        is_used |= nftables::list_chain(table_family, "filter", chain).await?.is_some();
+    }
+    if is_used { Err(missing) } else { Ok(None) }
 }
 
 async fn list(family: IpFamily) -> linux::Result<String> {

@@ -185,6 +185,30 @@ fn the_chains_of_host_ports_go_with_their_last_user() {
 }
 
 #[test]
+fn iptables_is_missed_only_if_it_has_tables() {
+    if !prerequisites::has_root() {
+        return;
+    }
+    let config =
+        firewall::Config { cluster_cidrs: vec!["10.244.0.0/16".parse().unwrap()], ..Default::default() };
+    let run = async || {
+        // On this thread, Debian's links to the program lead nowhere.
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        let hide =
+            "mount --make-rprivate / && mount -t tmpfs none /etc/alternatives && ! command -v iptables";
+        assert!(Command::new("sh").args(["-c", hide]).status().unwrap().success());
+        assert_eq!(firewall::inspect(&config).await, firewall::Inspection::default());
+
+        nftables::apply("table ip filter { chain FORWARD { type filter hook forward priority 0; }; }\n")
+            .await
+            .unwrap();
+        let (_, failure) = firewall::inspect(&config).await.failures.remove(0);
+        assert!(failure.message.contains("the program iptables is missing"), "{failure:?}");
+    };
+    linux::netns::Namespace::new().unwrap().run_async(run).unwrap();
+}
+
+#[test]
 fn the_rules_that_are_printed_open_another_table() {
     if !prerequisites::has_root() {
         return;
