@@ -172,8 +172,6 @@ fetch_checksums() {
     fetch SHA256SUMS
     if [ "$unsigned" = yes ]; then
         return
-    elif [ -z "$given_key" ] && [ -n "${CORTEN_NO_RESTART:-}" ] && [ "$0" = "$source/install.sh" ]; then
-        return # `corten upgrade` has verified this script and the checksums with the machine's own keys.
     elif [ -n "$key" ]; then
         for tool in b2sum base64 basenc od sha512sum; do
             has "$tool" || fail "verifying the signature needs $tool, from coreutils"
@@ -226,7 +224,9 @@ find_package() {
 fetch_package() {
     find_package
     # The offline archive has only the tar archive, which must not hide a package's program.
-    if [ -z "$given_format" ] && ! is_url && [ ! -e "$source/$file" ] && [ ! -e /usr/bin/corten ]; then
+    if [ -z "$given_format" ] && ! is_url && [ ! -e "$source/$file" ]; then
+        [ ! -e /usr/bin/corten ] ||
+            fail "Corten is installed as a package here, and $source lacks $file. Copy that file there from the release"
         format=tar
         find_package
     fi
@@ -289,8 +289,10 @@ add_tools() {
 
 install_tar() {
     # Beside its place, so that renaming installs it. A running program or library cannot be overwritten.
+    rm -rf "$prefix/bin/".corten-install.*
     unpacked=$(mktemp -d "$prefix/bin/.corten-install.XXXXXX")
-    tar --strip-components=1 -xzof "$work/$file" -C "$unpacked"
+    tar --strip-components=1 -xzof "$work/$file" -C "$unpacked" ||
+        fail "cannot unpack $file in $prefix/bin; nothing was installed"
     requirements=$(cat "$unpacked/share/doc/corten/REQUIREMENTS")
     "$unpacked/bin/corten" --version >/dev/null ||
         fail "the program does not run on this machine; nothing was installed. $requirements"
@@ -298,12 +300,14 @@ install_tar() {
 
     # From here on, an interruption would leave a mixture of two versions.
     trap '' HUP INT TERM
-    if [ -d "$unpacked/lib/corten/tools" ]; then
-        mkdir -p "$prefix/lib/corten"
+    [ ! -d "$unpacked/lib/corten/tools" ] || mv "$unpacked/lib/corten/tools" "$unpacked/tools"
+    # Hard links need no more space, but need one file system.
+    cp -RPfl "$unpacked/lib" "$unpacked/share" "$prefix/" 2>/dev/null || cp -RPf "$unpacked/lib" "$unpacked/share" "$prefix/" ||
+        fail "cannot write to $prefix/lib and $prefix/share; the program was not installed"
+    if [ -d "$unpacked/tools" ]; then
         [ ! -e "$prefix/lib/corten/tools" ] || mv "$prefix/lib/corten/tools" "$unpacked/earlier-tools"
-        mv "$unpacked/lib/corten/tools" "$prefix/lib/corten/"
+        mv "$unpacked/tools" "$prefix/lib/corten/"
     fi
-    cp -RPf "$unpacked/lib" "$unpacked/share" "$prefix/"
     mv -f "$unpacked/bin/corten" "$program"
     if lacks kubectl; then ln -s corten "$prefix/bin/kubectl"; fi
     add_tools
@@ -326,7 +330,11 @@ set_option() {
     case $1 in
     --format) given_format=$2 ;;
     --prefix) prefix=$2 ;;
-    --key) given_key=$2 ;;
+    # Also all of minisign.pub, in which the key is the last word.
+    --key)
+        given_key=$(printf %s "$2" | tr -s ' \r\n' '\n' | tail -n 1)
+        [ -n "$given_key" ] || fail "--key needs a value"
+        ;;
     # The packages' names have a tilde before a pre-release.
     --version) version=$(echo "${2#v}" | tr - '~') ;;
     esac

@@ -123,7 +123,8 @@ fn unpack(archive: &Path, program: &Path) -> Result<()> {
 pub async fn install(directory: &Directory, rollout: &str, program: &ProgramTrial) -> Result<()> {
     let (installed, folder) = (&program.installed_path, packages::own_folder(directory, rollout));
     let mut installer = command("sh");
-    installer.arg(folder.join(INSTALLER)).env(NO_RESTART, "1");
+    // The script and the checksums were verified with this machine's own keys, and the folder has no signature.
+    installer.arg(folder.join(INSTALLER)).arg("--unsigned").env(NO_RESTART, "1");
     match (format_of(installed).await, prefix_of(installed)) {
         (Some(Format::Deb), _) => installer.arg("--format=deb"),
         (Some(Format::Rpm), _) => installer.arg("--format=rpm"),
@@ -160,7 +161,7 @@ mod tests {
         for (file, text) in [
             (&installed_path, "old"),
             (&path, "new"),
-            (&script, r#"printf %s "$CORTEN_NO_RESTART $1 ${3##*/}" > "$2/bin/corten""#),
+            (&script, r#"printf %s "$CORTEN_NO_RESTART $1 $2 ${4##*/}" > "$3/bin/corten""#),
         ] {
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();
             std::fs::write(file, text).unwrap();
@@ -177,7 +178,7 @@ mod tests {
             assert_eq!(top.join("the prefix/bin").read_dir().unwrap().count(), 2);
         }
         std::fs::create_dir_all(top.join("the prefix/lib/corten/bin")).unwrap();
-        assert_eq!(after_installation().await.unwrap(), "1 --prefix own");
+        assert_eq!(after_installation().await.unwrap(), "1 --unsigned --prefix own");
         std::fs::write(&script, "echo locked >&2; exit 1").unwrap();
         assert_eq!(
             format!("{:#}", after_installation().await.unwrap_err()),

@@ -148,26 +148,28 @@ fn a_script_without_a_key_asks_for_one() {
     release.assert_installed(&[release.source(), "--key", key.public()]);
 }
 
-/// It verifies the signature itself, and keeps none.
 #[test]
-fn corten_upgrade_can_run_the_script_of_its_folder() {
+fn no_variable_turns_the_check_off() {
     let (release, _) = Release::signed();
     std::fs::remove_file(release.packages.join("SHA256SUMS.minisig")).unwrap();
-    let run = |script: PathBuf| {
-        let mut sh = command("sh", &[]);
-        output(
-            sh.arg(script)
-                .arg("--prefix")
-                .arg(release.prefix())
-                .arg(&release.packages)
-                .env("CORTEN_NO_RESTART", "1"),
-        )
-    };
-    let elsewhere = release.temporary.path().join("install.sh");
-    layout::copy(&release.packages.join("install.sh"), &elsewhere).unwrap();
-    assert_has(&run(elsewhere).unwrap_err().to_string(), &["the signature"]);
-    run(release.packages.join("install.sh")).unwrap();
+    let mut sh = command("sh", &[]);
+    sh.arg(release.packages.join("install.sh")).arg("--prefix").arg(release.prefix()).arg(&release.packages);
+    assert_has(&output(sh.env("CORTEN_NO_RESTART", "1")).unwrap_err().to_string(), &["the signature"]);
+    output(sh.arg("--unsigned")).unwrap();
     assert!(release.prefix().join("bin/corten").exists());
+}
+
+#[test]
+fn the_key_may_be_its_whole_file_and_what_a_killed_run_has_left_is_removed() {
+    let (release, _) = Release::signed();
+    let script = std::fs::read_to_string(release.packages.join("install.sh")).unwrap();
+    let key = script.lines().find_map(|line| line.strip_prefix("release_key='")?.strip_suffix('\'')).unwrap();
+    let debris = release.prefix().join("bin/.corten-install.abcdef");
+    layout::write(&debris.join("part"), "").unwrap();
+    let mut sh = command("sh", &[]);
+    sh.arg(root().join("install.sh")).arg("--prefix").arg(release.prefix()).arg(&release.packages);
+    output(sh.arg(format!("--key=untrusted comment: a key\r\n{key}\r\n"))).unwrap();
+    assert!(release.prefix().join("bin/corten").exists() && !debris.exists());
 }
 
 #[test]
