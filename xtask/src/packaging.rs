@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
 
-pub use self::checksums::{CHECKSUMS, seal};
+pub use self::checksums::{CHECKSUMS, OFFLINE, seal};
 pub use self::debian::Debian;
 pub use self::formats::{Compression, write_deb};
 pub use self::layout::COMPONENTS;

@@ -21,7 +21,7 @@ use crate::packaging::reproducible::{self, tool};
 use crate::packaging::{
     self, CHECKSUMS, Compression, Debian, Program, SigningKey, debian, layout, node_tools,
 };
-use crate::run::{output, root, step, target};
+use crate::run::{output, remove_directory, root, step, target};
 use crate::{cross, packages};
 
 const HELP: &str = "\
@@ -38,6 +38,7 @@ cargo xtask release --unsigned [OPTION...]
 
 /// The archive of the `.deb` files from which the images were made.
 const DEBIAN_PACKAGES: &str = "corten-debian-packages";
+const STAGE: &str = ".release-";
 
 #[derive(Default)]
 struct Options {
@@ -174,7 +175,11 @@ fn write(
         top.display()
     );
     std::fs::create_dir_all(top).with_context(|| format!("creating {}", top.display()))?;
-    let stage = tempfile::TempDir::with_prefix_in(".release-", top)?;
+    // A run that was cut off has left its own.
+    for name in layout::names(top)?.iter().filter(|name| name.starts_with(STAGE)) {
+        remove_directory(&top.join(name))?;
+    }
+    let stage = tempfile::TempDir::with_prefix_in(STAGE, top)?;
     let (staged, directory) = (stage.path().join(version), top.join(version));
     for (program, debian) in inputs {
         packaging::write_all(program, debian, compression, &staged)?;

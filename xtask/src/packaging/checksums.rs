@@ -13,7 +13,7 @@ use crate::run::{output, root};
 pub const CHECKSUMS: &str = "SHA256SUMS";
 const INSTALLER: &str = "install.sh";
 /// These archives contain the checksums, so the checksums cannot list them. Each has a signature of its own.
-const OFFLINE: &str = "corten-offline-";
+pub const OFFLINE: &str = "corten-offline-";
 
 /// Covers all that is in the directory. It can be repeated, after files were added or with another key.
 pub fn seal(directory: &Path, key: Option<&SigningKey>) -> Result<()> {

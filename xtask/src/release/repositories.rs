@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use super::Keys;
 use super::openpgp::OpenPgpKey;
 use crate::packaging::reproducible::{date, epoch, normalize, tool};
-use crate::packaging::{CHECKSUMS, layout};
+use crate::packaging::{CHECKSUMS, OFFLINE, layout};
 use crate::run::{output, run};
 
 pub const APT: &str = "apt";
@@ -51,7 +51,11 @@ pub fn write(top: &Path, keys: &Keys, stage: &Path) -> Result<()> {
 fn verified_files(directory: &Path, keys: &Keys) -> Result<Vec<PathBuf>> {
     let verify = || {
         keys.minisign.verify(&directory.join(CHECKSUMS))?;
-        output(tool("sha256sum", &["--check", "--ignore-missing", CHECKSUMS]).current_dir(directory))
+        // The checksums cannot list these.
+        for name in layout::names(directory)?.iter().filter(|it| it.starts_with(OFFLINE)) {
+            keys.minisign.verify(&directory.join(name.trim_end_matches(".minisig")))?;
+        }
+        output(tool("sha256sum", &["--check", CHECKSUMS]).current_dir(directory))
     };
     let checked = verify().with_context(|| {
         format!(

@@ -85,7 +85,10 @@ fn apt_and_dnf_install_every_version_and_nothing_that_was_changed() {
 
     releaser.assert_fails(&release("1.9.0", "-O2", same_packages), "has other files of this version");
     releaser.sh("diff -r second site");
-    releaser.sh(&flip("site/1.9.0/*.deb"));
-    releaser.assert_fails(&release("1.11.0", "", same_packages), "1.9.0 is not as this key has signed it");
-    releaser.sh("diff -r second/apt site/apt");
+    for change in [&flip("site/1.9.0/*.deb"), &flip("site/1.9.0/*offline*.tar"), "rm site/1.9.0/*.rpm"] {
+        releaser.sh(&format!("cp -a second/1.9.0 site; mkdir site/.release-cut; {change}"));
+        releaser
+            .assert_fails(&release("1.11.0", "", same_packages), "1.9.0 is not as this key has signed it");
+        releaser.sh("diff -r second/apt site/apt; test ! -e site/.release-cut");
+    }
 }
