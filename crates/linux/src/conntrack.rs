@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn a_missing_setting_asks_for_the_module_and_leaves_no_table() {
-        if !prerequisites::has_root() {
+        if !prerequisites::has_root() || !prerequisites::is_native("netfilter's netlink") {
             return;
         }
         let namespace = crate::netns::Namespace::new().unwrap();

@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn transactions_in_a_namespace() {
-        if !prerequisites::has_root() {
+        if !prerequisites::has_root() || !prerequisites::is_native("netfilter's netlink") {
             return;
         }
         let namespace = crate::netns::Namespace::new().unwrap();

@@ -138,6 +138,9 @@ mod tests {
 
     #[test]
     fn it_reaps_sleeps_until_terminated_and_exits_with_zero() {
+        if !prerequisites::is_native("a view of another process's system call") {
+            return;
+        }
         // With the numbers of the system calls in which the program, or the emulator for it, sleeps.
         let sleeping = if cfg!(target_arch = "aarch64") { ["73 ", "133 "] } else { ["34 ", "271 "] };
         for (architecture, signal) in

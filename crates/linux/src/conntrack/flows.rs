@@ -154,7 +154,7 @@ add rule inet t out udp dport 1-500 redirect to :999
 
     #[test]
     fn only_the_stale_are_forgotten_in_any_family_and_zone() {
-        if !prerequisites::has_root() {
+        if !prerequisites::has_root() || !prerequisites::is_native("netfilter's netlink") {
             return;
         }
         let run = async || {

@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn only_frames_with_own_sources_cross_the_bridge() {
-        if !prerequisites::has_root() {
+        if !prerequisites::has_root() || !prerequisites::is_native("traffic control") {
             return;
         }
         let receiver = crate::netns::Namespace::new().unwrap();

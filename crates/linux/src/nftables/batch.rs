@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn it_does_what_nft_does_and_all_or_nothing() {
-        if !prerequisites::has_root() {
+        if !prerequisites::has_root() || !prerequisites::is_native("netfilter's netlink") {
             return;
         }
         let keys = Vec::from_iter((1..=1500).map(|port| format!("fd00::1 . sctp . {port}")));

@@ -107,7 +107,7 @@ mod tests {
         table ip ours { set s { type ipv4_addr; elements = { 192.0.2.1 }; }; chain c { accept; }; }";
 
     fn in_namespace(run: impl AsyncFnOnce(TableMonitor) + Send) {
-        if !prerequisites::has_root() {
+        if !prerequisites::has_root() || !prerequisites::is_native("netfilter's netlink") {
             return;
         }
         let run = async || {

@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn only_relevant_changes_are_reported_and_each_once() {
-        if !prerequisites::has_root() {
+        if !prerequisites::has_root() || !prerequisites::is_native("netfilter's netlink") {
             return;
         }
         let run = async || {

@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn changes_need_no_listing_and_the_checkpoint_restores_each() {
-        if !prerequisites::has_root() {
+        if !prerequisites::has_root() || !prerequisites::is_native("netfilter's netlink") {
             return;
         }
         let pod = |host: u8, node: &str, app: &str| {

@@ -73,7 +73,7 @@ struct Bench {
 
 /// Runs `test` in the node's namespace.
 fn with_bench(config: Config, test: impl AsyncFnOnce(&mut Bench) + Send) {
-    if !prerequisites::has_root() {
+    if !prerequisites::has_root() || !prerequisites::is_native("netfilter's netlink") {
         return;
     }
     let mut protocols = vec![Protocol::Tcp, Protocol::Udp];

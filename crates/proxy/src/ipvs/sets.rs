@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn members_are_listed_as_they_were_added() {
-        if !prerequisites::has_root() {
+        if !prerequisites::has_root() || !prerequisites::is_native("netfilter's netlink") {
             return;
         }
         let work = || {

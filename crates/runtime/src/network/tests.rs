@@ -21,7 +21,7 @@ pub fn own_list(leases: &Path) -> Value {
 }
 
 fn on_node(file: &str, list: fn(&Path) -> Value, test: impl AsyncFnOnce(Network, &Path) + Send) {
-    if !prerequisites::has_root() {
+    if !prerequisites::has_root() || !prerequisites::is_native("netfilter's netlink") {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
