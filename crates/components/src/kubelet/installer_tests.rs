@@ -89,7 +89,7 @@ fn fields_and_their_flags() {
         ),
         ("cpuManagerPolicyOptions: {align-by-socket: 'true'}", "", Err("align-by-socket is not supported")),
         ("", "--cpu-manager-policy-options=full-pcpus-only=yes", Err("give true or false")),
-        ("", "--cpu-manager-policy-options=full-pcpus-only", Err("give NAME=true")),
+        ("", "--cpu-manager-policy-options=full-pcpus-only", Err("give NAME=VALUE")),
         ("userNamespaces: {idsPerPod: 131072}", "", Ok("ids_per_pod: 131072")),
         ("userNamespaces: {idsPerPod: 1000}", "", Err("multiple of 65536")),
         ("userNamespaces: {idsPerPod: -65536}", "", Err("multiple of 65536")),
