@@ -34,7 +34,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("cel", "apimachinery go-compat tree"),
     ("apiextensions", "apimachinery cel tree"),
     ("upstream", "apimachinery"),
-    ("api", "apimachinery tree"),
+    ("api", "apimachinery go-compat tree"),
     ("kinds", "api apiextensions apimachinery cel go-compat tree"),
     ("etcd", "clock exposition go-compat http-plumbing linux shedding tls"),
     ("etcd-cli", "etcd go-compat linux tls"),

@@ -1,14 +1,15 @@
-//! The built-in kinds of Kubernetes v1.36, as tables and as typed structs. The counterpart of `k8s.io/api`.
+//! The built-in kinds of Kubernetes v1.37, as tables and as typed structs. The counterpart of `k8s.io/api`.
 //!
 //! The typed structs are re-exported from k8s-openapi: `api::core::v1::Pod`, `api::meta::v1::ObjectMeta`. No
 //! other crate depends on k8s-openapi directly. Deserialize them with [`Read`], so that the binary contains
 //! that code only once.
 //!
-//! The tables are [`schema`] (the field plan of every type) and [`resources`] (which resources are served,
-//! and where they are stored). `cargo xtask upstream` generates them in `tables/`. This crate has no behaviour:
+//! The tables are [`schema`] (the field plan of every type), [`resources`] (which resources are served,
+//! and where they are stored) and [`feature_gates`]. `cargo xtask upstream` generates them in `tables/`. This crate has no behaviour:
 //! defaults and validation are in `kinds`.
 
 mod descriptions;
+pub mod feature_gates;
 pub mod labels;
 mod read;
 mod tables;

@@ -165,6 +165,6 @@ mod tests {
     fn nor_does_a_key_of_the_library() {
         let json = r#"{"data":{"$serde_json::private::RawValue":1},"revision":7}"#;
         assert!(apps::v1::ControllerRevision::read_exactly(json).is_err());
-        assert_eq!(apps::v1::ControllerRevision::read(json).unwrap().revision, 7);
+        assert_eq!(apps::v1::ControllerRevision::read(json).unwrap().revision, Some(7));
     }
 }

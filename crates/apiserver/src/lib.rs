@@ -54,7 +54,6 @@ pub mod conversion;
 pub mod crd;
 pub mod discovery;
 pub mod encryption;
-pub mod feature_gates;
 pub mod flowcontrol;
 mod handlers;
 pub mod health;

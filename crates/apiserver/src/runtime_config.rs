@@ -4,13 +4,16 @@
 use apimachinery::{gvk, schema::Resource};
 use go_compat::parse_bool;
 
-use crate::feature_gates::Gates;
+use api::feature_gates::Gates;
 
 /// Resources that exist only while a feature is on, whatever their version (upstream's
 /// `registry/*/rest/storage_*.go`).
-const GATED: [(&str, &str, &str); 5] = [
+const GATED: [(&str, &str, &str); 8] = [
     ("certificates.k8s.io", "clustertrustbundles", "ClusterTrustBundle"),
     ("certificates.k8s.io", "podcertificaterequests", "PodCertificateRequest"),
+    ("lifecycle.k8s.io", "evictionrequests", "EvictionRequestAPI"),
+    ("lifecycle.k8s.io", "evictions", "EvictionRequestAPI"),
+    ("scheduling.k8s.io", "compositepodgroups", "CompositePodGroup"),
     ("scheduling.k8s.io", "podgroups", "GenericWorkload"),
     ("scheduling.k8s.io", "workloads", "GenericWorkload"),
     ("storagemigration.k8s.io", "storageversionmigrations", "StorageVersionMigrator"),
@@ -128,6 +131,7 @@ impl ServedResources {
             }
             let gate = GATED.iter().find(|(g, r, _)| *g == resource.group && *r == resource.plural);
             on &= gate.is_none_or(|(.., gate)| gates.enabled(gate));
+            on &= resource.lifecycle.introduced <= Some(gates.release());
             if on != resource.default_on {
                 served.except.push((resource, on));
             }

@@ -6,8 +6,8 @@ use apimachinery::{fields::Selector, schema::Resource, status::Status};
 use kinds::strategy::{GarbageCollection, Strategy};
 use tree::{Text, Value, json};
 
-use crate::feature_gates::Gates;
 use crate::{conversion, crd, meta};
+use api::feature_gates::Gates;
 
 /// The strategy of a resource's kind.
 pub fn of(resource: &Resource) -> &'static Strategy {

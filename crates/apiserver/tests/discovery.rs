@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use api::feature_gates::Gates;
 use apiserver::body::body;
-use apiserver::feature_gates::Gates;
 use apiserver::request::Peer;
 use apiserver::runtime_config::ServedResources;
 use http::Request;

@@ -1,6 +1,6 @@
 //! Tests of what feature gates add beyond the resources that `--runtime-config` serves.
 
-use apiserver::feature_gates::Gates;
+use api::feature_gates::Gates;
 use apiserver::runtime_config::ServedResources;
 use apiserver::server::Config;
 use tree::{Value, json};

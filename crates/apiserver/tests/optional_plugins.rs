@@ -247,7 +247,7 @@ async fn an_owner_of_a_custom_kind_may_be_blocked() {
 #[tokio::test]
 async fn a_gang_has_its_template_and_keeps_its_size() {
     let mut config = crate::access::config(true);
-    config.gates = apiserver::feature_gates::Gates::parse("GenericWorkload=true").unwrap();
+    config.gates = api::feature_gates::Gates::parse("GenericWorkload=true").unwrap();
     config.served =
         apiserver::runtime_config::ServedResources::parse("scheduling.k8s.io/v1alpha2", &config.gates)
             .unwrap();

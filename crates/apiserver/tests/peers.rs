@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::feature_gates::Gates;
 use apiserver::apiservices::peers::GATE;
 use apiserver::authentication::request_header::{Names, Verifier};
 use apiserver::body::body;
 use apiserver::connection::Address;
-use apiserver::feature_gates::Gates;
 use apiserver::request::Peer;
 use apiserver::request::UserInfo;
 use apiserver::runtime_config::ServedResources;

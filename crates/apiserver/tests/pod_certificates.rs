@@ -1,6 +1,6 @@
 //! Tests of pod certificates (KEP-4317), from the pod's volume to the signer's response.
 
-use apiserver::feature_gates::Gates;
+use api::feature_gates::Gates;
 use apiserver::request::UserInfo;
 use apiserver::runtime_config::ServedResources;
 use base64::Engine as _;

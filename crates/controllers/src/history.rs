@@ -240,7 +240,7 @@ mod tests {
         let old =
             template(json!({"metadata": {"labels": {"x": "old"}}, "spec": {"containers": [{"name": "c"}]}}));
         let restored = restored(&set, &revision("r", 1, data(&old))).unwrap();
-        let spec = restored.spec.unwrap();
+        let spec = restored.spec;
         assert_eq!(data(&spec.template), data(&old));
         assert_eq!((spec.replicas, restored.metadata.annotations), (Some(5), set.metadata.annotations));
     }
@@ -256,7 +256,7 @@ mod tests {
         forged["spec"]["replicas"] = json!(1);
         let restored = restored(&set, &revision("r", 1, forged)).unwrap();
         assert_eq!((name(&restored), namespace(&restored), uid(&restored)), ("w", "own", "u"));
-        assert_eq!(restored.spec.unwrap().replicas, Some(5));
+        assert_eq!(restored.spec.replicas, Some(5));
     }
 
     /// Upstream's `TestSortControllerRevisions`, `TestStatefulSetControlLimitsHistory`, `TestCleanupHistory`.

@@ -90,7 +90,19 @@ macro_rules! owner {
     };
 }
 
-owner!(DaemonSet, Deployment, ReplicaSet, StatefulSet);
+owner!(Deployment, ReplicaSet);
+
+impl Owner for DaemonSet {
+    fn selector(&self) -> Selector {
+        selector(&self.spec.selector)
+    }
+}
+
+impl Owner for StatefulSet {
+    fn selector(&self) -> Selector {
+        selector(&self.spec.selector)
+    }
+}
 
 impl Owner for Job {
     fn selector(&self) -> Selector {

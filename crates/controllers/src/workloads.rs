@@ -156,6 +156,7 @@ like!(#[derive(Serialize)] batch::JobSpec {
     parallelism: i32,
     pod_failure_policy: batch::PodFailurePolicy,
     pod_replacement_policy: String,
+    scheduling: batch::JobSchedulingConfiguration,
     selector: LabelSelector,
     success_policy: batch::SuccessPolicy,
     suspend: bool,

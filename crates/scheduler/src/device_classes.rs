@@ -24,7 +24,10 @@ impl DeviceClasses {
         let mut all: BTreeMap<Box<str>, Box<str>> = BTreeMap::new();
         for class in classes {
             all.insert(format!("{PREFIX}{}", name(class)).into(), name(class).into());
-            let Some(resource) = class.spec.extended_resource_name.as_deref() else { continue };
+            let Some(resource) = class.spec.as_ref().and_then(|spec| spec.extended_resource_name.as_deref())
+            else {
+                continue;
+            };
             let known = newest.entry(resource).or_insert(class);
             let age = |class: &DeviceClass| class.metadata.creation_timestamp.as_ref().map(|time| time.0);
             // If two classes declare a resource, the newer wins, and then the one whose name sorts first.
@@ -48,7 +51,7 @@ impl DeviceClasses {
     pub(crate) fn gives(class: &DeviceClass, resource: &str) -> bool {
         let own =
             resource.strip_prefix(PREFIX).is_some_and(|name| class.metadata.name.as_deref() == Some(name));
-        own || class.spec.extended_resource_name.as_deref() == Some(resource)
+        own || class.spec.as_ref().and_then(|spec| spec.extended_resource_name.as_deref()) == Some(resource)
     }
 }
 

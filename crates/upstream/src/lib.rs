@@ -21,7 +21,7 @@ pub mod vectors;
 use std::path::{Path, PathBuf};
 
 /// The version whose tables the program has.
-pub const SERVED: facts::Version = facts::Version { minor: 36 };
+pub const SERVED: facts::Version = facts::Version { minor: 37 };
 
 /// The root of Corten's repository.
 pub fn root() -> PathBuf {

@@ -1,32 +1,36 @@
 //! The tables that the crates include, from the facts of the served version. Pure.
 
-use std::fmt::Write as _;
-
-use anyhow::Result;
-
-use crate::facts::{Facts, Subject, blocks, without};
+use crate::facts::{Facts, Subject, blocks, setting};
 
 /// Each table's path in the repository, and its text.
-pub fn of(facts: &Facts) -> Result<[(&'static str, String); 4]> {
+pub fn of(facts: &Facts) -> [(&'static str, String); 4] {
     let header = |name: &str| {
         format!(
             "# Made by `cargo xtask upstream`. The layout is described in crates/api/src/tables/{name}.rs.\n"
         )
     };
-    let mut resources = header("resources");
-    for line in facts.text(Subject::Resources).lines() {
-        writeln!(resources, "{}", without(line, &["introduced", "deprecated", "removed", "successor"]))?;
-    }
+    let resources = header("resources") + facts.text(Subject::Resources);
     let enums =
         facts.text(Subject::Types).lines().filter_map(|line| line.strip_prefix("enum ")?.split(' ').next());
-    let gates =
-        blocks(facts.text(Subject::Gates)).into_iter().map(|(line, _)| without(line, &["needs"]) + "\n");
-    Ok([
+    [
         ("crates/api/tables/types.txt", header("types") + &types(facts.text(Subject::Types))),
         ("crates/api/tables/resources.txt", resources),
         ("crates/apiserver/src/openapi/enums.txt", enums.map(|name| format!("{name}\n")).collect()),
-        ("crates/apiserver/src/feature_gates/features.txt", gates.collect()),
-    ])
+        ("crates/api/tables/gates.txt", gates(facts)),
+    ]
+}
+
+/// Each gate with the states that it has in this version and the one before, which can be emulated.
+fn gates(facts: &Facts) -> String {
+    let is_old = |state: &&str| state.split(' ').next().and_then(|it| it.parse().ok()) < Some(facts.version);
+    let mut lines = Vec::new();
+    for (line, history) in blocks(facts.text(Subject::Gates)) {
+        let needs = setting(line, "needs").map(|needs| format!(" needs={needs}")).unwrap_or_default();
+        lines.push(format!("{}{needs}\n", line.split(' ').next().unwrap_or(line)));
+        let states = &history[history.iter().rposition(is_old).unwrap_or(0)..];
+        lines.extend(states.iter().map(|state| format!(" {state}\n")));
+    }
+    lines.concat()
 }
 
 /// The facts of types, as the crate `api` reads them.
@@ -44,7 +48,7 @@ mod tests {
 
     #[test]
     fn the_committed_tables_follow_from_the_facts() {
-        for (path, text) in of(&Facts::read(crate::SERVED).unwrap()).unwrap() {
+        for (path, text) in of(&Facts::read(crate::SERVED).unwrap()) {
             let committed = std::fs::read_to_string(crate::root().join(path)).unwrap();
             assert!(committed == text, "{path} is stale: run `cargo xtask upstream`");
         }

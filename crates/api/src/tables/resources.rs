@@ -4,13 +4,15 @@
 //! version <group>/<version>                    core: `version v1`
 //!  resource <plural> <Kind> namespaced|cluster [singular=s] [short=a,b] [in=category,…] verbs=v,…
 //!           object=<type> [list=<type>] [at=<storage prefix> as=<stored type> hash=<storageVersionHash>] [shared]
+//!           [introduced=<release>] [deprecated=<release>] [removed=<release>] [successor=<group>/<version>/<Kind>]
 //!   sub <name> <Kind> <group>/<version> verbs=v,… object=<type>
 //! ```
 //!
 //! Without `at` nothing is stored. `shared`: another version or group serves the same stored objects.
 
 use apimachinery::gvk::{self, GroupVersionKind};
-use apimachinery::schema::{Name, Resource, Resources, Schema, Storage, Subresource, TypeId};
+use apimachinery::schema::{Lifecycle, Name, Resource, Resources, Schema, Storage, Subresource, TypeId};
+use apimachinery::version::Release;
 
 /// An error names the line that cannot be parsed.
 pub(super) fn parse(text: &'static str, schema: &Schema) -> Result<Resources, String> {
@@ -85,12 +87,19 @@ impl Words<'_> {
             categories: self.list("in"),
             verbs: self.list("verbs"),
             default_on: version.strip_prefix('v')?.bytes().all(|b| b.is_ascii_digit()),
+            lifecycle: self.lifecycle(),
             object,
             list: self.type_at("list")?,
             subresources: Vec::new(),
             storage,
             custom: None,
         })
+    }
+
+    fn lifecycle(&self) -> Lifecycle {
+        let [introduced, deprecated, removed] =
+            ["introduced", "deprecated", "removed"].map(|key| self.value(key).and_then(Release::parse));
+        Lifecycle { introduced, deprecated, removed, successor: self.value("successor") }
     }
 
     fn subresource(&self) -> Option<Subresource> {

@@ -13,7 +13,7 @@ use std::ops::Index;
 mod resource;
 mod wire;
 
-pub use resource::{Resource, ResourceRef, Resources, Storage, Subresource};
+pub use resource::{Lifecycle, Resource, ResourceRef, Resources, Storage, Subresource};
 pub use wire::Wire;
 pub(crate) use wire::WirePlan;
 

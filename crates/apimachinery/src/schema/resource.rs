@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::{Name, TypeId, sort_key};
 use crate::gvk::{self, GroupVersionKind};
+use crate::version::Release;
 
 /// One resource of one version, as discovery shows it and as it is stored.
 #[derive(Clone, Debug)]
@@ -24,6 +25,7 @@ pub struct Resource {
     pub verbs: Vec<Name>,
     /// Enabled by default. Stable versions are; alpha and beta ones are not.
     pub default_on: bool,
+    pub lifecycle: Lifecycle,
     /// The type of one object. For a custom resource, it refers to the schema held in [`Resource::custom`].
     pub object: TypeId,
     /// The type of a list (`DeploymentList`), for resources that can be listed.
@@ -33,6 +35,16 @@ pub struct Resource {
     pub storage: Option<Storage>,
     /// The API server's own data for a custom resource. `None` for built-in resources.
     pub custom: Option<Arc<dyn Any + Send + Sync>>,
+}
+
+/// The releases in which a built-in resource appeared in its version, and in which that is deprecated and removed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Lifecycle {
+    pub introduced: Option<Release>,
+    pub deprecated: Option<Release>,
+    pub removed: Option<Release>,
+    /// `<group>/<version>/<Kind>`
+    pub successor: Option<&'static str>,
 }
 
 /// A reference that keeps a resource alive, whether built-in or created at run time.

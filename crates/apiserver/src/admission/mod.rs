@@ -84,7 +84,7 @@ pub struct View<'a> {
     pub warn: &'a (dyn Fn(String) + Send + Sync),
     pub entropy: &'a dyn Entropy,
     pub configuration: &'a configuration::Configuration,
-    pub gates: &'a crate::feature_gates::Gates,
+    pub gates: &'a api::feature_gates::Gates,
     /// The metrics of Pod Security.
     pub judged: &'a crate::metrics::PodSecurity,
     /// Additional inputs for policies.

@@ -38,12 +38,12 @@ use tokio::time::{Instant, sleep_until};
 use tree::json;
 
 use crate::aggregator::peers;
-use crate::feature_gates::Gates;
 use crate::registry::core::service::{addresses, repair};
 use crate::state::{
     ApiServer,
     loopback::{apply, ensure, ensure_all, write},
 };
+use api::feature_gates::Gates;
 
 /// Initial and maximum retry delay. Jitter can double it.
 const RETRY: Duration = Duration::from_secs(1);

@@ -307,6 +307,7 @@ pub(super) fn record(definition: &Arc<Definition>, version: usize, accepted: &Va
         categories: names(&accepted["categories"]),
         verbs: VERBS.map(Name::new_static).into(),
         default_on: true,
+        lifecycle: apimachinery::schema::Lifecycle::default(),
         object,
         list: None,
         subresources,

@@ -6,8 +6,8 @@ use super::*;
 use apimachinery::schema::ResourceRef;
 use upstream::facts::Facts;
 
-use crate::feature_gates::Gates;
 use crate::runtime_config::ServedResources;
+use api::feature_gates::Gates;
 
 fn digest(value: &Value) -> String {
     upstream::facts::json_digest(serde_json::to_value(value).unwrap())

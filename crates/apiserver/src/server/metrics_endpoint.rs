@@ -90,7 +90,7 @@ fn features(server: &ApiServer, out: &mut String) {
         "kubernetes_feature_enabled",
         "[BETA] 1 if the feature gate is enabled, otherwise 0.",
     );
-    for feature in crate::feature_gates::all() {
+    for feature in server.gates.features() {
         let stage = match feature.stage {
             "alpha" => "ALPHA",
             "beta" => "BETA",

@@ -100,7 +100,7 @@ pub struct Config {
     /// `--runtime-config`.
     pub served: ServedResources,
     /// `--feature-gates`.
-    pub gates: crate::feature_gates::Gates,
+    pub gates: api::feature_gates::Gates,
     /// `--coordinated-leadership-*`: the leader election for the server that runs coordinated elections. Each
     /// server generates its own identity.
     pub coordinator: LeaderConfig,
@@ -177,7 +177,7 @@ impl Config {
             goaway_chance: 0.0,
             compaction: Duration::from_secs(300),
             served: ServedResources::default(),
-            gates: crate::feature_gates::Gates::default(),
+            gates: api::feature_gates::Gates::default(),
             coordinator: LeaderConfig::new("kube-system", "leader-election-controller", ""),
             livez_grace: Duration::ZERO,
             jwks_uri: None,

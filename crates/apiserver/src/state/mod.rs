@@ -82,7 +82,7 @@ pub struct ApiServer {
     pub settings: Settings,
     pub metrics: crate::metrics::Metrics,
     pub served: ServedResources,
-    pub gates: crate::feature_gates::Gates,
+    pub gates: api::feature_gates::Gates,
     pub openapi: openapi_cache::Documents,
     /// Routes requests to extension servers.
     pub aggregator: crate::apiservices::Aggregator,

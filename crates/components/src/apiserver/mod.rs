@@ -21,7 +21,6 @@ use apiserver::authentication::request_header;
 use apiserver::authorization::{AuthorizerEntry, Mode};
 use apiserver::browser_headers;
 use apiserver::connection::egress::{self, Egress};
-use apiserver::feature_gates::Gates;
 use apiserver::metrics::{Metrics, Reloads};
 use apiserver::runtime_config::ServedResources;
 use apiserver::server::{ApiServer, Config};
@@ -94,9 +93,8 @@ pub struct Flags {
     /// group/version/resource
     #[arg(long, value_name = "KEY=BOOL,...", default_value = "")]
     runtime_config: Vec<String>,
-    /// Feature gates to turn on or off
-    #[arg(long, value_name = "NAME=BOOL,...", default_value = "")]
-    feature_gates: Vec<String>,
+    #[command(flatten)]
+    features: crate::flags::feature_gates::FeatureGateFlags,
     /// With CoordinatedLeaderElection: the duration of the Lease of the API server that coordinates elections
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     coordinated_leadership_lease_duration: Duration,
@@ -505,10 +503,9 @@ fn egress_of(flags: &Flags) -> Result<Egress> {
 
 /// Applies the flags that are not in [`api_server::Options`].
 fn tune(flags: &Flags, config: &mut Config) -> Result<()> {
-    let gates = Gates::parse(&flags.feature_gates.join(",")).context("--feature-gates")?;
+    let gates = flags.features.gates()?;
     config.served =
         ServedResources::parse(&flags.runtime_config.join(","), &gates).context("--runtime-config")?;
-    crate::flags::unsupported::warn_of_ignored_gates(&gates);
     config.peers = flags.peers.config(&gates)?;
     config.gates = gates;
     config.coordinator.lease_duration = flags.coordinated_leadership_lease_duration;

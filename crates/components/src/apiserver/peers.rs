@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use api::feature_gates::Gates;
 use apiserver::apiservices::peers::{Config, GATE};
 use apiserver::connection::Address;
-use apiserver::feature_gates::Gates;
 use apiserver::server::ApiServer;
 use clap::Args;
 use pki::identity::CaBundle;

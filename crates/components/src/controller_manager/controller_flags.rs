@@ -8,9 +8,7 @@ use clap::Args;
 use controllers::{AutoscalerConfig, Config, EndpointsConfig};
 
 use super::tuning::at_least_one;
-use crate::flags::feature_gates::{
-    FeatureGateFlags, MAX_UNAVAILABLE, SCALE_TO_ZERO, STORAGE_VERSIONS, TOLERANCE,
-};
+use crate::flags::feature_gates::FeatureGateFlags;
 use crate::flags::{duration, positive_duration};
 
 #[derive(Args, Clone, Debug)]
@@ -110,8 +108,8 @@ impl Controllers {
                 cpu_initialization_period: autoscaler.horizontal_pod_autoscaler_cpu_initialization_period,
                 initial_readiness_delay: autoscaler.horizontal_pod_autoscaler_initial_readiness_delay,
                 concurrent_syncs: autoscaler.concurrent_horizontal_pod_autoscaler_syncs,
-                scale_to_zero: gates.enabled(SCALE_TO_ZERO),
-                configurable_tolerance: gates.enabled(TOLERANCE),
+                scale_to_zero: gates.enabled("HPAScaleToZero"),
+                configurable_tolerance: gates.enabled("HPAConfigurableTolerance"),
             },
             endpoints: EndpointsConfig {
                 concurrent_endpoint_syncs: endpoints.concurrent_endpoint_syncs,
@@ -125,8 +123,8 @@ impl Controllers {
                     .mirroring_endpointslice_updates_batch_period,
                 mirroring_max_endpoints_per_subset: endpoints.mirroring_max_endpoints_per_subset,
             },
-            max_unavailable_stateful_set: gates.enabled(MAX_UNAVAILABLE),
-            storage_version_api: gates.enabled(STORAGE_VERSIONS),
+            max_unavailable_stateful_set: gates.enabled("MaxUnavailableStatefulSet"),
+            storage_version_api: gates.enabled("StorageVersionAPI"),
             node_startup_grace_period: nodes.node_startup_grace_period,
             secondary_node_eviction_rate: nodes.secondary_node_eviction_rate,
             large_cluster_size_threshold: nodes.large_cluster_size_threshold,

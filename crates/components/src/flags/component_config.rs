@@ -41,7 +41,7 @@ pub fn decode_with<T: DeserializeOwned>(
         && let Some(gates) = object.remove("featureGates").filter(|gates| !gates.is_null())
     {
         let gates = tree::from_value(gates).context("featureGates: give true or false for each name")?;
-        super::feature_gates::check_file(&gates).context("featureGates")?;
+        super::feature_gates::from_file(&gates).context("featureGates")?;
     }
     for field in unsupported {
         if let Some(given) = object.remove(*field)

@@ -8,7 +8,6 @@ use UnsupportedFlag::{Entries, Ignored, IgnoredUnless, Only, Rejected, Version};
 use ValueType::{Bool, Duration, Integer, Number, Text};
 use anyhow::bail;
 use apimachinery::time::parse_duration;
-use apiserver::feature_gates::Gates;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use go_compat::parse_bool;
@@ -148,13 +147,6 @@ impl<T> UnsupportedFlags<T> {
         for (flag, why) in &self.ignored {
             warn(format!("--{flag} has no effect: {why}"));
         }
-    }
-}
-
-/// Warns about feature gates that have no effect.
-pub fn warn_of_ignored_gates(gates: &Gates) {
-    for name in gates.idle() {
-        warn(format!("the feature gate {name} has no effect: the store itself is the watch cache"));
     }
 }
 

@@ -292,7 +292,7 @@ fn apply_flags(
     mut config: Config,
     mut process: ProcessSettings,
 ) -> Result<(Config, ProcessSettings)> {
-    flags.features.check_unused("the kubelet")?;
+    flags.features.gates()?;
     config.reserved = reserved(&flags)?.unwrap_or(config.reserved);
     process.fail_swap_on = flags.fail_swap_on.unwrap_or(process.fail_swap_on);
     process.oom_score_adj = flags.oom_score_adj.or(process.oom_score_adj);

@@ -87,7 +87,7 @@ impl Flags {
 
     /// The file's settings, overridden by the flags.
     fn over(self, mut file: ProxySettings) -> Result<ProxySettings> {
-        self.features.check_unused("kube-proxy")?;
+        self.features.gates()?;
         file.conntrack.max_per_core = self.conntrack_max_per_core.or(file.conntrack.max_per_core);
         Ok(ProxySettings {
             kubeconfig: self.kubeconfig.or(file.kubeconfig),

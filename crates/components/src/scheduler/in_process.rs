@@ -22,7 +22,7 @@ pub fn config(options: &Options) -> Result<scheduler::Config> {
     let mut flags = COMPONENT.parse::<Flags>(&presets, &options.arguments)?.0;
     flags.common.absent.warn_of_ignored();
     flags.absent.warn_of_ignored();
-    flags.features.check_unused(super::NAME)?;
+    flags.features.gates()?;
     let mut config = scheduler::Config::default();
     if let Some(path) = &flags.config {
         if load(path, &mut config, &mut flags.leadership, &ParsedFlags::default())?.is_some() {

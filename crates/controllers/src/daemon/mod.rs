@@ -157,7 +157,7 @@ impl Controller {
             self.control.expectations.forget(&key);
             return Ok(());
         };
-        if ds.spec.as_ref().is_none_or(|spec| spec.selector == LabelSelector::default()) {
+        if ds.spec.selector == LabelSelector::default() {
             let message = "This daemon set is selecting all pods. A non-empty selector is required.";
             self.control.recorder.event(&*ds, EventType::Warning, "SelectingAll", message);
             return Ok(());
@@ -191,7 +191,7 @@ impl Controller {
                     pods.iter().any(|pod| revision::label(pod) == revision::label(revision))
                 };
                 let old: Vec<_> = old.iter().collect();
-                let limit = ds.spec.as_ref().and_then(|spec| spec.revision_history_limit);
+                let limit = ds.spec.revision_history_limit;
                 history::delete(&self.control.client, history::superfluous(&old, limit, in_use)).await
             }
             done => done,
@@ -204,8 +204,7 @@ impl Controller {
         if ds.status.as_ref() != Some(&status) {
             // Other clients write its conditions.
             let written =
-                write_shared_status(&self.control.client, &*ds, &ds.metadata, ds.spec.as_ref(), &status)
-                    .await;
+                write_shared_status(&self.control.client, &*ds, &ds.metadata, Some(&ds.spec), &status).await;
             return done.and(written.map(|_| ()));
         }
         done

@@ -55,7 +55,7 @@ pub(super) struct Daemon {
 
 impl Daemon {
     pub(super) fn new(ds: &DaemonSet) -> Daemon {
-        let mut spec = ds.spec.as_ref().and_then(|spec| spec.template.spec.clone()).unwrap_or_default();
+        let mut spec = ds.spec.template.spec.clone().unwrap_or_default();
         let network = spec.host_network == Some(true);
         let tolerations = spec.tolerations.get_or_insert_default();
         for (key, effect) in DEFAULT_TOLERATIONS.into_iter().chain(network.then_some(HOST_NETWORK_TOLERATION))
@@ -99,7 +99,7 @@ impl Daemon {
 
     /// Builds the pod for a node. The scheduler binds it, and its node affinity allows no other node.
     pub(super) fn pod(&self, ds: &DaemonSet, hash: &str, node: &str) -> v1::Pod {
-        let mut template = ds.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
+        let mut template = ds.spec.template.clone();
         let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
         if let Some(generation) = generation(ds) {
             labels.insert(POD_GENERATION.into(), generation.to_string());

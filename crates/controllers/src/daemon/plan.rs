@@ -98,7 +98,7 @@ impl SyncInput<'_> {
 
 /// `spec.minReadySeconds`.
 pub(super) fn min_ready(ds: &DaemonSet) -> i32 {
-    ds.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or_default()
+    ds.spec.min_ready_seconds.unwrap_or_default()
 }
 
 /// Plans for exactly one pod on each eligible node, and none elsewhere.
@@ -192,7 +192,7 @@ fn scaled(value: Option<&IntOrString>, nodes: usize) -> usize {
 }
 
 fn rolling(ds: &DaemonSet) -> Option<&api::apps::v1::RollingUpdateDaemonSet> {
-    let strategy = ds.spec.as_ref()?.update_strategy.as_ref()?;
+    let strategy = ds.spec.update_strategy.as_ref()?;
     strategy.rolling_update.as_ref().filter(|_| strategy.type_.as_deref() == Some("RollingUpdate"))
 }
 
@@ -203,7 +203,7 @@ fn surge(ds: &DaemonSet, nodes: usize) -> usize {
 
 /// Whether the update strategy replaces pods automatically.
 pub(super) fn is_rolling(ds: &DaemonSet) -> bool {
-    let strategy = ds.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
+    let strategy = ds.spec.update_strategy.as_ref();
     strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("RollingUpdate")
 }
 

@@ -47,7 +47,7 @@ impl Controller {
             *revision = Arc::new(client.update(&labelled).await.doing(doing)?);
         }
         history::sort(&mut found);
-        let template = ds.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
+        let template = ds.spec.template.clone();
         let data = history::data(&template);
         let (mut current, old): (Vec<_>, Vec<_>) =
             found.into_iter().partition(|revision| history::holds(revision, &data));

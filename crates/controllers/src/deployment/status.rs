@@ -27,8 +27,8 @@ pub(super) fn condition(
     now: &Time,
 ) -> DeploymentCondition {
     DeploymentCondition {
-        type_: kind.into(),
-        status: status.into(),
+        type_: Some(kind.into()),
+        status: Some(status.into()),
         reason: Some(reason.into()),
         message: Some(message),
         last_update_time: Some(now.clone()),
@@ -38,13 +38,14 @@ pub(super) fn condition(
 
 /// A condition of a status by its type.
 pub(super) fn find<'a>(status: Option<&'a DeploymentStatus>, kind: &str) -> Option<&'a DeploymentCondition> {
-    status?.conditions.iter().flatten().find(|condition| condition.type_ == kind)
+    status?.conditions.iter().flatten().find(|condition| condition.type_.as_deref() == Some(kind))
 }
 
 /// Sets a condition, unless one with the same status and reason exists. `lastTransitionTime` changes only
 /// when the status does.
 pub(super) fn set(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
-    if let Some(current) = find(Some(status), &condition.type_)
+    let kind = condition.type_.clone().unwrap_or_default();
+    if let Some(current) = find(Some(status), &kind)
         && current.status == condition.status
     {
         if current.reason == condition.reason {
@@ -52,13 +53,13 @@ pub(super) fn set(status: &mut DeploymentStatus, mut condition: DeploymentCondit
         }
         condition.last_transition_time = current.last_transition_time.clone();
     }
-    remove(status, &condition.type_.clone());
+    remove(status, &kind);
     status.conditions.get_or_insert_default().push(condition);
 }
 
 pub(super) fn remove(status: &mut DeploymentStatus, kind: &str) {
     if let Some(conditions) = &mut status.conditions {
-        conditions.retain(|condition| condition.type_ != kind);
+        conditions.retain(|condition| condition.type_.as_deref() != Some(kind));
         if conditions.is_empty() {
             status.conditions = None;
         }
@@ -180,7 +181,7 @@ pub(super) fn rollout(
             let message = format!("{who} is progressing.");
             let mut progress = condition(PROGRESSING, "True", "ReplicaSetUpdated", message, now);
             // `lastUpdateTime` must advance here, although status and reason are unchanged.
-            if let Some(current) = current.filter(|current| current.status == "True") {
+            if let Some(current) = current.filter(|current| current.status.as_deref() == Some("True")) {
                 progress.last_transition_time = current.last_transition_time.clone();
             }
             remove(&mut status, PROGRESSING);
@@ -201,9 +202,10 @@ pub(super) fn rollout(
 fn failure(all: &[&ReplicaSet], new: Option<&ReplicaSet>) -> Option<DeploymentCondition> {
     new.into_iter().chain(all.iter().copied()).find_map(|rs| {
         let conditions = rs.status.as_ref()?.conditions.as_ref()?;
-        let failed = conditions.iter().find(|condition| condition.type_ == REPLICA_FAILURE)?;
+        let failed =
+            conditions.iter().find(|condition| condition.type_.as_deref() == Some(REPLICA_FAILURE))?;
         Some(DeploymentCondition {
-            type_: REPLICA_FAILURE.into(),
+            type_: Some(REPLICA_FAILURE.into()),
             status: failed.status.clone(),
             reason: failed.reason.clone(),
             message: failed.message.clone(),
@@ -260,7 +262,12 @@ mod tests {
                 .flatten()
                 .map(|c| {
                     let updated = c.last_update_time.as_ref().unwrap().0.as_second();
-                    format!("{}={} {}@{updated}", c.type_, c.status, c.reason.as_deref().unwrap())
+                    format!(
+                        "{}={} {}@{updated}",
+                        c.type_.as_deref().unwrap(),
+                        c.status.as_deref().unwrap(),
+                        c.reason.as_deref().unwrap()
+                    )
                 })
                 .collect();
             assert_eq!(got, expect);

@@ -223,7 +223,7 @@ impl Controller {
             }
             ("apps", "StatefulSet") => {
                 let set = self.stateful_sets.get(namespace, &owner.name)?;
-                found(uid(&*set), set.spec.as_ref()?.replicas)
+                found(uid(&*set), set.spec.replicas)
             }
             ("apps" | "extensions", "ReplicaSet") => {
                 let set = self.sets.get(namespace, &owner.name).filter(|set| uid(&**set) == owner.uid)?;

@@ -35,6 +35,7 @@ impl Status {
         let since = all.iter().find(|c| c.type_ == kind && c.status == status);
         let since = since.map_or_else(|| Some(self.now.clone()), |c| c.last_transition_time.clone());
         let condition = HorizontalPodAutoscalerCondition {
+            observed_generation: None,
             type_: kind.into(),
             status: status.into(),
             reason: Some(reason.into()),

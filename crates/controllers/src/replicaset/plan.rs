@@ -91,7 +91,7 @@ pub(crate) fn status(
     let count = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let old = rs.status.clone().unwrap_or_default();
     let mut conditions = old.conditions.unwrap_or_default();
-    let failed = conditions.iter().position(|condition| condition.type_ == "ReplicaFailure");
+    let failed = conditions.iter().position(|condition| condition.type_.as_deref() == Some("ReplicaFailure"));
     match (failure, failed) {
         (Some(message), None) => {
             let reason = match count(active.len()).cmp(&desired_replicas(rs)) {
@@ -100,8 +100,8 @@ pub(crate) fn status(
                 std::cmp::Ordering::Equal => "",
             };
             conditions.push(ReplicaSetCondition {
-                type_: "ReplicaFailure".into(),
-                status: "True".into(),
+                type_: Some("ReplicaFailure".into()),
+                status: Some("True".into()),
                 reason: Some(reason.into()),
                 message: Some(message.into()),
                 last_transition_time: Some(whole_seconds(now)),

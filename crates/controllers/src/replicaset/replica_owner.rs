@@ -122,8 +122,8 @@ impl ReplicaOwner for ReplicationController {
 
 fn condition(old: ReplicationControllerCondition) -> ReplicaSetCondition {
     ReplicaSetCondition {
-        type_: old.type_,
-        status: old.status,
+        type_: Some(old.type_),
+        status: Some(old.status),
         last_transition_time: old.last_transition_time,
         reason: old.reason,
         message: old.message,
@@ -132,8 +132,8 @@ fn condition(old: ReplicationControllerCondition) -> ReplicaSetCondition {
 
 fn old_condition(new: ReplicaSetCondition) -> ReplicationControllerCondition {
     ReplicationControllerCondition {
-        type_: new.type_,
-        status: new.status,
+        type_: new.type_.unwrap_or_default(),
+        status: new.status.unwrap_or_default(),
         last_transition_time: new.last_transition_time,
         reason: new.reason,
         message: new.message,

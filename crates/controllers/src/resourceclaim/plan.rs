@@ -32,7 +32,7 @@ pub(super) fn prefix(pod: &str, entry: &str) -> String {
 
 /// Builds a pod's claim from a template.
 pub(super) fn from_template(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> ResourceClaim {
-    let meta = template.spec.metadata.clone().unwrap_or_default();
+    let meta = template.spec.as_ref().and_then(|spec| spec.metadata.clone()).unwrap_or_default();
     let mut annotations = meta.annotations.unwrap_or_default();
     annotations.insert(ENTRY.into(), entry.into());
     ResourceClaim {
@@ -51,7 +51,7 @@ pub(super) fn from_template(template: &ResourceClaimTemplate, pod: &Pod, entry: 
             }]),
             ..ObjectMeta::default()
         },
-        spec: template.spec.spec.clone(),
+        spec: template.spec.as_ref().and_then(|spec| spec.spec.clone()),
         status: None,
     }
 }
@@ -95,7 +95,11 @@ pub(super) fn release(
 
 /// The metric label for whether a claim requests admin access.
 pub(super) fn admin_access(claim: &ResourceClaim) -> &'static str {
-    let requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
+    let requests = claim
+        .spec
+        .iter()
+        .flat_map(|spec| &spec.devices)
+        .flat_map(|devices| devices.requests.iter().flatten());
     let mut exact = requests.filter_map(|request| request.exactly.as_ref());
     if exact.any(|request| request.admin_access == Some(true)) { "true" } else { "false" }
 }
@@ -178,7 +182,7 @@ mod tests {
         let pod: Pod =
             tree::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}})).unwrap();
         let claim = from_template(&template, &pod, "gpu");
-        assert_eq!(claim.spec, template.spec.spec);
+        assert_eq!(claim.spec, template.spec.unwrap().spec);
         assert_eq!(claim.metadata.labels.as_ref().unwrap()["a"], "b");
         assert_eq!(claim.metadata.annotations.as_ref().unwrap()["c"], "d");
         assert!(is_for_entry(&claim, "gpu") && !is_for_entry(&claim, "other"));

@@ -67,7 +67,7 @@ pub(super) fn owned_by_previous_pod(
 }
 
 fn templates(set: &StatefulSet) -> impl Iterator<Item = &PersistentVolumeClaim> {
-    set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten())
+    set.spec.volume_claim_templates.iter().flatten()
 }
 
 fn new(set: &StatefulSet, template: &PersistentVolumeClaim, name: String) -> PersistentVolumeClaim {
@@ -81,7 +81,7 @@ fn new(set: &StatefulSet, template: &PersistentVolumeClaim, name: String) -> Per
 /// of both.
 pub(super) fn labelled(set: &StatefulSet, claim: &PersistentVolumeClaim) -> PersistentVolumeClaim {
     let mut claim = claim.clone();
-    let selected = set.spec.as_ref().and_then(|spec| spec.selector.match_labels.clone());
+    let selected = set.spec.selector.match_labels.clone();
     if let Some(selected) = selected {
         claim.metadata.labels.get_or_insert_default().extend(selected);
     }
@@ -90,7 +90,7 @@ pub(super) fn labelled(set: &StatefulSet, claim: &PersistentVolumeClaim) -> Pers
 
 /// Whether claims are deleted with the set, and whether they are deleted on scale-down.
 fn policy(set: &StatefulSet) -> (bool, bool) {
-    let policy = set.spec.as_ref().and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
+    let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
     let deletes = |when: Option<&String>| when.is_some_and(|when| when == "Delete");
     policy.map_or((false, false), |policy| {
         (deletes(policy.when_deleted.as_ref()), deletes(policy.when_scaled.as_ref()))

@@ -34,14 +34,13 @@ pub(super) fn is_member(set: &StatefulSet, pod: &impl Kind) -> bool {
 
 /// The first ordinal, and the one after the last.
 pub(super) fn range(set: &StatefulSet) -> std::ops::Range<i32> {
-    let spec = set.spec.as_ref();
-    let start = spec.and_then(|spec| spec.ordinals.as_ref()?.start).unwrap_or_default();
+    let start = set.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or_default();
     start..start.saturating_add(replicas(set))
 }
 
 /// `spec.replicas`.
 pub(super) fn replicas(set: &StatefulSet) -> i32 {
-    set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+    set.spec.replicas.unwrap_or(1)
 }
 
 /// The pod's revision label.
@@ -56,7 +55,7 @@ pub(super) fn claim_name(set: &StatefulSet, template: &str, ordinal: i32) -> Str
 
 /// Builds a pod. `set` must be the StatefulSet at the pod's revision.
 pub(super) fn pod(set: &StatefulSet, revision: &str, ordinal: i32) -> v1::Pod {
-    let spec = set.spec.clone().unwrap_or_default();
+    let spec = set.spec.clone();
     let mut pod = pods::from_template(&set.metadata, spec.template, owners::controller_ref(set));
     pod.metadata.name = Some(format!("{}-{ordinal}", name(set)));
     label(&mut pod, ordinal);
@@ -77,7 +76,7 @@ fn label(pod: &mut v1::Pod, ordinal: i32) {
 
 /// Adds the set's claims as volumes of the pod, replacing template volumes with the same name.
 fn mount(set: &StatefulSet, pod: &mut v1::Pod, ordinal: i32) {
-    let templates = || set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
+    let templates = || set.spec.volume_claim_templates.iter().flatten();
     let volume = |template: &str| Volume {
         name: template.into(),
         persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
@@ -128,7 +127,7 @@ pub(super) fn has_storage<'a>(
     ordinal: i32,
 ) -> bool {
     let volumes: BTreeMap<_, _> = volumes.collect();
-    let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
+    let mut templates = set.spec.volume_claim_templates.iter().flatten();
     templates.all(|template| {
         let claim = volumes.get(name(template)).copied().flatten();
         claim.is_some_and(|claim| claim.claim_name == claim_name(set, name(template), ordinal))
@@ -181,7 +180,7 @@ mod tests {
         };
         let volume = |at: usize| Volume { name: format!("v{at}"), ..Volume::default() };
         let mut set = StatefulSet::default();
-        set.spec.get_or_insert_default().volume_claim_templates = Some((0..MANY).map(claim).collect());
+        set.spec.volume_claim_templates = Some((0..MANY).map(claim).collect());
         let mut pod = v1::Pod::default();
         pod.spec.get_or_insert_default().volumes = Some((0..MANY).map(volume).collect());
         mount(&set, &mut pod, 0);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::apps::v1::{StatefulSet, StatefulSetStatus};
-use api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
+use api::core::v1::PersistentVolumeClaim;
 use client::{Client, Event, Key, Recorder, Store, WorkQueue, key_of};
 
 use crate::cached_pod::Pod;
@@ -156,7 +156,7 @@ impl Controller {
     async fn sync(&self, key: Key) -> Result<()> {
         let Some(set) = self.sets_written.current(&self.sets, &key)? else { return Ok(()) };
         let named = |prefix: &str| Key::new(&key.namespace, &format!("{prefix}-"));
-        let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
+        let mut templates = set.spec.volume_claim_templates.iter().flatten();
         let is_behind_claims = templates.any(|template| {
             let prefix = named(&format!("{}-{}", name(template), key.name));
             self.claims_written.behind_any(&self.claims, &prefix, |claim| identity::names_claim(&set, claim))
@@ -198,7 +198,7 @@ impl Controller {
                 || pods.iter().any(|pod| identity::revision(pod) == name(revision))
         };
         let past: Vec<_> = revisions.iter().filter(|revision| !in_use(revision)).collect();
-        let limit = set.spec.as_ref().and_then(|spec| spec.revision_history_limit);
+        let limit = set.spec.revision_history_limit;
         let cleaned = history::delete(&self.client, history::superfluous(&past, limit, |_| false)).await;
         let status = done?;
         cleaned?;
@@ -214,9 +214,7 @@ impl Controller {
         revisions: &[Arc<ControllerRevision>],
         collisions: &mut i32,
     ) -> Result<Arc<ControllerRevision>> {
-        let none = PodTemplateSpec::default();
-        let template = set.spec.as_ref().map_or(&none, |spec| &spec.template);
-        let data = history::data(template);
+        let data = history::data(&set.spec.template);
         let number = history::next_number(revisions);
         let same = |revision: &ControllerRevision| history::held(revision).as_ref() == Some(&data);
         match (revisions.last(), revisions.iter().rfind(|revision| same(revision))) {
@@ -225,7 +223,7 @@ impl Controller {
             (Some(last), None) if history::holds(last, &data) => return Ok(last.clone()),
             _ => {}
         }
-        let mut revision = history::of(set, template, data.clone(), number);
+        let mut revision = history::of(set, &set.spec.template, data.clone(), number);
         let label = history::hash(&data, *collisions);
         revision.metadata.labels.get_or_insert_default().insert(history::DATA_HASH.into(), label);
         loop {
@@ -282,7 +280,7 @@ impl Controller {
             }
         }
         if plan::is_changed(set, &status) {
-            match write_status(&self.client, set, set.spec.as_ref(), &status).await {
+            match write_status(&self.client, set, Some(&set.spec), &status).await {
                 Ok(Some(written)) => self.sets_written.note(&written),
                 Ok(None) => {}
                 Err(error) => done = done.and(Err(error)),

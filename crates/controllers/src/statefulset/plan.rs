@@ -68,12 +68,12 @@ pub(super) struct Plan {
 
 /// Whether a set's pods do not wait for each other.
 pub(super) fn is_parallel(set: &StatefulSet) -> bool {
-    set.spec.as_ref().and_then(|spec| spec.pod_management_policy.as_deref()) == Some("Parallel")
+    set.spec.pod_management_policy.as_deref() == Some("Parallel")
 }
 
 /// `spec.minReadySeconds`.
 pub(super) fn min_ready(set: &StatefulSet) -> i32 {
-    set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or_default()
+    set.spec.min_ready_seconds.unwrap_or_default()
 }
 
 /// Plans one sync. `find` looks up a claim in the set's namespace.
@@ -124,7 +124,7 @@ fn most_at_once(set: &StatefulSet) -> usize {
     const BYTES: usize = 4 << 20;
     let length = serde_json::to_vec(&set.spec).map_or(BYTES, |json| json.len());
     // These structs take far more memory than their JSON.
-    let pod = set.spec.iter().flat_map(|spec| &spec.template.spec);
+    let pod = set.spec.template.spec.iter();
     let structs = pod.map(|pod| {
         size_of_val(pod.volumes.as_deref().unwrap_or_default())
             + size_of_val(pod.init_containers.as_deref().unwrap_or_default())
@@ -177,7 +177,7 @@ fn replica(
 
 /// Builds a desired pod. Below the partition, it uses the current revision.
 fn new(seen: &SyncInput, ordinal: i32) -> v1::Pod {
-    let strategy = seen.set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
+    let strategy = seen.set.spec.update_strategy.as_ref();
     let keeps = match strategy.and_then(|strategy| strategy.rolling_update.as_ref()) {
         Some(rolling) => rolling.partition.unwrap_or_default(),
         None if is_rolling(seen.set) => {
@@ -191,7 +191,7 @@ fn new(seen: &SyncInput, ordinal: i32) -> v1::Pod {
 }
 
 fn is_rolling(set: &StatefulSet) -> bool {
-    let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
+    let strategy = set.spec.update_strategy.as_ref();
     strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("RollingUpdate")
 }
 
@@ -221,7 +221,7 @@ fn leaves(pod: &Pod) -> bool {
 
 /// The pods to delete so that they are recreated at the update revision.
 fn outdated(seen: &SyncInput, desired: &BTreeMap<i32, &Arc<Pod>>) -> Vec<Arc<Pod>> {
-    let strategy = seen.set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
+    let strategy = seen.set.spec.update_strategy.as_ref();
     if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
         return Vec::new();
     }
@@ -240,7 +240,7 @@ fn outdated(seen: &SyncInput, desired: &BTreeMap<i32, &Arc<Pod>>) -> Vec<Arc<Pod
 
 /// How many of a set's pods may be unavailable during an update.
 pub(super) fn max_unavailable(set: &StatefulSet) -> usize {
-    let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref());
+    let strategy = set.spec.update_strategy.as_ref();
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
     let number = match rolling.and_then(|rolling| rolling.max_unavailable.as_ref()) {
         None => 1,

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use apiserver::feature_gates::Gates;
+use api::feature_gates::Gates;
 use components::component_args::{Preset, split};
 use components::{apiserver as api_server, controller_manager, kubelet, proxy, scheduler};
 use serde_json::json;

@@ -90,7 +90,11 @@ pub fn device_usage(claim: &ResourceClaim) -> Amounts {
     let named = |class: &str, count: i64| {
         (format!("{class}{DEVICE_CLASS}"), whole(usize::try_from(count).unwrap_or(0)))
     };
-    let requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
+    let requests = claim
+        .spec
+        .iter()
+        .flat_map(|spec| &spec.devices)
+        .flat_map(|devices| devices.requests.iter().flatten());
     for request in requests {
         // Only one alternative is allocated, so the largest count per class is charged.
         let mut most = Amounts::new();

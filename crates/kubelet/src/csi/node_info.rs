@@ -169,7 +169,7 @@ async fn get_or_create(client: &Client, node: Node) -> Result<CSINode, client::E
     let (api_version, kind) = ("v1".into(), "Node".into());
     let owner = OwnerReference { api_version, kind, name: name.clone(), uid, ..Default::default() };
     let metadata = ObjectMeta { name: Some(name), owner_references: Some(vec![owner]), ..Default::default() };
-    client.create(&CSINode { metadata, spec: CSINodeSpec::default() }).await
+    client.create(&CSINode { status: None, metadata, spec: CSINodeSpec::default() }).await
 }
 
 #[cfg(test)]

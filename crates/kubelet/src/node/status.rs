@@ -44,6 +44,7 @@ impl Identity {
         let system = linux::sysinfo::system().ok();
         let swap = linux::sysinfo::memory().ok().map(|memory| memory.swap_total).filter(|bytes| *bytes > 0);
         let info = NodeSystemInfo {
+            running_in_user_namespace: None,
             architecture: architecture().into(),
             operating_system: "linux".into(),
             boot_id: linux::sysinfo::boot_id().unwrap_or_default(),

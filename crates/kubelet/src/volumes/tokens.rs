@@ -136,6 +136,7 @@ impl Tokens {
         let account = account.unwrap_or_else(|| "default".into());
         let request = TokenRequest {
             spec: Some(TokenRequestSpec {
+                attestations: None,
                 audiences: (!key.audience.is_empty()).then(|| vec![key.audience.clone()]),
                 expiration_seconds: Some(key.seconds),
                 bound_object_ref: Some(BoundObjectReference {

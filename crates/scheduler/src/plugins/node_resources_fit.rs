@@ -229,7 +229,9 @@ impl Plugin for NodeResourcesFit {
             _ => {}
         }
         if let Some(class) = change.after::<DeviceClass>() {
-            let resource = |class: &DeviceClass| class.spec.extended_resource_name.clone();
+            let resource = |class: &DeviceClass| {
+                class.spec.as_ref().and_then(|spec| spec.extended_resource_name.clone())
+            };
             let is_old = change.before::<DeviceClass>().is_some_and(|old| resource(old) == resource(class));
             return !is_old
                 && pod.requests().scalar.iter().any(|(name, _)| DeviceClasses::gives(class, name));

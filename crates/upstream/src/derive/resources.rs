@@ -1,7 +1,6 @@
 //! The resources, from upstream's discovery documents.
 //!
-//! The lines are those of `crates/api/src/tables/resources.rs`. A resource can also have the versions in which its
-//! kind is `introduced=`, `deprecated=` and `removed=`, and a `successor=<group>/<version>/<Kind>`.
+//! The lines are those of `crates/api/src/tables/resources.rs`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -32,7 +32,7 @@ async fn status_and_scale() {
     let both =
         Patch::Merge(json!({"status": {"replicas": 1, "observedGeneration": 1}, "spec": {"replicas": 9}}));
     let patched = deployments.patch_status("web", &params, &both).await.unwrap();
-    assert_eq!((patched.status.unwrap().replicas, patched.spec.unwrap().replicas), (Some(1), Some(2)));
+    assert_eq!((patched.status.unwrap().replicas, patched.spec.replicas), (Some(1), Some(2)));
     let mut read = deployments.get_status("web").await.unwrap();
     read.status.as_mut().unwrap().ready_replicas = Some(1);
     let written = deployments.replace_status("web", &PostParams::default(), &read).await.unwrap();
@@ -47,7 +47,7 @@ async fn status_and_scale() {
     let scaled = deployments.patch_scale("web", &params, &up).await.unwrap();
     assert_eq!(scaled.spec.unwrap().replicas, Some(6));
     let restarted = deployments.restart("web").await.unwrap();
-    let template = restarted.spec.unwrap().template.metadata.unwrap();
+    let template = restarted.spec.template.metadata.unwrap();
     assert!(template.annotations.unwrap().contains_key("kube.kubernetes.io/restartedAt"));
     assert_eq!(restarted.metadata.generation, Some(4));
 }
@@ -148,5 +148,5 @@ async fn approval_and_raw_requests() {
     let ready = http::Request::get("/readyz").body(Vec::new()).unwrap();
     assert_eq!(client.request_text(ready).await.unwrap(), "ok");
     let version = client.apiserver_version().await.unwrap();
-    assert_eq!((version.major.as_str(), version.minor.as_str()), ("1", "36"));
+    assert_eq!((version.major.as_str(), version.minor.as_str()), ("1", "37"));
 }

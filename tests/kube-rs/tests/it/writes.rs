@@ -93,7 +93,7 @@ async fn server_side_apply() {
     less["metadata"] = json!({"name": "web"});
     let without = deployments.patch("web", &theirs, &Patch::Apply(&less)).await.unwrap();
     assert_eq!(without.metadata.labels, None);
-    assert_eq!(without.spec.unwrap().replicas, Some(2));
+    assert_eq!(without.spec.replicas, Some(2));
 
     // Typed objects are applied in the same way, and a dry run stores nothing.
     let dry = theirs.clone().dry_run();
@@ -114,7 +114,7 @@ async fn patches() {
     deployments.create(&PostParams::default(), &made).await.unwrap();
     let params = PatchParams::default();
     let containers = |of: &Deployment| -> Vec<String> {
-        let pod = of.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()).unwrap();
+        let pod = of.spec.template.spec.as_ref().unwrap();
         pod.containers.iter().map(|c| format!("{}={}", c.name, c.image.as_deref().unwrap_or(""))).collect()
     };
     let add = json!({"spec": {"template": {"spec": {"containers": [{"name": "side", "image": "b:1"}]}}}});

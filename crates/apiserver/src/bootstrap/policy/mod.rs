@@ -17,7 +17,7 @@
 use tree::{Map, Value, json};
 
 use crate::authorization::rbac::Rule;
-use crate::feature_gates::Gates;
+use api::feature_gates::Gates;
 
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
 pub const GROUP: &str = "rbac.authorization.k8s.io";

@@ -68,6 +68,7 @@ impl Account {
         audience: &str,
     ) -> Result<(String, Duration), String> {
         let spec = TokenRequestSpec {
+            attestations: None,
             audiences: Some(vec![audience.to_owned()]),
             expiration_seconds: Some(TOKEN_SECONDS),
             bound_object_ref: Some(BoundObjectReference {

@@ -43,9 +43,9 @@ pub(super) fn claim(pod: &PodInfo, requests: Vec<DeviceRequest>) -> ResourceClai
             annotations: Some(BTreeMap::from([(ANNOTATION.to_owned(), "true".to_owned())])),
             ..ObjectMeta::default()
         },
-        spec: ResourceClaimSpec {
+        spec: Some(ResourceClaimSpec {
             devices: Some(DeviceClaim { requests: Some(requests), ..DeviceClaim::default() }),
-        },
+        }),
         status: None,
     }
 }

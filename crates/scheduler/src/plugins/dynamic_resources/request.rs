@@ -109,7 +109,8 @@ impl Request {
             Some("All") => Count::All,
             Some(other) => return Err(format!("{}: unsupported count mode {other}", whose())),
         };
-        let of_class = class.spec.selectors.iter().flatten().enumerate().map(|it| (true, it));
+        let of_class =
+            class.spec.iter().flat_map(|spec| &spec.selectors).flatten().enumerate().map(|it| (true, it));
         let own = parts.selectors.iter().flatten().enumerate().map(|it| (false, it));
         let selecting = |(of_class, (index, selector)): (bool, (usize, &DeviceSelector))| {
             let cel = selector.cel.as_ref().ok_or_else(|| {
@@ -166,7 +167,12 @@ impl ClaimToAllocate {
     /// When a class does not exist, or a request is of an unknown kind.
     pub fn new(claim: Arc<ResourceClaim>, sources: &Sources<'_>) -> Result<ClaimToAllocate, String> {
         let mut requests = Vec::new();
-        for request in claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten()) {
+        for request in claim
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.devices)
+            .flat_map(|devices| devices.requests.iter().flatten())
+        {
             let name = &request.name;
             let mut all = Vec::new();
             if let Some(exact) = &request.exactly {
@@ -203,7 +209,7 @@ impl ClaimToAllocate {
     }
 
     pub fn constraints(&self) -> &[DeviceConstraint] {
-        let devices = self.claim.spec.devices.as_ref();
+        let devices = self.claim.spec.as_ref().and_then(|spec| spec.devices.as_ref());
         devices.and_then(|devices| devices.constraints.as_deref()).unwrap_or_default()
     }
 }
@@ -211,7 +217,11 @@ impl ClaimToAllocate {
 /// Scores an allocation, preferring earlier alternatives (upstream's `computeScore`).
 pub(super) fn preference_score(claim: &ResourceClaim, allocation: &AllocationResult) -> i64 {
     let results = || allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
-    let requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
+    let requests = claim
+        .spec
+        .iter()
+        .flat_map(|spec| &spec.devices)
+        .flat_map(|devices| devices.requests.iter().flatten());
     let chosen = requests.filter(|request| request.exactly.is_none()).flat_map(|request| {
         let alternatives = request.first_available.iter().flatten().enumerate();
         alternatives.filter(|(_, other)| {
@@ -224,6 +234,10 @@ pub(super) fn preference_score(claim: &ResourceClaim, allocation: &AllocationRes
 
 /// Whether different allocations of the claim can have different scores.
 pub(super) fn has_choice(claim: &ResourceClaim) -> bool {
-    let mut requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
+    let mut requests = claim
+        .spec
+        .iter()
+        .flat_map(|spec| &spec.devices)
+        .flat_map(|devices| devices.requests.iter().flatten());
     requests.any(|request| request.first_available.as_ref().is_some_and(|all| all.len() > 1))
 }

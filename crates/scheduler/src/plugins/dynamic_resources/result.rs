@@ -54,6 +54,7 @@ fn device(
     let (spec, device) = (&offer.slice.spec, offer.device());
     let consumed = share.iter().flatten().map(|(name, amount)| (name.clone(), Text(amount.canonical())));
     DeviceRequestAllocationResult {
+        skip_node_operations: None,
         request: request.name.clone(),
         driver: spec.driver.clone(),
         pool: spec.pool.name.clone(),
@@ -83,13 +84,22 @@ fn config(
         }
         let same = used.iter().filter(|other| other.class.metadata.name == class.metadata.name);
         let requests: Vec<String> = same.map(|request| request.name.clone()).collect();
-        all.extend(class.spec.config.iter().flatten().map(|config| DeviceAllocationConfiguration {
-            source: "FromClass".to_owned(),
-            requests: Some(requests.clone()),
-            opaque: config.opaque.clone(),
+        all.extend(class.spec.iter().flat_map(|spec| &spec.config).flatten().map(|config| {
+            DeviceAllocationConfiguration {
+                source: "FromClass".to_owned(),
+                requests: Some(requests.clone()),
+                opaque: config.opaque.clone(),
+            }
         }));
     }
-    let own = || claim.claim.spec.devices.iter().flat_map(|devices| devices.config.iter().flatten());
+    let own = || {
+        claim
+            .claim
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.devices)
+            .flat_map(|devices| devices.config.iter().flatten())
+    };
     let users = |config: &DeviceClaimConfiguration| match config.requests.as_ref().is_none_or(Vec::is_empty) {
         true => 1,
         false => used.iter().filter(|request| request.is_in(config.requests.as_ref())).count(),

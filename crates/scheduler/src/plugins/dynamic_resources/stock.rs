@@ -84,7 +84,12 @@ impl Stock {
     /// if it reaches none, or a selector fails.
     pub(crate) fn on(&self, resource: &str, node: &Arc<Node>) -> Option<(i64, i64)> {
         let class = self.classes.store().get("", &self.given.of(resource)?)?;
-        let selectors = class.spec.selectors.iter().flatten().filter_map(|selector| selector.cel.as_ref());
+        let selectors = class
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.selectors)
+            .flatten()
+            .filter_map(|selector| selector.cel.as_ref());
         let expressions: Vec<_> = selectors.map(|cel| self.expressions.get(&cel.expression)).collect();
         let inventory = self.offered.now();
         let (pools, known) = (inventory.on(node), self.claims.known());

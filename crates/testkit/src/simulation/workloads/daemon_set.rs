@@ -86,7 +86,7 @@ impl Workload for DaemonSets {
             state.all::<Node>().filter_map(|node| node.metadata.name.as_deref()).collect();
         nodes.sort_unstable();
         state.all::<DaemonSet>().find_map(|set| {
-            let template = set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
+            let template = set.spec.template.metadata.as_ref();
             let newest = template.and_then(|meta| meta.annotations.as_ref()?.get("version"));
             // Pods left by an earlier DaemonSet of this name count as current if they have the same template
             // generation.

@@ -36,11 +36,11 @@ fn number(value: Option<&IntOrString>) -> i32 {
 }
 
 fn desired_replicas(d: &Deployment) -> i32 {
-    d.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+    d.spec.replicas.unwrap_or(1)
 }
 
 fn bounds(d: &Deployment) -> Bounds {
-    let strategy = d.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
+    let strategy = d.spec.strategy.as_ref();
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
     let (surge, unavailable) = match rolling {
         Some(rolling) => (number(rolling.max_surge.as_ref()), number(rolling.max_unavailable.as_ref())),
@@ -66,7 +66,7 @@ fn sets<'a>(state: &'a State, owner: &'a str) -> impl Iterator<Item = &'a Replic
 }
 
 fn size(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+    set.spec.replicas.unwrap_or(1)
 }
 
 impl Workload for Deployments {
@@ -167,7 +167,7 @@ impl Workload for Deployments {
             if status.observed_generation != d.metadata.generation || reported != [want; 4] {
                 return Some(format!("Deployment {name} wants {want} and reports {reported:?}"));
             }
-            let template = d.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
+            let template = d.spec.template.metadata.as_ref();
             let newest =
                 template.and_then(|meta| meta.annotations.as_ref()?.get("version")).map(String::as_str);
             let pods = sets(state, uid(&d.metadata)).flat_map(|set| state.pods_of(uid(&set.metadata)));

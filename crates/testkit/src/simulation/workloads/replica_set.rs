@@ -18,7 +18,7 @@ use crate::simulation::state::{Change, State, controller, is_active, uid};
 pub struct ReplicaSets(BTreeMap<String, usize>);
 
 fn desired_replicas(set: &ReplicaSet) -> usize {
-    let replicas = set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
+    let replicas = set.spec.replicas.unwrap_or(1);
     usize::try_from(replicas).unwrap_or_default()
 }
 

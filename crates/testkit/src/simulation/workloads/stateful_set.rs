@@ -25,7 +25,7 @@ pub struct StatefulSets {
 }
 
 fn desired_replicas(set: &StatefulSet) -> i32 {
-    set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+    set.spec.replicas.unwrap_or(1)
 }
 
 fn ordinal(pod: &Pod) -> i32 {
@@ -72,7 +72,7 @@ impl Workload for StatefulSets {
         if let Some((_, Some(set))) = change.of::<StatefulSet>() {
             let most = self.max_replicas.entry(uid(&set.metadata).to_owned()).or_default();
             *most = desired_replicas(set).max(*most);
-            if set.spec.as_ref().and_then(|spec| spec.pod_management_policy.as_deref()) == Some("Parallel") {
+            if set.spec.pod_management_policy.as_deref() == Some("Parallel") {
                 self.parallel.insert(uid(&set.metadata).to_owned());
             }
         }
@@ -106,7 +106,7 @@ impl Workload for StatefulSets {
             let status = set.status.clone().unwrap_or_default();
             let reported = [Some(status.replicas), status.ready_replicas, status.updated_replicas];
             let reported = reported.map(Option::unwrap_or_default);
-            let template = set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
+            let template = set.spec.template.metadata.as_ref();
             let newest = template.and_then(|meta| meta.annotations.as_ref()?.get("version"));
             let pods = state.pods_of(uid(&set.metadata)).filter(|pod| is_active(pod));
             let mut have: Vec<i32> =
