@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::feature_gates::Gates;
 use futures::future::BoxFuture;
 use jiff::tz::TimeZone;
 use kinds::jwt::SigningKey;
@@ -121,10 +122,8 @@ pub struct Config {
     pub resource_quota_sync_period: Duration,
     /// The number of concurrent syncs per controller.
     pub concurrency: Concurrency,
-    /// The feature gate MaxUnavailableStatefulSet.
-    pub max_unavailable_stateful_set: bool,
-    /// The feature gate StorageVersionAPI: API servers publish their storage versions.
-    pub storage_version_api: bool,
+    /// The feature gates.
+    pub gates: Gates,
     /// The time zone of CronJobs that specify none.
     pub time_zone: TimeZone,
     /// Settings of the horizontal pod autoscaler.
@@ -163,8 +162,7 @@ impl Default for Config {
             namespace_sync_period: Duration::from_secs(300),
             resource_quota_sync_period: Duration::from_secs(300),
             concurrency: Concurrency::default(),
-            max_unavailable_stateful_set: false,
-            storage_version_api: false,
+            gates: Gates::default(),
             time_zone: TimeZone::UTC,
             autoscaler: AutoscalerConfig::default(),
             endpoints: EndpointsConfig::default(),

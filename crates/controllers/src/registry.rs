@@ -353,7 +353,7 @@ impl Entry {
     pub(crate) fn is_enabled(&self, config: &Config) -> bool {
         match self.name {
             "garbage-collector-controller" => config.enable_garbage_collector,
-            "storageversion-garbage-collector-controller" => config.storage_version_api,
+            "storageversion-garbage-collector-controller" => config.gates.enabled("StorageVersionAPI"),
             _ => true,
         }
     }

@@ -99,7 +99,6 @@ impl Controllers {
     /// Returns `config` with these flags applied.
     pub fn apply(&self, config: Config) -> Result<Config> {
         let Controllers { features, autoscaler, endpoints, nodes } = self;
-        let gates = features.gates()?;
         Ok(Config {
             autoscaler: AutoscalerConfig {
                 sync_period: autoscaler.horizontal_pod_autoscaler_sync_period,
@@ -108,8 +107,6 @@ impl Controllers {
                 cpu_initialization_period: autoscaler.horizontal_pod_autoscaler_cpu_initialization_period,
                 initial_readiness_delay: autoscaler.horizontal_pod_autoscaler_initial_readiness_delay,
                 concurrent_syncs: autoscaler.concurrent_horizontal_pod_autoscaler_syncs,
-                scale_to_zero: gates.enabled("HPAScaleToZero"),
-                configurable_tolerance: gates.enabled("HPAConfigurableTolerance"),
             },
             endpoints: EndpointsConfig {
                 concurrent_endpoint_syncs: endpoints.concurrent_endpoint_syncs,
@@ -123,8 +120,7 @@ impl Controllers {
                     .mirroring_endpointslice_updates_batch_period,
                 mirroring_max_endpoints_per_subset: endpoints.mirroring_max_endpoints_per_subset,
             },
-            max_unavailable_stateful_set: gates.enabled("MaxUnavailableStatefulSet"),
-            storage_version_api: gates.enabled("StorageVersionAPI"),
+            gates: features.gates()?,
             node_startup_grace_period: nodes.node_startup_grace_period,
             secondary_node_eviction_rate: nodes.secondary_node_eviction_rate,
             large_cluster_size_threshold: nodes.large_cluster_size_threshold,
@@ -158,14 +154,12 @@ mod tests {
 
     #[test]
     fn features() {
-        let zero =
-            |text: &str| config(&["--feature-gates", text]).map(|config| config.autoscaler.scale_to_zero);
-        assert!(zero("HPAScaleToZero=true").unwrap());
-        assert!(!zero("HPAConfigurableTolerance=false,NodeSwap=true").unwrap());
+        let zero = |text: &str| {
+            config(&["--feature-gates", text]).map(|config| config.gates.enabled("HPAScaleToZero"))
+        };
+        assert!(!zero("HPAScaleToZero=false").unwrap());
+        assert!(zero("StorageVersionAPI=true,NodeSwap=true").unwrap());
         assert!(zero("Nonsense=true").is_err());
-        let several = config(&["--feature-gates", "MaxUnavailableStatefulSet=true"]).unwrap();
-        assert!(several.max_unavailable_stateful_set);
-        assert!(config(&["--feature-gates", "StorageVersionAPI=true"]).unwrap().storage_version_api);
         assert!(config(&["--concurrent-endpoint-syncs=0"]).is_err());
         assert!(config(&["--max-endpoints-per-slice=0"]).is_err());
         assert!(config(&["--max-endpoints-per-slice=1001"]).is_err());

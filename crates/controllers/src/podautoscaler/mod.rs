@@ -51,10 +51,6 @@ pub struct AutoscalerConfig {
     pub initial_readiness_delay: Duration,
     /// The number of autoscalers that are synced concurrently.
     pub concurrent_syncs: usize,
-    /// The feature gate HPAScaleToZero.
-    pub scale_to_zero: bool,
-    /// The feature gate HPAConfigurableTolerance.
-    pub configurable_tolerance: bool,
 }
 
 impl Default for AutoscalerConfig {
@@ -66,8 +62,6 @@ impl Default for AutoscalerConfig {
             cpu_initialization_period: Duration::from_secs(300),
             initial_readiness_delay: Duration::from_secs(30),
             concurrent_syncs: 5,
-            scale_to_zero: false,
-            configurable_tolerance: true,
         }
     }
 }
@@ -204,7 +198,7 @@ impl Controller {
         let current = scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or_default();
         let now = self.context.clock.now();
         self.known().entry(key.clone()).or_default().history.begin(current, now);
-        let goal = Goal::new(spec, &status.status, config.scale_to_zero);
+        let goal = Goal::new(spec, &status.status, self.context.config.gates.enabled("HPAScaleToZero"));
         let (mut metrics, mut warning) = (Vec::new(), Ok(()));
         let (replicas, reason) = match goal.sizing_mode(current) {
             SizingMode::Off => {
@@ -359,8 +353,7 @@ impl Controller {
         let config = &self.context.config.autoscaler;
         let behavior = hpa.spec.behavior.as_ref();
         let own = |rules: Option<&HPAScalingRules>| {
-            let own =
-                rules.and_then(|rules| rules.tolerance.as_ref()).filter(|_| config.configurable_tolerance);
+            let own = rules.and_then(|rules| rules.tolerance.as_ref());
             let own = own.and_then(|text| Quantity::parse(&text.0).ok()).map(|amount| amount.as_f64());
             own.unwrap_or(config.tolerance)
         };

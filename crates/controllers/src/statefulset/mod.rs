@@ -28,6 +28,8 @@ use crate::write_tracker::WriteTracker;
 use crate::{Error, Result, history, owners, pods};
 use plan::{Plan, SyncInput};
 
+const MAX_UNAVAILABLE_GATE: &str = "MaxUnavailableStatefulSet";
+
 const MAX_UNAVAILABLE: Metric = Metric::gauge(
     "statefulset_controller_statefulset_max_unavailable",
     "Maximum number of unavailable pods allowed during a StatefulSet update.",
@@ -60,7 +62,7 @@ pub(crate) fn start(context: &Context) {
         pods_written: WriteTracker::default(),
         claims_written: WriteTracker::default(),
     });
-    if context.config.max_unavailable_stateful_set {
+    if context.config.gates.enabled(MAX_UNAVAILABLE_GATE) {
         let this = controller.clone();
         context.metrics.read(&MAX_UNAVAILABLE, move || this.figures(|set, _| plan::max_unavailable(set)));
         let (this, clock) = (controller.clone(), context.clock.clone());
@@ -258,7 +260,7 @@ impl Controller {
         let old = if name(current) == name(update) { None } else { Some(history::restored(set, current)?) };
         let old = old.as_ref().unwrap_or(set);
         let now = self.context.clock.now();
-        let several = self.context.config.max_unavailable_stateful_set;
+        let several = self.context.config.gates.enabled(MAX_UNAVAILABLE_GATE);
         let seen =
             SyncInput { set, current: (old, name(current)), update: (set, name(update)), pods, now, several };
         let Plan { stages, outdated, mut status } =

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use api::feature_gates::Gates;
 use apimachinery::clock::{Clock, Entropy};
 use controllers::{Config, Controllers, RootCa};
 use fake::FakeServer;
@@ -147,6 +148,10 @@ impl World {
         let found = conditions.iter().find(|condition| condition["type"] == kind).unwrap();
         format!("{} {}", found["status"].as_str().unwrap(), found["reason"].as_str().unwrap())
     }
+}
+
+fn gate(name: &str, is_on: bool) -> Gates {
+    Gates::parse(&format!("{name}={is_on}")).unwrap()
 }
 
 fn deployment(replicas: i32, image: &str) -> Value {
@@ -412,7 +417,7 @@ async fn a_controller_that_is_switched_off_asks_for_no_account() {
         let config = Config {
             controllers: vec!["garbagecollector".into(), "storage-version-gc".into()],
             enable_garbage_collector: is_on,
-            storage_version_api: is_on,
+            gates: gate("StorageVersionAPI", is_on),
             ..Config::default()
         };
         let (client, (asks, receiver)) = (World::cluster().client(), std::sync::mpsc::channel());

@@ -17,7 +17,7 @@ async fn world(feature: bool) -> World {
         .map(|id| json!({"apiServerID": id, "encodingVersion": "apps/v1", "decodableVersions": ["apps/v1"]}));
     fake.put("storageversions", json!({"metadata": {"name": NAME}}));
     fake.edit("storageversions", "", NAME, |it| it["status"] = json!({"storageVersions": servers}));
-    World::of(fake, |config| config.storage_version_api = feature).await
+    World::of(fake, |config| config.gates = crate::gate("StorageVersionAPI", feature)).await
 }
 
 fn servers(world: &World) -> List {
