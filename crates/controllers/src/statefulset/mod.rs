@@ -157,6 +157,13 @@ impl Controller {
 
     async fn sync(&self, key: Key) -> Result<()> {
         let Some(set) = self.sets_written.current(&self.sets, &key)? else { return Ok(()) };
+        // Only an API server with the alpha gate on stores this. Any other kind of update would be wrong.
+        if plan::strategy_type(&set) == "Recreate" {
+            let why = "uses Recreate strategy but feature gate StatefulSetRecreateStrategy is disabled";
+            let message = format!("statefulset {key} {why}");
+            self.recorder.event(&*set, client::EventType::Warning, "UnknownStrategy", message);
+            return Ok(());
+        }
         let named = |prefix: &str| Key::new(&key.namespace, &format!("{prefix}-"));
         let mut templates = set.spec.volume_claim_templates.iter().flatten();
         let is_behind_claims = templates.any(|template| {

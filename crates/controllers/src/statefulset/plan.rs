@@ -1,8 +1,8 @@
 //! Pure planning for a StatefulSet: the next actions on its pods, and its status.
 //!
 //! By default, pods are handled in order, and each must be available before the next is created or deleted.
-//! With `podManagementPolicy: Parallel`, pods do not wait for each other. An update still goes pod by pod,
-//! unless the feature gate MaxUnavailableStatefulSet is on.
+//! With `podManagementPolicy: Parallel`, pods do not wait for each other. An update replaces up to
+//! `maxUnavailable` pods at a time, or one if the feature gate MaxUnavailableStatefulSet is off.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -191,8 +191,12 @@ fn new(seen: &SyncInput, ordinal: i32) -> v1::Pod {
 }
 
 fn is_rolling(set: &StatefulSet) -> bool {
+    strategy_type(set) == "RollingUpdate"
+}
+
+pub(super) fn strategy_type(set: &StatefulSet) -> &str {
     let strategy = set.spec.update_strategy.as_ref();
-    strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("RollingUpdate")
+    strategy.and_then(|strategy| strategy.type_.as_deref()).unwrap_or_default()
 }
 
 fn is_available(set: &StatefulSet, pod: &Pod, now: Timestamp) -> bool {
@@ -221,10 +225,10 @@ fn leaves(pod: &Pod) -> bool {
 
 /// The pods to delete so that they are recreated at the update revision.
 fn outdated(seen: &SyncInput, desired: &BTreeMap<i32, &Arc<Pod>>) -> Vec<Arc<Pod>> {
-    let strategy = seen.set.spec.update_strategy.as_ref();
-    if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
+    if strategy_type(seen.set) == "OnDelete" {
         return Vec::new();
     }
+    let strategy = seen.set.spec.update_strategy.as_ref();
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
     let partition = rolling.and_then(|rolling| rolling.partition).unwrap_or_default();
     if !seen.several {
@@ -235,7 +239,14 @@ fn outdated(seen: &SyncInput, desired: &BTreeMap<i32, &Arc<Pod>>) -> Vec<Arc<Pod
     let pods = (range.start.saturating_add(partition)..range.end).rev();
     let pods = pods.filter_map(|ordinal| desired.get(&ordinal).copied());
     let old = pods.filter(|pod| revision(*pod) != seen.update.1 && !leaves(pod));
-    old.take(left).cloned().collect()
+    if !is_parallel(seen.set) {
+        return old.take(left).cloned().collect();
+    }
+    // Replacing an unavailable pod costs no availability, and may be what repairs it. An earlier stage has
+    // deleted the terminal ones.
+    let (available, broken): (Vec<_>, Vec<_>) =
+        old.filter(|pod| !pods::is_terminal(pod)).partition(|pod| seen.is_available(pod));
+    broken.into_iter().chain(available.into_iter().take(left)).cloned().collect()
 }
 
 /// How many of a set's pods may be unavailable during an update.
@@ -285,7 +296,7 @@ fn status(seen: &SyncInput) -> StatefulSetStatus {
     let (all, updated) = (count(&|_| true), of(seen.update.1));
     let mut current = (seen.current.1, of(seen.current.1));
     let size = replicas(seen.set);
-    if is_rolling(seen.set) && [updated, ready, all].iter().all(|count| *count == size) {
+    if [updated, ready, all].iter().all(|count| *count == size) {
         current = (seen.update.1, updated);
     }
     StatefulSetStatus {
@@ -298,7 +309,7 @@ fn status(seen: &SyncInput) -> StatefulSetStatus {
         current_revision: Some(current.0.into()),
         update_revision: Some(seen.update.1.into()),
         collision_count: None,
-        conditions: None,
+        conditions: seen.set.status.as_ref().and_then(|status| status.conditions.clone()),
     }
 }
 

@@ -216,9 +216,13 @@ fn statuses() {
     check(
         json!({"updateStrategy": {"type": "OnDelete"}}),
         &done,
-        json!({"replicas": 3, "readyReplicas": 3, "availableReplicas": 3, "updatedReplicas": 3,
-            "currentRevision": "old"}),
+        json!({"replicas": 3, "readyReplicas": 3, "availableReplicas": 3, "currentReplicas": 3,
+            "updatedReplicas": 3, "currentRevision": "new"}),
     );
+    let mut marked = set(json!({}));
+    marked.status =
+        tree::from_value(json!({"replicas": 0, "conditions": [{"type": "A", "status": "True"}]})).unwrap();
+    assert_eq!(planned(&marked, &done).status.conditions, marked.status.unwrap().conditions);
 }
 
 /// Upstream's `TestStatefulSetControlRollingUpdateWithMaxUnavailable` and
@@ -245,4 +249,10 @@ fn several_at_a_time() {
     // A missing or terminating pod is unavailable too.
     check(json!(2), 0, &["0 old ready", "1 old ready", "2 old ready", "3 old leaving"], &[]);
     check(json!(3), 0, &["0 old ready", "1 old ready", "2 old ready", "3 old leaving"], &["w-2"]);
+    // Broken pods of the old revision go first, and whatever the limit is.
+    let broken = ["0 old running", "1 old pending", "2 old ready", "3 old ready", "4 old ready"];
+    check(json!(1), 0, &broken, &["w-1", "w-0"]);
+    check(json!(3), 0, &broken, &["w-1", "w-0", "w-4"]);
+    check(json!(1), 1, &broken, &["w-1"]);
+    check(json!(1), 0, &["0 old failed", "1 old ready", "2 old ready", "3 old ready", "4 old ready"], &[]);
 }
