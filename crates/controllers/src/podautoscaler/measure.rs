@@ -118,7 +118,7 @@ pub(super) async fn measure(
         let of_metric = parse(object.metric.selector.as_ref())?;
         let value = of_object(client, scales, about, namespace, metric, of_metric).await;
         return value.map(Measurement::Value).map_err(|error| {
-            format!("unable to get metric {metric}: {error} on {} {namespace}/{}", about.kind, about.name)
+            format!("unable to get metric {metric} on {} {namespace}/{}: {error}", about.kind, about.name)
         });
     }
     let Some(external) = &spec.external else { return Err("no metric source is specified".into()) };
@@ -152,6 +152,7 @@ async fn of_resource(
     namespace: &str,
     selector: &Selector,
 ) -> Result<Measurement, String> {
+    // As upstream's autoscaler, although there is a `v1`: older metrics servers have only this version.
     let path = ["apis", "metrics.k8s.io", "v1beta1", "namespaces", namespace, "pods"];
     let result =
         client.get_under::<List<PodMetrics>>(&path, &[("labelSelector", &selector.to_string())]).await;

@@ -35,6 +35,10 @@ const DESIRED_REPLICAS: Metric = Metric::gauge(
     "horizontal_pod_autoscaler_controller_desired_replicas",
     "Desired replica count of an autoscaler.",
 );
+pub(super) const STALE_SKIPS: Metric = Metric::counter(
+    "horizontal_pod_autoscaler_controller_stale_sync_skips_total",
+    "Number of syncs that were skipped because the cache lagged behind a status write.",
+);
 
 pub(super) fn show(context: &Context, autoscalers: &Store<HorizontalPodAutoscaler>) {
     let all = autoscalers.clone();

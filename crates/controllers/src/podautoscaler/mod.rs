@@ -1,8 +1,9 @@
 //! The horizontal pod autoscaler. It scales the target of each HorizontalPodAutoscaler by its pods' resource
 //! usage or by other metrics.
 //!
-//! Every autoscaler is synced once per sync period, whether it changed or not. `measure` reads the metrics,
-//! `replicas` converts them into replica counts, `proposal` picks the highest, and `limits` bounds it.
+//! An autoscaler is synced when it is new or its spec changes, and then once per sync period. `measure` reads
+//! the metrics, `replicas` converts them into replica counts, `proposal` picks the highest, and `limits` bounds
+//! it.
 
 mod limits;
 mod measure;
@@ -16,7 +17,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::autoscaling::v1::Scale;
-use api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler, MetricStatus};
+use api::autoscaling::v2::{
+    HPAScalingRules, HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus, MetricStatus,
+};
 
 use apimachinery::labels::Selector;
 use apimachinery::quantity::Quantity;
@@ -27,6 +30,7 @@ use tokio::time::Instant;
 use crate::cached_pod::Pod;
 use crate::context::{Context, name, uid};
 use crate::scales::{ScaleError, Scales};
+use crate::write_tracker::WriteTracker;
 use limits::{History, Limits};
 use plan::{ABLE_TO_SCALE, Goal, SCALING_ACTIVE, SizingMode, Status};
 use replicas::{Target, Tolerances};
@@ -76,25 +80,38 @@ pub(crate) fn start(context: &Context) {
         pods: Pod::by_labels(&context.informers.get()),
         scales: Scales::new(context.client.clone()),
         known: Mutex::default(),
+        written: WriteTracker::default(),
+        has_generation: context.config.gates.enabled("HPAGeneration"),
     });
     metrics::show(context, autoscalers.store());
     let queue = WorkQueue::new();
     let (into, period) = (queue.clone(), context.config.autoscaler.sync_period);
+    let has_generation = controller.has_generation;
     autoscalers.add_handler(move |event| match event {
-        Event::Deleted(gone) => into.add(key_of(&**gone)),
-        event => into.add_after(key_of(&**event.object()), period),
+        // A status write must not trigger the next sync, which might write again.
+        Event::Updated { old, new }
+            if !has_generation || old.metadata.generation == new.metadata.generation =>
+        {
+            into.add_after(key_of(&**new), period)
+        }
+        event => into.add(key_of(&**event.object())),
     });
     let again = queue.clone();
     context.work("horizontalpodautoscaler", &queue, context.config.autoscaler.concurrent_syncs, move |key| {
         let (this, again) = (controller.clone(), again.clone());
         async move {
-            if let Some(autoscaler) = this.autoscalers.get_key(&key) {
+            let current = this.written.current(&this.autoscalers, &key).inspect_err(|_| {
+                let labels = [("group", "autoscaling"), ("resource", "horizontalpodautoscalers")];
+                this.context.metrics.add(&metrics::STALE_SKIPS, &labels, 1);
+            });
+            if let Some(autoscaler) = current? {
                 if let Err(error) = this.reconcile(&key, &autoscaler).await {
                     tracing::warn!( %error, "failed to sync the autoscaler; retrying in the next period");
                 }
                 again.add_after(key, period);
             } else {
                 this.known().remove(&key);
+                this.written.gone(&key);
                 this.forget(&key);
             }
             Ok(())
@@ -110,6 +127,9 @@ struct Controller {
     pods: ByLabels<Pod>,
     scales: Scales,
     known: Mutex<BTreeMap<Key, AutoscalerState>>,
+    written: WriteTracker,
+    /// The feature gate HPAGeneration.
+    has_generation: bool,
 }
 
 /// The in-memory state of an autoscaler.
@@ -119,6 +139,8 @@ struct AutoscalerState {
     history: History,
     /// The selector of its target's pods.
     selector: Option<Selector>,
+    /// A status whose write failed. Without its ScaledToZero condition, the target would stay at zero for good.
+    unwritten: Option<Box<HorizontalPodAutoscalerStatus>>,
 }
 
 /// Why nothing was scaled. The text appears in both the condition and an event.
@@ -148,7 +170,10 @@ impl Controller {
     async fn reconcile(&self, key: &Key, hpa: &HorizontalPodAutoscaler) -> Result<(), FailureMessage> {
         self.recognize(key, hpa);
         let (spec, begun) = (&hpa.spec, Instant::now());
-        let mut status = Status::new(hpa.status.as_ref(), self.context.now());
+        let unwritten = self.known().get_mut(key).and_then(|known| known.unwritten.take());
+        let generation = hpa.metadata.generation.filter(|_| self.has_generation);
+        let mut status =
+            Status::new(unwritten.as_deref().or(hpa.status.as_ref()), generation, self.context.now());
         let outcome = match self.target(key, hpa).await {
             Ok((resource, scale)) => {
                 let message = "the HPA controller was able to get the target's current scale";
@@ -342,8 +367,8 @@ impl Controller {
         let same = near.filter(|(_, known)| selects(known));
         let same: BTreeSet<String> = same.map(|(other, _)| other.to_string()).collect();
         if same.len() > 1 {
-            let all = same.into_iter().collect::<Vec<_>>().join(" ");
-            let why = format!("pods by selector {text} are controlled by multiple HPAs: [{all}]");
+            let two = same.into_iter().take(2).collect::<Vec<_>>().join(" ");
+            let why = format!("pods by selector {text} are controlled by more than one HPA (e.g. [{two}])");
             return Err(("AmbiguousSelector", "AmbiguousSelector", why));
         }
         Ok((selector, pods))
@@ -391,12 +416,15 @@ impl Controller {
         }
         let updated = HorizontalPodAutoscaler { status: Some(status.status), ..hpa.clone() };
         match self.client.update_status(&updated).await {
-            Err(error) if !error.is_not_found() => {
+            Ok(written) => self.written.note(&written),
+            Err(error) if error.is_not_found() => {}
+            Err(error) => {
+                self.known().entry(key_of(hpa)).or_default().unwritten = updated.status.map(Box::new);
                 self.warn(hpa, "FailedUpdateStatus", error.chain());
-                Err(format!("failed to update status for {}: {}", name(hpa), error.chain()))
+                return Err(format!("failed to update status for {}: {}", name(hpa), error.chain()));
             }
-            _ => Ok(()),
         }
+        Ok(())
     }
 }
 

@@ -20,12 +20,18 @@ pub(super) struct Status {
     pub(super) status: HorizontalPodAutoscalerStatus,
     /// The scaling action, for metrics.
     pub(super) action: &'static str,
+    /// The autoscaler's generation, if the feature gate HPAGeneration is on.
+    generation: Option<i64>,
     now: Time,
 }
 
 impl Status {
-    pub(super) fn new(before: Option<&HorizontalPodAutoscalerStatus>, now: Time) -> Status {
-        Status { status: before.cloned().unwrap_or_default(), action: "none", now }
+    pub(super) fn new(
+        before: Option<&HorizontalPodAutoscalerStatus>,
+        generation: Option<i64>,
+        now: Time,
+    ) -> Status {
+        Status { status: before.cloned().unwrap_or_default(), action: "none", generation, now }
     }
 
     /// Sets a condition. Its transition time changes only with its status.
@@ -35,12 +41,13 @@ impl Status {
         let since = all.iter().find(|c| c.type_ == kind && c.status == status);
         let since = since.map_or_else(|| Some(self.now.clone()), |c| c.last_transition_time.clone());
         let condition = HorizontalPodAutoscalerCondition {
-            observed_generation: None,
             type_: kind.into(),
             status: status.into(),
             reason: Some(reason.into()),
             message: Some(message.into()),
             last_transition_time: since,
+            // Upstream's controller leaves it to other autoscalers.
+            observed_generation: None,
         };
         match all.iter_mut().find(|c| c.type_ == kind) {
             Some(place) => *place = condition,
@@ -66,7 +73,7 @@ impl Status {
         self.status.current_replicas = unless_zero(current);
         self.status.desired_replicas = desired.unwrap_or(self.status.desired_replicas);
         self.status.current_metrics = (!metrics.is_empty()).then_some(metrics);
-        self.status.observed_generation = None;
+        self.status.observed_generation = self.generation;
         if scaled {
             self.status.last_scale_time = Some(self.now.clone());
         }

@@ -52,7 +52,7 @@ fn decisions() {
     let check = |min: i32, current: i32, desired: i32, expect: (i32, &str)| {
         let spec = spec(min, "External");
         let goal = Goal::new(&spec, &at_zero(true), true);
-        let mut status = Status::new(None, Time(now()));
+        let mut status = Status::new(None, None, Time(now()));
         let limits = Limits { spec: &spec, min, down_window: SignedDuration::ZERO, now: now() };
         let got = goal.decide(&limits, &mut History::default(), current, (desired, "qps"), &mut status);
         assert_eq!((got.replicas, got.reason.as_str()), expect);
@@ -74,10 +74,10 @@ fn conditions() {
         })
         .collect()
     };
-    let mut status = Status::new(None, Time(now()));
+    let mut status = Status::new(None, None, Time(now()));
     status.set(ABLE_TO_SCALE, true, "A", "");
     let later = Time(now() + SignedDuration::from_secs(5));
-    let mut status = Status::new(Some(&status.status), later);
+    let mut status = Status::new(Some(&status.status), None, later);
     status.set(ABLE_TO_SCALE, true, "B", "");
     status.set(SCALING_ACTIVE, false, "C", "");
     assert_eq!(
