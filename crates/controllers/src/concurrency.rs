@@ -7,6 +7,8 @@ pub struct Concurrency {
     pub deployment: usize,
     /// `--concurrent-device-taint-eviction-syncs`
     pub device_taint_eviction: usize,
+    /// `--concurrent-disruption-syncs`
+    pub disruption: usize,
     /// `--concurrent-gc-syncs`
     pub gc: usize,
     /// `--concurrent-job-syncs`
@@ -38,6 +40,7 @@ impl Default for Concurrency {
         Concurrency {
             deployment: 5,
             device_taint_eviction: 8,
+            disruption: 1,
             gc: 20,
             job: 5,
             cron_job: 5,

@@ -17,6 +17,9 @@ pub struct TuningFlags {
     /// The number of workers of the device taint eviction controller
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = at_least_one)]
     concurrent_device_taint_eviction_syncs: usize,
+    /// The number of PodDisruptionBudgets that are synced concurrently
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_least_one)]
+    concurrent_disruption_syncs: usize,
     /// The number of workers of the garbage collector
     #[arg(long, value_name = "N", default_value_t = 20)]
     concurrent_gc_syncs: usize,
@@ -69,7 +72,7 @@ pub struct TuningFlags {
     resource_quota_sync_period: Duration,
 }
 
-/// Parses a worker count for the controllers that upstream refuses to start with zero workers.
+/// Parses a worker count for the controllers that cannot work with zero workers.
 pub(super) fn at_least_one(text: &str) -> Result<usize> {
     text.parse::<usize>().ok().filter(|workers| *workers > 0).context("must be a number greater than 0")
 }
@@ -80,6 +83,7 @@ impl TuningFlags {
         config.concurrency = Concurrency {
             deployment: self.concurrent_deployment_syncs,
             device_taint_eviction: self.concurrent_device_taint_eviction_syncs,
+            disruption: self.concurrent_disruption_syncs,
             gc: self.concurrent_gc_syncs,
             job: self.concurrent_job_syncs,
             cron_job: self.concurrent_cron_job_syncs,
@@ -122,5 +126,7 @@ mod tests {
         assert_eq!((config.concurrency.rc, config.enable_garbage_collector), (7, false));
         Line::parse_from(["x", "--concurrent-statefulset-syncs=15"]).tuning.apply(&mut config);
         assert_eq!(config.concurrency.statefulset, 15);
+        Line::parse_from(["x", "--concurrent-disruption-syncs=3"]).tuning.apply(&mut config);
+        assert_eq!(config.concurrency.disruption, 3);
     }
 }

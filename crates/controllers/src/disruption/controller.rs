@@ -50,7 +50,7 @@ pub(crate) fn start(context: &Context) {
     let this = controller.clone();
     all_pods.add_handler(move |event| this.pod_changed(event));
     let (queue, this) = (controller.queue.clone(), controller.clone());
-    context.work("disruption", &queue, 1, move |key| {
+    context.work("disruption", &queue, context.config.concurrency.disruption, move |key| {
         let this = this.clone();
         async move { this.sync(key).await }
     });
