@@ -16,8 +16,9 @@ use crate::{Result, pods};
 const MAX_WRITE_ATTEMPTS: u32 = 5;
 
 impl Controller {
-    /// Reads the node's Lease from the API server, in case this process missed the renewals. It uses the
-    /// informers' client and a list, because upstream's RBAC roles allow nothing else.
+    /// Reads the node's Lease from the API server, in case this process missed the renewals. Upstream does that
+    /// with NodeControllerLeaseCircuitBreaker. It uses the informers' client and a list, because the roles of
+    /// v1.36 allow nothing else.
     pub(super) async fn has_renewed_unseen(&self, node: &str) -> Result<bool> {
         let named = ListParams::fields(format!("metadata.name={node}"));
         let found = self.context.informers.client().list::<Lease>(NODE_LEASES, &named).await;

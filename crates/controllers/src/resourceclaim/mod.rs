@@ -25,9 +25,12 @@ const MANAGER: &str = "ResourceClaimController";
 const BY_CLAIM: &str = "resourceClaims";
 const BY_TEMPLATE: &str = "resourceClaimTemplates";
 
-const CREATED: Metric =
-    Metric::counter("resourceclaim_controller_creates_total", "Number of ResourceClaim creation requests.");
-const CLAIMS: Metric = Metric::gauge("resourceclaim_controller_resource_claims", "Claims.");
+const CREATED: Metric = Metric::counter(
+    "dynamic_resource_allocation_resourceclaim_creates_total",
+    "Number of ResourceClaim creation requests.",
+);
+const CLAIMS: Metric =
+    Metric::gauge("dynamic_resource_allocation_resource_claims", "Number of ResourceClaims.");
 
 pub(crate) fn start(context: &Context) {
     let pods = context.informers.get::<Pod>();
@@ -164,7 +167,10 @@ impl Controller {
         match claims::name(pod, entry) {
             Name::Shared(_) | Name::Unneeded => return Ok(None),
             Name::Own(claim) => {
-                let found = self.claims.get(namespace(pod), claim);
+                let found = match self.claims.get(namespace(pod), claim) {
+                    None => self.uncached_claim(namespace(pod), claim).await?,
+                    cached => cached,
+                };
                 if found.is_some_and(|found| claims::is_for(pod, &found)) {
                     return Ok(None);
                 }
@@ -190,11 +196,24 @@ impl Controller {
         let new_claim = from_template(&template, pod, &entry.name);
         let claim = self.client.create(&new_claim).await;
         let status = if claim.is_ok() { "success" } else { "failure" };
-        let labels = [("admin_access", plan::admin_access(&new_claim)), ("status", status)];
+        let labels = [
+            ("admin_access", plan::admin_access(&new_claim)),
+            ("owner_api_group", ""),
+            ("owner_api_kind", "Pod"),
+            ("status", status),
+        ];
         self.metrics.add(&CREATED, &labels, 1);
         let claim = claim.doing(|| "create ResourceClaim".into())?;
         self.written.note(&claim);
         Ok(Some(name(&claim).to_owned()))
+    }
+
+    /// A new leader's cache may lack a claim that the pod's status names.
+    async fn uncached_claim(&self, namespace: &str, claim: &str) -> Result<Option<Arc<ResourceClaim>>> {
+        match self.client.get(namespace, claim).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            result => result.map(|found| Some(Arc::new(found))).doing(|| "checking claim existence".into()),
+        }
     }
 
     /// Adds the names of claims to the pod's status.

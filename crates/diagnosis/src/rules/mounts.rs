@@ -55,7 +55,7 @@ fn with_known_fix(problem: Problem, pod: &Value, message: &str) -> Option<Proble
         problem.fix(fix).command("", "get pods -A --field-selector=spec.nodeName={}", &[node])
     } else if lower.contains("no space left") {
         nodes::free_disk_space(problem, node)
-    } else if message.contains("Multi-Attach") {
+    } else if message.contains("Waiting for detach") || message.contains("Multi-Attach") {
         problem.fix("stop the pod that uses the volume on another node").command(
             "",
             "get volumeattachments",

@@ -257,7 +257,8 @@ pub(super) fn busy(volume: &str, pod: &Pod, others: &[Arc<Pod>]) -> String {
     let near: Vec<&str> = near.into_iter().map(|pod| name(&**pod)).collect();
     let why = match (near.is_empty(), far.len()) {
         (true, 0) => {
-            "Volume is already exclusively attached to one node and can't be attached to another".to_owned()
+            "Volume is already exclusively attached to one node, waiting on detach before it can be attached to \
+             another node".to_owned()
         }
         (true, far) => format!("Volume is already used by {far} pod(s) in different namespaces"),
         (false, 0) => format!("Volume is already used by pod(s) {}", near.join(", ")),
@@ -266,7 +267,7 @@ pub(super) fn busy(volume: &str, pod: &Pod, others: &[Arc<Pod>]) -> String {
             near.join(", ")
         ),
     };
-    format!("Multi-Attach error for volume {volume:?} {why}")
+    format!("Waiting for detach for volume {volume:?} {why}")
 }
 
 /// The pods by their nodes, without those that have ended and those that have none.
@@ -429,10 +430,13 @@ mod tests {
     fn who_has_it() {
         let check = |others: &[(&str, &str)], expect: &str| {
             let others: Vec<_> = others.iter().map(|(namespace, name)| pod(namespace, name)).collect();
-            let expect = format!("Multi-Attach error for volume \"v\" Volume is already {expect}");
+            let expect = format!("Waiting for detach for volume \"v\" Volume is already {expect}");
             assert_eq!(busy("v", &pod("n", "p"), &others), expect);
         };
-        check(&[], "exclusively attached to one node and can't be attached to another");
+        check(
+            &[],
+            "exclusively attached to one node, waiting on detach before it can be attached to another node",
+        );
         check(&[("n", "a"), ("n", "b")], "used by pod(s) a, b");
         check(&[("n", "a"), ("m", "b")], "used by pod(s) a and 1 pod(s) in different namespaces");
         check(&[("m", "b")], "used by 1 pod(s) in different namespaces");
