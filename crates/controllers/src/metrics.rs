@@ -159,6 +159,22 @@ impl Metrics {
         self.observe(metric, labels, begun.elapsed().as_secs_f64());
     }
 
+    /// Counts and times a sync, under the HTTP status code of its result.
+    pub(crate) fn count_by_code(
+        &self,
+        (counter, histogram): (&'static Metric, &'static Metric),
+        result: &crate::Result<()>,
+        begun: Instant,
+    ) {
+        let code = match result {
+            Ok(()) => 200,
+            Err(error) => error.client().map(client::Error::code).filter(|code| *code > 0).unwrap_or(500),
+        };
+        let code = code.to_string();
+        self.add(counter, &[("code", &code)], 1);
+        self.took(histogram, &[("code", &code)], begun);
+    }
+
     /// Registers a callback that computes the values at scrape time, keyed by labels as [`text`] formats
     /// them.
     pub(crate) fn read(

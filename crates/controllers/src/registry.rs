@@ -5,8 +5,8 @@ use crate::{
     Config, ConfigError, bootstrap, certificates, clusterroleaggregation, cronjob, daemon, deployment,
     devicetainteviction, disruption, endpoint, endpointslice, endpointslicemirroring, garbagecollector, job,
     namespace, nodeipam, nodelifecycle, podautoscaler, podgc, replicaset, resourceclaim, resourcequota,
-    rootcacertpublisher, serviceaccount, servicecidrs, statefulset, storageversiongc, tainteviction, ttl,
-    ttlafterfinished, validatingadmissionpolicystatus, volume,
+    rootcacertpublisher, serviceaccount, servicecidrs, statefulset, storageversiongc, storageversionmigrator,
+    tainteviction, ttl, ttlafterfinished, validatingadmissionpolicystatus, volume,
 };
 
 /// A controller: upstream's name and its older alias, its service account in kube-system, and its start
@@ -21,6 +21,9 @@ pub(crate) struct Entry {
 /// The token controller issues the tokens that other controllers may need. It runs regardless of the
 /// selection, with the controller manager's own identity.
 const TOKEN_CONTROLLER: &str = "serviceaccount-token-controller";
+const MIGRATOR: &str = "storage-version-migrator-controller";
+const TRUST_BUNDLE_PUBLISHER: &str = "kube-apiserver-serving-clustertrustbundle-publisher-controller";
+const POD_REQUEST_CLEANER: &str = "podcertificaterequest-cleaner-controller";
 
 const ALL: &[Entry] = &[
     Entry {
@@ -277,34 +280,51 @@ const ALL: &[Entry] = &[
         account: "selinux-warning-controller",
         start: volume::selinuxwarning::start,
     },
+    Entry {
+        name: MIGRATOR,
+        alias: "svm",
+        account: "storage-version-migrator-controller",
+        start: storageversionmigrator::start,
+    },
+    Entry {
+        name: TRUST_BUNDLE_PUBLISHER,
+        alias: TRUST_BUNDLE_PUBLISHER,
+        account: "kube-apiserver-serving-clustertrustbundle-publisher",
+        start: certificates::trust_bundle_publisher::start,
+    },
+    Entry {
+        name: POD_REQUEST_CLEANER,
+        alias: POD_REQUEST_CLEANER,
+        account: "podcertificaterequestcleaner",
+        start: certificates::pod_request_cleaner::start,
+    },
 ];
 
 /// Controllers that are off by default.
 const DISABLED_BY_DEFAULT: &[&str] =
     &["bootstrap-signer-controller", "token-cleaner-controller", "selinux-warning-controller"];
 
-/// Upstream controllers that do not start there either: their feature gates are off in v1.36, or they need a
-/// cloud provider.
-const GATED: &[(&str, &str)] = &[
-    ("cloud-node-lifecycle-controller", "cloud-node-lifecycle"),
-    (TRUST_BUNDLE_PUBLISHER, TRUST_BUNDLE_PUBLISHER),
-    ("node-route-controller", "route"),
-    ("podcertificaterequest-cleaner-controller", "podcertificaterequest-cleaner-controller"),
-    ("podgroup-protection-controller", "podgroup-protection-controller"),
-    ("resourcepoolstatusrequest-controller", "resourcepoolstatusrequest-controller"),
-    ("service-lb-controller", "service"),
-    ("storage-version-migrator-controller", "svm"),
+/// Upstream controllers that do not start there either, because their feature gates are off.
+const GATED: [&str; 2] = ["podgroup-protection-controller", "resourcepoolstatusrequest-controller"];
+
+/// Upstream accepted these names until v1.36, and started nothing for them. Saved settings may have them.
+const CLOUD: [&str; 6] = [
+    "cloud-node-lifecycle-controller",
+    "cloud-node-lifecycle",
+    "node-route-controller",
+    "route",
+    "service-lb-controller",
+    "service",
 ];
-const TRUST_BUNDLE_PUBLISHER: &str = "kube-apiserver-serving-clustertrustbundle-publisher-controller";
 
 /// The names of all controllers, in order.
 pub fn names() -> impl Iterator<Item = &'static str> {
     ALL.iter().map(|entry| entry.name)
 }
 
-/// The help text of `--controllers`, in upstream's wording, with every accepted name.
+/// The help text of `--controllers`, in upstream's wording, with upstream's names.
 pub fn help() -> String {
-    let mut all: Vec<&str> = names().chain(GATED.iter().map(|(name, _)| *name)).collect();
+    let mut all: Vec<&str> = names().chain(GATED).collect();
     all.sort_unstable();
     let mut off = DISABLED_BY_DEFAULT.to_vec();
     off.sort_unstable();
@@ -324,11 +344,18 @@ pub(crate) fn choose(selection: &[String]) -> Result<Vec<&'static Entry>, Config
         let is_enabled = !text.starts_with('-');
         if ALL.iter().any(|entry| entry.goes_by(name)) {
             continue;
-        } else if GATED.iter().any(|(new, old)| [*new, *old].contains(&name)) {
+        } else if GATED.contains(&name) {
             if is_enabled {
                 tracing::info!(
                     controller = name,
                     "not starting the controller, because its feature is disabled"
+                );
+            }
+        } else if CLOUD.contains(&name) {
+            if is_enabled {
+                tracing::warn!(
+                    controller = name,
+                    "not starting the controller: run a cloud controller manager"
                 );
             }
         } else {
@@ -354,6 +381,9 @@ impl Entry {
         match self.name {
             "garbage-collector-controller" => config.enable_garbage_collector,
             "storageversion-garbage-collector-controller" => config.gates.enabled("StorageVersionAPI"),
+            MIGRATOR => config.gates.enabled("StorageVersionMigrator"),
+            TRUST_BUNDLE_PUBLISHER => config.gates.enabled("ClusterTrustBundle"),
+            POD_REQUEST_CLEANER => config.gates.enabled("PodCertificateRequest"),
             _ => true,
         }
     }
@@ -390,25 +420,27 @@ mod tests {
             without(&[signer, cleaner, selinux, "ttl-controller"]),
         );
         check(&["-serviceaccount-token"], Some(vec![TOKEN_CONTROLLER]));
+        // k3s's selection.
+        check(&["*", "-service", "-route", "-cloud-node-lifecycle"], without(&[signer, cleaner, selinux]));
         check(&["nonsense"], None);
         check(&["-nonsense", "*"], None);
     }
 
-    /// `cmd/kube-controller-manager/names` of v1.36, plus the three cloud controllers.
+    /// `cmd/kube-controller-manager/names` of v1.37.
     #[test]
     fn every_name_of_upstream_is_known_once() {
         const UPSTREAM: &str = "bootstrap-signer certificatesigningrequest-approving certificatesigningrequest-cleaner \
-            certificatesigningrequest-signing cloud-node-lifecycle clusterrole-aggregation cronjob daemonset deployment \
+            certificatesigningrequest-signing clusterrole-aggregation cronjob daemonset deployment \
             device-taint-eviction disruption endpoints endpointslice endpointslice-mirroring ephemeral-volume \
             garbage-collector horizontal-pod-autoscaler job kube-apiserver-serving-clustertrustbundle-publisher \
-            legacy-serviceaccount-token-cleaner namespace node-ipam node-lifecycle node-route \
+            legacy-serviceaccount-token-cleaner namespace node-ipam node-lifecycle \
             persistentvolume-attach-detach persistentvolume-binder persistentvolume-expander persistentvolume-protection \
             persistentvolumeclaim-protection pod-garbage-collector podcertificaterequest-cleaner podgroup-protection \
             replicaset replicationcontroller resourceclaim resourcepoolstatusrequest resourcequota \
-            root-ca-certificate-publisher selinux-warning service-cidr service-lb serviceaccount serviceaccount-token \
+            root-ca-certificate-publisher selinux-warning service-cidr serviceaccount serviceaccount-token \
             statefulset storage-version-migrator storageversion-garbage-collector taint-eviction token-cleaner ttl \
             ttl-after-finished validatingadmissionpolicy-status volumeattributesclass-protection";
-        let mut known: Vec<&str> = names().chain(GATED.iter().map(|(name, _)| *name)).collect();
+        let mut known: Vec<&str> = names().chain(GATED).collect();
         known.sort_unstable();
         let mut upstream: Vec<String> =
             UPSTREAM.split_whitespace().map(|name| format!("{name}-controller")).collect();

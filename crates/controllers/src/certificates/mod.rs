@@ -1,4 +1,4 @@
-//! Controllers for CertificateSigningRequests (CSRs).
+//! Controllers for CertificateSigningRequests (CSRs), PodCertificateRequests and ClusterTrustBundles.
 //!
 //! [`approver`] approves the CSRs of authorized kubelets, [`signer`] signs approved CSRs, and [`cleaner`]
 //! deletes finished or abandoned ones. [`kinds::certificates::signers`] parses a CSR and checks it against
@@ -7,11 +7,13 @@
 pub(crate) mod approver;
 mod authority;
 pub(crate) mod cleaner;
+pub(crate) mod pod_request_cleaner;
 pub(crate) mod signer;
+pub(crate) mod trust_bundle_publisher;
 
 use api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 
-/// Upstream's work queue name for all of these controllers.
+/// Upstream's work queue name for the CSR controllers.
 const QUEUE: &str = "certificate";
 const WORKERS: usize = 5;
 

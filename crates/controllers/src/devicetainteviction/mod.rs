@@ -1,9 +1,12 @@
 //! The device taint eviction controller (KEP-5055). It evicts pods whose devices have NoExecute taints that
-//! their claims do not tolerate, or no longer tolerate.
+//! their claims do not tolerate, or no longer tolerate. A taint comes from the driver's ResourceSlice, or from a
+//! DeviceTaintRule.
 
 mod plan;
+mod rule;
+mod rule_status;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -14,11 +17,12 @@ use kinds::pod::claims;
 
 use crate::Result;
 use crate::cached_pod::Pod;
-use crate::context::{Context, sibling, uid};
+use crate::context::{Context, namespace, sibling, uid};
 use crate::disruption::{self, Disruption};
 use crate::error::ErrorContext;
 use crate::metrics::Metric;
-use plan::{evict_at, is_tainted, pool, pools};
+use plan::{Eviction, eviction, is_tainted, pool, pools};
+use rule::Rule;
 
 const NAME: &str = "device-taint-eviction-controller";
 const BY_POOL: &str = "pool";
@@ -40,6 +44,10 @@ pub(crate) fn start(context: &Context) {
     let slices = context.informers.get::<ResourceSlice>();
     all.store().add_index(BY_POOL, pools);
     slices.store().add_index(BY_POOL, |slice| vec![pool(&slice.spec.driver, &slice.spec.pool.name)]);
+    // The drivers' taints must evict even if the API server does not serve rules.
+    let rule_context = Context { informers: context.informers.scoped(), ..context.clone() };
+    let rules =
+        context.config.gates.enabled("DRADeviceTaintRules").then(|| rule_context.informers.get::<Rule>());
     let controller = Arc::new(Controller {
         context: context.clone(),
         client: context.client.clone(),
@@ -48,8 +56,13 @@ pub(crate) fn start(context: &Context) {
         claims: all.store().clone(),
         slices: slices.store().clone(),
         queue: WorkQueue::new(),
-        waiting: Mutex::default(),
+        rules: rules.as_ref().map_or_else(Store::new, |rules| rules.store().clone()),
+        rule_queue: WorkQueue::new(),
+        state: Mutex::default(),
     });
+    if let Some(rules) = &rules {
+        rule_status::start(&rule_context, rules, controller.clone());
+    }
     let this = controller.clone();
     pods.add_handler(move |event| {
         let place = |pod: &Pod| (crate::pods::node_name(pod).to_owned(), claims::names(pod));
@@ -90,37 +103,92 @@ struct Controller {
     claims: Store<ResourceClaim>,
     slices: Store<ResourceSlice>,
     queue: WorkQueue<Key>,
-    /// The uids of pods that will be evicted.
-    waiting: Mutex<BTreeMap<Key, String>>,
+    /// Empty if the feature gate DRADeviceTaintRules is off.
+    rules: Store<Rule>,
+    /// The names of the rules whose status may be out of date.
+    rule_queue: WorkQueue<String>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The pods that will be evicted, or whose eviction the informer does not show yet.
+    victims: BTreeMap<Key, Victim>,
+    /// The number of pods that each rule has evicted since this controller started.
+    evicted_by_rule: BTreeMap<String, usize>,
+}
+
+struct Victim {
+    uid: String,
+    rules: BTreeSet<String>,
+    is_evicted: bool,
+}
+
+/// The pods for which a claim is reserved.
+fn users(claim: &ResourceClaim) -> impl Iterator<Item = Key> {
+    let consumers = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
+    consumers
+        .filter(|consumer| consumer.resource == "pods")
+        .map(|consumer| sibling(&claim.metadata, &consumer.name))
 }
 
 impl Controller {
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<Key, String>> {
-        self.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     fn look_at_users(&self, claim: &ResourceClaim) {
-        for consumer in claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten()) {
-            if consumer.resource == "pods" {
-                self.queue.add(sibling(&claim.metadata, &consumer.name));
-            }
-        }
+        users(claim).for_each(|pod| self.queue.add(pod));
+    }
+
+    fn is_evictable(&self, key: &Key, pod: &Pod) -> bool {
+        let is_evicted = self.state().victims.get(key).is_some_and(|it| it.is_evicted && it.uid == uid(pod));
+        !is_evicted && pod.metadata.deletion_timestamp.is_none()
+    }
+
+    /// Replaces the record of a pod, and returns the old one. The rules of both report that after a while, when
+    /// other pods may have followed.
+    fn set_victim(&self, key: &Key, victim: Option<Victim>) -> Option<Victim> {
+        let report = |victim: &Victim| {
+            victim.rules.iter().for_each(|rule| self.rule_queue.add_after(rule.clone(), rule_status::PERIOD));
+        };
+        victim.iter().for_each(report);
+        let before = match victim {
+            Some(victim) => self.state().victims.insert(key.clone(), victim),
+            None => self.state().victims.remove(key),
+        };
+        before.inspect(report)
+    }
+
+    fn eviction(&self, pod: &Pod) -> Option<Eviction> {
+        eviction(
+            pod,
+            |name| self.claims.get(namespace(pod), name),
+            |pool| self.slices.by_index(BY_POOL, pool),
+            |device| {
+                self.rules.by_index_any(BY_POOL, rule::keys_for(&device.driver, &device.pool).into_iter())
+            },
+        )
     }
 
     async fn sync(&self, key: Key) -> Result<()> {
         let Some(pod) = self.pods.get_key(&key).filter(|pod| pod.metadata.deletion_timestamp.is_none())
         else {
-            self.waiting().remove(&key);
+            self.set_victim(&key, None);
             return Ok(());
         };
-        let claim = |name: &str| self.claims.get(&key.namespace, name);
-        let Some(at) = evict_at(&pod, claim, |pool| self.slices.by_index(BY_POOL, pool)) else {
-            if self.waiting().remove(&key).as_deref() == Some(uid(&*pod)) {
+        if !self.is_evictable(&key, &pod) {
+            return Ok(());
+        }
+        let Some(Eviction { at, rules }) = self.eviction(&pod) else {
+            if self.set_victim(&key, None).is_some_and(|before| before.uid == uid(&*pod)) {
                 self.event(&pod, "Cancelling deletion");
             }
             return Ok(());
         };
-        self.waiting().insert(key.clone(), uid(&*pod).to_owned());
+        let victim =
+            |is_evicted| Some(Victim { uid: uid(&*pod).to_owned(), rules: rules.clone(), is_evicted });
+        self.set_victim(&key, victim(false));
         let left = Duration::try_from(at.duration_since(self.context.clock.now())).unwrap_or_default();
         if !left.is_zero() {
             self.queue.add_after(key, left);
@@ -133,23 +201,23 @@ impl Controller {
         };
         disruption::mark(&self.client, &pod, Some(why), false, self.context.now()).await?;
         let options = client::with_uid(DeleteOptions::default(), uid(&*pod));
-        let result = self.client.delete::<Pod>(&key.namespace, &key.name, &options).await;
-        if result.is_ok() {
-            self.context.metrics.add(&POD_DELETIONS, &[], 1);
-            self.context.metrics.observe(
-                &DELETION_LATENCY,
-                &[],
-                self.context.clock.now().duration_since(at).as_secs_f64(),
-            );
+        match self.client.delete::<Pod>(&key.namespace, &key.name, &options).await {
+            Ok(()) => self.count_eviction(at, &rules),
+            Err(error) if error.is_not_found() || error.is_conflict() => {}
+            Err(error) => return Err(error).doing(|| format!("evicting pod {key}")),
         }
-        match result {
-            Err(error) if !error.is_not_found() && !error.is_conflict() => {
-                Err(error).doing(|| format!("evicting pod {key}"))
-            }
-            _ => {
-                self.waiting().remove(&key);
-                Ok(())
-            }
+        self.set_victim(&key, victim(true));
+        Ok(())
+    }
+
+    fn count_eviction(&self, due: jiff::Timestamp, rules: &BTreeSet<String>) {
+        let late = self.context.clock.now().duration_since(due);
+        self.context.metrics.add(&POD_DELETIONS, &[], 1);
+        self.context.metrics.observe(&DELETION_LATENCY, &[], late.as_secs_f64());
+        // Under the lock, so that the count of a deleted rule does not come back.
+        let counts = &mut self.state().evicted_by_rule;
+        for rule in rules.iter().filter(|rule| self.rules.get("", rule).is_some()) {
+            *counts.entry(rule.clone()).or_default() += 1;
         }
     }
 

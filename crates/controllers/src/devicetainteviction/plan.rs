@@ -1,27 +1,43 @@
 //! Computes when a pod must be evicted because of its devices' taints.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::dynamic_resources::v1::{DeviceTaint, DeviceToleration, ResourceClaim, ResourceSlice};
+use api::dynamic_resources::v1::{
+    DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim, ResourceSlice,
+};
 use jiff::{SignedDuration, Timestamp};
 use kinds::pod::claims::{self, Name};
 
+use super::rule::Rule;
 use crate::cached_pod::Pod;
+use crate::context::name;
 use crate::pods;
 
-const NO_EXECUTE: &str = "NoExecute";
+pub(super) const NO_EXECUTE: &str = "NoExecute";
 
 /// The index key of a device pool.
 pub(super) fn pool(driver: &str, name: &str) -> String {
     format!("{driver}/{name}")
 }
 
+/// The devices that are allocated to a claim.
+pub(super) fn allocated(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
+    let allocation = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
+    allocation.and_then(|allocation| allocation.devices.as_ref()?.results.as_deref()).unwrap_or_default()
+}
+
+/// The slices of a pool's newest generation. The driver is about to delete the others.
+pub(super) fn newest(mut slices: Vec<Arc<ResourceSlice>>) -> Vec<Arc<ResourceSlice>> {
+    let newest = slices.iter().map(|slice| slice.spec.pool.generation).max();
+    slices.retain(|slice| Some(slice.spec.pool.generation) == newest);
+    slices
+}
+
 /// The pools from which a claim has devices.
 pub(super) fn pools(claim: &ResourceClaim) -> Vec<String> {
-    let allocation = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
-    let devices = allocation.and_then(|allocation| allocation.devices.as_ref());
-    let results = devices.iter().flat_map(|devices| devices.results.iter().flatten());
-    let mut pools: Vec<String> = results.map(|device| pool(&device.driver, &device.pool)).collect();
+    let mut pools: Vec<String> =
+        allocated(claim).iter().map(|device| pool(&device.driver, &device.pool)).collect();
     pools.sort();
     pools.dedup();
     pools
@@ -46,9 +62,9 @@ fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
         }
 }
 
-/// When a taint evicts the users of a device. `None` if it is tolerated forever.
+/// When a taint evicts the users of a device. `None` if it has another effect, or is tolerated forever.
 fn ends(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timestamp> {
-    let added = taint.time_added.as_ref()?.0;
+    let added = taint.time_added.as_ref().filter(|_| taint.effect == NO_EXECUTE)?.0;
     let mut shortest = None;
     for toleration in tolerations.iter().filter(|toleration| tolerates(toleration, taint)) {
         let seconds = toleration.toleration_seconds?.max(0);
@@ -58,40 +74,49 @@ fn ends(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timesta
     Some(added.saturating_add(more).unwrap_or(Timestamp::MAX))
 }
 
-/// When the pod must be evicted, or `None` if it may stay. `claim` looks up a claim in its namespace, and
-/// `slices` the slices of a pool.
-pub(super) fn evict_at(
+/// When a pod must be evicted, and the names of the rules whose taints it does not tolerate for ever.
+pub(super) struct Eviction {
+    pub(super) at: Timestamp,
+    pub(super) rules: BTreeSet<String>,
+}
+
+/// `None` if the pod may stay. `claim` looks up a claim in its namespace, `slices` the slices of a pool, and
+/// `rules` the rules that may select a device.
+pub(super) fn eviction(
     pod: &Pod,
     claim: impl Fn(&str) -> Option<Arc<ResourceClaim>>,
     slices: impl Fn(&str) -> Vec<Arc<ResourceSlice>>,
-) -> Option<Timestamp> {
+    rules: impl Fn(&DeviceRequestAllocationResult) -> Vec<Arc<Rule>>,
+) -> Option<Eviction> {
     if pods::node_name(pod).is_empty() {
         return None;
     }
-    let mut earliest: Option<Timestamp> = None;
+    let (mut earliest, mut evicting) = (None, BTreeSet::new());
     for entry in claims::entries(pod) {
-        let name = claims::name(pod, entry);
-        let (Name::Shared(text) | Name::Own(text)) = name else { continue };
+        let claim_name = claims::name(pod, entry);
+        let (Name::Shared(text) | Name::Own(text)) = claim_name else { continue };
         let Some(claim) = claim(text) else { continue };
-        let own = matches!(name, Name::Own(_));
+        let own = matches!(claim_name, Name::Own(_));
         if (own && !claims::is_for(pod, &claim)) || !claims::is_reserved_for(pod, &claim) {
             continue;
         }
-        let allocation = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
-        let devices = allocation.and_then(|allocation| allocation.devices.as_ref());
-        for used in devices.iter().flat_map(|devices| devices.results.iter().flatten()) {
-            let slices = slices(&pool(&used.driver, &used.pool));
-            // The driver is about to delete the slices of older generations.
-            let newest = slices.iter().map(|slice| slice.spec.pool.generation).max();
-            let current = slices.iter().filter(|slice| Some(slice.spec.pool.generation) == newest);
-            let mut devices = current.flat_map(|slice| slice.spec.devices.iter().flatten());
-            let Some(device) = devices.find(|device| device.name == used.device) else { continue };
-            let taints = device.taints.iter().flatten().filter(|taint| taint.effect == NO_EXECUTE);
+        for used in allocated(&claim) {
             let tolerations = used.tolerations.as_deref().unwrap_or_default();
+            let slices = newest(slices(&pool(&used.driver, &used.pool)));
+            let mut devices = slices.iter().flat_map(|slice| slice.spec.devices.iter().flatten());
+            let published = devices.find(|device| device.name == used.device);
+            let taints = published.into_iter().flat_map(|device| device.taints.iter().flatten());
             earliest = taints.filter_map(|taint| ends(taint, tolerations)).chain(earliest).min();
+            // A rule also applies to a device that is no longer published.
+            for rule in rules(used).iter().filter(|rule| rule.selects(&used.driver, &used.pool, &used.device))
+            {
+                let Some(at) = ends(&rule.spec.taint, tolerations) else { continue };
+                earliest = Some(at.min(earliest.unwrap_or(at)));
+                evicting.insert(name(&**rule).to_owned());
+            }
         }
     }
-    earliest
+    Some(Eviction { at: earliest?, rules: evicting })
 }
 
 #[cfg(test)]
@@ -132,9 +157,9 @@ mod tests {
         let check = |node: &str, change: Value, slices: &[Arc<ResourceSlice>], expect: Option<i64>| {
             let claim = claim(change.clone());
             let found = |name: &str| (name == "c").then(|| claim.clone());
-            let got =
-                evict_at(&pod(node), found, |pool| if pool == "d/p" { slices.to_vec() } else { vec![] });
-            assert_eq!(got.map(|at| at.as_second()), expect, "{node} {change}");
+            let slices = |pool: &str| if pool == "d/p" { slices.to_vec() } else { vec![] };
+            let got = eviction(&pod(node), found, slices, |_| Vec::new());
+            assert_eq!(got.map(|eviction| eviction.at.as_second()), expect, "{node} {change}");
         };
         let bears = |more: Value| {
             let mut toleration = json!({"operator": "Exists", "effect": NO_EXECUTE});

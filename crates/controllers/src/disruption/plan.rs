@@ -132,20 +132,15 @@ fn set_allowed(
     message: &str,
     now: Timestamp,
 ) {
-    let current = conditions(status).find(|c| c.type_ == DISRUPTION_ALLOWED && c.status == value);
     let condition = Condition {
         type_: DISRUPTION_ALLOWED.into(),
         status: value.into(),
         reason: reason.into(),
         message: message.into(),
         observed_generation: status.observed_generation,
-        last_transition_time: current.map_or(whole_seconds(now), |c| c.last_transition_time.clone()),
+        last_transition_time: whole_seconds(now),
     };
-    let all = status.conditions.get_or_insert_default();
-    match all.iter_mut().find(|c| c.type_ == DISRUPTION_ALLOWED) {
-        Some(place) => *place = condition,
-        None => all.push(condition),
-    }
+    crate::conditions::set(&mut status.conditions, condition);
 }
 
 /// The time until a pod's DisruptionTarget condition is stale, or `None` if it never will be. A condition

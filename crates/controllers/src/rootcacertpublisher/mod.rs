@@ -65,13 +65,7 @@ pub(crate) fn start(context: &Context) {
         async move {
             let begun = Instant::now();
             let done = controller.sync(key).await;
-            let code = match &done {
-                Ok(()) => 200,
-                Err(error) => error.client().map(client::Error::code).filter(|code| *code > 0).unwrap_or(500),
-            };
-            let code = code.to_string();
-            metrics.add(&SYNCS, &[("code", &code)], 1);
-            metrics.took(&SYNC_TIME, &[("code", &code)], begun);
+            metrics.count_by_code((&SYNCS, &SYNC_TIME), &done, begun);
             done
         }
     });

@@ -2,6 +2,7 @@
 //!
 //! - `persistentvolume` binds claims to volumes.
 //! - `pvcprotection`, `pvprotection` and `vacprotection` keep objects that are in use from being deleted.
+//! - `unused_condition` records since when no pod uses a claim.
 //! - `ephemeral` creates the claims of generic ephemeral volumes.
 //! - `attachdetach` attaches volumes to nodes.
 //! - `selinuxwarning` warns about pods that cannot share a volume.
@@ -15,6 +16,7 @@ mod protection;
 pub(crate) mod pvcprotection;
 pub(crate) mod pvprotection;
 pub(crate) mod selinuxwarning;
+mod unused_condition;
 pub(crate) mod vacprotection;
 
 use api::core::v1::{PersistentVolume, PersistentVolumeClaim};

@@ -23,6 +23,9 @@ pub(crate) fn start(context: &Context) {
     let (all_claims, all_pods) =
         (context.informers.get::<PersistentVolumeClaim>(), context.informers.get::<Pod>());
     index_by_claim(&all_pods);
+    if context.config.gates.enabled("PersistentVolumeClaimUnusedSinceTime") {
+        super::unused_condition::start(context, &all_claims, &all_pods);
+    }
     all_claims.store().add_index(UNSETTLED, |claim| match guard(&claim.metadata, CLAIM_FINALIZER) {
         Guard::Quiet => Vec::new(),
         Guard::Missing | Guard::Deleting => vec![namespace(claim).to_owned()],

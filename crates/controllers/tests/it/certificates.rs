@@ -105,3 +105,57 @@ async fn an_unreadable_ca_is_reported_at_the_start() {
     let error = error.err().unwrap().to_string();
     assert!(error.contains("failed to init kubernetes.io/kubelet-serving certificate controller"), "{error}");
 }
+
+pub const CA: &str = include_str!("../../src/certificates/testdata/p256.crt");
+
+#[tokio::test(start_paused = true)]
+async fn the_api_servers_trust_bundle_follows_the_ca_and_then_rests() {
+    const BUNDLES: &str = "clustertrustbundles";
+    let root_ca = controllers::RootCa::new(CA);
+    let world = World::with(|config| {
+        config.controllers = vec!["kube-apiserver-serving-clustertrustbundle-publisher-controller".into()];
+        config.root_ca = root_ca.clone();
+    })
+    .await;
+    let name_with = |content: &str| {
+        let all = world.fake.list(BUNDLES);
+        assert_eq!(all.len(), 1);
+        assert_eq!(
+            all[0]["spec"],
+            json!({"signerName": "kubernetes.io/kube-apiserver-serving", "trustBundle": content})
+        );
+        all[0]["metadata"]["name"].as_str().unwrap().to_owned()
+    };
+    let first = name_with(CA);
+    world.fake.edit(BUNDLES, "", &first, |bundle| bundle["spec"]["trustBundle"] = json!("other"));
+    world.settle().await;
+    assert_eq!(name_with(CA), first);
+    world.fake.delete(BUNDLES, "", &first, json!({}));
+    world.settle().await;
+    assert_eq!(name_with(CA), first);
+
+    let both = [CA, include_str!("../../src/certificates/testdata/rsa.crt")].concat();
+    let before = world.fake.written();
+    root_ca.set(&both);
+    world.settle().await;
+    let expect = [format!("create {BUNDLES}/{}", name_with(&both)), format!("delete {BUNDLES}/{first}")];
+    assert_eq!(world.fake.log()[before..], expect);
+    let requests = world.fake.load();
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert_eq!(world.fake.load(), requests);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_certificate_requests_are_deleted_after_a_quarter_of_an_hour() {
+    let world = World::over(World::cluster(), &["podcertificaterequest-cleaner-controller"]).await;
+    world.fake.put("podcertificaterequests", json!({"metadata": {"name": "r", "namespace": "n"}}));
+    let requests = world.fake.load();
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    assert_eq!(world.fake.load(), requests);
+    for (minutes, count) in [(4, 1), (1, 0)] {
+        tokio::time::sleep(Duration::from_mins(minutes)).await;
+        assert_eq!(world.count("podcertificaterequests"), count);
+    }
+    world.stop().await;
+}

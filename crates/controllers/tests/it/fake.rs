@@ -29,6 +29,10 @@ const KINDS: &[(&str, &str, &str, &str, bool)] = &[
     ("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", false),
     ("authorization.k8s.io", "v1", REVIEWS, "SubjectAccessReview", false),
     ("certificates.k8s.io", "v1", "certificatesigningrequests", "CertificateSigningRequest", false),
+    ("certificates.k8s.io", "v1", "clustertrustbundles", "ClusterTrustBundle", false),
+    ("certificates.k8s.io", "v1", "podcertificaterequests", "PodCertificateRequest", true),
+    ("storagemigration.k8s.io", "v1", "storageversionmigrations", "StorageVersionMigration", false),
+    ("resource.k8s.io", "v1", "devicetaintrules", "DeviceTaintRule", false),
     ("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false),
     ("networking.k8s.io", "v1", "ipaddresses", "IPAddress", false),
     ("apps", "v1", "deployments", "Deployment", true),
@@ -85,6 +89,12 @@ struct ServerState {
     slow: Vec<String>,
     /// Paths whose requests are applied but return an error.
     spoiled: Vec<String>,
+    /// Paths whose requests are not applied, with the response's code.
+    rejected: BTreeMap<String, u16>,
+    /// The next request with a continue token gets a 410.
+    expires_token: bool,
+    /// The most objects in one response, by plural.
+    longest_list: BTreeMap<String, usize>,
     /// `example.com` has a version v2 beside v1, and prefers it.
     newer: bool,
     /// Responses of aggregated API servers, by path.
@@ -162,6 +172,24 @@ impl FakeServer {
     /// Makes requests for a path take effect but return an error.
     pub fn spoil(&self, path: &str) {
         self.inner.lock().unwrap().spoiled.push(path.into());
+    }
+
+    /// Makes requests for a path fail with this code and take no effect, or work again.
+    pub fn reject(&self, path: &str, code: Option<u16>) {
+        let rejected = &mut self.inner.lock().unwrap().rejected;
+        match code {
+            Some(code) => rejected.insert(path.into(), code),
+            None => rejected.remove(path),
+        };
+    }
+
+    pub fn expire_continue_token(&self) {
+        self.inner.lock().unwrap().expires_token = true;
+    }
+
+    /// The most objects of a kind in one response.
+    pub fn longest_list(&self, plural: &str) -> usize {
+        self.inner.lock().unwrap().longest_list[plural]
     }
 
     /// Starts or stops serving `example.com/v2` as the preferred version, next to v1.
@@ -346,6 +374,14 @@ impl ServerState {
         let path = request.uri().path();
         let query = request.uri().query().unwrap_or_default();
         self.load += u64::from(!query.contains("watch=true"));
+        if let Some(code) = self.rejected.get(path) {
+            return Err(Failure(*code, "", "rejected".into()));
+        }
+        let parameter =
+            |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+        if parameter("continue").is_some() && std::mem::take(&mut self.expires_token) {
+            return Err(Failure(410, "Expired", "the continue token is too old".into()));
+        }
         if let Some(response) = self.served.get(path) {
             return Ok(Ok(response.clone()));
         }
@@ -378,12 +414,7 @@ impl ServerState {
             }
             ("GET", None, _) if query.contains("watch=true") => {
                 let (sender, receiver) = mpsc::unbounded_channel();
-                let from: u64 = query
-                    .split('&')
-                    .find_map(|p| p.strip_prefix("resourceVersion="))
-                    .unwrap()
-                    .parse()
-                    .unwrap();
+                let from: u64 = parameter("resourceVersion").unwrap().parse().unwrap();
                 for (revision, p, ns, line) in &self.history {
                     if *revision > from && p == plural && (namespace.is_empty() || ns == namespace) {
                         sender.send(line.clone()).unwrap();
@@ -400,8 +431,17 @@ impl ServerState {
                         items.push(object.clone());
                     }
                 }
+                // The token is the uid of the next page's first object.
+                let is_next = |item: &Value| item["metadata"]["uid"].as_str() == parameter("continue");
+                items.drain(..items.iter().position(is_next).unwrap_or_default());
+                let limit = parameter("limit").map_or(usize::MAX, |limit| limit.parse().unwrap());
+                let later = items.split_off(limit.min(items.len()));
+                let metadata = json!({"resourceVersion": self.revision.to_string(), "remainingItemCount": later.len(),
+                    "continue": later.first().map(|item| item["metadata"]["uid"].clone())});
                 self.load += items.len() as u64;
-                Ok(Ok(json!({"metadata": {"resourceVersion": self.revision.to_string()}, "items": items})))
+                let longest = self.longest_list.entry(plural.into()).or_default();
+                *longest = items.len().max(*longest);
+                Ok(Ok(json!({"metadata": metadata, "items": items})))
             }
             ("GET", Some(name), "scale") if SCALED.contains(&plural) => {
                 self.objects.get(&key(name)).map(scale).map(Ok).ok_or_else(|| missing(&key(name)))

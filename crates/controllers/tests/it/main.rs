@@ -7,6 +7,7 @@ mod fake;
 mod garbage;
 mod growth;
 mod jobs;
+mod migrations;
 mod nodes;
 mod policies;
 mod quotas;
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 use api::feature_gates::Gates;
 use apimachinery::clock::{Clock, Entropy};
+use apimachinery::version::Release;
 use controllers::{Config, Controllers, RootCa};
 use fake::FakeServer;
 use tokio_util::sync::CancellationToken;
@@ -53,6 +55,7 @@ struct World {
     clock: Arc<VirtualClock>,
     shutdown: CancellationToken,
     run: tokio::task::JoinHandle<()>,
+    metrics: controllers::Metrics,
 }
 
 impl World {
@@ -84,6 +87,16 @@ impl World {
     }
 
     async fn of(fake: FakeServer, change: impl FnOnce(&mut Config)) -> World {
+        World::through(fake.client(), fake, change).await
+    }
+
+    /// Starts all controllers, with their metrics.
+    async fn measured() -> World {
+        let fake = World::cluster();
+        World::through(fake.client().with_metrics(&client::Metrics::default(), "fake"), fake, |_| ()).await
+    }
+
+    async fn through(client: client::Client, fake: FakeServer, change: impl FnOnce(&mut Config)) -> World {
         let mut config = Config {
             cluster_cidr: "10.244.0.0/16".into(),
             root_ca: RootCa::new("PEM"),
@@ -93,11 +106,10 @@ impl World {
         };
         change(&mut config);
         let clock = Arc::new(VirtualClock(tokio::time::Instant::now(), AtomicI64::new(0)));
-        let controllers =
-            Controllers::build(config, fake.client(), clock.clone(), Arc::new(ZeroEntropy)).unwrap();
-        let shutdown = CancellationToken::new();
+        let controllers = Controllers::build(config, client, clock.clone(), Arc::new(ZeroEntropy)).unwrap();
+        let (shutdown, metrics) = (CancellationToken::new(), controllers.metrics());
         let run = tokio::spawn(controllers.run(tasks::Tasks::new(shutdown.clone())));
-        let world = World { fake, clock, shutdown, run };
+        let world = World { fake, clock, shutdown, run, metrics };
         world.settle().await;
         world
     }
@@ -432,4 +444,31 @@ async fn a_controller_that_is_switched_off_asks_for_no_account() {
         controllers.run(tasks::Tasks::new(shutdown)).await;
         assert_eq!(receiver.try_iter().count(), count);
     }
+}
+
+const NEW_IN_1_37: [&str; 4] =
+    ["storageversionmigrations", "clustertrustbundles", "podcertificaterequests", "devicetaintrules"];
+
+#[tokio::test(start_paused = true)]
+async fn an_emulated_version_watches_none_of_the_newer_kinds() {
+    for (gates, watches) in [(Gates::default(), 1), (Gates::emulating(Release::OLDEST), 0)] {
+        let world = World::with(|config| {
+            (config.gates, config.enable_garbage_collector) = (gates, false);
+            config.root_ca = RootCa::new(certificates::CA);
+        })
+        .await;
+        assert_eq!(NEW_IN_1_37.map(|plural| world.fake.watches(plural)), [watches; 4]);
+        world.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_without_the_newer_kinds_holds_up_no_other_controller() {
+    let fake = World::cluster();
+    NEW_IN_1_37.iter().for_each(|plural| fake.serve(plural, false));
+    let world = World::of(fake, |config| config.root_ca = RootCa::new(certificates::CA)).await;
+    world.fake.put("deployments", deployment(2, "one"));
+    world.settle().await;
+    assert_eq!(world.count("pods"), 2);
+    world.stop().await;
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::feature_gates::Gates;
 use tree::{Value, json};
 
 use super::{World, deployment};
@@ -249,7 +250,7 @@ async fn autoscalers_read_metrics_of_others() {
     let queue = "/apis/external.metrics.k8s.io/v1beta1/namespaces/n/queue";
     world.fake.set_response(queue, json!({"items": [value("", "60"), value("", "30")]}));
     // While some metrics are missing, the others may still scale up.
-    world.pass(20).await;
+    world.pass(5).await;
     let status = || world.fake.get("horizontalpodautoscalers", "n", "h").unwrap()["status"].clone();
     assert_eq!(world.deployment()["spec"]["replicas"], 3);
     assert_eq!(status()["currentMetrics"][0]["external"]["current"], json!({"averageValue": "45"}));
@@ -468,5 +469,79 @@ async fn an_autoscaler_that_is_made_again_lets_go_of_the_old_pods() {
     });
     world.pass(40).await;
     assert_ne!(world.condition_of(PLURAL, "b", "ScalingActive"), "False AmbiguousSelector");
+    world.stop().await;
+}
+
+const AUTOSCALERS: &str = "horizontalpodautoscalers";
+
+/// A Deployment of two pods, and an autoscaler that wants one for every ten messages in a queue.
+async fn with_a_queue(length: &str, gates: Gates) -> World {
+    let world = World::with(|config| config.gates = gates).await;
+    world.fake.put("deployments", deployment(2, "one"));
+    world.settle().await;
+    set_queue(&world, length);
+    let external =
+        json!({"metric": {"name": "queue"}, "target": {"type": "AverageValue", "averageValue": "10"}});
+    let spec = json!({"minReplicas": 0, "maxReplicas": 4, "metrics": [{"type": "External", "external": external}],
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}});
+    world.fake.put(AUTOSCALERS, json!({"metadata": {"name": "h", "namespace": "n"}, "spec": spec}));
+    world.pass(1).await;
+    world
+}
+
+fn set_queue(world: &World, length: &str) {
+    let path = "/apis/external.metrics.k8s.io/v1beta1/namespaces/n/queue";
+    world.fake.set_response(path, json!({"items": [{"value": length}]}));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_autoscaler_scales_to_zero_and_back_although_its_status_is_lost() {
+    let world = with_a_queue("0", Gates::default()).await;
+    let status = "/apis/autoscaling/v2/namespaces/n/horizontalpodautoscalers/h/status";
+    world.fake.reject(status, Some(503));
+    world.pass(330).await;
+    assert_eq!(world.count("pods"), 0);
+    world.fake.reject(status, None);
+    world.pass(15).await;
+    assert_eq!(world.condition_of(AUTOSCALERS, "h", "ScaledToZero"), "True ScaledToZero");
+    set_queue(&world, "20");
+    world.pass(16).await;
+    assert_eq!(world.count("pods"), 2);
+    assert_eq!(world.condition_of(AUTOSCALERS, "h", "ScaledToZero"), "False NotScaledToZero");
+
+    // A user who scales to zero turns the autoscaler off.
+    world.fake.edit("deployments", "n", "d", |d| d["spec"]["replicas"] = json!(0));
+    world.pass(30).await;
+    assert_eq!(world.condition_of(AUTOSCALERS, "h", "ScalingActive"), "False ScalingDisabled");
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_or_changed_autoscaler_does_not_wait_for_its_period() {
+    for (is_on, replicas, observed) in [(true, 3, json!(2)), (false, 4, Value::Null)] {
+        let world = with_a_queue("40", crate::gate("HPAGeneration", is_on)).await;
+        assert_eq!(world.deployment()["spec"]["replicas"], 4);
+        world.fake.edit(AUTOSCALERS, "n", "h", |hpa| hpa["spec"]["maxReplicas"] = json!(3));
+        world.pass(1).await;
+        assert_eq!(world.deployment()["spec"]["replicas"], replicas);
+        world.pass(15).await;
+        assert_eq!(world.fake.get(AUTOSCALERS, "n", "h").unwrap()["status"]["observedGeneration"], observed);
+        world.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_autoscaler_waits_until_it_sees_its_own_status() {
+    let world = with_a_queue("20", Gates::default()).await;
+    world.fake.mute(AUTOSCALERS);
+    set_queue(&world, "30");
+    world.pass(15).await;
+    set_queue(&world, "40");
+    world.pass(60).await;
+    assert_eq!(world.deployment()["spec"]["replicas"], 3);
+    world.fake.unmute();
+    world.fake.edit(AUTOSCALERS, "n", "h", |_| ());
+    world.pass(15).await;
+    assert_eq!(world.deployment()["spec"]["replicas"], 4);
     world.stop().await;
 }

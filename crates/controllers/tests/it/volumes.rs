@@ -549,3 +549,67 @@ async fn a_pod_keeps_the_volume_of_a_claim_that_was_removed_by_force() {
     assert!(holders(&world).is_empty());
     world.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_bound_claim_says_since_when_it_is_unused() {
+    for is_on in [true, false] {
+        let world =
+            World::with(|config| config.gates = crate::gate("PersistentVolumeClaimUnusedSinceTime", is_on))
+                .await;
+        let unused = || world.fake.get(CLAIMS, "n", "c").unwrap()["status"]["conditions"][0].clone();
+        let check = |status: &str, reason: &str| {
+            let expect = if is_on { json!(["Unused", status, reason]) } else { json!([null, null, null]) };
+            assert_eq!(json!([unused()["type"], unused()["status"], unused()["reason"]]), expect);
+        };
+        world.fake.put(CLAIMS, claim("c", ""));
+        world.settle().await;
+        assert!(unused().is_null());
+        world.fake.put("persistentvolumes", volume("v", json!({"hostPath": {"path": "/v"}})));
+        world.settle().await;
+        check("True", "NoPodsUsingPVC");
+        let first = unused();
+        for name in ["p", "q"] {
+            world.fake.put(
+                "pods",
+                pod(name, json!("node"), json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}})),
+            );
+        }
+        world.settle().await;
+        world.fake.delete("pods", "n", "p", json!({}));
+        world.settle().await;
+        check("False", "PodUsingPVC");
+        world.fake.edit("pods", "n", "q", |pod| pod["status"]["phase"] = json!("Succeeded"));
+        world.settle().await;
+        check("True", "NoPodsUsingPVC");
+        let second = unused();
+        assert_eq!(first != second, is_on);
+        world.fake.delete("pods", "n", "q", json!({}));
+        world.settle().await;
+        assert_eq!(unused(), second);
+        world.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn provisioning_and_deletion_are_timed() {
+    let world = World::measured().await;
+    let is_timed = |operation: &str| {
+        let labels = format!("operation_name=\"{operation}\",plugin_name=\"example.com/disks\"");
+        world.metrics.text().contains(&format!("volume_operation_total_seconds_count{{{labels}}} 1\n"))
+    };
+    world.fake.put("storageclasses", class("fast", "Immediate"));
+    world.fake.put(CLAIMS, claim("c", "fast"));
+    world.settle().await;
+    assert!(!is_timed("provision"));
+    let source = json!({"csi": {"driver": "d", "volumeHandle": "h"}, "storageClassName": "fast",
+        "persistentVolumeReclaimPolicy": "Delete"});
+    world.fake.put("persistentvolumes", volume("v", source));
+    world.settle().await;
+    world.fake.delete(CLAIMS, "n", "c", json!({}));
+    world.settle().await;
+    assert!(is_timed("provision") && !is_timed("delete"), "{}", world.metrics.text());
+    world.fake.delete("persistentvolumes", "", "v", json!({}));
+    world.settle().await;
+    assert!(is_timed("delete"), "{}", world.metrics.text());
+    world.stop().await;
+}

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use api::core::v1::PersistentVolume;
 use api::meta::v1::DeleteOptions;
 use client::{Key, key_of};
-use kinds::volume_binding::{PROVISIONED_BY, annotation};
+use kinds::volume_binding::{PROVISIONED_BY, annotation, volume_class};
 
-use super::{Controller, RETRY_DELAY, migration, volume};
+use super::{Controller, Item, RETRY_DELAY, migration, volume};
 use crate::Result;
 use crate::context::{name, uid};
 use crate::error::ErrorContext;
@@ -66,9 +66,16 @@ fn is_below_tmp(path: &Path) -> bool {
 
 impl Controller {
     pub(super) async fn delete(&self, volume: &Arc<PersistentVolume>) -> Result<()> {
+        let start_timer = |plugin: &str| self.operations.start(Item::Volume(key_of(&**volume)), plugin);
         match plan(volume) {
-            Ok(Deleter::External) => {}
-            Ok(Deleter::HostPath(_)) => self.deletions.add(key_of(&**volume)),
+            Ok(Deleter::External) => {
+                let class = self.classes.get("", volume_class(volume));
+                start_timer(class.as_ref().map_or("N/A", |class| &class.provisioner));
+            }
+            Ok(Deleter::HostPath(_)) => {
+                start_timer("kubernetes.io/host-path");
+                self.deletions.add(key_of(&**volume));
+            }
             Err(why) => self.fail(volume, FAILED, why).await?,
         }
         Ok(())

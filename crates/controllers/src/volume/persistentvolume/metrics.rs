@@ -1,12 +1,15 @@
 //! Metrics of volumes and claims, under upstream's names. Most are computed at scrape time.
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use client::Store;
 use kinds::volume_binding::{claim_class, volume_class};
+use tokio::time::Instant;
 
-use super::volume;
+use super::{Item, volume};
+use crate::Metrics;
 use crate::context::{Context, namespace};
 use crate::metrics::{Metric, text};
 use crate::volume::claim_phase;
@@ -28,6 +31,45 @@ pub(super) const RETROACTIVE_ERRORS: Metric = Metric::counter(
     "retroactive_storageclass_errors_total",
     "Number of failed retroactive StorageClass assignments.",
 );
+const OPERATION_TIME: Metric = Metric::bounds(
+    "volume_operation_total_seconds",
+    "Time until a claim is provisioned and bound, or a released volume is deleted.",
+    &[0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0],
+);
+
+/// Times the provisioning of claims and the deletion of volumes, most of which an external provisioner does.
+pub(super) struct OperationTimer {
+    metrics: Metrics,
+    /// The plugin and the start of each operation in progress.
+    running: Mutex<BTreeMap<Item, (String, Instant)>>,
+}
+
+impl OperationTimer {
+    pub(super) fn new(metrics: Metrics) -> OperationTimer {
+        OperationTimer { metrics, running: Mutex::default() }
+    }
+
+    fn running(&self) -> MutexGuard<'_, BTreeMap<Item, (String, Instant)>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A retry keeps the first start.
+    pub(super) fn start(&self, item: Item, plugin: &str) {
+        if self.metrics.are_read() {
+            self.running().entry(item).or_insert_with(|| (plugin.to_owned(), Instant::now()));
+        }
+    }
+
+    pub(super) fn finish(&self, item: &Item) {
+        let Some((plugin, begun)) = self.running().remove(item) else { return };
+        let operation = if matches!(item, Item::Claim(_)) { "provision" } else { "delete" };
+        self.metrics.took(&OPERATION_TIME, &[("operation_name", operation), ("plugin_name", &plugin)], begun);
+    }
+
+    pub(super) fn cancel(&self, item: &Item) {
+        self.running().remove(item);
+    }
+}
 
 /// Upstream's plugin name for a volume.
 fn plugin(volume: &PersistentVolume) -> String {

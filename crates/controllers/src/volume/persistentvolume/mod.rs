@@ -88,6 +88,7 @@ pub(crate) fn start(context: &Context) {
         recorder: context.recorder("persistentvolume-controller"),
         provisioning: context.config.enable_dynamic_provisioning,
         metrics: context.metrics.clone(),
+        operations: metrics::OperationTimer::new(context.metrics.clone()),
         volumes: WriteCache::new(volumes.store().clone()),
         claims: WriteCache::new(all_claims.store().clone()),
         seen_volumes: volumes.store().clone(),
@@ -133,6 +134,7 @@ struct Controller {
     recorder: Recorder,
     provisioning: bool,
     metrics: Metrics,
+    operations: metrics::OperationTimer,
     volumes: WriteCache<PersistentVolume>,
     claims: WriteCache<PersistentVolumeClaim>,
     seen_volumes: Store<PersistentVolume>,
@@ -183,11 +185,8 @@ impl Controller {
                 self.queue.add(Item::Claim(key));
             }
         }
-        if matches!(event, Event::Deleted(_)) {
-            return;
-        }
         self.queue.add(Item::Volume(key_of(&**volume)));
-        if volume::phase(volume) != "Available" {
+        if matches!(event, Event::Deleted(_)) || volume::phase(volume) != "Available" {
             return;
         }
         let naming = self.seen_claims.by_index(OF_VOLUME, name(&**volume));
@@ -215,9 +214,7 @@ impl Controller {
                 self.queue.add(Item::Volume(key_of(&*volume)));
             }
         }
-        if !matches!(event, Event::Deleted(_)) {
-            self.queue.add(Item::Claim(key));
-        }
+        self.queue.add(Item::Claim(key));
     }
 
     /// Queues the volume of a recycler pod. For a new unscheduled pod, queues its pending claims after a
@@ -239,7 +236,11 @@ impl Controller {
     }
 
     async fn sync_claim(&self, key: &Key) -> Result<()> {
-        let Some(claim) = self.claims.get(key) else { return Ok(()) };
+        let item = Item::Claim(key.clone());
+        let Some(claim) = self.claims.get(key) else {
+            self.operations.cancel(&item);
+            return Ok(());
+        };
         let claim = self.marked(claim).await?;
         let class = claim_class(&claim).and_then(|name| self.classes.get("", name));
         let default = default_class(&self.classes.list());
@@ -267,7 +268,10 @@ impl Controller {
         };
         match claim::plan(&claim, &seen) {
             claim::Plan::Nothing => {}
-            claim::Plan::Bind(volume) => self.bind(&volume, &claim).await?,
+            claim::Plan::Bind(volume) => {
+                self.bind(&volume, &claim).await?;
+                self.operations.finish(&item);
+            }
             claim::Plan::RecordEvent(note) => self.record_event(&*claim, note),
             claim::Plan::Class(class) => {
                 let mut volume_name = PersistentVolumeClaim::clone(&claim);
@@ -277,7 +281,10 @@ impl Controller {
                 self.metrics.add(&metrics::RETROACTIVE_ERRORS, &[], usize::from(written.is_err()));
                 written?;
             }
-            claim::Plan::Provision(provisioner) => self.provision(&claim, &provisioner).await?,
+            claim::Plan::Provision(provisioner) => {
+                self.operations.start(item, &provisioner);
+                self.provision(&claim, &provisioner).await?;
+            }
             claim::Plan::Pend(note) => {
                 note.into_iter().for_each(|note| self.record_event(&*claim, note));
                 self.claim_status(&claim, "Pending", None).await?;
@@ -343,7 +350,10 @@ impl Controller {
     }
 
     async fn sync_volume(&self, key: &Key) -> Result<()> {
-        let Some(mut volume) = self.volumes.get(key) else { return Ok(()) };
+        let Some(mut volume) = self.volumes.get(key) else {
+            self.operations.finish(&Item::Volume(key.clone()));
+            return Ok(());
+        };
         if let Some(adjusted) = migration::adjust(&volume) {
             volume = self.write_volume(&adjusted).await?;
         }
