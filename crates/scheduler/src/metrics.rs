@@ -1,5 +1,6 @@
 //! The scheduler's metrics, under upstream's names.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
@@ -8,7 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use crate::framework::{Point, Rejection};
+use crate::framework::{PluginTimer, Point, Rejection};
 use crate::queue::Queue;
 
 type Labels = Vec<(&'static str, String)>;
@@ -57,6 +58,7 @@ pub(crate) struct Metrics {
     sli: Durations,
     after_flush: Counter,
     points: Durations,
+    pub plugins: Arc<PluginTimer>,
     events: Durations,
     permit_waits: Durations,
     arrivals: Family<Labels, Counter>,
@@ -84,6 +86,7 @@ impl Default for Metrics {
             sli: Family::new_with_constructor(sli_times),
             after_flush: Counter::default(),
             points: Family::new_with_constructor(step_times),
+            plugins: Arc::default(),
             events: Family::new_with_constructor(step_times),
             permit_waits: Family::new_with_constructor(attempt_times),
             arrivals: Family::default(),
@@ -131,6 +134,11 @@ impl Metrics {
             "framework_extension_point_duration_seconds",
             "Duration of all plugins at an extension point",
             self.points.clone(),
+        );
+        registry.register(
+            "plugin_execution_duration_seconds",
+            "Duration of one plugin at an extension point, in a sample of the scheduling cycles",
+            self.plugins.durations.clone(),
         );
         registry.register(
             "event_handling_duration_seconds",
@@ -186,7 +194,7 @@ impl Metrics {
         let status =
             result.err().map_or_else(|| "Success".to_owned(), |rejection| rejection.code.to_string());
         let labels = vec![
-            ("extension_point", format!("{point:?}")),
+            ("extension_point", point.name().to_owned()),
             ("profile", profile.to_owned()),
             ("status", status),
         ];

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use crate::cluster::Cluster;
 use crate::framework::{
-    CycleState, Normalization, Plugin, Point, PreFilter, Profile, Reach, Rejection, Verdict, Verdicts,
+    CycleState, Normalization, Plugin, PluginTimer, Point, PreFilter, Profile, Reach, Rejection, Verdict,
+    Verdicts, status_of, success_or_skip,
 };
 use crate::grades::{self, Column, Grades};
 use crate::node::{NodeId, NodeInfo};
@@ -21,6 +22,7 @@ pub(crate) struct Ranking {
     _template: Arc<Template>,
     pub(crate) state: Arc<CycleState>,
     /// The single-node filter plugins that did not skip this template.
+    timer: Arc<PluginTimer>,
     filters: Vec<Arc<dyn Plugin>>,
     scorers: Vec<Scorer>,
     /// The number of the last decision that it served.
@@ -87,7 +89,8 @@ impl Ranking {
         let (mut columns, mut scorers) = (Vec::new(), Vec::new());
         for (slot, enabled) in profile.slots(Point::Score).filter(|(_, enabled)| enabled.scores_nodes_alone())
         {
-            if !enabled.plugin.pre_score(&mut state, pod, &[], cluster) {
+            let pre_score = || enabled.plugin.pre_score(&mut state, pod, &[], cluster);
+            if !profile.timer.time((&*enabled.plugin, Point::PreScore), success_or_skip, pre_score) {
                 state.skip_score(slot);
                 continue;
             }
@@ -103,6 +106,7 @@ impl Ranking {
         Ok(RankingStart::Ranking(Box::new(Ranking {
             _template: pod.template.clone(),
             state: Arc::new(state),
+            timer: profile.timer.clone(),
             filters,
             scorers,
             used: 0,
@@ -204,14 +208,18 @@ impl Ranking {
         if !node.exists() {
             return Verdict::Absent;
         }
-        let verdict =
-            self.filters.iter().try_for_each(|plugin| plugin.filter(&self.state, pod, node, cluster));
+        let verdict = self.filters.iter().try_for_each(|plugin| {
+            self.timer.time((&**plugin, Point::Filter), status_of, || {
+                plugin.filter(&self.state, pod, node, cluster)
+            })
+        });
         if let Err(rejection) = verdict {
             return Arc::make_mut(&mut self.verdicts).refusal(&rejection);
         }
         self.row.fill(0);
         for Scorer { plugin, weight, column } in &self.scorers {
-            self.row[*column] += weight * plugin.score(&self.state, pod, node, cluster);
+            let score = || plugin.score(&self.state, pod, node, cluster);
+            self.row[*column] += weight * self.timer.time((&**plugin, Point::Score), |_| "Success", score);
         }
         Verdict::Fits(self.grades.add(&self.row))
     }
@@ -246,7 +254,10 @@ pub(crate) fn pre_filter(
     for (slot, enabled) in
         profile.slots(Point::PreFilter).filter(|(_, enabled)| enabled.plugin.reach() == reach)
     {
-        let status = enabled.plugin.pre_filter(state, pod, cluster);
+        let label =
+            |status: &_| if matches!(status, Ok(PreFilter::Skip)) { "Skip" } else { status_of(status) };
+        let call = || enabled.plugin.pre_filter(state, pod, cluster);
+        let status = profile.timer.time((&*enabled.plugin, Point::PreFilter), label, call);
         let name = enabled.plugin.name();
         match status.map_err(|rejection| rejection.during(&format!("PreFilter plugin {name:?}")))? {
             PreFilter::All => {}

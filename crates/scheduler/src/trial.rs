@@ -42,7 +42,7 @@ impl Trial {
     pub fn configured(config: &Config, handle: &Handle) -> Result<Trial, ProfileError> {
         let mut trial = Trial::new(Vec::new());
         if let Some(profile) = config.completed().first() {
-            trial.profile = arrange(profile, handle)?;
+            trial.profile = arrange(profile, &Handle { gates: config.gates.clone(), ..handle.clone() })?;
         }
         Ok(trial)
     }
@@ -91,7 +91,9 @@ impl Trial {
         let mut state = Default::default();
         let mut all = BTreeMap::new();
         for plugin in self.profile.at(Point::Score) {
-            if let Some(scores) = cycle::scores(plugin, &mut state, &ids, pod, &mut self.cluster) {
+            if let Some(scores) =
+                cycle::scores(plugin, &self.profile.timer, &mut state, &ids, pod, &mut self.cluster)
+            {
                 all.insert(plugin.name(), scores);
             }
         }
@@ -109,6 +111,7 @@ pub fn handle() -> Handle {
         recorder: Recorder::idle(clock.clone()),
         clock,
         entropy: Arc::new(EpochEnvironment),
+        gates: Default::default(),
         waiting: WaitingPods::default(),
         extenders: Default::default(),
         device_classes: Default::default(),

@@ -22,8 +22,7 @@ pub fn config(options: &Options) -> Result<scheduler::Config> {
     let mut flags = COMPONENT.parse::<Flags>(&presets, &options.arguments)?.0;
     flags.common.absent.warn_of_ignored();
     flags.absent.warn_of_ignored();
-    flags.features.gates()?;
-    let mut config = scheduler::Config::default();
+    let mut config = scheduler::Config { gates: flags.features.gates()?, ..Default::default() };
     if let Some(path) = &flags.config {
         if load(path, &mut config, &mut flags.leadership, &ParsedFlags::default())?.is_some() {
             warn("clientConnection.kubeconfig has no effect: the scheduler shares the API server's process");
@@ -52,7 +51,7 @@ mod tests {
         std::fs::write(&file, text).unwrap();
         let samples = [
             &format!("config={}", file.path().display()),
-            "feature-gates=HPAScaleToZero=true",
+            "feature-gates=VolumeLimitScaling=false",
             "bind-address=0.0.0.0",
         ];
         assert_no_flag_is_ignored::<Flags>(&COMPONENT, &samples, |arguments| {

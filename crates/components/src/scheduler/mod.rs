@@ -49,8 +49,7 @@ pub struct Flags {
 pub fn run(WithParsedFlags(mut flags, given): WithParsedFlags<Flags>) -> Result<ExitCode> {
     execute(&flags.common.clone(), |world, tasks| async move {
         flags.absent.warn_of_ignored();
-        flags.features.gates()?;
-        let mut config = scheduler::Config::default();
+        let mut config = scheduler::Config { gates: flags.features.gates()?, ..Default::default() };
         if let Some(path) = &flags.config {
             let kubeconfig = load(path, &mut config, &mut flags.leadership, &given)?;
             flags.kubeconfig = flags.kubeconfig.or(kubeconfig);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::core::v1::{NodeAffinity, TopologySpreadConstraint};
+use api::feature_gates::Gates;
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::validate_label_name;
 use apimachinery::time::parse_duration;
@@ -131,7 +132,7 @@ struct DynamicResources {
 }
 
 /// Validates the arguments of a plugin. They are ignored for plugins that take none.
-pub(super) fn validate(plugin: &str, args: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+pub(super) fn validate(plugin: &str, args: &Value, gates: &Gates, path: &Path<'_>, errors: &mut ErrorList) {
     let head = |field: &str, expected: &str| args.get(field).is_none_or(|given| given == expected);
     let validate: fn(&Value, &Path<'_>, &mut ErrorList) -> Result<(), serde_json::Error> = match plugin {
         "DefaultPreemption" => {
@@ -149,7 +150,12 @@ pub(super) fn validate(plugin: &str, args: &Value, path: &Path<'_>, errors: &mut
         }
         "NodeResourcesFit" => |args, path, errors| read(args).map(|args| fit(&args, path, errors)),
         "PodTopologySpread" => |args, path, errors| read(args).map(|args| spread(&args, path, errors)),
-        "VolumeBinding" => |args, path, errors| read(args).map(|args| volume_binding(&args, path, errors)),
+        "VolumeBinding" if gates.enabled("StorageCapacityScoring") => {
+            |args, path, errors| read(args).map(|args| volume_binding(&args, shape, path, errors))
+        }
+        "VolumeBinding" => {
+            |args, path, errors| read(args).map(|args| volume_binding(&args, gated_shape, path, errors))
+        }
         _ => return,
     };
     let kind = format!("{plugin}Args");
@@ -348,13 +354,22 @@ fn shape(points: &[ShapePoint], path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-fn volume_binding(args: &VolumeBinding, path: &Path<'_>, errors: &mut ErrorList) {
+fn volume_binding(
+    args: &VolumeBinding,
+    validate_shape: fn(&[ShapePoint], &Path<'_>, &mut ErrorList),
+    path: &Path<'_>,
+    errors: &mut ErrorList,
+) {
     if args.bind_timeout_seconds < 0 {
         let why = "invalid BindTimeoutSeconds, should not be a negative value";
         errors.push(Error::invalid(&path.child("bindTimeoutSeconds"), args.bind_timeout_seconds, why));
     }
-    if args.shape.is_some() {
-        let why = "unexpected field `shape`, remove it or turn on the feature gate StorageCapacityScoring";
-        errors.push(Error::forbidden(&path.child("shape"), why));
+    if let Some(points) = &args.shape {
+        validate_shape(points, &path.child("shape"), errors);
     }
+}
+
+fn gated_shape(_points: &[ShapePoint], path: &Path<'_>, errors: &mut ErrorList) {
+    let why = "unexpected field `shape`, remove it or turn on the feature gate StorageCapacityScoring";
+    errors.push(Error::forbidden(path, why));
 }

@@ -2,15 +2,15 @@
 
 use super::{Plugin, Plugins, Profile};
 use crate::framework::{self, EnabledPlugin, Handle, Point};
-use crate::plugins::{Build, DEFAULT};
+use crate::plugins::{DEFAULT, POD_GROUP_POST_FILTERS, builder};
 
 /// Why a profile's plugins cannot be instantiated. The messages are upstream's.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
     #[error("{point}Plugin {name:?} does not exist")]
     Missing { point: String, name: String },
-    #[error("plugin {name:?} does not extend {point:?}Plugin plugin")]
-    Foreign { point: Point, name: String },
+    #[error("plugin {name:?} does not extend {point}Plugin plugin")]
+    Foreign { point: String, name: String },
     #[error("plugin {name:?} already registered as \"{point:?}Plugin\"")]
     Twice { point: Point, name: String },
     #[error("initializing plugin {name:?}")]
@@ -36,8 +36,7 @@ impl PluginInstances<'_> {
             return Ok(at);
         }
         let missing = || ProfileError::Missing { point: point.to_owned(), name: name.to_owned() };
-        let known: Option<&(&str, i64, Build)> = DEFAULT.iter().find(|(known, ..)| *known == name);
-        let (_, _, build) = known.ok_or_else(missing)?;
+        let build = builder(name).ok_or_else(missing)?;
         let plugin = build(self.handle, &self.profile.args(name))
             .map_err(|source| ProfileError::Arguments { name: name.to_owned(), source })?;
         self.plugins.push(EnabledPlugin { plugin, weight: 1 });
@@ -57,13 +56,7 @@ pub(crate) fn arrange(profile: &Profile, handle: &Handle) -> Result<framework::P
         .map(|(name, weight, _)| Plugin { name: (*name).to_owned(), weight: i32::try_from(*weight).ok() });
     let everywhere = plugins.multi_point.merged_into(defaults.collect());
     let mut made = PluginInstances { profile, handle, plugins: Vec::new() };
-    for (point, set) in
-        [("PlacementGenerate", &plugins.placement_generate), ("PlacementScore", &plugins.placement_score)]
-    {
-        if let Some(plugin) = set.enabled().first() {
-            return Err(ProfileError::Missing { point: point.to_owned(), name: plugin.name.clone() });
-        }
-    }
+    check_pod_group_points(&plugins)?;
     let here = Point::ALL.map(|point| here(point, &plugins, &mut made));
     let everywhere_at: Result<Vec<usize>, ProfileError> =
         everywhere.iter().map(|plugin| made.find("PreFilter", &plugin.name)).collect();
@@ -91,13 +84,33 @@ pub(crate) fn arrange(profile: &Profile, handle: &Handle) -> Result<framework::P
     Ok(arranged)
 }
 
+/// No plugin runs at these extension points, since pod groups are not supported.
+fn check_pod_group_points(plugins: &Plugins) -> Result<(), ProfileError> {
+    for (point, set) in
+        [("PlacementGenerate", &plugins.placement_generate), ("PlacementScore", &plugins.placement_score)]
+    {
+        if let Some(plugin) = set.enabled().first() {
+            return Err(ProfileError::Missing { point: point.to_owned(), name: plugin.name.clone() });
+        }
+    }
+    let mut names = plugins.pod_group_post_filter.enabled().iter().map(|plugin| plugin.name.clone());
+    let Some(name) = names.find(|name| !POD_GROUP_POST_FILTERS.contains(&name.as_str())) else {
+        return Ok(());
+    };
+    let point = "PodGroupPostFilter".to_owned();
+    Err(match builder(&name) {
+        Some(_) => ProfileError::Foreign { point, name },
+        None => ProfileError::Missing { point, name },
+    })
+}
+
 /// The plugins that are enabled explicitly at an extension point.
 fn here(point: Point, plugins: &Plugins, made: &mut PluginInstances<'_>) -> Result<Vec<usize>, ProfileError> {
     let mut all = Vec::new();
     for plugin in plugins.at(point).enabled() {
         let (at, name) = (made.find(&format!("{point:?}"), &plugin.name)?, plugin.name.clone());
         if !made.takes_part(at, point) {
-            return Err(ProfileError::Foreign { point, name });
+            return Err(ProfileError::Foreign { point: format!("{point:?}"), name });
         }
         if all.contains(&at) {
             return Err(ProfileError::Twice { point, name });

@@ -9,6 +9,7 @@ mod tests;
 
 use std::time::Duration;
 
+use api::feature_gates::Gates;
 use apimachinery::field::{Error, ErrorList, Path};
 use serde::Deserialize;
 use tree::{Value, json};
@@ -30,6 +31,7 @@ pub struct Config {
     pub percentage_of_nodes_to_score: i32,
     pub pod_initial_backoff: Duration,
     pub pod_max_backoff: Duration,
+    pub gates: Gates,
 }
 
 impl Default for Config {
@@ -40,6 +42,7 @@ impl Default for Config {
             percentage_of_nodes_to_score: 0,
             pod_initial_backoff: Duration::from_secs(1),
             pod_max_backoff: Duration::from_secs(10),
+            gates: Gates::default(),
         }
     }
 }
@@ -82,7 +85,7 @@ impl Profile {
         known.map(|config| args::stripped(&config.args)).unwrap_or_default()
     }
 
-    fn validate(&self, path: &Path<'_>, errors: &mut ErrorList) {
+    fn validate(&self, gates: &Gates, path: &Path<'_>, errors: &mut ErrorList) {
         if self.name().is_empty() {
             errors.push(Error::required(&path.child("schedulerName"), ""));
         }
@@ -99,7 +102,7 @@ impl Profile {
             REMOVED.contains(&name)
         };
         let plugins = path.child("plugins");
-        for (point, set) in self.plugins.iter().flat_map(Plugins::points) {
+        for (point, set) in self.plugins.iter().flat_map(Plugins::validated_points) {
             let enabled = plugins.child(point);
             let enabled = enabled.child("enabled");
             for (index, plugin) in set.enabled().iter().enumerate() {
@@ -114,7 +117,7 @@ impl Profile {
                 errors.push(Error::duplicate(&path, config.name.as_str()));
             }
             if !removed(&config.name, &path, errors) {
-                args::validate(&config.name, &config.args, &path.child("args"), errors);
+                args::validate(&config.name, &config.args, gates, &path.child("args"), errors);
             }
         }
     }
@@ -167,7 +170,7 @@ impl Config {
             |profile: &Profile| profile.plugins.as_ref().map(|it| it.queue_sort.clone()).unwrap_or_default();
         for (index, profile) in profiles.iter().enumerate() {
             let path = path.index(index);
-            profile.validate(&path, &mut errors);
+            profile.validate(&self.gates, &path, &mut errors);
             let name = profile.name();
             if let Some(earlier) = profiles[..index].iter().position(|earlier| earlier.name() == name) {
                 let earlier = Path::new("profiles").index(earlier).child("schedulerName").text();

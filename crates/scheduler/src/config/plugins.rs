@@ -25,6 +25,8 @@ pub struct Plugins {
     /// For pod groups, which are not supported. Any plugin named here is reported as not existing.
     pub placement_generate: PluginSet,
     pub placement_score: PluginSet,
+    /// For pod groups too. It is only validated.
+    pub pod_group_post_filter: PluginSet,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -70,7 +72,7 @@ impl PluginSet {
 
 impl Plugins {
     /// Each extension point's field name and settings, in the order of [`Point`].
-    pub(super) fn points(&self) -> [(&'static str, &PluginSet); 12] {
+    fn points(&self) -> [(&'static str, &PluginSet); 12] {
         [
             ("preEnqueue", &self.pre_enqueue),
             ("queueSort", &self.queue_sort),
@@ -85,6 +87,10 @@ impl Plugins {
             ("bind", &self.bind),
             ("postBind", &self.post_bind),
         ]
+    }
+
+    pub(super) fn validated_points(&self) -> impl Iterator<Item = (&'static str, &PluginSet)> {
+        self.points().into_iter().chain([("podGroupPostFilter", &self.pod_group_post_filter)])
     }
 
     pub fn at(&self, point: Point) -> &PluginSet {

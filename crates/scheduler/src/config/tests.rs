@@ -57,7 +57,17 @@ fn plugins_of_a_profile() {
     );
     let alone = json!({"enabled": named(&["NodeUnschedulable"]), "disabled": named(&["*"])});
     check(few(json!({"filter": alone})), Point::Filter, "NodeUnschedulable");
+    let checks = ["NodeName", "NodeUnschedulable", "TaintToleration"];
+    let only_checks = json!({"preFilter": {"enabled": named(&checks), "disabled": named(&["*"])}});
+    check(only_checks, Point::PreFilter, &checks.join(" "));
+    check(json!({"multiPoint": on(&["DeferredPodScheduling"])}), Point::Permit, "DeferredPodScheduling");
+    check(json!({}), Point::Permit, "");
+    let of_groups = |name: &str| json!({"podGroupPostFilter": on(&[name])});
+    check(of_groups("DefaultPreemption"), Point::PostFilter, "DynamicResources DefaultPreemption");
     // Invalid configurations.
+    check(of_groups("Foo"), Point::Filter, "PodGroupPostFilterPlugin \"Foo\" does not exist");
+    let foreign = "plugin \"NodeName\" does not extend PodGroupPostFilterPlugin plugin";
+    check(of_groups("NodeName"), Point::Filter, foreign);
     check(json!({"filter": on(&["Foo"])}), Point::Filter, "FilterPlugin \"Foo\" does not exist");
     check(json!({"multiPoint": on(&["Foo"])}), Point::Filter, "PreFilterPlugin \"Foo\" does not exist");
     check(
@@ -67,7 +77,11 @@ fn plugins_of_a_profile() {
     );
     let twice = "plugin \"NodeName\" already registered as \"FilterPlugin\"";
     check(json!({"filter": on(&["NodeName", "NodeName"])}), Point::Filter, twice);
-    check(json!({"multiPoint": on(&["NodeName", "NodeName"])}), Point::Filter, twice);
+    check(
+        json!({"multiPoint": on(&["NodeName", "NodeName"])}),
+        Point::Filter,
+        &twice.replace("Filter", "PreFilter"),
+    );
     let unsorted = "only one queue sort plugin required for profile with scheduler name \"s\", but got 0";
     check(json!({"queueSort": off(&["*"])}), Point::Filter, unsorted);
     let unbound = "at least one bind plugin is needed for profile with scheduler name \"s\"";
@@ -122,7 +136,7 @@ fn validation() {
 fn arguments() {
     let check = |plugin: &str, args: Value, expect: &[&str]| {
         let mut errors = apimachinery::field::ErrorList::new();
-        args::validate(plugin, &args, &Path::new("args"), &mut errors);
+        args::validate(plugin, &args, &Gates::default(), &Path::new("args"), &mut errors);
         let got: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(got.len(), expect.len(), "{plugin} {args}: {got:?}");
         for (got, expect) in got.iter().zip(expect) {
@@ -199,7 +213,17 @@ fn arguments() {
     check("NodeResourcesBalancedAllocation", json!({"resources": [cpu(2)]}), &["must be 1"]);
     check("VolumeBinding", json!({"bindTimeoutSeconds": 0}), &[]);
     check("VolumeBinding", json!({"bindTimeoutSeconds": -1}), &["should not be a negative value"]);
-    check("VolumeBinding", json!({"shape": [point(0, 0)]}), &["unexpected field `shape`"]);
+    check("VolumeBinding", json!({"shape": [point(0, 0), point(100, 10)]}), &[]);
+    check("VolumeBinding", json!({"shape": [point(0, 11)]}), &["shape[0].score: Invalid value: 11"]);
+    let (gates, mut errors) = (Gates::parse("StorageCapacityScoring=false").unwrap(), ErrorList::new());
+    args::validate(
+        "VolumeBinding",
+        &json!({"shape": [point(0, 0)]}),
+        &gates,
+        &Path::new("args"),
+        &mut errors,
+    );
+    assert!(errors[0].to_string().contains("unexpected field `shape`"));
     let added = |operator: &str| {
         let term = json!({"matchExpressions": [{"key": "zone", "operator": operator, "values": ["a"]}]});
         json!({"addedAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}})

@@ -95,7 +95,7 @@ fn check_decision(trial: &mut Trial, pod: &PodInfo, tie: u64) -> Option<NodeId> 
     if fitting.len() <= num_feasible_nodes_to_find(cluster.len(), 0) / 2 {
         let mut totals = vec![0; fitting.len()];
         for (_, enabled) in profile.slots(Point::Score) {
-            add_scores(&mut totals, enabled, &mut state, &fitting, pod, cluster);
+            add_scores(&mut totals, enabled, &profile.timer, &mut state, &fitting, pod, cluster);
         }
         assert_eq!(Some(&totals[at]), totals.iter().max());
     }

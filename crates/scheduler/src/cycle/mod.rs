@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use crate::cluster::Cluster;
 use crate::framework::{
-    Code, CycleState, Diagnosis, EnabledPlugin, Normalization, Plugin, Point, Profile, Reach, Rejection,
-    Verdict, scaled,
+    Code, CycleState, Diagnosis, EnabledPlugin, Normalization, Plugin, PluginTimer, Point, Profile, Reach,
+    Rejection, Verdict, scaled, success_or_skip,
 };
 use crate::node::NodeId;
 use crate::pod::PodInfo;
@@ -361,7 +361,7 @@ impl FeasibleNodes {
         totals.iter_mut().zip(more).for_each(|(total, more)| *total += more);
         for (slot, enabled) in profile.slots(Point::Score) {
             if (all || !enabled.scores_nodes_alone()) && !state.skips_score(slot) {
-                add_scores(&mut totals, enabled, &mut state, &nodes, pod, cluster);
+                add_scores(&mut totals, enabled, &profile.timer, &mut state, &nodes, pod, cluster);
             }
         }
         if logs_scores() {
@@ -381,12 +381,13 @@ impl FeasibleNodes {
 fn add_scores(
     totals: &mut [i64],
     EnabledPlugin { plugin, weight }: &EnabledPlugin,
+    timer: &PluginTimer,
     state: &mut CycleState,
     nodes: &[NodeId],
     pod: &PodInfo,
     cluster: &mut Cluster,
 ) {
-    if let Some(scores) = scores(&**plugin, state, nodes, pod, cluster) {
+    if let Some(scores) = scores(&**plugin, timer, state, nodes, pod, cluster) {
         if logs_scores() {
             for (id, score) in nodes.iter().zip(&scores) {
                 let (plugin, node, score) = (plugin.name(), &*cluster.node(*id).name, weight * score);
@@ -400,16 +401,25 @@ fn add_scores(
 /// A plugin's normalized scores for these nodes. `None` if it skips scoring.
 pub(crate) fn scores(
     plugin: &dyn Plugin,
+    timer: &PluginTimer,
     state: &mut CycleState,
     nodes: &[NodeId],
     pod: &PodInfo,
     cluster: &mut Cluster,
 ) -> Option<Vec<i64>> {
-    if !plugin.pre_score(state, pod, nodes, cluster) {
+    if !timer
+        .time((plugin, Point::PreScore), success_or_skip, || plugin.pre_score(state, pod, nodes, cluster))
+    {
         return None;
     }
-    let mut scores: Vec<i64> =
-        nodes.iter().map(|id| plugin.score(state, pod, cluster.node(*id), cluster)).collect();
+    let score = |id: &NodeId| {
+        timer.time(
+            (plugin, Point::Score),
+            |_| "Success",
+            || plugin.score(state, pod, cluster.node(*id), cluster),
+        )
+    };
+    let mut scores: Vec<i64> = nodes.iter().map(score).collect();
     match plugin.normalization() {
         Normalization::None => {}
         Normalization::Highest { reverse } => {

@@ -26,6 +26,7 @@ pub enum Resource {
     ResourceClaim,
     ResourceSlice,
     DeviceClass,
+    DeviceTaintRule,
     /// Anything.
     Any,
 }
@@ -99,7 +100,6 @@ impl ClusterEvent {
     /// The event's metric label.
     pub fn label(self) -> String {
         let resource = match self.resource {
-            Resource::UnscheduledPod => "UnschedulablePod".to_owned(),
             Resource::Any => "*".to_owned(),
             Resource::CsiNode => "storage.k8s.io/CSINode".to_owned(),
             Resource::CsiDriver => "storage.k8s.io/CSIDriver".to_owned(),
@@ -107,7 +107,10 @@ impl ClusterEvent {
             Resource::VolumeAttachment | Resource::StorageClass => {
                 format!("storage.k8s.io/{:?}", self.resource)
             }
-            Resource::ResourceClaim | Resource::ResourceSlice | Resource::DeviceClass => {
+            Resource::ResourceClaim
+            | Resource::ResourceSlice
+            | Resource::DeviceClass
+            | Resource::DeviceTaintRule => {
                 format!("resource.k8s.io/{:?}", self.resource)
             }
             resource => format!("{resource:?}"),

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use api::feature_gates::Gates;
 use apimachinery::clock::{Clock, Entropy};
 use client::{Client, Key, Kind, Recorder, SharedInformers};
 use tokio::sync::oneshot;
@@ -25,6 +26,7 @@ pub struct Handle {
     pub informers: SharedInformers,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
+    pub gates: Gates,
     pub recorder: Recorder,
     pub waiting: WaitingPods,
     pub extenders: Extenders,

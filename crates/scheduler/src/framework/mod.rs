@@ -8,6 +8,7 @@ mod handle;
 mod profile;
 mod rejection;
 mod state;
+mod timer;
 mod verdicts;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ pub(crate) use handle::{has_unknown_outcome, is_retryable};
 pub use profile::{EnabledPlugin, Profile, Profiles};
 pub use rejection::{Code, Rejection};
 pub use state::CycleState;
+pub(crate) use timer::{PluginTimer, status_of, success_or_skip};
 pub(crate) use verdicts::{Verdict, Verdicts};
 
 use crate::cluster::Cluster;
@@ -65,6 +67,23 @@ impl Point {
         Point::Bind,
         Point::PostBind,
     ];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Point::PreEnqueue => "PreEnqueue",
+            Point::QueueSort => "QueueSort",
+            Point::PreFilter => "PreFilter",
+            Point::Filter => "Filter",
+            Point::PostFilter => "PostFilter",
+            Point::PreScore => "PreScore",
+            Point::Score => "Score",
+            Point::Reserve => "Reserve",
+            Point::Permit => "Permit",
+            Point::PreBind => "PreBind",
+            Point::Bind => "Bind",
+            Point::PostBind => "PostBind",
+        }
+    }
 }
 
 /// What a plugin reads when it filters or scores a node. This determines how long its results can be cached.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Change, ClusterEvent, Normalization, Plugin, Point, Reach, Rejection};
+use super::{Change, ClusterEvent, Normalization, Plugin, PluginTimer, Point, Reach, Rejection, status_of};
 use crate::cluster::Cluster;
 use crate::framework::CycleState;
 use crate::node::NodeInfo;
@@ -25,6 +25,7 @@ pub struct Profile {
     plugins: Vec<EnabledPlugin>,
     /// Indexes into `plugins`, in the order of [`Point`].
     points: Vec<Vec<usize>>,
+    pub(crate) timer: Arc<PluginTimer>,
 }
 
 impl Profile {
@@ -50,6 +51,7 @@ impl Profile {
             percentage_of_nodes_to_score: 0,
             plugins,
             points,
+            timer: Arc::default(),
         }
     }
 
@@ -82,9 +84,12 @@ impl Profile {
         node: &NodeInfo,
         cluster: &Cluster,
     ) -> Result<(), Rejection> {
-        self.slots(Point::Filter)
-            .filter(|(slot, _)| !state.skips(*slot))
-            .try_for_each(|(_, enabled)| enabled.plugin.filter(state, pod, node, cluster))
+        self.slots(Point::Filter).filter(|(slot, _)| !state.skips(*slot)).try_for_each(
+            |(_, EnabledPlugin { plugin, .. })| {
+                self.timer
+                    .time((&**plugin, Point::Filter), status_of, || plugin.filter(state, pod, node, cluster))
+            },
+        )
     }
 
     /// Whether the pod fits both with and without the more important pods that are nominated for the node.
@@ -131,7 +136,10 @@ impl Profile {
     ) -> Result<(), Rejection> {
         self.slots(Point::Filter)
             .filter(|(slot, enabled)| !state.skips(*slot) && enabled.plugin.reach() == reach)
-            .try_for_each(|(_, enabled)| enabled.plugin.filter(state, pod, node, cluster))
+            .try_for_each(|(_, EnabledPlugin { plugin, .. })| {
+                self.timer
+                    .time((&**plugin, Point::Filter), status_of, || plugin.filter(state, pod, node, cluster))
+            })
     }
 
     pub fn add_pod(&self, state: &mut CycleState, pod: &PodInfo, other: &PodInfo, node: &NodeInfo) {

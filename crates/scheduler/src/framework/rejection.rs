@@ -15,15 +15,21 @@ pub enum Code {
     Error,
 }
 
-/// Upstream's names.
-impl std::fmt::Display for Code {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
+impl Code {
+    /// Upstream's name.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
             Code::Unschedulable => "Unschedulable",
             Code::Unresolvable => "UnschedulableAndUnresolvable",
             Code::Pending => "Pending",
             Code::Error => "Error",
-        })
+        }
+    }
+}
+
+impl std::fmt::Display for Code {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name())
     }
 }
 

@@ -1,6 +1,7 @@
 //! DefaultBinder: binds a pod to its node through the API.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::core::v1::{Binding, ObjectReference, Pod};
 use api::meta::v1::ObjectMeta;
@@ -8,6 +9,10 @@ use client::Client;
 
 use crate::framework::{CycleState, Plugin, Point, Rejection, Step};
 use crate::pod::PodInfo;
+
+/// The delays before a binding is sent again (upstream's `retry.DefaultBackoff`).
+const RETRY_DELAYS: [Duration; 3] =
+    [Duration::from_millis(10), Duration::from_millis(50), Duration::from_millis(250)];
 
 pub struct DefaultBinder {
     pub client: Client,
@@ -38,13 +43,20 @@ impl Plugin for DefaultBinder {
         };
         let (client, pod, name) = (self.client.clone(), pod.clone(), self.name());
         Some(Box::pin(async move {
-            let bound = client.create_subresource::<Pod, _, serde::de::IgnoredAny>(
-                pod.namespace(),
-                pod.name(),
-                "binding",
-                &binding,
-            );
-            bound.await.map(|_| ()).map_err(|error| Rejection::error(name, error.to_string()))
+            let mut delays = RETRY_DELAYS.into_iter();
+            loop {
+                let bound = client.create_subresource::<Pod, _, serde::de::IgnoredAny>(
+                    pod.namespace(),
+                    pod.name(),
+                    "binding",
+                    &binding,
+                );
+                let Err(error) = bound.await else { return Ok(()) };
+                match delays.next().filter(|_| matches!(error.code(), 500 | 503)) {
+                    Some(delay) => tokio::time::sleep(delay).await,
+                    None => return Err(Rejection::error(name, error.to_string())),
+                }
+            }
         }))
     }
 }

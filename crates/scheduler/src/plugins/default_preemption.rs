@@ -234,11 +234,16 @@ impl DefaultPreemption {
                 return refuse("no candidate node for preemption".to_owned());
             };
             let nominated = Some(best.node.as_ref().into());
+            let message = placement_message(&best.node, best.victims.len());
             let work = evict(handle, pod, best.node, best.victims, best.waiting);
-            PostFilter { nominated, work: Some(Box::pin(work)), ..PostFilter::default() }
+            PostFilter { nominated, message, work: Some(Box::pin(work)), ..PostFilter::default() }
         };
         PostFilter { later: Some(Box::pin(later)), ..PostFilter::default() }
     }
+}
+
+fn placement_message(node: &str, victims: usize) -> String {
+    format!("preemption: found a potential placement for pod on node {node}, preempting {victims} victims")
 }
 
 fn nominated_node(unfit: &UnschedulablePod<'_>) -> Option<NodeId> {
@@ -379,8 +384,9 @@ impl Plugin for DefaultPreemption {
         let node = cluster.node(best.node).name.clone();
         let nominated = Some(node.as_ref().into());
         let waiting = cluster.nominated().behind(pod, &node);
+        let message = placement_message(&node, best.pods.len());
         let work = evict(self.handle.clone(), pod.clone(), node, best.pods.clone(), waiting);
-        PostFilter { nominated, work: Some(Box::pin(work)), ..PostFilter::default() }
+        PostFilter { nominated, message, work: Some(Box::pin(work)), ..PostFilter::default() }
     }
 }
 

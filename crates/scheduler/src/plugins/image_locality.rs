@@ -9,7 +9,7 @@ pub struct ImageLocality;
 
 const MIB: i64 = 1024 * 1024;
 const MIN_THRESHOLD: i64 = 23 * MIB;
-const MAX_THRESHOLD_PER_CONTAINER: i64 = 1000 * MIB;
+const MAX_THRESHOLD_PER_IMAGE: i64 = 1000 * MIB;
 /// Up to this many images, every combination that a node may have is checked.
 const MAX_ENUMERATED_IMAGES: usize = 4;
 
@@ -27,7 +27,7 @@ fn worth(image: &str, cluster: &Cluster) -> i64 {
 
 /// The score of a node whose scaled sizes of the pod's images sum to `bytes`.
 fn points(bytes: i64, pod: &PodInfo) -> i64 {
-    let most = MAX_THRESHOLD_PER_CONTAINER * pod.template.containers.max(1) as i64;
+    let most = MAX_THRESHOLD_PER_IMAGE * pod.template.images.len().max(1) as i64;
     MAX_NODE_SCORE * (bytes.clamp(MIN_THRESHOLD, most) - MIN_THRESHOLD) / (most - MIN_THRESHOLD)
 }
 
@@ -129,7 +129,7 @@ mod tests {
         check(&[&huge, &huge], of(&huge), &[100, 100]);
         let mounted =
             json!({"containers": of(&[30]), "volumes": [{"name": "v", "image": {"reference": "x.io/300"}}]});
-        check(&[&[300, 600, 900], &[4000, 30]], mounted, &[12, 0]);
+        check(&[&[300, 600, 900], &[4000, 30]], mounted, &[6, 0]);
         let init = json!({"containers": of(&[30]), "initContainers": of(&[300])});
         check(&[&[40, 300, 2000], &[20, 30, 40]], init, &[6, 0]);
     }

@@ -322,11 +322,15 @@ impl Plugin for InterPodAffinity {
                 || terms.iter().any(|term| term.namespace_selector.is_some())
         };
         let near = |other: &PodInfo| meets(affinity(&pod.template), pod, other);
-        let far = |other: &PodInfo| meets(anti_affinity(&pod.template), pod, other);
+        // One anti-affinity term is enough to keep two pods apart.
+        let repels = |owner: &PodInfo, other: &PodInfo| {
+            anti_affinity(&owner.template).chunks(1).any(|term| meets(term, owner, other))
+        };
+        let far = |other: &PodInfo| repels(pod, other);
         match (before, after) {
             (Some(before), Some(after)) => !near(before) && near(after) || far(before) && !far(after),
             (None, Some(after)) => near(after),
-            (Some(before), None) => far(before) || meets(anti_affinity(&before.template), before, pod),
+            (Some(before), None) => far(before) || repels(before, pod),
             (None, None) => true,
         }
     }
@@ -648,6 +652,9 @@ mod tests {
         check_hint::<PodInfo>(&plugin, &hates, placed("db"), None, true);
         check_hint::<PodInfo>(&plugin, &hates, placed("cache"), None, false);
         check_hint::<PodInfo>(&plugin, &hates, placed("db"), placed("cache"), true);
+        let hates_two = pod("p", "web", &far(json!([term("db", "zone"), term("cache", "zone")])));
+        check_hint::<PodInfo>(&plugin, &hates_two, placed("cache"), None, true);
+        check_hint::<PodInfo>(&plugin, &hates_two, placed("cache"), placed("other"), true);
         check_hint::<Node>(&plugin, &wants, None, node(Some("a")), true);
         check_hint::<Node>(&plugin, &wants, None, Some(plain.clone()), false);
         check_hint::<Node>(&plugin, &wants, node(Some("a")), node(Some("b")), true);

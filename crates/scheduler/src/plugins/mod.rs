@@ -5,6 +5,7 @@ mod budgets;
 mod claims;
 mod default_binder;
 mod default_preemption;
+mod deferred_pod_scheduling;
 mod dry_run_cache;
 pub(crate) mod dynamic_resources;
 mod image_locality;
@@ -21,6 +22,7 @@ mod plans;
 mod pod_topology_spread;
 mod priority_sort;
 mod scheduling_gates;
+mod shape;
 mod taint_toleration;
 #[cfg(test)]
 mod test;
@@ -52,8 +54,8 @@ pub type Build = fn(&Handle, &Value) -> Result<Arc<dyn Plugin>, serde_json::Erro
 pub const DEFAULT: &[(&str, i64, Build)] = &[
     ("SchedulingGates", 0, |_, _| Ok(Arc::new(scheduling_gates::SchedulingGates))),
     ("PrioritySort", 0, |_, _| Ok(Arc::new(priority_sort::PrioritySort))),
-    ("NodeUnschedulable", 0, |_, _| Ok(Arc::new(node_unschedulable::NodeUnschedulable))),
     ("NodeName", 0, |_, _| Ok(Arc::new(node_name::NodeName))),
+    ("NodeUnschedulable", 0, |_, _| Ok(Arc::new(node_unschedulable::NodeUnschedulable))),
     ("TaintToleration", 3, |_, _| Ok(Arc::new(taint_toleration::TaintToleration))),
     ("NodeAffinity", 2, |_, args| with_args::<node_affinity::NodeAffinity>(args)),
     ("NodePorts", 0, |_, _| Ok(Arc::new(node_ports::NodePorts))),
@@ -85,6 +87,17 @@ pub const DEFAULT: &[(&str, i64, Build)] = &[
     }),
     ("NodeDeclaredFeatures", 0, |_, _| Ok(Arc::new(node_declared_features::NodeDeclaredFeatures))),
 ];
+
+/// The plugins that a configuration may name under `podGroupPostFilter`.
+pub(crate) const POD_GROUP_POST_FILTERS: [&str; 2] = ["DefaultPreemption", "DynamicResources"];
+
+/// How to create the plugin of this name, which need not be on by default.
+pub(crate) fn builder(name: &str) -> Option<Build> {
+    if name == deferred_pod_scheduling::NAME {
+        return Some(|_, _| Ok(Arc::new(deferred_pod_scheduling::DeferredPodScheduling)));
+    }
+    DEFAULT.iter().find(|(known, ..)| *known == name).map(|(_, _, build)| *build)
+}
 
 fn with_args<P: Plugin + Default + DeserializeOwned + 'static>(
     args: &Value,

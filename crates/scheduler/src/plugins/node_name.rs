@@ -13,7 +13,7 @@ impl Plugin for NodeName {
     }
 
     fn points(&self) -> &'static [Point] {
-        &[Point::Filter]
+        &[Point::PreFilter, Point::Filter]
     }
 
     fn reach(&self) -> Reach {

@@ -10,11 +10,11 @@ use tree::Value;
 
 use super::allocation::{ResourceSpec, Share, default_resources, defaulted, shares};
 use super::dynamic_resources::Stock;
+use super::shape::{Shape, percent};
 use crate::cluster::Cluster;
 use crate::device_classes::DeviceClasses;
 use crate::framework::{
-    Action, Change, ClusterEvent, Code, CycleState, Handle, MAX_NODE_SCORE, Plugin, Point, Reach, Rejection,
-    Resource,
+    Action, Change, ClusterEvent, Code, CycleState, Handle, Plugin, Point, Reach, Rejection, Resource,
 };
 use crate::node::{Node, NodeInfo};
 use crate::pod::PodInfo;
@@ -60,43 +60,6 @@ enum StrategyType {
     LeastAllocated,
     MostAllocated,
     RequestedToCapacityRatio,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Shape {
-    shape: Vec<ShapePoint>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ShapePoint {
-    /// Percent.
-    utilization: i64,
-    /// 0 to 10.
-    score: i64,
-}
-
-impl Shape {
-    /// Interpolates linearly between the points, and is constant before the first and after the last.
-    fn score(&self, utilization: i64) -> i64 {
-        let value = |point: &ShapePoint| point.score * (MAX_NODE_SCORE / 10);
-        let Some(next) = self.shape.iter().position(|point| utilization <= point.utilization) else {
-            return self.shape.last().map_or(0, value);
-        };
-        let to = &self.shape[next];
-        let Some(from) = next.checked_sub(1).map(|before| &self.shape[before]) else { return value(to) };
-        let rise = (value(to) - value(from)) * (utilization - from.utilization);
-        value(from) + rise / (to.utilization - from.utilization)
-    }
-}
-
-/// Rounded down; a percent is a point of [`MAX_NODE_SCORE`]. Only amounts beyond 92 PB need the slower division.
-fn percent(part: i64, whole: i64) -> i64 {
-    match part.checked_mul(100) {
-        Some(product) => product / whole,
-        None => (i128::from(part) * 100 / i128::from(whole)) as i64,
-    }
 }
 
 impl Strategy {
@@ -274,6 +237,7 @@ impl Plugin for NodeResourcesFit {
 
 #[cfg(test)]
 mod tests {
+    use crate::plugins::shape::ShapePoint;
     use tree::{Value, json};
 
     use super::*;

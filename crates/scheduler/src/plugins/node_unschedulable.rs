@@ -25,7 +25,7 @@ impl Plugin for NodeUnschedulable {
     }
 
     fn points(&self) -> &'static [Point] {
-        &[Point::Filter]
+        &[Point::PreFilter, Point::Filter]
     }
 
     fn reach(&self) -> Reach {

@@ -1,10 +1,11 @@
-//! NodeVolumeLimits: no node gets more volumes than its CSI drivers can attach there.
+//! NodeVolumeLimits: no node gets more volumes than its CSI drivers can attach there. A driver can
+//! also keep its pods from nodes where it is not installed (KEP-5030).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::core::v1::{PersistentVolume, PersistentVolumeClaim, Volume as Source};
-use api::storage::v1::{CSINode, StorageClass, VolumeAttachment};
+use api::storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment};
 use client::Informer;
 use kinds::volume_binding::claim_class;
 
@@ -23,6 +24,8 @@ const NODE: &str = "node";
 
 pub struct NodeVolumeLimits {
     nodes: Informer<CSINode>,
+    /// `None` without VolumeLimitScaling.
+    drivers: Option<Informer<CSIDriver>>,
     claims: Informer<PersistentVolumeClaim>,
     volumes: Informer<PersistentVolume>,
     classes: Informer<StorageClass>,
@@ -40,6 +43,10 @@ struct CsiVolume {
 /// that check claims in PreFilter report it first, in their own words.
 #[derive(Clone)]
 struct PodVolumes(Arc<Result<BTreeSet<CsiVolume>, Rejection>>);
+
+/// The drivers of the pod's volumes that a node must have.
+#[derive(Clone)]
+struct RequiredDrivers(BTreeSet<String>);
 
 /// Former in-tree volume plugins, each with the CSI driver that replaces it.
 const MIGRATED: [(&str, &str); 5] = [
@@ -114,6 +121,7 @@ impl NodeVolumeLimits {
         attachments.store().add_index(NODE, |attachment| vec![attachment.spec.node_name.clone()]);
         NodeVolumeLimits {
             nodes: informers.get(),
+            drivers: handle.gates.enabled("VolumeLimitScaling").then(|| informers.get()),
             claims: informers.get(),
             volumes: informers.get(),
             classes: informers.get(),
@@ -195,6 +203,14 @@ fn limit(node: &CSINode, driver: &str) -> Option<usize> {
     usize::try_from(known.allocatable.as_ref()?.count?).ok()
 }
 
+fn is_installed(node: &CSINode, driver: &str) -> bool {
+    node.spec.drivers.iter().any(|it| it.name == driver)
+}
+
+fn is_required(driver: &CSIDriver) -> bool {
+    driver.spec.prevent_pod_scheduling_if_missing == Some(true)
+}
+
 impl Plugin for NodeVolumeLimits {
     fn name(&self) -> &'static str {
         NAME
@@ -210,6 +226,7 @@ impl Plugin for NodeVolumeLimits {
             ClusterEvent::new(Resource::Pod, Action::DELETE),
             ClusterEvent::new(Resource::PersistentVolumeClaim, Action::ADD),
             ClusterEvent::new(Resource::VolumeAttachment, Action::DELETE),
+            ClusterEvent::new(Resource::CsiDriver, Action::UPDATE | Action::DELETE),
         ]
     }
 
@@ -219,7 +236,11 @@ impl Plugin for NodeVolumeLimits {
         }
         if let (Some(before), Some(after)) = (change.before::<CSINode>(), change.after::<CSINode>()) {
             let more = |driver: &str| limit(after, driver).unwrap_or(0) > limit(before, driver).unwrap_or(0);
-            return after.spec.drivers.iter().any(|driver| more(&driver.name));
+            let is_new = |driver: &str| self.drivers.is_some() && !is_installed(before, driver);
+            return after.spec.drivers.iter().any(|driver| more(&driver.name) || is_new(&driver.name));
+        }
+        if let Some(before) = change.before::<CSIDriver>() {
+            return is_required(before) && !change.after().is_some_and(is_required);
         }
         if let Some(detached) = change.before::<VolumeAttachment>() {
             return pod.template.volumes.iter().any(|volume| match volume {
@@ -252,6 +273,10 @@ impl Plugin for NodeVolumeLimits {
         if new.as_ref().is_ok_and(BTreeSet::is_empty) {
             return Ok(PreFilter::Skip);
         }
+        if let (Some(drivers), Ok(new)) = (&self.drivers, &new) {
+            let required = |name: &&String| drivers.store().get("", name).is_some_and(|it| is_required(&it));
+            state.set(RequiredDrivers(new.iter().map(|it| &it.driver).filter(required).cloned().collect()));
+        }
         state.set(PodVolumes(Arc::new(new)));
         Ok(PreFilter::All)
     }
@@ -265,7 +290,15 @@ impl Plugin for NodeVolumeLimits {
     ) -> Result<(), Rejection> {
         let Some(PodVolumes(new)) = state.get::<PodVolumes>() else { return Ok(()) };
         let new = new.as_ref().as_ref().map_err(Clone::clone)?;
-        let Some(drivers) = self.nodes.store().get("", &node.name) else { return Ok(()) };
+        let drivers = self.nodes.store().get("", &node.name);
+        let mut required = state.get::<RequiredDrivers>().into_iter().flat_map(|required| &required.0);
+        if let Some(name) = required.find(|name| !drivers.as_ref().is_some_and(|it| is_installed(it, name))) {
+            return Err(Rejection::unschedulable(
+                NAME,
+                format!("{name} CSI driver is not installed on the node"),
+            ));
+        }
+        let Some(drivers) = drivers else { return Ok(()) };
         let mut limits = new.iter().filter_map(|volume| limit(&drivers, &volume.driver)).peekable();
         if limits.peek().is_none() {
             return Ok(());
@@ -390,6 +423,43 @@ mod tests {
         let none = "1 looking up PVC n/none: persistentvolumeclaim \"none\" not found.";
         check(Some(1), "none", &[], "none", none);
         check(Some(1), "none", &[], "a", "");
+    }
+
+    fn driver(is_required: bool) -> Value {
+        json!({"metadata": {"name": EBS}, "spec": {"preventPodSchedulingIfMissing": is_required}})
+    }
+
+    #[test]
+    fn a_driver_can_require_its_presence() {
+        let empty = json!({"metadata": {"name": "node"}, "spec": {"drivers": []}});
+        for (gate, is_required, csi_node, requested, fits) in [
+            (true, true, None, "a", false),
+            (true, true, Some(empty.clone()), "late", false),
+            (true, true, Some(node(None)), "a", true),
+            (true, true, None, "nfs", true),
+            (true, false, None, "a", true),
+            (false, true, None, "a", true),
+        ] {
+            let gates = api::feature_gates::Gates::parse(&format!("VolumeLimitScaling={gate}")).unwrap();
+            let handle = Handle { gates, ..informers() };
+            let drivers = handle.informers.get::<CSIDriver>();
+            drivers.store().put(Arc::new(tree::from_value(driver(is_required)).unwrap()));
+            if let Some(node) = csi_node {
+                handle.informers.get::<CSINode>().store().put(Arc::new(tree::from_value(node).unwrap()));
+            }
+            let plugin = Arc::new(NodeVolumeLimits::new(&handle));
+            let mut trial = Trial::new(vec![EnabledPlugin { plugin, weight: 0 }]);
+            trial.set_node(&json!({"metadata": {"name": "node"}}));
+            let pod = trial.pod(pod("p", requested));
+            let missing =
+                format!("0/1 nodes are available: 1 {EBS} CSI driver is not installed on the node.");
+            assert_eq!(trial.schedule(&pod, 0).err(), (!fits).then_some(missing), "{gate} {requested}");
+        }
+        let (plugin, waiting) = (NodeVolumeLimits::new(&handle()), pod("p", "a"));
+        check_hint::<CSINode>(&plugin, &waiting, Some(empty), Some(node(None)), true);
+        check_hint::<CSIDriver>(&plugin, &waiting, Some(driver(true)), Some(driver(false)), true);
+        check_hint::<CSIDriver>(&plugin, &waiting, Some(driver(true)), None, true);
+        check_hint::<CSIDriver>(&plugin, &waiting, Some(driver(true)), Some(driver(true)), false);
     }
 
     #[test]

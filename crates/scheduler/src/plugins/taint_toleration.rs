@@ -22,7 +22,7 @@ impl Plugin for TaintToleration {
     }
 
     fn points(&self) -> &'static [Point] {
-        &[Point::Filter, Point::PreScore, Point::Score]
+        &[Point::PreFilter, Point::Filter, Point::PreScore, Point::Score]
     }
 
     fn reach(&self) -> Reach {

@@ -39,8 +39,6 @@ pub struct Parts {
     pub host_ports: Vec<HostPort>,
     /// The image references of containers, init containers and image volumes, as written.
     pub images: Vec<Box<str>>,
-    /// How many containers and init containers there are.
-    pub containers: usize,
     pub node_selector: BTreeMap<String, String>,
     pub affinity: Option<Box<Affinity>>,
     /// Its pod affinity and anti-affinity as JSON, if it has either. Templates with the same text repel and
@@ -124,7 +122,6 @@ impl Parts {
             requests: Resources::new(&requests),
             host_ports: host_ports(&spec),
             images: images.map(Into::into).collect(),
-            containers: containers().count(),
             priority: spec.priority.unwrap_or(0),
             preemption_policy: spec.preemption_policy.map(Into::into),
             scheduler_name: spec.scheduler_name.unwrap_or_else(|| "default-scheduler".to_owned()).into(),

@@ -61,7 +61,7 @@ fn requirements() {
             {"name": "d", "persistentVolumeClaim": {"claimName": "e", "readOnly": true}}],
     }}));
     let template = &info.template;
-    assert_eq!((template.priority, &*template.scheduler_name, template.containers), (7, "s", 2));
+    assert_eq!((template.priority, &*template.scheduler_name), (7, "s"));
     assert_eq!(template.images.iter().map(|image| &**image).collect::<Vec<_>>(), ["j", "i", "k"]);
     assert_eq!((template.gates.len(), template.host_ports.len()), (1, 1));
     let volumes =

@@ -10,7 +10,7 @@ use tree::json;
 
 use super::SchedulerState;
 use super::decide::{Attempt, Outcome, Reservation, SchedulingFailure, on_one_node, refused_by};
-use crate::framework::{Point, Profile, Rejection};
+use crate::framework::{Point, Profile, Rejection, status_of};
 use crate::metrics;
 use crate::pod::PodInfo;
 
@@ -91,7 +91,12 @@ impl SchedulerState {
         for plugin in profile.at(Point::Bind) {
             if let Some(step) = plugin.bind(&place.state, pod, &place.node) {
                 let doing = || format!("Bind plugin {:?}", plugin.name());
-                return step.await.map_err(|rejection| rejection.during(&doing()));
+                let begun = Instant::now();
+                let bound = step.await;
+                if place.is_sampled {
+                    profile.timer.record(plugin.name(), Point::Bind, status_of(&bound), begun);
+                }
+                return bound.map_err(|rejection| rejection.during(&doing()));
             }
         }
         Err(Rejection::error("", "no plugin binds the pod"))
@@ -135,7 +140,12 @@ impl SchedulerState {
             let mut lost = self.handle.waiting.add(pod.clone(), BTreeSet::from([plugin.name()]));
             let step = async {
                 self.nominate(pod, place).await;
-                step.await
+                let begun = Instant::now();
+                let done = step.await;
+                if place.is_sampled {
+                    profile.timer.record(plugin.name(), Point::PreBind, status_of(&done), begun);
+                }
+                done
             };
             let done = tokio::select! {
                 biased;

@@ -11,7 +11,7 @@ use super::{Core, SchedulerState};
 use crate::cluster::Cluster;
 use crate::cycle::{Decision, Failure};
 use crate::framework::{
-    Code, CycleState, Diagnosis, Permit, Point, PostFilter, Profile, Rejection, UnschedulablePod,
+    Code, CycleState, Diagnosis, Permit, Point, PostFilter, Profile, Rejection, UnschedulablePod, status_of,
 };
 use crate::metrics::SchedulingStats;
 use crate::pod::PodInfo;
@@ -47,6 +47,8 @@ pub(super) struct Reservation {
     pub permit: Option<oneshot::Receiver<Result<(), Rejection>>>,
     /// Whether the pod's status may name the node as nominated.
     pub nominated: bool,
+    /// Whether its plugins are measured.
+    pub is_sampled: bool,
 }
 
 /// Why a pod was not scheduled, for its condition and event.
@@ -132,6 +134,7 @@ impl SchedulerState {
     fn next(&self, core: &mut Core) -> Option<NextPod> {
         let pod = core.queue.pop(self.now())?;
         let begun = Instant::now();
+        self.metrics.plugins.begin_cycle(begun);
         let queued = core.queue.get(pod.uid)?;
         let waited = self.now().saturating_sub(queued.first_ready.unwrap_or_default());
         let counts = SchedulingStats { attempts: queued.attempts, waited, flushed: queued.flushed };
@@ -238,12 +241,18 @@ impl SchedulerState {
         core.cluster.assume(pod.clone(), node);
         let node = core.cluster.node(node);
         let begun = Instant::now();
-        let reserved =
-            profile.at(Point::Reserve).try_for_each(|plugin| plugin.reserve(&mut state, pod, node));
+        let reserved = profile.at(Point::Reserve).try_for_each(|plugin| {
+            profile.timer.time((plugin, Point::Reserve), status_of, || plugin.reserve(&mut state, pod, node))
+        });
         let mut waits = Vec::new();
         let allowed = reserved.and_then(|()| {
             profile.at(Point::Permit).try_for_each(|plugin| {
-                if let Permit::Wait(longest) = plugin.permit(&state, pod, &name)? {
+                let label = |permit: &_| {
+                    if matches!(permit, Ok(Permit::Wait(_))) { "Wait" } else { status_of(permit) }
+                };
+                let permit =
+                    profile.timer.time((plugin, Point::Permit), label, || plugin.permit(&state, pod, &name));
+                if let Permit::Wait(longest) = permit? {
                     waits.push((plugin.name(), longest));
                 }
                 Ok(())
@@ -270,7 +279,14 @@ impl SchedulerState {
             None => core.queue.binding(pod.uid),
             Some(_) => core.queue.pass_turn(pod.uid),
         }
-        Ok(Reservation { node: name, state, waits, permit, nominated: false })
+        Ok(Reservation {
+            node: name,
+            state,
+            waits,
+            permit,
+            nominated: false,
+            is_sampled: profile.timer.is_sampling(),
+        })
     }
 }
 
@@ -287,13 +303,10 @@ pub(super) fn post_filter(
         return done;
     }
     for plugin in profile.at(Point::PostFilter) {
-        done = done.then(plugin.post_filter(&UnschedulablePod {
-            state,
-            pod,
-            cluster,
-            diagnosis: &*diagnosis,
-            profile,
-        }));
+        let unfit = UnschedulablePod { state, pod, cluster, diagnosis: &*diagnosis, profile };
+        let label = |done: &PostFilter| if done.has_nominated() { "Success" } else { "Unschedulable" };
+        done =
+            done.then(profile.timer.time((plugin, Point::PostFilter), label, || plugin.post_filter(&unfit)));
         diagnosis.post_filter.clone_from(&done.message);
         if done.later.is_some() || done.last || done.has_nominated() {
             break;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::{Core, SchedulerState};
 use crate::framework::{Action, Change, ClusterEvent, Rejection, Resource};
 use crate::node::Node;
+use crate::plugins::dynamic_resources::DeviceTaintRule;
 use crate::pod::PodInfo;
 
 impl SchedulerState {
@@ -47,6 +48,7 @@ impl SchedulerState {
                 Resource::StorageClass => self.follow_kind::<StorageClass>(resource),
                 Resource::ResourceClaim => self.follow_kind::<ResourceClaim>(resource),
                 Resource::ResourceSlice => self.follow_kind::<ResourceSlice>(resource),
+                Resource::DeviceTaintRule => self.follow_kind::<DeviceTaintRule>(resource),
                 Resource::DeviceClass => {
                     self.follow_device_classes();
                     self.follow_kind::<DeviceClass>(resource);

@@ -198,14 +198,14 @@ mod tests {
         let best = json!([{"Host": "c", "Score": 5}, {"Host": "b", "Score": 4}]);
         check(&[rank(best.clone())], "", "c").await;
         check(&[filter(json!({"NodeNames": ["a", "b"]})), rank(best)], "", "b").await;
-        let nowhere = "0/3 nodes are available: no new claims to deallocate, preemption: 0/3 nodes are available: 3 \
+        let nowhere = "0/3 nodes are available: preemption: 0/3 nodes are available: 3 \
                        Preemption is not helpful for scheduling.";
         // The nominated node is chosen, unless an extender rejects it.
         check(&[filter(json!({"NodeNames": ["b"]}))], "b", "b").await;
         check(&[filter(json!({"NodeNames": []}))], "b", nowhere).await;
         let full =
             json!({"NodeNames": [], "FailedAndUnresolvableNodes": {"a": "full", "b": "full", "c": "broken"}});
-        let why = "0/3 nodes are available: 1 broken, 2 full. no new claims to deallocate, preemption: 0/3 nodes are \
+        let why = "0/3 nodes are available: 1 broken, 2 full. preemption: 0/3 nodes are \
                    available: 3 Preemption is not helpful for scheduling.";
         check(&[filter(full)], "", why).await;
         check(&[filter(json!({"Error": "broken"}))], "", "broken").await;

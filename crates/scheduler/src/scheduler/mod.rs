@@ -136,6 +136,7 @@ impl Scheduler {
             informers,
             clock,
             entropy: entropy.clone(),
+            gates: config.gates.clone(),
             recorder,
             waiting,
             extenders,
@@ -143,10 +144,14 @@ impl Scheduler {
             claims: Default::default(),
             offered: Default::default(),
         };
+        let metrics = Metrics::default();
         let profile = |(config, recorder): (&config::Profile, &Recorder)| {
             let handle = Handle { recorder: recorder.clone(), ..handle.clone() };
             let name = || config.name().to_owned();
-            arrange(config, &handle).map_err(|source| Error::Profile { name: name(), source })
+            let mut profile =
+                arrange(config, &handle).map_err(|source| Error::Profile { name: name(), source })?;
+            profile.timer = metrics.plugins.clone();
+            Ok(profile)
         };
         let profiles: Result<Vec<Profile>, Error> = configs.iter().zip(&recorders).map(profile).collect();
         let profiles = Arc::new(Profiles::new(profiles?));
@@ -172,7 +177,7 @@ impl Scheduler {
             deciders: profiles.iter().map(|_| Decider::default()).collect(),
         };
         let shared = SchedulerState {
-            metrics: Metrics::default(),
+            metrics,
             recorders,
             profiles,
             core: Mutex::new(core),

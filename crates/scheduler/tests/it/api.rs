@@ -213,6 +213,10 @@ impl Api {
     }
 
     /// The number of binding requests.
+    pub fn is_watched(&self, resource: &str) -> bool {
+        self.inner.lock().unwrap().watchers.iter().any(|(watched, _)| watched == resource)
+    }
+
     pub fn bindings(&self) -> usize {
         self.inner.lock().unwrap().bindings
     }

@@ -3,7 +3,7 @@
 use tree::{Value, json};
 
 use super::api::Api;
-use super::{node, node_of, pass, pod, start};
+use super::{node, node_of, pass, pod, scheduler_with, start};
 
 /// Nodes `a` and `b`; a device `x` on `b`, which may wait for a condition; and a class that is also a resource.
 fn cluster(waits: Value) -> Api {
@@ -79,7 +79,7 @@ async fn a_device_goes_from_one_pod_to_the_next() {
     make_claim(&api, "q");
     pass(20).await;
     assert_eq!(node_of(&api, "q"), "");
-    let why = "0/2 nodes are available: 2 cannot allocate all claims. still not schedulable, preemption: 0/2 nodes are \
+    let why = "0/2 nodes are available: 2 cannot allocate all claims. preemption: 0/2 nodes are \
                available: 2 Preemption is not helpful for scheduling.";
     assert_eq!(api.events().last().unwrap(), &format!("FailedScheduling q: {why}"));
     // The first pod is deleted, and its claim is deallocated.
@@ -95,7 +95,7 @@ async fn a_device_goes_from_one_pod_to_the_next() {
 #[tokio::test(start_paused = true)]
 async fn a_binding_that_fails_takes_the_reservation_back() {
     let api = cluster(json!(null));
-    api.refuse(500, "InternalError");
+    api.refuse(403, "Forbidden");
     api.put("pods", claiming("p"));
     make_claim(&api, "p");
     let _shutdown = start(&api).drop_guard();
@@ -260,4 +260,42 @@ async fn a_device_is_held_while_the_claim_of_a_pod_that_is_gone_is_written() {
     api.put("resourceclaims", claim);
     pass(20).await;
     assert_eq!(node_of(&api, "q"), "b");
+}
+
+fn taint_rule(effect: &str) -> Value {
+    let spec = json!({"deviceSelector": {"driver": "d"}, "taint": {"key": "sick", "effect": effect}});
+    json!({"metadata": {"name": "rule"}, "spec": spec})
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_taint_rule_keeps_a_pod_waiting_until_it_ends() {
+    let ends: [fn(&Api); 2] =
+        [|api| api.delete("devicetaintrules", "rule"), |api| api.put("devicetaintrules", taint_rule("None"))];
+    for end in ends {
+        let api = cluster(json!(null));
+        api.put("devicetaintrules", taint_rule("NoSchedule"));
+        api.put("pods", claiming("p"));
+        make_claim(&api, "p");
+        let _shutdown = start(&api).drop_guard();
+        pass(20).await;
+        assert!(matches!(&api.events()[..], [one] if one.contains("2 cannot allocate all claims")));
+        end(&api);
+        pass(1).await;
+        assert_eq!(node_of(&api, "p"), "b");
+    }
+}
+
+/// A server of v1.36 does not serve the rules, so their list would never arrive.
+#[tokio::test(start_paused = true)]
+async fn without_their_gate_taint_rules_are_not_read() {
+    let api = cluster(json!(null));
+    api.put("devicetaintrules", taint_rule("NoSchedule"));
+    api.put("pods", claiming("p"));
+    make_claim(&api, "p");
+    let gates = ::api::feature_gates::Gates::emulating(apimachinery::version::Release::OLDEST);
+    let config = scheduler::Config { gates, ..Default::default() };
+    tokio::spawn(scheduler_with(&api, config).run(tasks::Tasks::default()));
+    pass(1).await;
+    assert_eq!(node_of(&api, "p"), "b");
+    assert!(api.is_watched("resourceslices") && !api.is_watched("devicetaintrules"));
 }

@@ -31,15 +31,13 @@ impl Entropy for FixedEnvironment {
 }
 
 fn scheduler(api: &Api) -> Scheduler {
+    scheduler_with(api, Config::default())
+}
+
+fn scheduler_with(api: &Api, config: Config) -> Scheduler {
     let informers = SharedInformers::new(api.client(), Arc::new(FixedEnvironment));
-    Scheduler::build(
-        Config::default(),
-        api.client(),
-        Arc::new(FixedEnvironment),
-        Arc::new(FixedEnvironment),
-        informers,
-    )
-    .unwrap()
+    Scheduler::build(config, api.client(), Arc::new(FixedEnvironment), Arc::new(FixedEnvironment), informers)
+        .unwrap()
 }
 
 fn start(api: &Api) -> CancellationToken {
@@ -115,7 +113,7 @@ async fn what_does_not_fit_gets_a_reason_and_is_retried() {
     let _shutdown = start(&api).drop_guard();
     pass(1).await;
     let condition = api.pod("p")["status"]["conditions"][0].clone();
-    let message = "0/1 nodes are available: 1 Insufficient cpu. no new claims to deallocate, preemption: 0/1 nodes are \
+    let message = "0/1 nodes are available: 1 Insufficient cpu. preemption: 0/1 nodes are \
                    available: 1 Preemption is not helpful for scheduling.";
     assert_eq!(
         (condition["reason"].as_str(), condition["message"].as_str()),
@@ -162,11 +160,11 @@ async fn many_waiting_pods_of_a_workload_get_all_the_space_that_appears() {
 async fn a_binding_that_fails_frees_the_place() {
     let api = Api::default();
     api.put("nodes", node("one", "1"));
-    api.refuse(500, "InternalError");
+    (0..4).for_each(|_| api.refuse(500, "InternalError"));
     api.put("pods", pod("p", "1"));
     let _shutdown = start(&api).drop_guard();
     tokio::time::sleep(Duration::from_millis(500)).await;
-    assert_eq!((node_of(&api, "p"), api.bindings()), (String::new(), 1));
+    assert_eq!((node_of(&api, "p"), api.bindings()), (String::new(), 4));
     let reason = api.pod("p")["status"]["conditions"][0]["reason"].clone();
     assert_eq!(reason, "SchedulerError");
     // Another pod may take the space during its back-off.
@@ -176,6 +174,45 @@ async fn a_binding_that_fails_frees_the_place() {
     api.delete("pods", "q");
     pass(5).await;
     assert_eq!(node_of(&api, "p"), "one");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_binding_is_sent_again_after_a_transient_error() {
+    let api = Api::default();
+    api.put("nodes", node("one", "1"));
+    api.refuse(500, "InternalError");
+    api.refuse(503, "ServiceUnavailable");
+    api.put("pods", pod("p", "1"));
+    let _shutdown = start(&api).drop_guard();
+    pass(5).await;
+    assert_eq!(api.events(), ["Scheduled p: Successfully assigned n/p to one"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn plugins_are_measured_in_a_sample_of_the_cycles() {
+    let api = Api::default();
+    api.put("nodes", node("one", "100"));
+    (0..20).for_each(|index| api.put("pods", pod(&format!("p{index}"), "1")));
+    let (scheduler, mut registry) = (scheduler(&api), prometheus_client::registry::Registry::default());
+    scheduler.view().register(&mut registry);
+    tokio::spawn(scheduler.run(tasks::Tasks::default()));
+    pass(1).await;
+    api.put("pods", pod("large", "100"));
+    pass(1).await;
+    let mut text = String::new();
+    prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+    for (point, plugin, status, count) in [
+        ("PreFilter", "VolumeBinding", "Skip", 2),
+        ("Filter", "NodeResourcesFit", "Unschedulable", 1),
+        ("Score", "NodeResourcesFit", "Success", 1),
+        ("PostFilter", "DefaultPreemption", "Unschedulable", 1),
+        ("Bind", "DefaultBinder", "Success", 1),
+    ] {
+        let labels = format!("extension_point={point:?},plugin={plugin:?},status={status:?}");
+        let line = format!("scheduler_plugin_execution_duration_seconds_count{{{labels}}} {count}\n");
+        assert!(text.contains(&line), "{line}");
+    }
+    assert!(text.contains("scheduler_scheduling_algorithm_duration_seconds_count 21\n"));
 }
 
 /// Until the outcome of a binding is known, no other pod gets its space.

@@ -8,8 +8,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, Service};
+use api::feature_gates::Gates;
 use api::policy::v1::PodDisruptionBudget;
 use api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
+use apimachinery::version::Release;
 use bytes::Bytes;
 use client::{Body, Client, Kind, Transport, TransportError, full_body};
 use flate2::read::GzDecoder;
@@ -114,7 +116,8 @@ fn add(trial: &mut Trial, handle: &Handle, object: &Value) {
     }
 }
 
-/// The configuration without dynamic resources, which these scenarios are not about.
+/// The configuration without dynamic resources, which these scenarios are not about. They were recorded
+/// with v1.36.
 fn configuration(file: &Value) -> Config {
     let mut profile = file["profiles"][0].clone();
     if profile.is_null() {
@@ -125,7 +128,8 @@ fn configuration(file: &Value) -> Config {
         *disabled = json!([]);
     }
     disabled.as_array_mut().unwrap().push(json!({"name": "DynamicResources"}));
-    Config { profiles: vec![tree::from_value(profile).unwrap()], ..Config::default() }
+    let gates = Gates::emulating(Release::OLDEST);
+    Config { profiles: vec![tree::from_value(profile).unwrap()], gates, ..Config::default() }
 }
 
 struct Replay {
@@ -259,8 +263,8 @@ fn best(outcome: &SchedulingOutcome) -> String {
     best.collect::<Vec<_>>().join(" ")
 }
 
-/// Whether our result differs on purpose (docs/compatibility/controllers.md says why): for a pod whose terms
-/// select namespaces by absent labels, and for pods whose neighbours use claims that they do not own.
+/// Whether our result differs on purpose: for a pod whose terms select namespaces by absent labels, which v1.37
+/// has fixed, and for pods whose neighbours use claims that they do not own (docs/compatibility/controllers.md).
 fn is_meant(pod: &Value, theirs: &SchedulingOutcome) -> bool {
     let affinity = &pod["spec"]["affinity"];
     let sorts = ["podAffinity", "podAntiAffinity"].into_iter().flat_map(|sort| affinity[sort].as_object());
@@ -273,6 +277,22 @@ fn is_meant(pod: &Value, theirs: &SchedulingOutcome) -> bool {
         }) && term["namespaceSelector"]["matchLabels"].is_null()
     };
     terms.into_iter().any(selects) || theirs.error.contains("was not created for pod")
+}
+
+/// Since v1.37, image volumes raise ImageLocality's threshold, so its recorded scores for such a pod are too high.
+/// Checks that ours are no higher and that we choose by them, and then puts the recorded ones in their place.
+fn take_over_outdated_scores(pod: &Value, theirs: &SchedulingOutcome, ours: &mut SchedulingOutcome) {
+    const PLUGIN: &str = "ImageLocality";
+    let mut volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+    let (Some(old), Some(new)) = (theirs.scores.get(PLUGIN), ours.scores.get(PLUGIN)) else { return };
+    if !volumes.any(|volume| volume["image"].is_object()) || theirs.fits != ours.fits {
+        return;
+    }
+    let numbers = |text: &str| Vec::from_iter(text.split_whitespace().map(|it| it.parse::<i64>().unwrap()));
+    assert!(numbers(new).iter().zip(numbers(old)).all(|(new, old)| *new <= old), "{new} after {old}");
+    assert_eq!(ours.goes, best(ours));
+    ours.scores.insert(PLUGIN.to_owned(), old.clone());
+    ours.goes = best(ours);
 }
 
 /// Describes the differences. `going` are pods that are already terminating, so preemption does not delete
@@ -324,7 +344,8 @@ async fn decisions_are_upstreams() {
             let going = going.collect();
             for (object, theirs) in scenario.pods.iter().zip(&scenario.answers) {
                 let pod = replay.trial.pod(object.clone());
-                let ours = replay.outcome(&pod).await;
+                let mut ours = replay.outcome(&pod).await;
+                take_over_outdated_scores(object, theirs, &mut ours);
                 let different = differences(theirs, &ours, &going);
                 if !different.is_empty() && is_meant(object, theirs) {
                     meant += 1;

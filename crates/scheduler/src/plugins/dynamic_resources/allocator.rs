@@ -9,7 +9,7 @@ use api::dynamic_resources::v1::{DeviceAttribute, DeviceConstraint};
 use client::key_of;
 use tokio::time::Instant;
 
-use super::capacity::{Amounts, consumed, is_enough};
+use super::capacity::{Amounts, consumed, is_left};
 use super::ledger::Ledger;
 use super::pools::{Counters, Offer, Pool, State};
 use super::request::{Alternatives, ClaimToAllocate, Count, Request};
@@ -28,6 +28,13 @@ pub(super) enum AllocationError {
     TimedOut,
     /// A claim or a class is invalid, so no other node will work either.
     Wrong(String),
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct SearchOptions {
+    pub until: Option<Instant>,
+    /// Whether a capacity's range is computed in thousandths.
+    pub has_fractional_ranges: bool,
 }
 
 /// A device chosen for a request.
@@ -62,7 +69,7 @@ struct Search<'a> {
     picked: Vec<DeviceChoice<'a>>,
     /// The remaining counters of each pool, computed on demand.
     counters: Vec<Option<Counters>>,
-    until: Option<Instant>,
+    options: SearchOptions,
 }
 
 /// Claim, request and alternative.
@@ -97,7 +104,7 @@ impl<'a> Search<'a> {
     }
 
     fn in_time(&self) -> Result<(), AllocationError> {
-        if self.until.is_some_and(|until| Instant::now() >= until) {
+        if self.options.until.is_some_and(|until| Instant::now() >= until) {
             Err(AllocationError::TimedOut)
         } else {
             Ok(())
@@ -165,7 +172,9 @@ impl<'a> Search<'a> {
                 return Err(self.wrong(at, &why));
             }
             for offer in &pool.offers {
-                if self.selects(at, offer)? && self.has_room(self.request(at), offer) {
+                if self.selects(at, offer)?
+                    && self.consumed(at, offer)?.is_some_and(|it| is_left(&offer.capacity, &it, &[]))
+                {
                     all.push((place, offer));
                 }
             }
@@ -183,7 +192,11 @@ impl<'a> Search<'a> {
                     true => format!("class {}", request.class.metadata.name.as_deref().unwrap_or_default()),
                     false => format!("claim {}", key_of(&*self.claims[at.0].claim)),
                 };
-                AllocationError::Wrong(format!("{whose}: selector #{}: {fault}", selecting.index))
+                AllocationError::Wrong(format!(
+                    "{whose}: selector #{}{}",
+                    selecting.index,
+                    fault.describe(&offer.id)
+                ))
             })?;
             if !selected {
                 return Ok(false);
@@ -196,11 +209,17 @@ impl<'a> Search<'a> {
         self.picked.iter().filter(move |picked| picked.offer.number == offer.number)
     }
 
-    /// Whether the device has the requested capacity left.
-    fn has_room(&self, request: &Request, offer: &Offer) -> bool {
+    /// The capacity that a request would consume of a device. `None` if the device does not allow that.
+    fn consumed(&self, at: RequestPosition, offer: &Offer) -> Result<Option<Amounts>, AllocationError> {
+        consumed(&offer.capacity, self.request(at).capacity.as_ref(), self.options.has_fractional_ranges)
+            .map_err(|why| self.wrong(at, &format!("checking capacity for device {}: {why}", offer.id)))
+    }
+
+    /// Whether the device has this much capacity left.
+    fn has_room(&self, consumed: &Amounts, offer: &Offer) -> bool {
         let picked = self.same(offer).filter_map(|picked| picked.share.as_ref());
         let others: Vec<&Amounts> = self.ledger.consumed(&offer.id).into_iter().chain(picked).collect();
-        is_enough(&offer.capacity, request.capacity.as_ref(), &others)
+        is_left(&offer.capacity, consumed, &others)
     }
 
     /// Whether no other claim has the device exclusively.
@@ -314,7 +333,8 @@ impl<'a> Search<'a> {
         must: bool,
     ) -> Result<bool, AllocationError> {
         let request = self.request(at);
-        let has_room = self.has_room(request, offer);
+        let Some(consumed) = self.consumed(at, offer)? else { return Ok(false) };
+        let has_room = self.has_room(&consumed, offer);
         if !self.is_free(at.0, request, offer)
             || !has_room && !must
             || request.has_untolerated_taint(offer.device().taints.as_ref())
@@ -335,7 +355,7 @@ impl<'a> Search<'a> {
         }
         let constraints = self.claims[at.0].constraints();
         let agreed = constraints.iter().all(|constraint| self.agrees(constraint, at, offer));
-        let share = shared.then(|| consumed(&offer.capacity, request.capacity.as_ref()));
+        let share = shared.then_some(consumed);
         self.picked.push(DeviceChoice { claim: at.0, request, offer, share, counts });
         if agreed && has_room {
             return Ok(true);
@@ -365,11 +385,11 @@ pub(super) fn allocate<'a>(
     pools: &'a [Arc<Pool>],
     inventory: u64,
     ledger: &'a Ledger,
-    until: Option<Instant>,
+    options: SearchOptions,
 ) -> Result<Vec<DeviceChoice<'a>>, AllocationError> {
     let counters = pools.iter().map(|_| None).collect();
     let (all, picked) = (BTreeMap::new(), Vec::new());
-    let mut search = Search { claims, pools, inventory, ledger, all, picked, counters, until };
+    let mut search = Search { claims, pools, inventory, ledger, all, picked, counters, options };
     search.prepare()?;
     match search.next(0, 0)? {
         SearchOutcome::Found => Ok(search.picked),

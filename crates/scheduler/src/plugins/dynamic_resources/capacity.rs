@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use api::dynamic_resources::v1::{CapacityRequestPolicyRange, Device, DeviceCapacity};
 use api::resource::Quantity as Text;
-use apimachinery::quantity::{Format, Quantity};
+use apimachinery::quantity::Quantity;
 
 /// Amounts by name.
 pub(super) type Amounts = BTreeMap<String, Quantity>;
@@ -24,37 +24,54 @@ pub(super) struct Capacity {
 struct Range {
     min: Quantity,
     max: Option<Quantity>,
-    step: Option<i64>,
+    step: Option<Quantity>,
 }
 
 pub(super) fn amount(text: &Text) -> Quantity {
     Quantity::parse(&text.0).unwrap_or_default()
 }
 
+/// Whether it is a whole number of thousandths that fits 64 bits.
+fn is_milli(amount: &Quantity) -> bool {
+    Quantity::from_milli(amount.milli_value()) == *amount
+}
+
 impl Range {
     fn new(range: &CapacityRequestPolicyRange) -> Range {
-        let step = range.step.as_ref().map(|step| amount(step).value()).filter(|step| *step != 0);
+        let step = range.step.as_ref().map(amount).filter(|step| step.sign() > 0);
         Range { min: amount(&range.min), max: range.max.as_ref().map(amount), step }
     }
 
-    /// Rounds up to the minimum plus a whole number of steps.
-    fn round_up(&self, requested: &Quantity) -> Quantity {
+    /// Rounds up to the minimum plus a whole number of steps. Without `is_fractional`, or in a range that
+    /// thousandths cannot hold, it counts in whole units.
+    fn round_up(&self, requested: &Quantity, is_fractional: bool) -> Result<Quantity, String> {
         if *requested < self.min {
-            return self.min.clone();
+            return Ok(self.min.clone());
         }
-        let Some(step) = self.step else { return requested.clone() };
-        let above = self.above(requested);
-        let steps = above / step + i64::from(above % step != 0);
-        Quantity::new(self.min.value().saturating_add(step.saturating_mul(steps)), Format::BinarySI)
-    }
-
-    fn above(&self, requested: &Quantity) -> i64 {
-        requested.value().saturating_sub(self.min.value())
-    }
-
-    fn has(&self, requested: &Quantity) -> bool {
-        let whole = |step: i64| self.above(requested) % step == 0;
-        self.max.as_ref().is_none_or(|max| requested <= max) && self.step.is_none_or(whole)
+        let Some(step) = &self.step else { return Ok(requested.clone()) };
+        let in_milli = is_fractional && [&self.min, step].into_iter().chain(&self.max).all(is_milli);
+        let too_precise = |why: String| {
+            format!("capacity request cannot be represented in the device's range arithmetic: {why}")
+        };
+        if in_milli && !is_milli(requested) {
+            return Err(too_precise(format!("request {requested} is not a representable milli value")));
+        }
+        if *requested > Quantity::new(i64::MAX, step.format()) {
+            return Err(too_precise(format!("request {requested} exceeds MaxInt64")));
+        }
+        let units =
+            |amount: &Quantity| i128::from(if in_milli { amount.milli_value() } else { amount.value() });
+        let (min, size) = (units(&self.min), units(step).max(1));
+        let rounded =
+            i64::try_from(min + (units(requested) - min + size - 1) / size * size).map_err(|_| {
+                let limit = if in_milli { "the milli-value range" } else { "MaxInt64" };
+                too_precise(format!("rounding request {requested} up to the next step passes {limit}"))
+            })?;
+        Ok(match in_milli {
+            true if rounded % 1000 != 0 => Quantity::from_milli(rounded).with_format(step.format()),
+            true => Quantity::new(rounded / 1000, step.format()),
+            false => Quantity::new(rounded, step.format()),
+        })
     }
 }
 
@@ -79,49 +96,60 @@ impl Capacity {
     }
 
     /// The amount that a request consumes.
-    fn taken(&self, requested: Option<&Quantity>) -> Quantity {
-        let Some(requested) = requested else { return self.default.as_ref().unwrap_or(&self.value).clone() };
-        match &self.range {
-            Some(range) => range.round_up(requested),
-            None => self.valid.iter().find(|valid| requested <= valid).unwrap_or(requested).clone(),
-        }
+    fn taken(&self, requested: Option<&Quantity>, is_fractional: bool) -> Result<Quantity, String> {
+        let taken = match (requested, &self.range) {
+            (None, _) => self.default.as_ref().unwrap_or(&self.value).clone(),
+            (Some(requested), Some(range)) => range.round_up(requested, is_fractional)?,
+            (Some(requested), None) => {
+                self.valid.iter().find(|valid| requested <= *valid).unwrap_or(requested).clone()
+            }
+        };
+        // It would add capacity for others.
+        if taken.sign() < 0 { Err("capacity value is negative".to_owned()) } else { Ok(taken) }
     }
 
-    /// Whether one request may consume this amount.
+    /// Whether one request may consume this result of [`Capacity::taken`].
     fn allows(&self, taken: &Quantity) -> bool {
-        // A negative amount would add capacity for others. Nothing validates this, and upstream grants it.
-        if taken.sign() < 0 {
-            return false;
-        }
-        if self.default.as_ref() == Some(taken) {
-            return true;
-        }
-        match &self.range {
-            Some(range) => range.has(taken),
-            None => self.valid.is_empty() || self.valid.contains(taken),
-        }
+        self.default.as_ref() == Some(taken)
+            || match &self.range {
+                Some(range) => range.max.as_ref().is_none_or(|max| taken <= max),
+                None => self.valid.is_empty() || self.valid.contains(taken),
+            }
     }
 }
 
-/// Whether a device has enough capacity for a request, after what `others` consume.
-pub(super) fn is_enough(device: &[Capacity], requested: Option<&Amounts>, others: &[&Amounts]) -> bool {
+/// What a request consumes of each capacity of a device. `None` if the device lacks one, or its policy forbids
+/// the amount.
+///
+/// # Errors
+/// An amount is negative, or cannot be rounded.
+pub(super) fn consumed(
+    device: &[Capacity],
+    requested: Option<&Amounts>,
+    is_fractional: bool,
+) -> Result<Option<Amounts>, String> {
     let has = |name: &String| device.iter().any(|capacity| capacity.name == *name);
-    requested.into_iter().flatten().all(|(name, _)| has(name))
-        && device.iter().all(|capacity| {
-            let mut taken = capacity.taken(requested.and_then(|requested| requested.get(&capacity.name)));
-            let allowed = capacity.allows(&taken);
-            others.iter().filter_map(|other| other.get(&capacity.name)).for_each(|other| taken.add(other));
-            allowed && taken <= capacity.value
-        })
+    if !requested.into_iter().flatten().all(|(name, _)| has(name)) {
+        return Ok(None);
+    }
+    let (mut amounts, mut is_allowed) = (Amounts::new(), true);
+    for capacity in device {
+        let name = &capacity.name;
+        let taken = capacity.taken(requested.and_then(|requested| requested.get(name)), is_fractional);
+        let taken = taken.map_err(|why| format!("capacity {name:?}: {why}"))?;
+        is_allowed &= capacity.allows(&taken);
+        amounts.insert(name.clone(), taken);
+    }
+    Ok(is_allowed.then_some(amounts))
 }
 
-/// The capacity that a request consumes of a shared device.
-pub(super) fn consumed(device: &[Capacity], requested: Option<&Amounts>) -> Amounts {
-    let taken = |capacity: &Capacity| {
-        let requested = requested.and_then(|requested| requested.get(&capacity.name));
-        (capacity.name.clone(), capacity.taken(requested))
-    };
-    device.iter().map(taken).collect()
+/// Whether a device has these amounts left, after what `others` consume.
+pub(super) fn is_left(device: &[Capacity], amounts: &Amounts, others: &[&Amounts]) -> bool {
+    device.iter().all(|capacity| {
+        let mut sum = Quantity::zero();
+        others.iter().chain([&amounts]).filter_map(|it| it.get(&capacity.name)).for_each(|it| sum.add(it));
+        sum <= capacity.value
+    })
 }
 
 #[cfg(test)]
@@ -130,22 +158,57 @@ mod tests {
 
     use super::*;
 
-    /// `expect` is what a request for `requested` (empty for none) consumes when `used` is in use, or `None` if
-    /// it is rejected.
-    fn check(capacity: Value, requested: &str, used: &str, expect: Option<&str>) {
+    /// What a request for `requested` (empty for none) consumes when `used` is in use, or `None` if it is rejected.
+    fn consumes(
+        capacity: &Value,
+        requested: &str,
+        used: &str,
+        is_fractional: bool,
+    ) -> Result<Option<String>, String> {
         let device: Device = tree::from_value(json!({"name": "d", "capacity": {"m": capacity}})).unwrap();
         let amounts = |text: &str| Amounts::from([("m".to_owned(), Quantity::parse(text).unwrap())]);
         let (device, used) = (Capacity::of(&device), amounts(used));
         let requested = Some(requested).filter(|text| !text.is_empty()).map(amounts);
-        let enough = is_enough(&device, requested.as_ref(), &[&used]);
-        let got = enough.then(|| consumed(&device, requested.as_ref())["m"].canonical());
-        assert_eq!(got.as_deref(), expect, "{requested:?} of {capacity}", capacity = device[0].value);
+        let taken = consumed(&device, requested.as_ref(), is_fractional)?;
+        Ok(taken.filter(|taken| is_left(&device, taken, &[&used])).map(|taken| taken["m"].canonical()))
+    }
+
+    fn check(capacity: Value, requested: &str, used: &str, expect: Option<&str>) {
+        let got = consumes(&capacity, requested, used, true).unwrap();
+        assert_eq!(got.as_deref(), expect, "{requested:?} of {capacity}");
+    }
+
+    fn range(min: &str, step: &str) -> Value {
+        json!({"value": "1E", "requestPolicy": {"default": min, "validRange": {"min": min, "step": step}}})
     }
 
     #[test]
     fn negative_amounts_are_rejected() {
-        check(json!({"value": "10"}), "-1000", "0", None);
+        let error = consumes(&json!({"value": "10"}), "-1000", "0", true).unwrap_err();
+        assert_eq!(error, "capacity \"m\": capacity value is negative");
         check(json!({"value": "10"}), "0", "10", Some("0"));
+    }
+
+    #[test]
+    fn fractional_ranges() {
+        check(range("200m", "100m"), "250m", "0", Some("300m"));
+        check(range("200m", "100m"), "950m", "0", Some("1"));
+        check(range("200m", "100m"), "1m", "0", Some("200m"));
+        // The result has the format of the step.
+        check(range("1Ki", "1Ki"), "1025", "0", Some("2Ki"));
+        check(range("1k", "1k"), "1001", "0", Some("2k"));
+        // Thousandths cannot hold this range.
+        check(range("100P", "100P"), "101P", "0", Some("200P"));
+        assert_eq!(consumes(&range("200m", "100m"), "250m", "0", false), Ok(Some("1".to_owned())));
+        for (requested, is_fractional, expect) in [
+            ("2500u", true, "is not a representable milli value"),
+            ("9223372036854775807m", true, "passes the milli-value range"),
+            ("9223372036854775807", false, "passes MaxInt64"),
+            ("10E", false, "exceeds MaxInt64"),
+        ] {
+            let error = consumes(&range("0", "2"), requested, "0", is_fractional).unwrap_err();
+            assert!(error.ends_with(expect), "{requested}: {error}");
+        }
     }
 
     #[test]
@@ -161,8 +224,7 @@ mod tests {
         check(range.clone(), "1", "0", Some("2"));
         check(range.clone(), "3", "0", Some("4"));
         check(range.clone(), "3", "7", None);
-        check(range.clone(), "5", "0", None);
-        check(range, "9223372036854775807", "0", None);
+        check(range, "5", "0", None);
         let values = json!({"value": "10", "requestPolicy": {"default": "0", "validValues": ["1", "4"]}});
         check(values.clone(), "", "10", Some("0"));
         check(values.clone(), "2", "0", Some("4"));

@@ -6,11 +6,7 @@
 //! to the API.
 //!
 //! The rules are upstream's, with the features that are on by default. `tests/upstream.jsonl` has results of
-//! upstream's allocator. These differences are deliberate:
-//!
-//! - A device that is rejected after all leaves no trace in counters and constraints.
-//! - Counters belong to one driver's pool, not to all pools with that name.
-//! - `distinctAttribute` holds between all devices of a request.
+//! upstream's allocator.
 
 mod allocator;
 mod binding;
@@ -25,6 +21,7 @@ mod request;
 mod result;
 mod selectors;
 mod stock;
+mod taint_rules;
 #[cfg(test)]
 mod tests;
 
@@ -37,7 +34,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use tree::Value;
 
-use self::allocator::{AllocationError, allocate};
+use self::allocator::{AllocationError, SearchOptions, allocate};
 use self::binding::{Binder, ClaimReservation};
 pub(crate) use self::claims::Claims;
 use self::claims::{is_owned_by, uid};
@@ -45,6 +42,7 @@ use self::pod_claims::{NodeAllocation, PodClaims};
 use self::request::Sources;
 use self::selectors::Expressions;
 pub(crate) use self::stock::{InventoryCache, Stock};
+pub(crate) use self::taint_rules::DeviceTaintRule;
 use crate::cluster::Cluster;
 use crate::framework::{
     Action, Change, ClusterEvent, Code, CycleState, Handle, Normalization, Plugin, Point, PostFilter,
@@ -81,6 +79,8 @@ pub struct DynamicResources {
     offered: Arc<InventoryCache>,
     expressions: Expressions,
     filter_timeout: Duration,
+    /// DRAFractionalCapacityRange.
+    has_fractional_ranges: bool,
 }
 
 /// The cycle state for the pod's claims. Devices do not depend on other pods, so clones share it.
@@ -111,6 +111,7 @@ impl DynamicResources {
             offered: InventoryCache::of(handle),
             expressions: Expressions::default(),
             filter_timeout: args.filter_timeout,
+            has_fractional_ranges: handle.gates.enabled("DRAFractionalCapacityRange"),
         })
     }
 
@@ -136,7 +137,8 @@ impl DynamicResources {
         let (begun, longest) = (Instant::now(), self.filter_timeout);
         let until = (!longest.is_zero()).then(|| begun + claimed.left(longest));
         let known = self.binder.claims.known();
-        let found = allocate(&to_allocate, &pools, claimed.inventory.version, &known.ledger, until);
+        let options = SearchOptions { until, has_fractional_ranges: self.has_fractional_ranges };
+        let found = allocate(&to_allocate, &pools, claimed.inventory.version, &known.ledger, options);
         claimed.has_searched(begun.elapsed());
         match found {
             Ok(picked) => {
@@ -184,18 +186,25 @@ impl Plugin for DynamicResources {
     fn events(&self) -> Vec<ClusterEvent> {
         let new_or_changed = Action::ADD | Action::UPDATE;
         let node = Action::ADD | Action::UPDATE_NODE_LABEL | Action::UPDATE_NODE_ALLOCATABLE;
-        vec![
+        let mut events = vec![
             ClusterEvent::new(Resource::Node, node),
             ClusterEvent::new(Resource::ResourceClaim, Action::ALL),
             ClusterEvent::new(Resource::Pod, Action::UPDATE_POD_GENERATED_RESOURCE_CLAIM),
             ClusterEvent::new(Resource::DeviceClass, new_or_changed),
             ClusterEvent::new(Resource::ResourceSlice, new_or_changed),
-        ]
+        ];
+        if self.offered.has_taint_rules() {
+            events.push(ClusterEvent::new(Resource::DeviceTaintRule, Action::UPDATE | Action::DELETE));
+        }
+        events
     }
 
     fn hint(&self, pod: &PodInfo, change: &Change) -> bool {
         if let Some(changed) = change.after::<PodInfo>() {
             return changed.uid == pod.uid && self.binder.claims.of_pod(changed).is_ok();
+        }
+        if let Some(before) = change.before::<DeviceTaintRule>() {
+            return change.after::<DeviceTaintRule>().is_none_or(|after| after.spec != before.spec);
         }
         let before = change.before::<ResourceClaim>();
         let Some(claim) = change.after::<ResourceClaim>() else {
@@ -263,7 +272,7 @@ impl Plugin for DynamicResources {
             return PostFilter { last: true, ..with_message("not found") };
         }
         let Some(ClaimsState(claimed)) = unfit.state.get::<ClaimsState>() else {
-            return with_message("no new claims to deallocate");
+            return PostFilter::default();
         };
         let binder = self.binder.clone();
         if let Some(claim) = claimed.idle(unfit.pod) {
@@ -286,7 +295,7 @@ impl Plugin for DynamicResources {
                 ..with_message("deletion of ResourceClaim completed")
             };
         }
-        with_message("still not schedulable")
+        PostFilter::default()
     }
 
     fn interested(&self, pod: &PodInfo, _cluster: &mut Cluster) -> bool {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use api::core::v1::NodeSelector;
 use api::dynamic_resources::v1::{Device, ResourceSlice};
@@ -100,8 +100,6 @@ pub(super) struct Inventory {
     of_node: Map<String, BTreeSet<usize>>,
     /// Pools that several nodes may reach.
     shared: Vec<usize>,
-    /// Each pool as seen by the nodes that it has no devices for. `None` if it does not affect them.
-    afar: Vec<OnceLock<Option<Arc<Pool>>>>,
     /// The cached pools of each node, valid until the node changes.
     near: Mutex<Map<String, NodePools>>,
 }
@@ -150,12 +148,11 @@ impl Slice {
         self.slice.spec.shared_counters.as_ref().is_some_and(|sets| !sets.is_empty())
     }
 
-    /// Whether the slice is needed to determine what a node can use. Slices with counters always are.
+    /// Whether the slice is needed to determine what a node can use.
     fn concerns(&self, node: &Node) -> bool {
         let spec = &self.slice.spec;
         let each = spec.per_device_node_selection == Some(true);
-        self.has_counters()
-            || reaches(spec.node_name.as_deref(), spec.all_nodes, spec.node_selector.as_ref(), node)
+        reaches(spec.node_name.as_deref(), spec.all_nodes, spec.node_selector.as_ref(), node)
             || each && spec.devices.iter().flatten().any(|device| device_reaches(device, node))
     }
 
@@ -177,12 +174,11 @@ impl Inventory {
             pools.entry(pool).or_default().push(Slice::new(slice, &mut next));
         }
         let mut inventory = Inventory { version, pools: pools.into_iter().collect(), ..Inventory::default() };
-        inventory.afar.resize_with(inventory.pools.len(), OnceLock::new);
         for (at, (_, slices)) in inventory.pools.iter().enumerate() {
             let mut shared = false;
             for slice in slices {
                 let node = slice.slice.spec.node_name.as_deref().filter(|name| !name.is_empty());
-                match node.filter(|_| !slice.has_counters()) {
+                match node {
                     Some(node) => {
                         inventory.of_node.entry(node.to_owned()).or_default().insert(at);
                     }
@@ -202,24 +198,13 @@ impl Inventory {
         }
         let own = self.of_node.get(node.name()).into_iter().flatten();
         let at: BTreeSet<usize> = own.chain(&self.shared).copied().collect();
-        let mut pools: Vec<Arc<Pool>> = at.into_iter().filter_map(|at| self.seen(at, node)).collect();
+        let mut pools: Vec<Arc<Pool>> =
+            at.into_iter().filter_map(|at| self.pool(at, node).map(Arc::new)).collect();
         // Devices that must be prepared come last.
         pools.sort_by_key(|pool| pool.waits);
         let pools = Arc::new(pools);
         near.insert(node.name().to_owned(), (node.clone(), pools.clone()));
         pools
-    }
-
-    /// The pool as a node sees it. Counters concern every node, so the view from nodes without devices in the
-    /// pool is shared. Otherwise, with one such pool per node, every node would compute and cache all of
-    /// them.
-    fn seen(&self, at: usize, node: &Node) -> Option<Arc<Pool>> {
-        let (_, slices) = &self.pools[at];
-        if slices.iter().any(|slice| !slice.has_counters() && slice.concerns(node)) {
-            return self.pool(at, node).map(Arc::new);
-        }
-        let faulty = || self.pool(at, node).filter(|pool| pool.state != State::Good).map(Arc::new);
-        self.afar[at].get_or_init(faulty).clone()
     }
 
     /// Builds a pool, if it has anything for the node. An old generation counts where no newer slice is known
@@ -246,7 +231,7 @@ impl Inventory {
         let devices = || near.iter().filter(|slice| !slice.has_counters()).flat_map(|slice| &slice.offers);
         let mut names = BTreeSet::new();
         let is_valid = devices().all(|offer| names.insert(&offer.id))
-            && pool.add_counters(&near).is_some_and(|sets| {
+            && pool.add_counters(near.iter().chain(&far).copied()).is_some_and(|sets| {
                 near.iter().chain(&far).flat_map(|slice| &slice.offers).all(|offer| pool.serves(offer, &sets))
             });
         if !is_valid {
@@ -265,9 +250,9 @@ impl Inventory {
 
 impl Pool {
     /// Adds the slices' counters. Returns the names of the counter sets, or `None` if one is duplicated.
-    fn add_counters<'a>(&mut self, slices: &[&'a Slice]) -> Option<BTreeSet<&'a str>> {
+    fn add_counters<'a>(&mut self, slices: impl Iterator<Item = &'a Slice>) -> Option<BTreeSet<&'a str>> {
         let mut sets = BTreeSet::new();
-        for set in slices.iter().flat_map(|slice| slice.slice.spec.shared_counters.iter().flatten()) {
+        for set in slices.flat_map(|slice| slice.slice.spec.shared_counters.iter().flatten()) {
             let counters = set.counters.iter();
             self.counters
                 .extend(counters.map(|(name, it)| ((set.name.clone(), name.clone()), amount(&it.value))));

@@ -5,17 +5,13 @@ use std::sync::Arc;
 
 use api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use api::dynamic_resources::v1::{
-    AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceClaimConfiguration,
-    DeviceRequestAllocationResult,
+    AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceRequestAllocationResult,
 };
 use api::resource::Quantity as Text;
 use apimachinery::clock::Entropy;
 
 use super::allocator::DeviceChoice;
 use super::request::{ClaimToAllocate, Request};
-
-/// The maximum number of configuration entries that the API accepts in an allocation.
-const MAX_CONFIG_ENTRIES: usize = 64;
 
 /// The allocation of each claim, not yet [`configured`]. `share` generates share IDs.
 pub(super) fn results(
@@ -92,28 +88,17 @@ fn config(
             }
         }));
     }
-    let own = || {
-        claim
-            .claim
-            .spec
-            .iter()
-            .flat_map(|spec| &spec.devices)
-            .flat_map(|devices| devices.config.iter().flatten())
-    };
-    let users = |config: &DeviceClaimConfiguration| match config.requests.as_ref().is_none_or(Vec::is_empty) {
-        true => 1,
-        false => used.iter().filter(|request| request.is_in(config.requests.as_ref())).count(),
-    };
-    // Like upstream, repeat an entry for each request that it applies to, but only if the result is within
-    // the limit.
-    let repeats = all.len() + own().map(users).sum::<usize>() <= MAX_CONFIG_ENTRIES;
-    for config in own() {
-        let times = if repeats { users(config) } else { users(config).min(1) };
-        all.extend((0..times).map(|_| DeviceAllocationConfiguration {
-            source: "FromClaim".to_owned(),
-            requests: config.requests.clone(),
-            opaque: config.opaque.clone(),
-        }));
+    let devices = claim.claim.spec.iter().flat_map(|spec| &spec.devices);
+    let own = devices.flat_map(|devices| devices.config.iter().flatten());
+    let own = own.filter(|config| used.iter().any(|request| request.is_in(config.requests.as_ref())));
+    all.extend(own.map(|config| DeviceAllocationConfiguration {
+        source: "FromClaim".to_owned(),
+        requests: config.requests.clone(),
+        opaque: config.opaque.clone(),
+    }));
+    // No list means all requests.
+    for config in &mut all {
+        config.requests.take_if(|names| used.iter().all(|request| request.is_in(Some(names))));
     }
     all
 }

@@ -21,17 +21,23 @@ pub(super) struct Expression {
     results: Mutex<(u64, Vec<Option<bool>>)>,
 }
 
-/// A compile or runtime error of an expression, with upstream's message prefix.
+/// A compile or runtime error of an expression.
 pub(super) enum SelectorError {
     Compile(String),
     Run(String),
 }
 
-impl std::fmt::Display for SelectorError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl SelectorError {
+    /// What follows the selector's number in upstream's message.
+    pub fn describe(&self, device: &str) -> String {
+        const ADVICE: &str = ". consider using CEL optional chaining (.? followed by orValue()) or guarding the check \
+                              with has() for optional fields";
         match self {
-            SelectorError::Compile(why) => write!(f, "CEL compile error: {why}"),
-            SelectorError::Run(why) => write!(f, "CEL runtime error: {why}"),
+            SelectorError::Compile(why) => format!(": CEL compile error: {why}"),
+            SelectorError::Run(why) => {
+                let advice = if why.contains("no such key:") { ADVICE } else { "" };
+                format!(" on device {device}: CEL runtime error: {why}{advice}")
+            }
         }
     }
 }

@@ -4,20 +4,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api::dynamic_resources::v1::{DeviceClass, ResourceSlice};
-use client::Informer;
+use client::{Event, Informer};
 
 use super::Claims;
 use super::pools::Inventory;
 use super::selectors::Expressions;
+use super::taint_rules::{DeviceTaintRule, TaintRules};
 use crate::device_classes::DeviceClasses;
 use crate::framework::Handle;
 use crate::node::Node;
 use crate::resources::Resources;
 
-/// An inventory that is rebuilt when ResourceSlices change.
+/// An inventory that is rebuilt when ResourceSlices or DeviceTaintRules change.
 pub(crate) struct InventoryCache {
     slices: Informer<ResourceSlice>,
-    /// The number of slice changes so far.
+    /// `None` without DRADeviceTaintRules: the server may not have them then.
+    rules: Option<Informer<DeviceTaintRule>>,
+    /// The number of changes so far.
     changes: Arc<AtomicU64>,
     inventory: Mutex<Arc<Inventory>>,
 }
@@ -35,14 +38,32 @@ impl InventoryCache {
         slices.add_handler(move |_| {
             counter.fetch_add(1, Ordering::SeqCst);
         });
-        InventoryCache { slices, changes, inventory: Mutex::default() }
+        let rules =
+            handle.gates.enabled("DRADeviceTaintRules").then(|| handle.informers.get::<DeviceTaintRule>());
+        if let Some(rules) = &rules {
+            let counter = changes.clone();
+            rules.add_handler(move |event| {
+                // The eviction controller reports its progress in the status.
+                if !matches!(event, Event::Updated { old, new } if old.spec == new.spec) {
+                    counter.fetch_add(1, Ordering::SeqCst);
+                }
+            });
+        }
+        InventoryCache { slices, rules, changes, inventory: Mutex::default() }
+    }
+
+    pub(super) fn has_taint_rules(&self) -> bool {
+        self.rules.is_some()
     }
 
     pub(super) fn now(&self) -> Arc<Inventory> {
         let version = self.changes.load(Ordering::SeqCst);
         let mut inventory = self.inventory.lock().unwrap_or_else(PoisonError::into_inner);
         if inventory.version != version {
-            *inventory = Arc::new(Inventory::new(self.slices.store().list(), version));
+            let rules = self.rules.as_ref().map(|rules| rules.store().list()).unwrap_or_default();
+            let rules = TaintRules::new(&rules);
+            let slices = self.slices.store().list().iter().map(|slice| rules.apply(slice)).collect();
+            *inventory = Arc::new(Inventory::new(slices, version));
         }
         inventory.clone()
     }

@@ -4,9 +4,11 @@
 mod assume_cache;
 mod binder;
 mod pod_claims;
+mod scoring;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ use tree::Value;
 use self::assume_cache::AssumeCache;
 use self::binder::{Binder, Reservation};
 use self::pod_claims::{Candidates, DelayedClaim, PodVolumeClaims, Provision};
+use super::shape::{Shape, ShapePoint};
 use super::{claims, few_enough};
 use crate::cluster::Cluster;
 use crate::framework::{
@@ -51,16 +54,19 @@ fn owner(class: &str, claim: Option<[&Option<String>; 2]>) -> String {
 #[serde(rename_all = "camelCase", default)]
 struct Args {
     bind_timeout_seconds: u64,
+    shape: Vec<ShapePoint>,
 }
 
 impl Default for Args {
     fn default() -> Args {
-        Args { bind_timeout_seconds: 600 }
+        Args { bind_timeout_seconds: 600, shape: scoring::default_shape() }
     }
 }
 
 pub struct VolumeBinding {
     longest: Duration,
+    /// `None` without StorageCapacityScoring.
+    shape: Option<Shape>,
     binder: Arc<Binder>,
     classes: Informer<StorageClass>,
     drivers: Informer<CSIDriver>,
@@ -112,6 +118,7 @@ impl VolumeBinding {
         let binder = Binder::new(handle.client.clone(), AssumeCache::new(claims), AssumeCache::new(volumes));
         Ok(VolumeBinding {
             longest: Duration::from_secs(args.bind_timeout_seconds),
+            shape: handle.gates.enabled("StorageCapacityScoring").then_some(Shape { shape: args.shape }),
             binder: Arc::new(binder),
             classes: handle.informers.get(),
             drivers: handle.informers.get(),
@@ -203,7 +210,7 @@ impl VolumeBinding {
     }
 
     /// The nodes where a driver has capacity for a volume. `None` if the driver does not report capacity.
-    fn room(&self, driver: &str, class: &str, size: &Quantity) -> Option<Vec<Selector>> {
+    fn room(&self, driver: &str, class: &str, size: &Quantity) -> Option<Vec<(Selector, i64)>> {
         let driver = self.drivers.store().get("", driver)?;
         if size.is_zero() || driver.spec.storage_capacity != Some(true) {
             return None;
@@ -212,9 +219,12 @@ impl VolumeBinding {
         let enough = enough.filter(|it| limit(it).is_some_and(|limit| limit.value() >= size.value()));
         let nodes = enough.filter_map(|it| {
             let selector = tree::to_value(it.node_topology.as_ref()?).ok()?;
-            Selector::of_value(&selector).ok()
+            let free = it.capacity.as_ref().or(it.maximum_volume_size.as_ref())?;
+            Some((Selector::of_value(&selector).ok()?, Quantity::parse(&free.0).ok()?.value()))
         });
-        Some(nodes.collect())
+        let mut nodes = Vec::from_iter(nodes);
+        nodes.sort_by_key(|(_, free)| Reverse(*free));
+        Some(nodes)
     }
 }
 
@@ -229,7 +239,6 @@ impl Plugin for VolumeBinding {
         NAME
     }
 
-    /// Upstream's Score is behind a feature gate that is off.
     fn points(&self) -> &'static [Point] {
         &[Point::PreFilter, Point::Filter, Point::PreScore, Point::Score, Point::Reserve, Point::PreBind]
     }
@@ -285,18 +294,27 @@ impl Plugin for VolumeBinding {
         pod_claims.on(&node.node, NAME).map(drop)
     }
 
-    fn interested(&self, _pod: &PodInfo, _cluster: &mut Cluster) -> bool {
-        false
+    fn interested(&self, pod: &PodInfo, _cluster: &mut Cluster) -> bool {
+        let is_unbound = |named: claims::PodClaim<'_>| {
+            let claim = self.binder.claims.get(pod.namespace(), &named.name);
+            claim.is_none_or(|claim| annotation(&claim.metadata, BIND_COMPLETED).is_none())
+        };
+        self.shape.is_some() && claims::of_pod(pod).any(is_unbound)
     }
 
     fn pre_score(
         &self,
-        _state: &mut CycleState,
+        state: &mut CycleState,
         _pod: &PodInfo,
         _nodes: &[NodeId],
         _cluster: &mut Cluster,
     ) -> bool {
-        false
+        self.shape.is_some() && state.get::<ClaimsState>().is_some_and(|claims| !claims.0.delayed.is_empty())
+    }
+
+    fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
+        let plan = state.get::<ClaimsState>().and_then(|claims| claims.0.plan(&node.node).ok());
+        plan.zip(self.shape.as_ref()).map_or(0, |(plan, shape)| scoring::score(&plan, shape))
     }
 
     fn reserve(&self, state: &mut CycleState, _pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {

@@ -41,8 +41,9 @@ pub(super) struct Candidates {
 pub(super) struct Provision {
     /// The class's `allowedTopologies`.
     pub topologies: Vec<TopologySelectorTerm>,
-    /// The nodes with enough storage capacity. `None` if the driver does not report it.
-    pub room: Option<Vec<Selector>>,
+    /// The nodes with enough storage capacity, and their free bytes, largest first. `None` if the driver does
+    /// not report it.
+    pub room: Option<Vec<(Selector, i64)>>,
 }
 
 /// How a pod's unbound claims are served on a node.
@@ -50,6 +51,8 @@ pub(super) struct Provision {
 pub(super) struct Plan {
     pub bindings: Vec<(Arc<PersistentVolume>, Arc<PersistentVolumeClaim>)>,
     pub provisions: Vec<Arc<PersistentVolumeClaim>>,
+    /// The provisioned claims whose driver reports its capacity, each with the free bytes on the node.
+    pub free_bytes: Vec<(Arc<PersistentVolumeClaim>, i64)>,
 }
 
 /// The single host that a volume is on.
@@ -134,7 +137,7 @@ impl PodVolumeClaims {
         }
     }
 
-    fn plan(&self, node: &Node) -> Result<Plan, &'static str> {
+    pub fn plan(&self, node: &Node) -> Result<Plan, &'static str> {
         const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
         const NO_CAPACITY: &str = "node(s) did not have enough free storage";
         let mut plan = Plan::default();
@@ -162,9 +165,10 @@ impl PodVolumeClaims {
             if !allows(&provision.topologies, node) {
                 return Err(NO_VOLUME);
             }
-            let is_full = |room: &Vec<Selector>| !room.iter().any(|nodes| nodes.matches_map(node.labels()));
-            if provision.room.as_ref().is_some_and(is_full) {
-                return Err(NO_CAPACITY);
+            if let Some(room) = &provision.room {
+                let (_, free) =
+                    room.iter().find(|(nodes, _)| nodes.matches_map(node.labels())).ok_or(NO_CAPACITY)?;
+                plan.free_bytes.push((it.claim.clone(), *free));
             }
             plan.provisions.push(it.claim.clone());
         }

@@ -359,3 +359,40 @@ fn hints() {
     check_hint::<CSIDriver>(&plugin, &waiting, driver(true), driver(false), true);
     check_hint::<CSIDriver>(&plugin, &waiting, driver(false), driver(true), false);
 }
+
+/// The scores of nodes `a`, `b` and `c` for a pod with these claims, and the best nodes.
+fn scores(handle: &Handle, args: &Value, claims: &str) -> (Vec<i64>, String) {
+    let mut trial = trial(VolumeBinding::new(handle, args).unwrap());
+    let plugin = Arc::new(VolumeBinding::new(handle, args).unwrap());
+    trial.profile =
+        crate::framework::Profile::new("s", vec![EnabledPlugin { plugin: plugin.clone(), weight: 1 }]);
+    let (pod, mut state) = (trial.pod(pod("p", claims)), CycleState::default());
+    plugin.pre_filter(&mut state, &pod, &mut trial.cluster).unwrap();
+    let score = |name: &str| plugin.score(&state, &pod, trial.cluster.find(name).unwrap(), &trial.cluster);
+    let scores = ["a", "b", "c"].map(score).into();
+    let best: std::collections::BTreeSet<_> = (0..6).map(|tie| trial.schedule(&pod, tie).unwrap()).collect();
+    (scores, Vec::from_iter(best).join(" "))
+}
+
+#[test]
+fn nodes_are_scored_by_free_storage() {
+    let small = json!({"spec": {"storageClassName": "small"}});
+    let claims = [claim("x", &small), claim("y", &small), claim("disk", &json!({}))];
+    let mut handle = cluster(&claims, &[volume("one", "5Gi", &on("a")), volume("two", "20Gi", &on("b"))]);
+    put::<CSIStorageCapacity>(
+        &handle,
+        json!({"metadata": {"name": "b", "namespace": "n"}, "storageClassName": "small", "capacity": "10Gi",
+               "nodeTopology": {"matchLabels": {"zone": "b"}}}),
+    );
+    let check = |handle: &Handle, args: &Value, claims: &str, expect: [i64; 3], best: &str| {
+        assert_eq!(scores(handle, args, claims), (expect.into(), best.to_owned()), "{claims} with {args}");
+    };
+    check(&handle, &Value::Null, "x", [95, 50, 0], "a");
+    check(&handle, &Value::Null, "x y", [90, 0, 0], "a");
+    // An existing volume decides alone.
+    check(&handle, &Value::Null, "disk x", [0, 75, 0], "b");
+    let packing = json!({"shape": [{"utilization": 0, "score": 0}, {"utilization": 100, "score": 10}]});
+    check(&handle, &packing, "x", [5, 50, 0], "b");
+    handle.gates = api::feature_gates::Gates::parse("StorageCapacityScoring=false").unwrap();
+    check(&handle, &Value::Null, "x", [0, 0, 0], "a b");
+}

@@ -31,10 +31,11 @@ fn devices_for_requests() {
     let version = format!(r#""version" in device.attributes["{DRIVER}"] && {newer}"#);
     check(&three, &selected(&version), "b: y");
     check(&three, &selected(r#""x" in device.attributes["unknown"]"#), NOWHERE);
-    let error =
-        |why: &str| format!("running \"DynamicResources\" filter plugin: claim n/c: selector #0: {why}");
+    let error = "running \"DynamicResources\" filter plugin: claim n/c: selector #0 on device gpu.example.com/p/x: \
+                 CEL runtime error: no such key: model. consider using CEL optional chaining (.? followed by \
+                 orValue()) or guarding the check with has() for optional fields";
     let absent = format!(r#"device.attributes["{DRIVER}"].model == "big""#);
-    check(&three, &selected(&absent), &error("CEL runtime error: no such key: model"));
+    check(&three, &selected(&absent), error);
     // Different requests and claims do not get the same device.
     let two = claim("c", &["r", "s"]);
     check(&three, &[two.clone(), claim("d", &["r"])], "b: x+y z");
@@ -163,6 +164,39 @@ fn taints() {
 }
 
 #[test]
+fn taint_rules() {
+    let check = |selector: Value, request: &str, expect: &str| {
+        let handle = trial::handle();
+        let spec = json!({"deviceSelector": selector, "taint": {"key": "sick", "effect": "NoExecute"}});
+        put::<DeviceTaintRule>(&handle, &json!({"metadata": {"name": "rule"}, "spec": spec}));
+        let claims = [claim("c", &[request])];
+        let mut trial = cluster(&handle, &[slice("p", &["x", "y"]), slice("q", &["z"])], &claims);
+        let pod = pod_with(&trial, &claims);
+        let got = find(&mut trial, &pod, "b").map(|found| shown(&found)).unwrap_or_default();
+        assert_eq!(got, expect, "{selector}");
+    };
+    check(json!({"device": "x"}), "r", "y");
+    check(json!({"driver": DRIVER, "pool": "p", "device": "x"}), "r", "y");
+    check(json!({"pool": "p"}), "r", "z");
+    check(json!({"pool": "q", "device": "x"}), "r", "x");
+    check(json!({"driver": "other"}), "r", "x");
+    check(json!({}), "r", "");
+    check(json!({}), "r ~sick", "x");
+    check(json!(null), "r", "x");
+}
+
+#[test]
+fn fractional_shares() {
+    for (gate, expect) in [(true, "x=300m"), (false, "x=1")] {
+        let gates = api::feature_gates::Gates::parse(&format!("DRAFractionalCapacityRange={gate}")).unwrap();
+        let (handle, claims) = (Handle { gates, ..trial::handle() }, [claim("c", &["r mem=250m"])]);
+        let mut trial = cluster(&handle, &[slice("p", &["x shared mem=1 policy=200m/200m/100m/1"])], &claims);
+        let pod = pod_with(&trial, &claims);
+        assert_eq!(shown(&find(&mut trial, &pod, "b").unwrap()), expect);
+    }
+}
+
+#[test]
 fn partitions() {
     let parts =
         |devices: &[&str], has: &str| [slice("p of=2", devices), slice(&format!("p of=2 has={has}"), &[])];
@@ -181,11 +215,13 @@ fn partitions() {
     far.push(slice("p of=3 node=far", &["far takes=g:3"]));
     check(&far, &[claim("c", &["r"])], "b: half");
     check(&far, &[claim("c", &["r"]), taken("far")], NOWHERE);
+    // The counters may be in a slice for another node.
+    let apart = [slice("p of=2", &gpu), slice("p of=2 node=far has=g:4", &[])];
+    check(&apart, &[two()], "b: half+other");
     let invalid = "1 cannot allocate all claims, 1 invalid resource pools were encountered.";
-    let everywhere = "2 invalid resource pools were encountered.";
     check(&[slice("p", &["x takes=g:1"])], &[claim("c", &["r"])], invalid);
-    check(&parts(&["x takes=h:1"], "g:4"), &[claim("c", &["r"])], everywhere);
-    check(&parts(&["x"], "g:4,g:4"), &[claim("c", &["r"])], everywhere);
+    check(&parts(&["x takes=h:1"], "g:4"), &[claim("c", &["r"])], invalid);
+    check(&parts(&["x"], "g:4,g:4"), &[claim("c", &["r"])], invalid);
 }
 
 #[test]
@@ -224,7 +260,9 @@ fn shares() {
     check(&shared(), &[wants("c", "2"), other("x=2")], "b: x=2");
     check(&shared(), &[wants("c", "2"), other("x=3")], "b: y=2");
     check(&shared(), &[wants("c", "2"), other("x")], "b: y=2");
-    check(&shared(), &[claim("c", &["r all mem=2"]), other("x=3")], "b: y=2");
+    // All means every device that is large enough, not every one that has enough left.
+    check(&shared(), &[claim("c", &["r all mem=2"]), other("x=2")], "b: x=2+y=2");
+    check(&shared(), &[claim("c", &["r all mem=2"]), other("x=3")], NOWHERE);
     // The minimum and the step of a capacity request.
     let steps = [slice("p", &["x shared mem=10 policy=2/2/2/4"])];
     check(&steps, &[claim("c", &["r"]), wants("d", "3"), wants("e", "1")], "b: x=2 x=4 x=2");
@@ -276,8 +314,7 @@ fn results() {
     let expect = json!([
         {"source": "FromClass", "requests": ["r", "t/u"], "opaque": of("gpu")},
         {"source": "FromClass", "requests": ["s"], "opaque": of("also")},
-        {"source": "FromClaim", "requests": [], "opaque": own},
-        {"source": "FromClaim", "requests": ["s", "t/u"], "opaque": own},
+        {"source": "FromClaim", "opaque": own},
         {"source": "FromClaim", "requests": ["s", "t/u"], "opaque": own},
     ]);
     check(&[slice("p", &["x", "y", "z"])], configured, json!({"/devices/config": expect}));
@@ -298,12 +335,11 @@ fn a_node_keeps_no_counters_of_other_nodes() {
     let inventory = Inventory::new(slices.iter().map(read).collect(), 1);
     let on = |name: &str| inventory.on(&trial.cluster.find(name).unwrap().node);
     let (a, b) = (on("a"), on("b"));
-    assert_eq!((a.len(), b.len()), (1, 2));
-    assert!(Arc::ptr_eq(&a[0], &b[1]), "the incomplete one is the same for all");
+    assert_eq!((a.len(), b.len()), (0, 2));
 }
 
 #[test]
-fn configuration_is_not_repeated_beyond_what_can_be_stored() {
+fn configuration_for_all_requests_names_none() {
     let mut configured = claim("c", &["r", "s", "t"]);
     let own = json!({"requests": ["r", "s", "t"], "opaque": {"driver": DRIVER, "parameters": {}}});
     configured["spec"]["devices"]["config"] = (0..32).map(|_| own.clone()).collect();
@@ -311,5 +347,6 @@ fn configuration_is_not_repeated_beyond_what_can_be_stored() {
     let mut trial = cluster(&handle, &[slice("p", &["x", "y", "z"])], &[configured]);
     let pod = trial.pod(pod("p", &["c"]));
     let found = find(&mut trial, &pod, "b").unwrap().remove(0);
-    assert_eq!(found.devices.unwrap().config.unwrap().len(), 1 + 32);
+    let config = found.devices.unwrap().config.unwrap();
+    assert_eq!(Vec::from_iter(config.into_iter().map(|it| it.requests)), vec![None; 1 + 32]);
 }

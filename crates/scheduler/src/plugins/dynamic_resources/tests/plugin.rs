@@ -22,7 +22,7 @@ fn refused(slices: &[Value], claims: &[Value], pod: Value) -> (String, String) {
 #[test]
 fn claims_that_cannot_be_used() {
     let check = |claims: &[Value], pod: Value, expect: &str| {
-        let nothing = "no new claims to deallocate".to_owned();
+        let nothing = String::new();
         assert_eq!(refused(&[slice("p", &["x"])], claims, pod), (expect.to_owned(), nothing));
     };
     check(&[], pod("p", &["c"]), "could not find ResourceClaim \"n/c\".");
@@ -47,11 +47,11 @@ fn devices_in_the_way() {
     };
     let on_c = |users: &[&str]| allocated(&claim("c", &["r"]), "c", &["x"], users);
     let far = "2 resourceclaim not available on the node.";
-    check(on_c(&["q"]), (far, "still not schedulable"));
-    check(on_c(&["p", "q"]), (far, "still not schedulable"));
+    check(on_c(&["q"]), (far, ""));
+    check(on_c(&["p", "q"]), (far, ""));
     check(on_c(&["p"]), (far, "deallocation of ResourceClaim completed"));
     check(on_c(&[]), (far, "deallocation of ResourceClaim completed"));
-    check(claim("c", &["r 2"]), ("2 cannot allocate all claims.", "still not schedulable"));
+    check(claim("c", &["r 2"]), ("2 cannot allocate all claims.", ""));
     // Devices that could not be prepared, and those that take too long: it is 1970.
     let waits = |since: &str, condition: &str| {
         let mut claim = allocated(&claim("c", &["r"]), "b", &["x"], &["p"]);

@@ -21,6 +21,15 @@ fn lines(lines: &[String]) -> Vec<&str> {
     lines.iter().map(String::as_str).collect()
 }
 
+/// Since v1.37, the error of a selector also names the device, and gives advice.
+fn as_recorded(message: &str) -> String {
+    let message = message.split(". consider using").next().unwrap();
+    match message.split_once(" on device ").zip(message.find(": CEL runtime error")) {
+        Some(((selector, _), error)) => format!("{selector}{}", &message[error..]),
+        None => message.to_owned(),
+    }
+}
+
 #[test]
 fn the_same_devices_as_upstream() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/plugins/dynamic_resources/tests/upstream.jsonl");
@@ -38,7 +47,7 @@ fn the_same_devices_as_upstream() {
         let pod = pod_with(&trial, &claims);
         let got = match find(&mut trial, &pod, "b") {
             Ok(found) => shown(&found),
-            Err(rejection) => rejection.message(),
+            Err(rejection) => as_recorded(&rejection.message()),
         };
         cases += 1;
         if got != case.expect {
