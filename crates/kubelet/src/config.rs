@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::core::v1::Taint;
+use api::feature_gates::Gates;
 use tls::HandshakeOptions;
 
 pub use crate::cm::CgroupDriver;
@@ -144,6 +145,7 @@ pub struct Config {
     pub max_dead_containers_per_container: usize,
     /// The version that the kubelet reports in the node status.
     pub version: String,
+    pub gates: Gates,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -242,6 +244,7 @@ impl Config {
             node_status_max_images: 50,
             max_dead_containers_per_container: 1,
             version: apimachinery::version::UPSTREAM.into(),
+            gates: Gates::default(),
         }
     }
 }

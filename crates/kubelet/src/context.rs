@@ -22,7 +22,9 @@ use crate::pod::{dns, spec};
 use crate::probe::Probes;
 use crate::runtime::Runtime;
 use crate::terminations::Terminations;
+use crate::volumes::pod_certificates::PodCertificates;
 use crate::volumes::tokens::Tokens;
+use crate::volumes::trust_bundles::TrustBundles;
 
 /// The capacity of this machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -60,6 +62,8 @@ pub struct Context {
     pub images: Images,
     pub objects: Objects,
     pub tokens: Tokens,
+    pub trust_bundles: TrustBundles,
+    pub pod_certificates: PodCertificates,
     pub probes: Arc<Probes>,
     pub events: Events,
     pub terminations: Terminations,

@@ -33,7 +33,9 @@ use crate::pods::Pods;
 use crate::probe::Probes;
 use crate::runtime::Runtime;
 use crate::server::{self, Server};
+use crate::volumes::pod_certificates::PodCertificates;
 use crate::volumes::tokens::Tokens;
+use crate::volumes::trust_bundles::TrustBundles;
 use crate::{housekeeping, pleg, runtime_health, static_pods};
 
 /// An error in building a kubelet.
@@ -181,6 +183,15 @@ impl Kubelet {
             images: Images::new(cri.clone(), clock.clone(), events.clone(), providers, &config),
             objects: Objects::new(client.clone(), entropy.clone(), &tasks),
             tokens: Tokens::new(client.clone(), clock.clone()),
+            trust_bundles: TrustBundles::new(client.clone(), entropy.clone(), &tasks),
+            pod_certificates: PodCertificates::new(
+                client.clone(),
+                clock.clone(),
+                entropy.clone(),
+                events.clone(),
+                &config.node_name,
+                &tasks,
+            ),
             probes: Arc::new(Probes::new(
                 cri,
                 clock.clone(),

@@ -56,7 +56,7 @@ const CONTAINER_SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/
 const MOUNT_IT_YOURSELF: &str =
     "use its CSI driver, or mount the storage on the node and use a local or hostPath volume";
 
-/// The volume types of v1.36 that the kubelet does not mount, other than `gitRepo`.
+/// The volume types that the kubelet does not mount, other than `gitRepo`.
 const STORAGE_TYPES: [&str; 18] = [
     "awsElasticBlockStore",
     "azureDisk",
@@ -112,15 +112,10 @@ pub fn pod(pod: &Value) -> Vec<String> {
         }
     }
     for volume in items(&spec["volumes"]) {
-        let projects = |name: &str| items(&volume["projected"]["sources"]).any(|s| !s[name].is_null());
         let (what, advice) = if let Some(name) = storage_type(volume) {
             (name, MOUNT_IT_YOURSELF)
         } else if !volume["gitRepo"].is_null() {
             ("gitRepo", "clone the repository into an emptyDir in an init container")
-        } else if projects("clusterTrustBundle") {
-            ("clusterTrustBundle", "put the certificates into a ConfigMap")
-        } else if projects("podCertificate") {
-            ("podCertificate", "put the key and the certificate into a Secret")
         } else {
             continue;
         };
@@ -235,8 +230,8 @@ mod tests {
             ("", with(json!({"gitRepo": {}})), "init container"),
             ("", with(json!({"iscsi": {}})), "volume v: iscsi is not supported"),
             ("", projected(json!({"serviceAccountToken": {}})), ""),
-            ("", projected(json!({"clusterTrustBundle": {}})), "clusterTrustBundle"),
-            ("", projected(json!({"podCertificate": {}})), "podCertificate"),
+            ("", projected(json!({"clusterTrustBundle": {}})), ""),
+            ("", projected(json!({"podCertificate": {}})), ""),
         ];
         check(pod, table);
     }

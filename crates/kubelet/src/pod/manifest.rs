@@ -52,7 +52,7 @@ fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     value.pointer(pointer).and_then(Value::as_array).map(|list| &list[..]).unwrap_or_default()
 }
 
-/// The pod's first reference to an API object (upstream's `PreventStaticPodAPIReferences`).
+/// The pod's first reference to an API object (upstream's `HasAPIObjectReference`).
 fn api_reference(pod: &Value) -> Option<String> {
     if let Some((kind, name)) = references(pod, text(pod, "/metadata/name")).pop_first() {
         return Some(format!("the {kind:?} {name:?}"));
@@ -92,6 +92,7 @@ mod tests {
             volume[sort] = source;
             json!([volume])
         };
+        let projected = |source: Value| volume("projected", json!({"sources": [source]}));
         let from = json!([{"name": "c", "image": "i", "envFrom": [{"configMapRef": {"name": "m"}}]}]);
         for (key, value, expect) in [
             ("volumes", volume("hostPath", json!({"path": "/etc"})), ""),
@@ -106,6 +107,11 @@ mod tests {
             ("resourceClaims", json!([{"name": "r", "resourceClaimTemplateName": "t"}]), "resource claims"),
             ("volumes", volume("persistentVolumeClaim", json!({"claimName": "p"})), "the Claim \"p\""),
             ("volumes", volume("csi", json!({"driver": "a.b"})), "the volume \"v\""),
+            (
+                "volumes",
+                projected(json!({"clusterTrustBundle": {"name": "b", "path": "p"}})),
+                "the volume \"v\"",
+            ),
         ] {
             let got = checked(manifest(key, value), "n").err().unwrap_or_default();
             assert!(got.contains(expect) && got.is_empty() == expect.is_empty(), "{expect}: {got}");

@@ -70,6 +70,10 @@ pub fn running(status: &PodStatus) -> impl Iterator<Item = (&ContainerStatus, &s
         .filter_map(|s| Some((s, s.container_id.as_deref()?.rsplit('/').next()?)))
 }
 
+pub fn service_account(pod: &Pod) -> &str {
+    spec(pod).service_account_name.as_deref().filter(|name| !name.is_empty()).unwrap_or("default")
+}
+
 /// The priority of `system-cluster-critical`; `system-node-critical` is above it.
 pub const CRITICAL: i32 = 2_000_000_000;
 

@@ -45,6 +45,7 @@ pub async fn respond(shared: &ServerState) -> Response<Body> {
     }
     context.terminations.write(&mut out);
     context.metrics.write(&mut out);
+    context.pod_certificates.write_metrics(&mut out);
     context.tasks.registry().write_metrics(&mut out);
     context.cgroups.durations.write(&mut out);
     metrics::volumes::write(&mut out, &volumes);

@@ -3,7 +3,8 @@
 //! [`payload`] computes a volume's files (pure), and [`atomic_writer`] writes them so that a reader sees
 //! either the old or the new ones. [`setup`] creates the directories and mounts, [`claims`] resolves
 //! PersistentVolumes, [`nfs`] and [`local`] mount file systems, [`mounts`] builds a container's mounts, and
-//! [`release`] removes it all. CSI has a module of its own. The layout is upstream's:
+//! [`release`] removes it all. [`tokens`], `trust_bundles` and `pod_certificates` maintain the sources of
+//! projected volumes. CSI has a module of its own. The layout is upstream's:
 //! `<root>/pods/<uid>/volumes/kubernetes.io~<plugin>/<name>`.
 
 pub mod atomic_writer;
@@ -15,6 +16,7 @@ pub mod nfs;
 mod owner;
 pub mod payload;
 pub(crate) mod pinned_path;
+pub(crate) mod pod_certificates;
 pub mod program;
 pub mod release;
 pub mod remove;
@@ -24,11 +26,12 @@ pub mod size;
 pub mod stats;
 pub mod subpath;
 pub mod tokens;
+pub(crate) mod trust_bundles;
 pub mod usage;
 
 use std::path::{Path, PathBuf};
 
-use api::core::v1::{Pod, Volume};
+use api::core::v1::{Pod, Volume, VolumeProjection};
 
 use crate::pod::spec;
 
@@ -72,6 +75,11 @@ pub fn volume_type(volume: &Volume) -> Option<VolumeType> {
     } else {
         None
     }
+}
+
+/// The sources of a projected volume; none for any other.
+fn projected_sources(volume: &Volume) -> &[VolumeProjection] {
+    volume.projected.as_ref().and_then(|projected| projected.sources.as_deref()).unwrap_or_default()
 }
 
 /// A volume's path on the node.

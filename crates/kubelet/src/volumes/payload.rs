@@ -2,9 +2,13 @@
 //! sources.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api::core::v1::{ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, Volume};
+use client::Store;
 
+use super::pod_certificates::Credential;
+use super::trust_bundles::{ClusterTrustBundle, trust_anchors};
 use crate::pod::budget::Budget;
 use crate::pod::env::{Lookup, Sources};
 use crate::pod::fields::{self, Facts};
@@ -33,7 +37,7 @@ pub struct TokenKey {
 
 /// The tokens that a volume projects.
 pub fn token_keys(volume: &Volume) -> Vec<TokenKey> {
-    let sources = volume.projected.iter().flat_map(|p| p.sources.iter().flatten());
+    let sources = super::projected_sources(volume).iter();
     let key = |t: &api::core::v1::ServiceAccountTokenProjection| TokenKey {
         audience: t.audience.clone().unwrap_or_default(),
         seconds: t.expiration_seconds.unwrap_or(3600),
@@ -41,11 +45,21 @@ pub fn token_keys(volume: &Volume) -> Vec<TokenKey> {
     sources.filter_map(|s| s.service_account_token.as_ref().map(key)).collect()
 }
 
+/// The sources of a projected volume that the kubelet maintains.
+#[derive(Default)]
+pub struct Projections {
+    pub tokens: BTreeMap<TokenKey, String>,
+    /// `None` if the volume projects no bundle.
+    pub trust_bundles: Option<Store<ClusterTrustBundle>>,
+    /// By the index of their source.
+    pub credentials: BTreeMap<usize, Arc<Credential>>,
+}
+
 /// The resolved sources of a volume.
 pub struct ResolvedSources<'a> {
     pub sources: &'a Sources,
     pub facts: &'a Facts,
-    pub tokens: &'a BTreeMap<TokenKey, String>,
+    pub projections: &'a Projections,
     /// Shared by all volumes of the pod: see [`budget`].
     pub budget: &'a Budget,
 }
@@ -82,7 +96,14 @@ pub fn payload(pod: &Pod, volume: &Volume, resolved: &ResolvedSources) -> Result
         downward(&mut files, pod, v.items.as_deref(), mode(v.default_mode), resolved)?;
     } else if let Some(v) = &volume.projected {
         let default = mode(v.default_mode);
-        for source in v.sources.iter().flatten() {
+        let (projections, uid) = (resolved.projections, common_user(pod));
+        let fs_group = spec::spec(pod).security_context.as_ref().and_then(|c| c.fs_group);
+        // As upstream, only the pod's user or group may read these files, if either is known.
+        let private_mode = if uid.is_some() || fs_group.is_some() { 0o600 } else { default };
+        let private = |text: &str| {
+            file(text.as_bytes(), private_mode, resolved.budget).map(|file| File { uid, ..file })
+        };
+        for (index, source) in v.sources.iter().flatten().enumerate() {
             if let Some(s) = &source.config_map {
                 let (items, mode) = (s.items.as_deref(), default);
                 let ask = KeySelection { name: &s.name, items, optional: s.optional, mode };
@@ -98,11 +119,22 @@ pub fn payload(pod: &Pod, volume: &Volume, resolved: &ResolvedSources) -> Result
                     audience: s.audience.clone().unwrap_or_default(),
                     seconds: s.expiration_seconds.unwrap_or(3600),
                 };
-                let token = resolved.tokens.get(&key).ok_or("failed to fetch token")?;
-                let uid = common_user(pod);
-                let fs_group = spec::spec(pod).security_context.as_ref().and_then(|c| c.fs_group);
-                let mode = if uid.is_some() || fs_group.is_some() { 0o600 } else { default };
-                files.insert(plain(&s.path), File { uid, ..file(token.as_bytes(), mode, resolved.budget)? });
+                let token = projections.tokens.get(&key).ok_or("failed to fetch token")?;
+                files.insert(plain(&s.path), private(token)?);
+            } else if let (Some(s), Some(all)) = (&source.cluster_trust_bundle, &projections.trust_bundles) {
+                files.insert(plain(&s.path), private(&trust_anchors(all, s)?)?);
+            } else if let Some(s) = &source.pod_certificate {
+                let credential = projections.credentials.get(&index).ok_or("no pod certificate is issued")?;
+                let (key, chain) = (&credential.key, &credential.chain);
+                for (path, text) in [
+                    (&s.credential_bundle_path, &format!("{key}{chain}")),
+                    (&s.key_path, key),
+                    (&s.certificate_chain_path, chain),
+                ] {
+                    if let Some(path) = path.as_deref().filter(|path| !path.is_empty()) {
+                        files.insert(plain(path), private(text)?);
+                    }
+                }
             } else {
                 return Err(format!(
                     "volume {:?} has a source that this kubelet does not support",
@@ -230,7 +262,6 @@ fn downward(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Arc;
     use tree::json;
 
     #[test]
@@ -245,14 +276,14 @@ mod tests {
             ..Sources::default()
         };
         let tokens = [(TokenKey { audience: String::new(), seconds: 3607 }, "tok".to_owned())].into();
-        let facts = Facts::default();
+        let (projections, facts) = (&Projections { tokens, ..Projections::default() }, Facts::default());
         let pod: Pod = tree::from_value(json!({"metadata": {"name": "p", "namespace": "n"}})).expect("a pod");
         let check = |volume: tree::Value, expect: Result<&str, &str>| {
             let volume: Volume = tree::from_value(volume).expect("a volume");
             let got = payload(
                 &pod,
                 &volume,
-                &ResolvedSources { sources: &sources, facts: &facts, tokens: &tokens, budget: &budget() },
+                &ResolvedSources { sources: &sources, facts: &facts, projections, budget: &budget() },
             );
             let text = |files: Option<Files>| {
                 let word = |(k, f): (&String, &File)| format!("{k}:{:o}={}", f.mode, f.data.escape_ascii());
@@ -287,5 +318,33 @@ mod tests {
                 {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}}]}}),
             Ok("ca.crt:644=1 namespace:644=n token:644=tok"),
         );
+    }
+
+    #[test]
+    fn certificates_belong_to_the_pods_user() {
+        let credential = Credential { key: "k".into(), chain: "c".into(), lifetime: Default::default() };
+        let projections = &Projections {
+            trust_bundles: Some(Store::new()),
+            credentials: [(1, Arc::new(credential))].into(),
+            ..Projections::default()
+        };
+        let volume = json!({"name": "v", "projected": {"sources": [
+            {"clusterTrustBundle": {"name": "none", "optional": true, "path": "ca"}},
+            {"podCertificate": {"signerName": "a.b/c", "keyType": "ED25519", "credentialBundlePath": "./both",
+                "keyPath": "", "certificateChainPath": "chain"}}]}});
+        let volume: Volume = tree::from_value(volume).expect("a volume");
+        let (sources, facts, budget) = (&Sources::default(), &Facts::default(), &budget());
+        for (context, mode, uid) in [
+            (json!({}), 0o644, None),
+            (json!({"runAsUser": 7}), 0o600, Some(7)),
+            (json!({"fsGroup": 7}), 0o600, None),
+        ] {
+            let pod = json!({"spec": {"securityContext": context, "containers": [{"name": "c"}]}});
+            let pod = tree::from_value(pod).expect("a pod");
+            let expect = [("ca", ""), ("both", "kc"), ("chain", "c")]
+                .map(|(path, data)| (path.to_owned(), File { data: data.into(), mode, uid }));
+            let files = payload(&pod, &volume, &ResolvedSources { sources, facts, projections, budget });
+            assert_eq!(files, Ok(Some(expect.into())));
+        }
     }
 }

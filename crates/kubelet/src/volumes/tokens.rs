@@ -132,8 +132,7 @@ impl Tokens {
 
     /// Starts a TokenRequest, which runs in the background for as long as the returned future is kept.
     fn request(&self, pod: &Pod, key: &TokenKey) -> TokenFuture {
-        let account = spec::spec(pod).service_account_name.clone().filter(|n| !n.is_empty());
-        let account = account.unwrap_or_else(|| "default".into());
+        let account = spec::service_account(pod).to_owned();
         let request = TokenRequest {
             spec: Some(TokenRequestSpec {
                 attestations: None,

@@ -11,6 +11,7 @@ mod claims;
 mod devices;
 mod evict;
 mod metrics;
+mod projections;
 mod readiness;
 mod resize;
 mod sandbox;

@@ -256,6 +256,8 @@ impl Worker {
     async fn clean(&mut self, pod: &Pod) -> Result<(), String> {
         let uid = spec::uid(pod);
         self.context.tokens.forget(uid);
+        self.context.pod_certificates.forget(uid);
+        self.context.trust_bundles.unsubscribe(uid);
         self.context.objects.unregister(pod);
         self.context.allocations.release(uid);
         // These come first, because a volume's driver may be slow and the next pod may be waiting for them.

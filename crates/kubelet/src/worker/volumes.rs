@@ -66,6 +66,7 @@ impl Worker {
         let sources = self.context.objects.resolve(pod).await;
         let (facts, budget, used) = (self.context.facts(ips), payload::budget(), VolumeUsage::by(pod));
         let (mut missing, mut stale) = (self.find_claims(pod, &used).await.err(), None);
+        self.request_certificates(pod, &used);
         let mut of_drivers = Vec::new();
         for volume in spec::spec(pod).volumes.iter().flatten().filter(|volume| used.has(&volume.name)) {
             let name = &volume.name;
@@ -76,11 +77,11 @@ impl Worker {
             }
             let is_made = self.volumes.contains_key(name);
             let made = if volumes::volume_type(volume).is_some_and(volumes::VolumeType::is_files) {
-                self.tokens(pod, volume).await.and_then(|tokens| {
+                self.projections(pod, volume).await.and_then(|projections| {
                     let resolved = payload::ResolvedSources {
                         sources: &sources,
                         facts: &facts,
-                        tokens: &tokens,
+                        projections: &projections,
                         budget: &budget,
                     };
                     self.write_files(pod, volume, &resolved, &used).map(Some)
@@ -139,26 +140,6 @@ impl Worker {
                 Err(message)
             }
         }
-    }
-
-    /// Gets the tokens of a projected volume, and schedules a sync for the earliest renewal.
-    async fn tokens(
-        &mut self,
-        pod: &Pod,
-        volume: &Volume,
-    ) -> Result<BTreeMap<payload::TokenKey, String>, String> {
-        let mut tokens = BTreeMap::new();
-        for key in payload::token_keys(volume) {
-            // Clients read the file again later, but many exit if it is missing.
-            if self.context.restoration.is_active() {
-                tokens.insert(key, String::new());
-                continue;
-            }
-            let (token, renew) = self.context.tokens.get(pod, &key).await?;
-            self.sync_at(renew);
-            tokens.insert(key, token);
-        }
-        Ok(tokens)
     }
 
     fn write_files(

@@ -83,6 +83,10 @@ fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
     value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
+fn path_of(prefix: &str, resource: &str, object: &Value) -> String {
+    format!("{prefix}/{resource}/{}/{}", text(object, "/metadata/namespace"), text(object, "/metadata/name"))
+}
+
 impl Api {
     pub fn new() -> Api {
         Api { state: Arc::default(), changes: Arc::new(watch::Sender::new(0)) }
@@ -106,11 +110,7 @@ impl Api {
 
     /// Creates or replaces an object: `put("api/v1", "pods", object)`.
     pub fn put(&self, prefix: &str, resource: &str, mut object: Value) -> Value {
-        let path = format!(
-            "{prefix}/{resource}/{}/{}",
-            text(&object, "/metadata/namespace"),
-            text(&object, "/metadata/name")
-        );
+        let path = path_of(prefix, resource, &object);
         let existed = self.state.lock().expect("lock").objects.contains_key(&path);
         if text(&object, "/metadata/uid").is_empty() {
             let revision = self.state.lock().expect("lock").revision;
@@ -126,6 +126,15 @@ impl Api {
             .objects
             .get(&format!("{prefix}/{resource}/{namespace}/{name}"))
             .cloned()
+    }
+
+    pub fn list(&self, prefix: &str, resource: &str) -> Vec<Value> {
+        let (state, start) = (self.state.lock().expect("lock"), format!("{prefix}/{resource}/"));
+        state.objects.iter().filter(|(path, _)| path.starts_with(&start)).map(|(_, it)| it.clone()).collect()
+    }
+
+    pub fn remove(&self, prefix: &str, resource: &str, object: Value) {
+        self.change("DELETED", &path_of(prefix, resource, &object), object);
     }
 
     pub fn pod(&self, name: &str) -> Option<Value> {
@@ -227,7 +236,7 @@ impl Api {
             .unwrap_or_default()
             .split('&')
             .filter_map(|p| p.split_once('='))
-            .map(|(k, v)| (k.into(), v.replace("%3D", "=")))
+            .map(|(k, v)| (k.into(), v.replace("%3D", "=").replace("%2C", ",")))
             .collect();
         let selector = query.get("fieldSelector").cloned().unwrap_or_default();
         let body: Value = serde_json::from_slice(request.body()).unwrap_or_default();
@@ -289,6 +298,10 @@ impl Api {
             }
             Method::POST => {
                 let mut object = body;
+                if let Some(start) = object["metadata"]["generateName"].as_str() {
+                    let name = format!("{start}{}", self.state.lock().expect("lock").revision);
+                    object["metadata"]["name"] = json!(name);
+                }
                 let name = text(&object, "/metadata/name").to_owned();
                 let key = at.key(&at.namespace, &name);
                 if self.state.lock().expect("lock").objects.contains_key(&key) {
@@ -363,10 +376,9 @@ fn matches(at: &Target, selector: &str, path: &str, object: &Value) -> bool {
     if !at.namespace.is_empty() {
         prefix.push_str(&format!("{}/", at.namespace));
     }
-    let selected = match selector.split_once('=') {
-        Some((field, value)) => text(object, &format!("/{}", field.replace('.', "/"))) == value,
-        None => true,
-    };
+    let mut terms = selector.split(',').filter_map(|term| term.split_once('='));
+    let selected =
+        terms.all(|(field, value)| text(object, &format!("/{}", field.replace('.', "/"))) == value);
     path.starts_with(&prefix) && selected
 }
 

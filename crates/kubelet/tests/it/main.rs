@@ -1,6 +1,7 @@
 //! Integration tests of the kubelet against a real containerd and an in-memory API server.
 
 mod api;
+mod certificates;
 mod faults;
 mod metrics;
 mod node;
