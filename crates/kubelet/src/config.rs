@@ -13,6 +13,7 @@ use tls::HandshakeOptions;
 pub use crate::cm::CgroupDriver;
 pub use crate::cm::cpus::settings::CpuManagerSettings;
 pub use crate::cm::memory::settings::MemorySettings;
+pub use crate::cm::memory_qos::MemoryQosSettings;
 pub use crate::cm::numa::settings::TopologySettings;
 pub use crate::cm::swap::SwapBehavior;
 pub use crate::cm::userns::DEFAULT_IDS_PER_POD;
@@ -94,6 +95,7 @@ pub struct Config {
     pub swap_behavior: SwapBehavior,
     pub cpu_manager: CpuManagerSettings,
     pub memory_manager: MemorySettings,
+    pub memory_qos: MemoryQosSettings,
     pub topology_manager: TopologySettings,
     /// How many user and group IDs a pod with a user namespace gets (`userNamespaces.idsPerPod`).
     pub ids_per_pod: u32,
@@ -208,6 +210,7 @@ impl Config {
             swap_behavior: SwapBehavior::default(),
             cpu_manager: CpuManagerSettings::default(),
             memory_manager: MemorySettings::default(),
+            memory_qos: MemoryQosSettings::default(),
             topology_manager: TopologySettings::default(),
             ids_per_pod: DEFAULT_IDS_PER_POD,
             shutdown: GracefulShutdown::default(),

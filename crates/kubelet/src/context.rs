@@ -151,13 +151,17 @@ impl Context {
     }
 
     /// Adapts a container's limits to its exclusive CPUs and to this node's cgroup controllers, and limits
-    /// its huge pages and swap.
+    /// its huge pages and swap, and sets its memory QoS.
     pub fn fit_resources(&self, pod: &Pod, container: &Container, limits: &mut LinuxContainerResources) {
         if limits.cpu_quota > 0 && !self.cpus.exclusive(spec::uid(pod), &container.name).is_empty() {
             limits.cpu_quota = -1;
         }
         limits.hugepage_limits = self.huge_pages.container_limits(pod, container);
         self.cgroups.drop_unsupported(limits);
+        if let Some(settings) = self.cgroups.memory_qos {
+            let ([_, memory, _], page_size) = (self.allocatable, self.cgroups.page_size);
+            limits.unified.extend(settings.of_container(pod, container, memory, page_size).unified());
+        }
         if let Some(version) = self.cgroups.swap_accounting() {
             let total = linux::sysinfo::memory().map_or(0, |memory| memory.swap_total);
             let allowance =

@@ -6,7 +6,7 @@
 //!
 //! [`cgroups`] defines the names and limits of the cgroups. [`allocations`] tracks the resources that are
 //! allocated to pods. [`cpus`], [`memory`], [`hugepages`], [`swap`] and [`userns`] each manage one kind of
-//! resource, and [`numa`] aligns them.
+//! resource, and [`numa`] aligns them. [`memory_qos`] protects and throttles memory.
 //! [`limits`] has the PID limit, and the controllers that a container needs.
 
 pub mod allocations;
@@ -16,6 +16,7 @@ mod driver;
 pub mod hugepages;
 pub mod limits;
 pub mod memory;
+pub mod memory_qos;
 pub mod numa;
 pub mod process_cgroups;
 pub mod qos;
@@ -36,6 +37,7 @@ use crate::config::Config;
 use crate::metrics::{DEFAULT_BUCKETS, family::Histogram};
 use cgroups::CgroupTree;
 pub use driver::{CgroupDriver, runtime_cgroup_driver};
+use memory_qos::{MemoryQosSettings, MemoryThresholds};
 
 /// How long a change waits for earlier changes, each of which may be waiting for an unresponsive systemd.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,6 +50,11 @@ pub struct CgroupManager {
     missing_controllers: Vec<&'static str>,
     /// The `pids.max` of each pod; -1 for none.
     pub pod_pids_limit: i64,
+    /// Whether the node has the memory controller of cgroup v2.
+    pub has_memory_thresholds: bool,
+    /// `None` without that controller, or without the gate.
+    pub memory_qos: Option<MemoryQosSettings>,
+    pub page_size: i64,
     configured: CgroupTree,
     /// Set once the runtime has been asked for its driver.
     confirmed: OnceLock<CgroupTree>,
@@ -85,7 +92,20 @@ impl CgroupManager {
         if is_v1 && config.swap_behavior == swap::SwapBehavior::LimitedSwap {
             tracing::warn!("memorySwap.swapBehavior: LimitedSwap needs cgroup v2; containers get no swap");
         }
+        let has_memory_thresholds =
+            hierarchies.is_some() && !is_v1 && !missing_controllers.contains(&"memory");
+        if !has_memory_thresholds && config.memory_qos != MemoryQosSettings::default() {
+            tracing::warn!(
+                "memoryThrottlingFactor and memoryReservationPolicy have no effect: they need the memory \
+                 controller of cgroup v2"
+            );
+        }
+        let page_size = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE).ok().flatten();
         Ok(CgroupManager {
+            memory_qos: (has_memory_thresholds && config.gates.enabled(memory_qos::GATE))
+                .then_some(config.memory_qos),
+            has_memory_thresholds,
+            page_size: page_size.unwrap_or(4096),
             hierarchies,
             per_qos: config.cgroups_per_qos,
             missing_controllers,
@@ -191,6 +211,30 @@ impl CgroupManager {
         }
         let _queue = self.queue().await?;
         slices::set(files, group, resources).await
+    }
+
+    /// The thresholds of a pod's cgroup.
+    pub fn memory_thresholds(&self, pod: &Pod) -> MemoryThresholds {
+        self.memory_qos.map(|settings| settings.of_pod(pod, self.page_size)).unwrap_or_default()
+    }
+
+    /// Does nothing if the cgroup has these thresholds, or cannot have any.
+    pub async fn set_memory_thresholds(
+        &self,
+        group: &str,
+        thresholds: MemoryThresholds,
+    ) -> Result<(), String> {
+        let Some(files) = self.files().filter(|_| self.has_memory_thresholds) else { return Ok(()) };
+        let directory = files.directory("memory", group).map_err(|e| e.chain())?;
+        let changes = thresholds.changes(&directory);
+        if !changes.is_empty() && self.tree().driver() == CgroupDriver::Systemd {
+            let _queue = self.queue().await?;
+            slices::set_properties(group, &thresholds.systemd_properties()).await?;
+        }
+        changes.into_iter().try_for_each(|(file, value)| {
+            let path = directory.join(file);
+            std::fs::write(&path, value).map_err(|error| format!("writing {}: {error}", path.display()))
+        })
     }
 
     /// Kills the processes in a cgroup and removes it. Succeeds if the cgroup does not exist.

@@ -2,6 +2,7 @@
 //! per QoS class.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::core::v1::Pod;
 use linux::cgroup::Resources;
@@ -14,7 +15,10 @@ use crate::node;
 use crate::pod::{resources, spec};
 use crate::pods::Pods;
 
-/// Creates the QoS cgroups and keeps the CPU weight of the Burstable class up to date, until `stop`.
+/// How often reservations follow the pods that have ended or were resized, as upstream.
+const RESERVATION_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Creates the QoS cgroups, and keeps their CPU weights and memory reservations up to date, until `stop`.
 pub async fn run(context: Arc<Context>, pods: Pods) -> Finished {
     if context.cgroups.files().is_some() {
         maintain(&context, &pods).await;
@@ -38,9 +42,23 @@ async fn maintain(context: &Context, pods: &Pods) {
     if has_failed {
         tracing::info!("the pod cgroups now have their limits");
     }
-    let mut applied = None;
+    let (mut applied, mut reserved) = (None, None);
+    let (manager, memory_qos) = (&context.cgroups, context.cgroups.memory_qos.unwrap_or_default());
     loop {
-        let shares = burstable_shares(pods);
+        let active = active_pods(pods);
+        let shares = cgroups::class_shares("Burstable", active.iter().map(|pod| &**pod));
+        // The first round also clears what an earlier configuration has reserved.
+        let thresholds = memory_qos.of_classes(active.iter().map(|pod| &**pod));
+        drop(active);
+        if reserved != Some(thresholds) {
+            reserved = Some(thresholds);
+            for (group, thresholds) in manager.tree().classes().iter().zip(thresholds) {
+                if let Err(error) = manager.set_memory_thresholds(group, thresholds).await {
+                    tracing::warn!(group, "reserving memory: {error}");
+                    reserved = None;
+                }
+            }
+        }
         if applied != Some(shares) {
             let limits = Resources { cpu_shares: Some(shares), ..Resources::default() };
             let set = context.cgroups.set(&context.cgroups.tree().class("Burstable"), &limits).await;
@@ -48,7 +66,11 @@ async fn maintain(context: &Context, pods: &Pods) {
                 set.inspect_err(|error| tracing::debug!("setting the weight of burstable pods: {error}"));
             applied = set.ok().map(|()| shares);
         }
-        pods.changed.notified().await;
+        tokio::select! {
+            biased;
+            () = pods.changed.notified() => {}
+            () = tokio::time::sleep(RESERVATION_INTERVAL), if memory_qos.reserves_requests => {}
+        }
     }
 }
 
@@ -75,9 +97,7 @@ async fn create(context: &Context) -> Result<(), String> {
     Ok(())
 }
 
-/// The CPU shares for the total requests of Burstable pods.
-fn burstable_shares(pods: &Pods) -> u64 {
-    let all: Vec<Arc<Pod>> = pods.list().iter().map(|handle| handle.pod()).collect();
-    let active = all.iter().filter(|pod| !spec::is_terminal(spec::status(pod).phase.as_deref()));
-    cgroups::class_shares("Burstable", active.map(|pod| &**pod))
+fn active_pods(pods: &Pods) -> Vec<Arc<Pod>> {
+    let all = pods.list().into_iter().map(|handle| handle.pod());
+    all.filter(|pod| !spec::is_terminal(spec::status(pod).phase.as_deref())).collect()
 }

@@ -33,10 +33,14 @@ pub async fn set(files: &Cgroups, group: &str, resources: &Resources) -> Result<
         return Err(format!("the cgroup {group} does not exist"));
     }
     let resources = round_quota(resources);
-    let manager = Manager::connect().await.map_err(|e| e.to_string())?;
-    manager.set_limits(unit(group), &limits(files.version(), &resources)).await.map_err(|e| e.to_string())?;
+    set_properties(group, &limits(files.version(), &resources)).await?;
     // systemd does not report it when the kernel rejects a value.
     files.set(group, &resources).map_err(|e| e.chain())
+}
+
+pub async fn set_properties(group: &str, properties: &[SliceLimit]) -> Result<(), String> {
+    let manager = Manager::connect().await.map_err(|e| e.to_string())?;
+    manager.set_limits(unit(group), properties).await.map_err(|e| e.to_string())
 }
 
 pub async fn stop(group: &str) -> systemd::Result<()> {

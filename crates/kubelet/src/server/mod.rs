@@ -276,6 +276,8 @@ fn configz(shared: &ServerState) -> Response<Body> {
         "nodeLeaseDurationSeconds": c.node_lease_duration.as_secs(),
         "seccompDefault": c.seccomp_default,
         "podLogsDir": c.pod_logs_dir,
+        "memoryThrottlingFactor": c.memory_qos.throttling_factor,
+        "memoryReservationPolicy": if c.memory_qos.reserves_requests { "TieredReservation" } else { "None" },
     }}))
 }
 

@@ -6,6 +6,7 @@ use linux::cgroup::{Cgroups, Resources};
 
 use super::Worker;
 use crate::cm::cgroups;
+use crate::cm::memory_qos::MemoryThresholds;
 use crate::pod::spec;
 
 impl Worker {
@@ -22,10 +23,15 @@ impl Worker {
             pids_limit: Some(context.cgroups.pod_pids_limit),
             ..cgroups::pod_resources(pod, context.pod_cpu_period(pod))
         };
-        let created = context.cgroups.create(&group, &limits).await;
-        let Err(error) = created.and_then(|()| context.huge_pages.limit_pod(files, &group, pod)) else {
-            return Ok(());
+        let created = async {
+            context.cgroups.create(&group, &limits).await?;
+            let thresholds = context.cgroups.memory_thresholds(pod);
+            if thresholds != MemoryThresholds::default() {
+                context.cgroups.set_memory_thresholds(&group, thresholds).await?;
+            }
+            context.huge_pages.limit_pod(files, &group, pod)
         };
+        let Err(error) = created.await else { return Ok(()) };
         // The next sync would take it for complete. This fails if it has processes.
         let _ = files.remove(&group);
         let message = format!("unable to ensure pod container exists: {error}");

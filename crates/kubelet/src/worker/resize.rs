@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::core::v1::Pod;
 
 use super::Worker;
-use crate::cm::{cgroups, swap};
+use crate::cm::{cgroups, memory_qos, swap};
 use crate::images::describe;
 use crate::pod::resize::{self, PendingResize, ResizeState, Update};
 use crate::pod::runtime_state::PodRuntimeState;
@@ -117,11 +117,16 @@ impl Worker {
             let Some(container) = spec::container(pod, &update.name) else { continue };
             let mut limits = container::linux_resources(pod, &container, cpu_period, context.machine.memory);
             context.fit_resources(pod, &container, &mut limits);
+            if manager.has_memory_thresholds {
+                // An earlier size or configuration may have set one.
+                limits.unified.entry(memory_qos::HIGH.into()).or_insert_with(|| memory_qos::UNLIMITED.into());
+            }
             let client = &context.runtime.client;
             client.update_container_resources(&update.id, limits).await.map_err(|e| describe(&e))?;
             resizing.note(pod, &container);
         }
         manager.set(&group, &cgroups::resized(to, pod_cpu_period)).await?;
+        manager.set_memory_thresholds(&group, manager.memory_thresholds(pod)).await?;
         resizing.note_pod(pod);
         Ok(())
     }
