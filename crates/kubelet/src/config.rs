@@ -129,6 +129,8 @@ pub struct Config {
     /// The quantities subtracted from Allocatable, by resource name.
     pub reserved: BTreeMap<String, String>,
     pub seccomp_default: bool,
+    /// The SELinux label of containers' files. With `None`, it is that of the node's policy.
+    pub container_file_label: Option<linux::selinux::Label>,
     /// The sysctls that pods may set in addition to the safe ones: names, or prefixes that end in `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
     pub serialize_image_pulls: bool,
@@ -233,6 +235,7 @@ impl Config {
             eviction: Eviction::default(),
             reserved: BTreeMap::new(),
             seccomp_default: false,
+            container_file_label: None,
             allowed_unsafe_sysctls: Vec::new(),
             serialize_image_pulls: true,
             max_parallel_image_pulls: None,

@@ -55,6 +55,8 @@ struct Record {
     driver_name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     node_name: Option<String>,
+    #[serde(rename = "seLinuxMountContext", default, skip_serializing_if = "String::is_empty")]
+    mount_label: String,
     #[serde(rename = "specVolID", skip_serializing_if = "Option::is_none")]
     spec_volume_id: Option<String>,
     volume_handle: String,
@@ -65,9 +67,10 @@ struct Record {
 /// What [`Layout::scan`] finds.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    pub staged: Vec<(VolumeId, StagingArea)>,
-    /// With whether the volume is inline.
-    pub published: Vec<(VolumeId, Target, bool)>,
+    /// With the SELinux label of the mount.
+    pub staged: Vec<(VolumeId, StagingArea, String)>,
+    /// With whether the volume is inline, and the SELinux label of the mount.
+    pub published: Vec<(VolumeId, Target, bool, String)>,
 }
 
 #[derive(Debug, Clone)]
@@ -161,6 +164,7 @@ impl Layout {
             attachment_id: Some(id.attachment_name(&self.node)),
             driver_name: id.driver.clone(),
             node_name: Some(self.node.clone()),
+            mount_label: String::new(),
             spec_volume_id: Some(name.to_owned()),
             volume_handle: id.handle.clone(),
             volume_lifecycle_mode: None,
@@ -168,12 +172,18 @@ impl Layout {
     }
 
     /// Prepares a staging area. A block volume needs its record even if its driver does not stage.
-    pub fn record_staging(&self, id: &VolumeId, area: &StagingArea, stages: bool) -> Result<(), String> {
+    pub fn record_staging(
+        &self,
+        id: &VolumeId,
+        area: &StagingArea,
+        stages: bool,
+        mount_label: &str,
+    ) -> Result<(), String> {
         match area {
             StagingArea::Block(name) => self.full_record(id, name).write(&self.device_data(name))?,
             StagingArea::Filesystem if stages => {
                 let (driver_name, volume_handle) = (id.driver.clone(), id.handle.clone());
-                Record { driver_name, volume_handle, ..Record::default() }
+                Record { driver_name, volume_handle, mount_label: mount_label.into(), ..Record::default() }
                     .write(&self.staging_directory(id))?;
             }
             StagingArea::Filesystem => {}
@@ -201,11 +211,22 @@ impl Layout {
     }
 
     /// Prepares a target. The driver creates the target path itself.
-    pub fn record_target(&self, id: &VolumeId, target: &Target, is_inline: bool) -> Result<(), String> {
+    pub fn record_target(
+        &self,
+        id: &VolumeId,
+        target: &Target,
+        is_inline: bool,
+        mount_label: &str,
+    ) -> Result<(), String> {
         let (entry, path) = (self.pod_entry(target), self.target_path(target));
         if !target.is_block {
             let volume_lifecycle_mode = Some(if is_inline { EPHEMERAL } else { "Persistent" }.to_owned());
-            return Record { volume_lifecycle_mode, ..self.full_record(id, &target.name) }.write(&entry);
+            return Record {
+                volume_lifecycle_mode,
+                mount_label: mount_label.into(),
+                ..self.full_record(id, &target.name)
+            }
+            .write(&entry);
         }
         [&entry, &path].into_iter().filter_map(|path| path.parent()).try_for_each(create_directory)?;
         match std::os::unix::fs::symlink(&path, &entry) {
@@ -278,14 +299,14 @@ impl Layout {
         let plugin = self.root.join(PLUGIN);
         for driver in names(&plugin).into_iter().filter(|name| name != DEVICES) {
             for directory in names(&plugin.join(&driver)).iter().map(|hash| plugin.join(&driver).join(hash)) {
-                let id = Record::read(&directory).map(|record| record.id());
-                let id = id.filter(|id| self.staging_directory(id) == directory);
-                found.staged.extend(id.map(|id| (id, StagingArea::Filesystem)));
+                let record =
+                    Record::read(&directory).filter(|it| self.staging_directory(&it.id()) == directory);
+                found.staged.extend(record.map(|it| (it.id(), StagingArea::Filesystem, it.mount_label)));
             }
         }
         for name in names(&self.devices()) {
             let record = Record::read(&self.device_data(&name));
-            found.staged.extend(record.map(|record| (record.id(), StagingArea::Block(name))));
+            found.staged.extend(record.map(|record| (record.id(), StagingArea::Block(name), String::new())));
         }
         for target in names(&pod_dir(&self.root, "")).iter().flat_map(|uid| self.targets_of(uid)) {
             let directory =
@@ -295,7 +316,7 @@ impl Layout {
                 continue;
             };
             let is_inline = record.volume_lifecycle_mode.as_deref() == Some(EPHEMERAL);
-            found.published.push((record.id(), target, is_inline));
+            found.published.push((record.id(), target, is_inline, record.mount_label));
         }
         found
     }

@@ -13,6 +13,7 @@ mod driver;
 mod expand;
 mod expand_plan;
 pub mod layout;
+mod mount_label;
 mod node_info;
 mod operations;
 mod plan;
@@ -33,7 +34,7 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::volumes::setup::is_mounted;
 use attachment::InUse;
-use layout::{Layout, Target, VolumeId};
+use layout::{Layout, StagingArea, Target, VolumeId};
 use plan::{Demand, Presence, Publication, VolumeState};
 pub use registration::{create_csi_node, deregister, register};
 pub use request::Request;
@@ -92,13 +93,18 @@ impl Csi {
     pub fn new(config: &Config) -> Csi {
         let layout = Layout { root: config.root_dir.clone(), node: config.node_name.clone() };
         let (found, mut volumes) = (layout.scan(), BTreeMap::<_, Volume>::new());
-        for (id, area) in found.staged {
-            volumes.entry(id).or_default().state.staging.insert(area, Presence::Unconfirmed);
+        for (id, area, label) in found.staged {
+            let state = &mut volumes.entry(id).or_default().state;
+            if area == StagingArea::Filesystem {
+                state.staging_label = label;
+            }
+            state.staging.insert(area, Presence::Unconfirmed);
         }
-        for (id, target, is_inline) in found.published {
+        for (id, target, is_inline, label) in found.published {
             let state = &mut volumes.entry(id).or_default().state;
             state.is_inline = is_inline;
-            let publication = Publication { presence: Presence::Unconfirmed, ..Publication::default() };
+            let publication =
+                Publication { presence: Presence::Unconfirmed, label, ..Publication::default() };
             state.publications.insert(target, publication);
         }
         // Until the CSIDriver is known, any of them may be attached.
@@ -136,6 +142,12 @@ impl Csi {
     pub fn path(&self, request: &Request) -> Option<PathBuf> {
         let is_ready = self.volumes().get(&request.id)?.state.publications.get(&request.target)?.is_ready;
         is_ready.then(|| self.layout.target_path(&request.target))
+    }
+
+    fn mounted_label(&self, request: &Request) -> Option<String> {
+        let volumes = self.volumes();
+        let publication = volumes.get(&request.id)?.state.publications.get(&request.target)?;
+        (publication.presence != Presence::Absent).then(|| publication.label.clone())
     }
 
     /// Waits until all of `requests` have a [`Csi::path`].
@@ -187,8 +199,17 @@ impl Csi {
 
 /// Asks for a volume to be published. A worker calls this at each sync. As upstream, that is also when a
 /// volume is republished and its size is checked: a node may not watch claims.
-pub fn want(context: &Arc<Context>, request: Arc<Request>) {
+pub async fn want(
+    context: &Arc<Context>,
+    mut request: Request,
+    volume_name: &str,
+) -> Result<Arc<Request>, String> {
     let csi = &context.csi;
+    let label = match mount_label::find(context, &request, volume_name).await {
+        Ok(label) => label,
+        // A running pod keeps its mount.
+        Err(error) => csi.mounted_label(&request).ok_or(error)?,
+    };
     let republishes = csi
         .drivers
         .cached_settings(&request.id.driver)
@@ -196,13 +217,16 @@ pub fn want(context: &Arc<Context>, request: Arc<Request>) {
     let mut volumes = csi.volumes();
     let volume = volumes.entry(request.id.clone()).or_default();
     volume.state.is_inline = request.is_inline();
+    request.mount_label = volume.state.choose_label(&request.target, label);
+    let request = Arc::new(request);
     let publication = volume.state.publications.entry(request.target.clone()).or_default();
     publication.demand = Demand::Required;
     publication.is_exclusive = request.is_exclusive();
     publication.needs_republish = republishes && publication.is_ready;
     publication.needs_size_check = !request.is_inline() || !publication.is_ready;
     volume.start_task(context, &request.id);
-    volume.requests.insert(request.target.clone(), request);
+    volume.requests.insert(request.target.clone(), request.clone());
+    Ok(request)
 }
 
 /// Starts the tasks of the reconstructed volumes.

@@ -90,12 +90,16 @@ impl Task {
             });
         }
         let presence = self.update(|volume| {
+            if area == StagingArea::Filesystem {
+                volume.state.staging_label.clone_from(&request.mount_label);
+            }
             let presence = volume.state.staging.entry(area.clone()).or_default();
             *presence = presence.attempt();
             *presence
         });
-        let recorded = area.clone();
-        let record = move |layout: &Layout, id: &VolumeId| layout.record_staging(id, &recorded, stages);
+        let (recorded, label) = (area.clone(), request.mount_label.clone());
+        let record =
+            move |layout: &Layout, id: &VolumeId| layout.record_staging(id, &recorded, stages, &label);
         self.on_disk(record).await.map_err(failed(step))?;
         if let Some(message) = message
             && let Err(error) = driver
@@ -159,11 +163,13 @@ impl Task {
             let publication =
                 volume.state.publications.get_mut(target).filter(|it| it.demand == Demand::Required)?;
             publication.presence = publication.presence.attempt();
+            publication.label.clone_from(&request.mount_label);
             Some((publication.presence, publication.is_ready))
         });
         let Some((presence, was_ready)) = attempt else { return Ok(()) };
-        let (recorded, is_inline) = (target.clone(), request.is_inline());
-        let record = move |layout: &Layout, id: &VolumeId| layout.record_target(id, &recorded, is_inline);
+        let (recorded, is_inline, label) = (target.clone(), request.is_inline(), request.mount_label.clone());
+        let record =
+            move |layout: &Layout, id: &VolumeId| layout.record_target(id, &recorded, is_inline, &label);
         self.on_disk(record).await.map_err(failed(step))?;
         let reply = driver
             .call("NodePublishVolume", message, |mut client, it| async move {

@@ -50,6 +50,10 @@ pub struct Publication {
     pub is_ready: bool,
     pub needs_republish: bool,
     pub needs_size_check: bool,
+    /// The SELinux label that the target is or will be mounted with; empty for none.
+    pub label: String,
+    /// The label that follows from the pod's spec. See [`VolumeState::choose_label`].
+    pub requested_label: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -58,6 +62,8 @@ pub struct VolumeState {
     pub is_inline: bool,
     /// Has no `Absent` entries.
     pub staging: BTreeMap<StagingArea, Presence>,
+    /// The SELinux label that the file system is staged with, if it is staged.
+    pub staging_label: String,
     pub publications: BTreeMap<Target, Publication>,
 }
 
@@ -67,6 +73,8 @@ pub enum Action {
     Unstage(StagingArea),
     /// Reports that another pod has the `ReadWriteOncePod` volume.
     Refuse(Target),
+    /// Reports that another pod uses the volume with the given SELinux label.
+    ReportLabelConflict(Target, String),
     /// Waits for the attachment, and stages with this pod's parameters.
     Stage(Target),
     Publish(Target),
@@ -86,6 +94,44 @@ impl VolumeState {
             publication.presence != Presence::Absent
         });
         had_any
+    }
+
+    /// Returns the SELinux label to mount a target with. A mounted target keeps its label. Pods that request the
+    /// same label get the same, so that a rolling update goes on if the old pod was mounted without one.
+    pub fn choose_label(&mut self, target: &Target, requested: String) -> String {
+        let mut mounted = self.publications.values().filter(|it| it.presence != Presence::Absent);
+        let peer = mounted.find(|it| it.demand == Demand::Required && it.requested_label == requested);
+        let label = peer.map_or(&requested, |peer| &peer.label).clone();
+        let publication = self.publications.entry(target.clone()).or_default();
+        if publication.presence == Presence::Absent {
+            publication.label = label;
+        }
+        publication.requested_label = requested;
+        publication.label.clone()
+    }
+
+    /// Whether the file system is staged with another label than a pod that waits for it needs.
+    fn needs_restaging(&self, target: &Target, publication: &Publication) -> bool {
+        let is_staged = !target.is_block && self.staging.contains_key(&StagingArea::Filesystem);
+        is_staged && publication.presence == Presence::Absent && publication.label != self.staging_label
+    }
+
+    fn is_needed(&self, area: &StagingArea) -> bool {
+        let mut all = self.publications.iter();
+        all.any(|(target, it)| target.staging_area() == *area && !self.needs_restaging(target, it))
+    }
+
+    /// The label of the other pods, if it keeps a target from being mounted. A file system has only one.
+    fn conflicting_label(&self, target: &Target, publication: &Publication) -> Option<&String> {
+        if target.is_block || publication.presence != Presence::Absent {
+            return None;
+        }
+        if self.needs_restaging(target, publication) && self.is_needed(&StagingArea::Filesystem) {
+            return Some(&self.staging_label);
+        }
+        let mounted =
+            self.publications.iter().filter(|(at, it)| !at.is_block && it.presence != Presence::Absent);
+        mounted.map(|(_, other)| &other.label).find(|label| **label != publication.label)
     }
 
     /// Records that nothing is left at a target.
@@ -114,8 +160,7 @@ pub fn plan(state: &VolumeState) -> Vec<Action> {
             Demand::Required => actions.extend(next_step(state, target, publication)),
         }
     }
-    let is_needed = |area: &StagingArea| state.publications.keys().any(|t| t.staging_area() == *area);
-    actions.extend(state.staging.keys().filter(|area| !is_needed(area)).cloned().map(Action::Unstage));
+    actions.extend(state.staging.keys().filter(|area| !state.is_needed(area)).cloned().map(Action::Unstage));
     actions.sort();
     actions
 }
@@ -129,6 +174,10 @@ fn next_step(state: &VolumeState, target: &Target, publication: &Publication) ->
     let action =
         if publication.is_exclusive && publication.presence == Presence::Absent && is_held_by_another() {
             Action::Refuse
+        } else if let Some(label) = state.conflicting_label(target, publication) {
+            return Some(Action::ReportLabelConflict(target.clone(), label.clone()));
+        } else if state.needs_restaging(target, publication) {
+            return None;
         } else if !is_staged {
             Action::Stage
         } else if publication.presence != Presence::Present || publication.needs_republish {
@@ -155,6 +204,7 @@ mod tests {
         };
         VolumeState {
             is_inline: false,
+            staging_label: String::new(),
             staging: (staging != Absent).then_some((StagingArea::Filesystem, staging)).into_iter().collect(),
             publications: ('a'..).zip(pods).map(publication).collect(),
         }
@@ -165,6 +215,9 @@ mod tests {
             Action::Unstage(_) => "unstage".to_owned(),
             Action::Unpublish(target) => format!("unpublish {}", target.pod_uid),
             Action::Refuse(target) => format!("refuse {}", target.pod_uid),
+            Action::ReportLabelConflict(target, label) => {
+                format!("{} conflicts with {label:?}", target.pod_uid)
+            }
             Action::Stage(target) => format!("stage {}", target.pod_uid),
             Action::Publish(target) => format!("publish {}", target.pod_uid),
             Action::Expand(target) => format!("expand {}", target.pod_uid),
@@ -210,6 +263,37 @@ mod tests {
             state.publications.values_mut().for_each(|publication| publication.is_exclusive = true);
             assert_eq!(planned(&state), expect, "{pods:?}");
         }
+    }
+
+    #[test]
+    fn a_volume_has_one_selinux_label_at_a_time() {
+        let waits = (Required, Absent);
+        for (staging, pods, labels, expect) in [
+            (Absent, vec![waits, waits], ["x", "y"], "stage a, stage b"),
+            (Attempted, vec![waits, waits], ["x", "y"], "b conflicts with \"x\", stage a"),
+            (Present, vec![(Required, Present), waits], ["x", "x"], "publish b"),
+            (Present, vec![(Required, Present), waits], ["x", ""], "b conflicts with \"x\""),
+            (Present, vec![(Released, Present), waits], ["x", "y"], "unpublish a, b conflicts with \"x\""),
+            (Present, vec![waits], ["y", ""], "unstage"),
+            // After a restart, with a driver that does not stage.
+            (Absent, vec![(Unknown, Unconfirmed), waits], ["", "y"], "b conflicts with \"\""),
+        ] {
+            let mut state = VolumeState { staging_label: "x".into(), ..state(staging, &pods) };
+            state.publications.values_mut().zip(labels).for_each(|(it, label)| it.label = label.into());
+            assert_eq!(planned(&state), expect, "{staging:?} {pods:?} {labels:?}");
+        }
+    }
+
+    #[test]
+    fn a_mount_without_a_label_is_kept_and_shared_with_equal_pods() {
+        let mut state = state(Present, &[(Required, Unconfirmed)]);
+        let mut choose = |(pod, label): (&str, &str)| {
+            state.choose_label(
+                &Target { pod_uid: pod.into(), name: "pv".into(), is_block: false },
+                label.into(),
+            )
+        };
+        assert_eq!([("a", "x"), ("b", "x"), ("c", "y")].map(&mut choose), ["", "", "y"]);
     }
 
     #[test]

@@ -25,6 +25,8 @@ pub struct Request {
     pub fs_type: String,
     pub access_modes: Vec<String>,
     pub mount_options: Vec<String>,
+    /// The SELinux label to mount with; empty for none. [`super::want`] sets it.
+    pub mount_label: String,
     pub attributes: BTreeMap<String, String>,
     pub stage_secret: Option<SecretReference>,
     pub publish_secret: Option<SecretReference>,
@@ -50,6 +52,7 @@ impl Request {
             fs_type: source.fs_type.clone().unwrap_or_default(),
             access_modes: volume_spec.access_modes.clone().unwrap_or_default(),
             mount_options: volume_spec.mount_options.clone().unwrap_or_default(),
+            mount_label: String::new(),
             attributes: source.volume_attributes.clone().unwrap_or_default(),
             stage_secret: source.node_stage_secret_ref.clone(),
             publish_secret: source.node_publish_secret_ref.clone(),
@@ -69,6 +72,7 @@ impl Request {
             fs_type: source.fs_type.clone().unwrap_or_default(),
             access_modes: Vec::new(),
             mount_options: Vec::new(),
+            mount_label: String::new(),
             attributes: source.volume_attributes.clone().unwrap_or_default(),
             stage_secret: None,
             publish_secret: source.node_publish_secret_ref.as_ref().map(|secret| SecretReference {
@@ -98,11 +102,12 @@ impl Request {
             (_, true) => Mode::SingleNodeMultiWriter,
         };
         let group = setup::fs_group(&self.pod).filter(|_| sets_group);
+        let context = (!self.mount_label.is_empty()).then(|| format!("context=\"{}\"", self.mount_label));
         let access_type = match self.target.is_block {
             true => AccessType::Block(BlockVolume {}),
             false => AccessType::Mount(MountVolume {
                 fs_type: self.fs_type.clone(),
-                mount_flags: self.mount_options.clone(),
+                mount_flags: self.mount_options.iter().cloned().chain(context).collect(),
                 volume_mount_group: group.map(|group| group.to_string()).unwrap_or_default(),
             }),
         };

@@ -111,7 +111,9 @@ impl Task {
             Action::Unstage(_) => ("unmount_device", None),
             Action::Unpublish(target) => ("volume_unmount", Some(target)),
             Action::Stage(target) => ("mount_device", Some(target)),
-            Action::Refuse(target) | Action::Publish(target) => ("volume_mount", Some(target)),
+            Action::Refuse(target) | Action::ReportLabelConflict(target, _) | Action::Publish(target) => {
+                ("volume_mount", Some(target))
+            }
             Action::Expand(target) => ("volume_fs_resize", Some(target)),
         };
         let request = target.and_then(|target| self.update(|volume| volume.requests.get(target).cloned()));
@@ -164,6 +166,13 @@ impl Task {
                 Err(failed(step)(
                     "volume uses the ReadWriteOncePod access mode and is already in use by another pod",
                 ))
+            }
+            (Action::ReportLabelConflict(_, other), Some(request)) => {
+                Err(failed("MountVolume.SetUp")(format!(
+                    "conflicting SELinux labels: {other:?} and {:?}: the volume is mounted for another pod on this \
+                 node; give both the same seLinuxOptions and seLinuxChangePolicy",
+                    request.mount_label
+                )))
             }
             (_, None) => Err(Failure::Pending),
         }

@@ -53,11 +53,12 @@ fn is_relabelled(
     }
 }
 
-/// Whether the file system that holds `path` is mounted with `seclabel`.
+/// Whether the file system that holds `path` is mounted with `seclabel`, and not with one label for all files.
 fn has_labels(mounts: &[linux::mount::Mount], path: &Path) -> bool {
     let above = mounts.iter().filter(|mount| path.starts_with(&mount.target));
     let holder = above.max_by_key(|mount| mount.target.as_os_str().len());
-    holder.is_some_and(|it| it.options.iter().chain(&it.super_options).any(|option| option == "seclabel"))
+    let options = || holder.into_iter().flat_map(|it| it.options.iter().chain(&it.super_options));
+    options().any(|option| option == "seclabel") && !options().any(|option| option.starts_with("context="))
 }
 
 /// `mounts` are in the order of the container's `volumeMounts`. Each is marked, since each may have another
@@ -140,6 +141,12 @@ mod tests {
             ["/shared", "/share", "/share/a"].map(|it| has_labels(&mounts, it.as_ref())),
             [true, false, false]
         );
+    }
+
+    #[test]
+    fn a_mount_with_a_context_is_not_relabelled() {
+        let mounts = linux::mount::parse("1 0 8:1 / /v rw - ext4 a rw,context=\"u:r:t:s0:c1,c2\",seclabel\n");
+        assert!(mounts.len() == 1 && !has_labels(&mounts, "/v".as_ref()));
     }
 
     #[test]

@@ -70,13 +70,11 @@ impl Worker {
         let mut of_drivers = Vec::new();
         for volume in spec::spec(pod).volumes.iter().flatten().filter(|volume| used.has(&volume.name)) {
             let name = &volume.name;
-            if let Some(request) = csi::Request::of(pod, volume, self.claims.get(name)).map(Arc::new) {
-                csi::want(&self.context, request.clone());
-                of_drivers.push((volume, request));
-                continue;
-            }
             let is_made = self.volumes.contains_key(name);
-            let made = if volumes::volume_type(volume).is_some_and(volumes::VolumeType::is_files) {
+            let made = if let Some(request) = csi::Request::of(pod, volume, self.claims.get(name)) {
+                let wanted = csi::want(&self.context, request, name).await;
+                wanted.map(|request| of_drivers.push((volume, request))).map(|()| None)
+            } else if volumes::volume_type(volume).is_some_and(volumes::VolumeType::is_files) {
                 self.projections(pod, volume).await.and_then(|projections| {
                     let resolved = payload::ResolvedSources {
                         sources: &sources,

@@ -7,6 +7,7 @@ mod metrics;
 mod node;
 mod reservations;
 mod resources;
+mod selinux_mounts;
 mod stop_pods;
 mod volumes;
 

@@ -18,8 +18,8 @@ fn paths_and_records_are_upstreams() {
     let (dir, layout, id) = fixture();
     let (files, block) = (target("pv", false), target("raw", true));
     for target in [&files, &block] {
-        layout.record_staging(&id, &target.staging_area(), true).expect("a staging area");
-        layout.record_target(&id, target, false).expect("a target");
+        layout.record_staging(&id, &target.staging_area(), true, "").expect("a staging area");
+        layout.record_target(&id, target, false, "").expect("a target");
     }
     let (plugin, pod) = (dir.path().join("plugins/kubernetes.io/csi"), dir.path().join("pods/u"));
     let staged = plugin.join("d.example.com").join(HANDLE_HASH);
@@ -41,8 +41,14 @@ fn paths_and_records_are_upstreams() {
     }
 
     let expect = Inventory {
-        staged: vec![(id.clone(), files.staging_area()), (id.clone(), block.staging_area())],
-        published: vec![(id.clone(), files.clone(), false), (id.clone(), block.clone(), false)],
+        staged: vec![
+            (id.clone(), files.staging_area(), String::new()),
+            (id.clone(), block.staging_area(), String::new()),
+        ],
+        published: vec![
+            (id.clone(), files.clone(), false, String::new()),
+            (id.clone(), block.clone(), false, String::new()),
+        ],
     };
     assert_eq!(layout.scan(), expect);
     for target in [&files, &block] {
@@ -57,10 +63,10 @@ fn an_unreadable_record_is_skipped_and_no_data_is_removed() {
     let (_dir, layout, id) = fixture();
     let (inline, broken) = (target("inline", false), target("broken", false));
     for target in [&inline, &broken] {
-        layout.record_target(&id, target, true).expect("a target");
+        layout.record_target(&id, target, true, "").expect("a target");
     }
     fs::write(layout.pod_entry(&broken).join(RECORD), "{\"driverN").expect("a torn record");
-    assert_eq!(layout.scan().published, [(id, inline, true)]);
+    assert_eq!(layout.scan().published, [(id, inline, true, String::new())]);
 
     let file = layout.target_path(&broken).join("file");
     fs::create_dir(layout.target_path(&broken)).and_then(|()| fs::write(&file, "")).expect("data");
@@ -74,7 +80,7 @@ fn a_target_must_be_what_was_asked_for() {
     let (dir, layout, id) = fixture();
     let (files, block) = (target("pv", false), target("raw", true));
     for (target, expect) in [(&files, "is not a directory"), (&block, "is not a block device")] {
-        layout.record_target(&id, target, false).expect("a target");
+        layout.record_target(&id, target, false, "").expect("a target");
         assert!(layout.verify_target(target).expect_err("nothing is there").contains("No such file"));
         std::os::unix::fs::symlink(dir.path(), layout.target_path(target)).expect("a link");
         assert!(layout.verify_target(target).expect_err("a link is there").contains(expect));
@@ -90,8 +96,8 @@ fn a_mount_without_a_record_keeps_the_volume_staged() {
     let (dir, layout, id) = fixture();
     let files = target("pv", false);
     let (staging, path) = (layout.staging_path(&id, &StagingArea::Filesystem), layout.target_path(&files));
-    layout.record_staging(&id, &StagingArea::Filesystem, true).expect("a staging area");
-    layout.record_target(&id, &files, false).expect("a target");
+    layout.record_staging(&id, &StagingArea::Filesystem, true, "").expect("a staging area");
+    layout.record_target(&id, &files, false, "").expect("a target");
     fs::create_dir(&path).expect("a mount point");
     linux::mount::tmpfs(&staging, None, 0o755).expect("staged");
     linux::mount::bind(&staging, &path, Default::default()).expect("published");
@@ -102,4 +108,15 @@ fn a_mount_without_a_record_keeps_the_volume_staged() {
     assert_eq!(with_record, Ok(()));
     assert!(without_record.expect_err("in use").contains("may still be in use"));
     assert!(removed.expect_err("mounted").contains("is still mounted"));
+}
+
+#[test]
+fn the_label_of_a_mount_is_recorded_as_upstream_does() {
+    let ((_dir, layout, id), files, label) = (fixture(), target("pv", false), "u:r:t:s0:c1,c2");
+    layout.record_staging(&id, &StagingArea::Filesystem, true, label).expect("a staging area");
+    layout.record_target(&id, &files, false, label).expect("a target");
+    let record = fs::read_to_string(layout.staging_directory(&id).join(RECORD)).expect("a record");
+    assert!(record.contains(r#","seLinuxMountContext":"u:r:t:s0:c1,c2","volumeHandle""#), "{record}");
+    let found = layout.scan();
+    assert_eq!([&found.staged[0].2, &found.published[0].3], [label; 2]);
 }
