@@ -12,12 +12,13 @@ use crate::{kubelet, manifests, runtime, upgrade};
 
 /// What kubeadm and the kubelet create in the kubelet's directory. The records of who may use a pulled image
 /// stay, as the images do.
-const KUBELET_ENTRIES: [&str; 11] = [
+const KUBELET_ENTRIES: [&str; 12] = [
     "pods",
     "plugins",
     "plugins_registry",
     "device-plugins",
     "pod-resources",
+    "pods-api",
     "cpu_manager_state",
     "dra_manager_state",
     "pki",

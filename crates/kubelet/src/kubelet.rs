@@ -316,6 +316,10 @@ impl Kubelet {
         }
         // Static pods run without the API server.
         let (manifests_listed, listed) = (static_pods::begin(&context, &pods), CancellationToken::new());
+        if context.config.gates.enabled("PodsAPI") {
+            let sources_listed = [listed.clone(), manifests_listed.clone()];
+            tasks.job("pods-api", crate::pods_api::serve(context.clone(), pods.clone(), sources_listed));
+        }
         tasks.job("cleanup", start_cleanup(context.clone(), pods.clone(), listed.clone(), manifests_listed));
         let own = context.clone();
         tasks

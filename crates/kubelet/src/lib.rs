@@ -30,6 +30,7 @@ mod pleg;
 mod plugins;
 pub mod pod;
 mod pods;
+mod pods_api;
 mod probe;
 mod rate_limit;
 mod restoration;

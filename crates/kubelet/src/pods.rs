@@ -1,14 +1,17 @@
 //! The pod manager: all pods of the node, from any source, with their workers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use api::core::v1::Pod;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, broadcast};
 
 use crate::context::Context;
 use crate::pod::{spec, updates};
 use crate::worker::{self, DesiredState, Handle};
+
+/// How many changes a subscriber may lag behind before it must read all pods again.
+const MAX_LAG: usize = 128;
 
 #[derive(Default)]
 struct Table {
@@ -24,15 +27,29 @@ pub struct Pods {
     table: Arc<Mutex<Table>>,
     /// Notified whenever a pod is added or removed.
     pub changed: Arc<Notify>,
+    /// Created for the first subscriber.
+    updates: Arc<OnceLock<broadcast::Sender<String>>>,
 }
 
 impl Pods {
     pub fn new(context: Arc<Context>) -> Pods {
-        Pods { context, table: Arc::default(), changed: Arc::default() }
+        Pods { context, table: Arc::default(), changed: Arc::default(), updates: Arc::default() }
     }
 
     fn table(&self) -> std::sync::MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Receives the UID of each pod that may have been added, changed or removed.
+    pub fn subscribe(&self) -> broadcast::Receiver<String> {
+        self.updates.get_or_init(|| broadcast::Sender::new(MAX_LAG)).subscribe()
+    }
+
+    /// Called after a change of a pod or of its status.
+    pub fn announce(&self, uid: &str) {
+        if let Some(updates) = self.updates.get() {
+            let _ = updates.send(uid.to_owned());
+        }
     }
 
     /// Adds or updates a pod.
@@ -57,16 +74,19 @@ impl Pods {
                 d.removed = false;
                 wakes
             });
+            self.announce(&uid);
             return;
         }
         self.context.allocations.register(&pod);
         let (this, of) = (self.clone(), uid.clone());
         let handle = worker::spawn(self.context.clone(), self.clone(), pod, move || {
             this.table().workers.remove(&of);
+            this.announce(&of);
             this.changed.notify_one();
         });
-        table.workers.insert(uid, handle);
+        table.workers.insert(uid.clone(), handle);
         drop(table);
+        self.announce(&uid);
         self.changed.notify_one();
     }
 
@@ -82,6 +102,7 @@ impl Pods {
         if let Some(handle) = self.table().workers.get(spec::uid(pod)) {
             handle.desired.send_modify(|d| d.removed = true);
         }
+        self.announce(spec::uid(pod));
     }
 
     /// Removes the pods that a new informer does not list, and syncs the others. They come from the saved state, or from

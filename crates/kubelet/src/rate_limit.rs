@@ -37,6 +37,21 @@ impl TokenBucket {
         }
     }
 
+    /// Takes a token if there is one now.
+    pub fn try_acquire(&self) -> bool {
+        let (Some(interval), now) = (Duration::from_secs(1).checked_div(self.limit.qps), Instant::now())
+        else {
+            return true;
+        };
+        let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let after = now.max(*full_at) + interval;
+        let is_available = after - now <= interval * self.limit.burst.max(1);
+        if is_available {
+            *full_at = after;
+        }
+        is_available
+    }
+
     /// Takes a token, and returns the time until it may be used.
     fn reserve(&self, now: Instant) -> Duration {
         let Some(interval) = Duration::from_secs(1).checked_div(self.limit.qps) else {
@@ -104,6 +119,14 @@ fn request_class(uri: &Uri) -> RequestClass {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rejected_caller_takes_no_token() {
+        let bucket = TokenBucket::new(RateLimit { qps: 1, burst: 2 });
+        assert_eq!([(); 4].map(|()| bucket.try_acquire()), [true, true, false, false]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!([(); 2].map(|()| bucket.try_acquire()), [true, false]);
+    }
 
     #[test]
     fn a_burst_passes_and_the_rest_is_spaced() {

@@ -14,10 +14,13 @@ pub mod dra {
     }
 
     pub mod health {
-        tonic::include_proto!("v1alpha1");
+        pub use crate::packages::v1::{
+            dra_resource_health_client as v1_client, dra_resource_health_server as v1_server,
+        };
+        pub use crate::packages::v1alpha1::*;
     }
 }
 
 pub mod pod_resources {
-    tonic::include_proto!("v1");
+    pub use crate::packages::v1::*;
 }

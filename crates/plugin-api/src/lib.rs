@@ -7,6 +7,21 @@
 pub mod csi;
 pub mod devices;
 
+/// Upstream's APIs share these package names. `devices` and `pods` export them under their own.
+mod packages {
+    pub mod v1 {
+        tonic::include_proto!("v1");
+    }
+
+    pub mod v1alpha1 {
+        tonic::include_proto!("v1alpha1");
+    }
+}
+
+pub mod pods {
+    pub use crate::packages::v1alpha1::*;
+}
+
 pub mod registration {
     tonic::include_proto!("pluginregistration");
 }

@@ -139,17 +139,8 @@ async fn clean_up_orphans(context: &Context) {
     }
 }
 
-/// Serves on `kubelet.sock` in `directory`. A failure is reported, and other pods run in spite of it.
 async fn serve_socket(context: &Context, directory: &Path, router: unix_grpc::Router) {
-    let socket = directory.join("kubelet.sock");
-    match unix_grpc::bind(&socket) {
-        Ok(listener) => unix_grpc::serve(listener, router, context.tasks.shutdown().clone()).await,
-        Err(error) => {
-            let message = format!("Listening on {}: {error}", socket.display());
-            tracing::error!("{message}");
-            context.events.node(true, "KubeletSetupFailed", &message);
-        }
-    }
+    crate::plugins::serve_socket(context, &directory.join("kubelet.sock"), router).await;
 }
 
 /// Awaits a call on behalf of a pod. `plugin` and `method` are for the event about a slow reply.

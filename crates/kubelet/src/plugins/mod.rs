@@ -10,7 +10,7 @@ mod watcher;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tasks::Tasks;
@@ -70,6 +70,18 @@ pub fn create_directory(context: &Context, name: &str) -> PathBuf {
         tracing::error!("plugins cannot register: creating {}: {error}", path.display());
     }
     path
+}
+
+/// Serves until shutdown. A failure is reported, and pods run in spite of it.
+pub async fn serve_socket(context: &Context, socket: &Path, router: unix_grpc::Router) {
+    match unix_grpc::bind(socket) {
+        Ok(listener) => unix_grpc::serve(listener, router, context.tasks.shutdown().clone()).await,
+        Err(error) => {
+            let message = format!("Listening on {}: {error}", socket.display());
+            tracing::error!("{message}");
+            context.events.node(true, "KubeletSetupFailed", &message);
+        }
+    }
 }
 
 /// Plugins are not deregistered at shutdown, because the next kubelet takes them over.

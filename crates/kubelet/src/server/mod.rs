@@ -222,12 +222,7 @@ fn list(pods: Vec<Pod>) -> Response<Body> {
 
 /// `/pods`: the pods bound to this node, with the kubelet's current status.
 fn pods(shared: &ServerState) -> Response<Body> {
-    let with_status = |handle: crate::worker::Handle| {
-        let mut pod = (*handle.pod()).clone();
-        pod.status = Some(handle.status());
-        pod
-    };
-    list(shared.pods.list().into_iter().map(with_status).collect())
+    list(shared.pods.list().iter().map(crate::worker::Handle::pod_with_status).collect())
 }
 
 /// `/runningpods`: the pods that run in the runtime, desired or not.

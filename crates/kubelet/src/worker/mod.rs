@@ -91,6 +91,13 @@ impl Handle {
     pub fn pod(&self) -> Arc<Pod> {
         self.desired.borrow().pod.clone()
     }
+
+    /// The pod with the kubelet's current status, which the API server may not have yet.
+    pub fn pod_with_status(&self) -> Pod {
+        let mut pod = Pod::clone(&self.pod());
+        pod.status = Some(self.status());
+        pod
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -291,6 +298,7 @@ impl Worker {
         self.context.terminations.count(&old, &shown);
         self.context.metrics.pods.observe_status(pod, &shown, self.context.clock.now());
         *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = shown.clone();
+        self.pods.announce(spec::uid(pod));
         self.writer.write(shown);
         new
     }

@@ -13,6 +13,7 @@ impl Worker {
     pub(super) fn publish_probe_results(&self) -> impl Future<Output = ()> + use<> {
         let (context, desired, writer) = (self.context.clone(), self.desired.clone(), self.writer.clone());
         let (probed, wake, shown) = (self.probed.clone(), self.wake.clone(), self.shown.clone());
+        let pods = self.pods.clone();
         async move {
             loop {
                 probed.notified().await;
@@ -21,6 +22,7 @@ impl Worker {
                 let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
                 if status::apply_probe_results(&pod, &mut shown, &results, context.clock.now()) {
                     writer.write(shown.clone());
+                    pods.announce(spec::uid(&pod));
                 }
                 wake.notify_one();
             }

@@ -5,6 +5,7 @@ mod certificates;
 mod faults;
 mod metrics;
 mod node;
+mod pods_api;
 mod reservations;
 mod resources;
 mod selinux_mounts;

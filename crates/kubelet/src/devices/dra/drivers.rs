@@ -10,7 +10,9 @@ use api::dynamic_resources::v1::ResourceSlice;
 use api::meta::v1::DeleteOptions;
 use client::ListParams;
 use plugin_api::devices::dra::health::dra_resource_health_client::DraResourceHealthClient;
-use plugin_api::devices::dra::health::{DeviceHealth, HealthStatus, NodeWatchResourcesRequest};
+use plugin_api::devices::dra::health::{
+    DeviceHealth, HealthStatus, NodeWatchResourcesRequest, NodeWatchResourcesResponse, v1_client,
+};
 use plugin_api::devices::dra::v1::dra_plugin_client::DraPluginClient;
 use plugin_api::devices::dra::v1::{
     Claim, Device, NodePrepareResourcesRequest, NodePrepareResourcesResponse, NodeUnprepareResourcesRequest,
@@ -20,7 +22,7 @@ use plugin_api::devices::dra::v1beta1::dra_plugin_client::DraPluginClient as Bet
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Response, Status, Streaming};
 use unix_grpc::Channel;
 
 use crate::context::Context;
@@ -29,6 +31,7 @@ use crate::plugins::{Plugin, rpc};
 
 const V1: &str = "v1.DRAPlugin";
 const V1BETA1: &str = "v1beta1.DRAPlugin";
+const HEALTH_V1: &str = "v1.DRAResourceHealth";
 /// How long a driver may be away, as during an update, before its slices are deleted. As upstream.
 const WIPING_DELAY: Duration = Duration::from_secs(30);
 /// The pause between calls for device health, which also tell whether a driver is alive.
@@ -219,13 +222,24 @@ pub fn deregister(context: &Context, plugin: &Plugin) {
     context.devices.wake_workers();
 }
 
+/// Uses v1 if it is among the driver's `services`, and otherwise v1alpha1.
+async fn watch_health(
+    services: &[String],
+    channel: Channel,
+) -> Result<Response<Streaming<NodeWatchResourcesResponse>>, Status> {
+    let request = NodeWatchResourcesRequest {};
+    match services.iter().any(|service| service == HEALTH_V1) {
+        true => v1_client::DraResourceHealthClient::new(channel).node_watch_resources(request).await,
+        false => DraResourceHealthClient::new(channel).node_watch_resources(request).await,
+    }
+}
+
 /// Follows the health of an instance's devices, and whether it is alive: one that was killed leaves its sockets.
 async fn monitor(context: Arc<Context>, plugin: Plugin, channel: Channel) {
     let (devices, drivers) = (&context.devices, &context.devices.dra.drivers);
     loop {
         let watch = async {
-            let mut client = DraResourceHealthClient::new(channel.clone());
-            let mut stream = client.node_watch_resources(NodeWatchResourcesRequest {}).await?.into_inner();
+            let mut stream = watch_health(&plugin.versions, channel.clone()).await?.into_inner();
             while let Some(reply) = stream.message().await? {
                 if drivers.with_instance(&plugin, |i| i.health.update(reply.devices, Instant::now()))
                     == Some(true)
@@ -323,10 +337,40 @@ async fn find_absent_drivers(context: &Context) {
 
 #[cfg(test)]
 mod tests {
-    use plugin_api::devices::dra::health::DeviceIdentifier;
+    use plugin_api::devices::dra::health::{DeviceIdentifier, v1_server};
     use tokio_util::sync::CancellationToken;
 
     use super::*;
+
+    struct OnlyV1;
+
+    #[tonic::async_trait]
+    impl v1_server::DraResourceHealth for OnlyV1 {
+        async fn node_watch_resources(
+            &self,
+            _: tonic::Request<NodeWatchResourcesRequest>,
+        ) -> Result<Response<tonic::codegen::BoxStream<NodeWatchResourcesResponse>>, Status> {
+            Ok(Response::new(Box::pin(futures::stream::empty())))
+        }
+    }
+
+    #[tokio::test]
+    async fn health_is_watched_in_the_version_that_a_driver_offers() {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let socket = dir.path().join("driver.sock");
+        let router = unix_grpc::Router::default().with(v1_server::DraResourceHealthServer::new(OnlyV1));
+        tokio::spawn(unix_grpc::serve(
+            unix_grpc::bind(&socket).expect("a socket"),
+            router,
+            CancellationToken::new(),
+        ));
+        for (service, expect) in
+            [(HEALTH_V1, None), ("v1alpha1.DRAResourceHealth", Some(Code::Unimplemented))]
+        {
+            let watch = watch_health(&[V1.into(), service.into()], unix_grpc::connect_lazy(&socket)).await;
+            assert_eq!(watch.err().map(|status| status.code()), expect);
+        }
+    }
 
     #[test]
     fn a_report_of_health_expires() {
