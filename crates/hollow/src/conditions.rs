@@ -18,7 +18,10 @@ pub(crate) fn conditions(pod: &Pod, status: &PodStatus, now: Timestamp) -> Vec<P
     };
     let containers = ended.clone().or_else(|| unready_containers(pod, status));
     let own: [(&str, Obstacle); 5] = [
-        ("PodReadyToStartContainers", ended.map(|_| ("", None))),
+        (
+            "PodReadyToStartContainers",
+            ended.map(|_| ("PodSandboxNotReady", Some("pod sandbox is not ready".into()))),
+        ),
         ("Initialized", None),
         ("Ready", containers.clone().or_else(|| closed_gates(pod, old))),
         ("ContainersReady", containers),

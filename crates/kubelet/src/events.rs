@@ -1,5 +1,7 @@
 //! Records Events about pods, containers and the node, with upstream's reasons.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use api::core::v1::{ObjectReference, PersistentVolumeClaim, Pod};
 use client::{EventType, Recorder};
 
@@ -9,19 +11,23 @@ use crate::pod::spec;
 #[derive(Clone)]
 pub struct Events {
     recorder: Recorder,
-    node: ObjectReference,
+    node: Arc<Mutex<ObjectReference>>,
 }
 
 impl Events {
     pub fn new(recorder: Recorder, node_name: &str) -> Events {
-        // Upstream uses the name as the uid here.
+        // Until the Node is known, its name stands in for its UID. `kubectl describe node` looks for both.
         let node = ObjectReference {
             kind: Some("Node".into()),
             name: Some(node_name.into()),
             uid: Some(node_name.into()),
             ..ObjectReference::default()
         };
-        Events { recorder, node }
+        Events { recorder, node: Arc::new(Mutex::new(node)) }
+    }
+
+    pub fn set_node_uid(&self, uid: &str) {
+        self.node.lock().unwrap_or_else(PoisonError::into_inner).uid = Some(uid.to_owned());
     }
 
     fn record(&self, about: ObjectReference, warning: bool, reason: &str, message: &str) {
@@ -48,6 +54,7 @@ impl Events {
 
     /// Records an event about the node.
     pub fn node(&self, warning: bool, reason: &str, message: &str) {
-        self.record(self.node.clone(), warning, reason, message);
+        let node = self.node.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.record(node, warning, reason, message);
     }
 }

@@ -7,7 +7,7 @@ use api::core::v1::Pod;
 use tokio::sync::{Notify, broadcast};
 
 use crate::context::Context;
-use crate::pod::{spec, updates};
+use crate::pod::{manifest, spec, updates};
 use crate::worker::{self, DesiredState, Handle};
 
 /// How many changes a subscriber may lag behind before it must read all pods again.
@@ -53,10 +53,14 @@ impl Pods {
     }
 
     /// Adds or updates a pod.
-    pub fn put(&self, pod: Arc<Pod>) {
+    pub fn put(&self, mut pod: Arc<Pod>) {
         if spec::is_mirror(&pod) {
             self.table().mirrors.insert(full_name(&pod), pod);
             return;
+        }
+        if spec::is_static(&pod) && !self.context.config.gates.enabled("PodLevelResourcesFixKubeletQOSClass")
+        {
+            pod = manifest::with_former_qos_class(pod);
         }
         let uid = spec::uid(&pod).to_owned();
         if spec::is_terminal(spec::status(&pod).phase.as_deref()) {

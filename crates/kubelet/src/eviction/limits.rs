@@ -101,7 +101,8 @@ fn first_exceeded(pod: &Pod, written: &StorageUsage) -> Option<(&'static str, St
             format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "),
         ));
     }
-    spec::spec(pod).containers.iter().find_map(|container| {
+    let sidecars = spec::init_containers(pod).iter().filter(|container| spec::is_sidecar(container));
+    spec::spec(pod).containers.iter().chain(sidecars).find_map(|container| {
         let name = &container.name;
         let limit = over(written.containers.get(name)?.bytes(), of_container(container))?;
         Some((
@@ -114,6 +115,16 @@ fn first_exceeded(pod: &Pod, written: &StorageUsage) -> Option<(&'static str, St
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sidecar_has_its_own_limit() {
+        let limited = |name: &str, bytes: &str| tree::json!({"name": name, "restartPolicy": "Always", "resources": {"limits": {"ephemeral-storage": bytes}}});
+        let pod = tree::json!({"spec": {"containers": [limited("c", "900")], "initContainers": [limited("s", "10")]}});
+        let usage = ContainerStorageUsage { layer: Size { bytes: 11, inodes: 1 }, ..Default::default() };
+        let written = StorageUsage { containers: [("s".to_owned(), usage)].into(), ..Default::default() };
+        let (_, message) = exceeded(&tree::from_value(pod).expect("a pod"), &written).expect("exceeded");
+        assert_eq!(message, "Container s exceeded its local ephemeral storage limit \"10\". ");
+    }
 
     #[test]
     fn volume_then_pod_then_container() {

@@ -41,7 +41,7 @@ impl Default for Metrics {
             evictions: Counter::new("kubelet_evictions", "Number of evicted pods.", ["eviction_signal"]),
             storage_operations: Histogram::new(
                 "storage_operation_duration_seconds",
-                "Duration of operations on volumes.",
+                "[BETA] Duration of operations on volumes.",
                 ["volume_plugin", "operation_name", "status", "migrated"],
                 STORAGE_BUCKETS,
             ),

@@ -81,7 +81,14 @@ fn is_stored(own: &NodeStatus, there: &NodeStatus) -> bool {
             _ => whole == part,
         }
     }
-    matches!((tree::to_value(there), tree::to_value(own)), (Ok(there), Ok(own)) if contains(&there, &own))
+    let (Ok(there), Ok(mut own)) = (tree::to_value(there), tree::to_value(own)) else { return false };
+    // An API server without the gate KubeletInUserNamespace drops this field.
+    if there["nodeInfo"]["runningInUserNamespace"].is_null()
+        && let Some(info) = own.pointer_mut("/nodeInfo").and_then(Value::as_object_mut)
+    {
+        info.remove("runningInUserNamespace");
+    }
+    contains(&there, &own)
 }
 
 /// A resource's capacity and allocatable.
@@ -154,6 +161,7 @@ pub async fn report(
         return Ok(());
     }
     let node: Node = heartbeat(context.client.get::<Node>("", name)).await.map_err(|e| e.chain())?;
+    node.metadata.uid.iter().for_each(|uid| context.events.set_node_uid(uid));
     let (there, now) = (node.status.unwrap_or_default(), context.clock.now());
     let Some(StatusUpdate { old, new, rebooted }) = plan(&there, reported.as_ref(), current, longest, now)
     else {
@@ -221,6 +229,17 @@ mod tests {
             };
             assert_eq!((0..).find(is_written), Some(first_write));
         }
+    }
+
+    #[test]
+    fn a_field_that_an_older_server_drops_is_not_repaired() {
+        let with = |value: Option<bool>| {
+            let mut status = status_of("True", "a");
+            status.node_info.get_or_insert_default().running_in_user_namespace = value;
+            status
+        };
+        let stored = [None, Some(true), Some(false)].map(|there| is_stored(&with(Some(true)), &with(there)));
+        assert_eq!(stored, [true, true, false]);
     }
 
     #[test]

@@ -44,7 +44,6 @@ impl Identity {
         let system = linux::sysinfo::system().ok();
         let swap = linux::sysinfo::memory().ok().map(|memory| memory.swap_total).filter(|bytes| *bytes > 0);
         let info = NodeSystemInfo {
-            running_in_user_namespace: None,
             architecture: architecture().into(),
             operating_system: "linux".into(),
             boot_id: linux::sysinfo::boot_id().unwrap_or_default(),
@@ -55,6 +54,11 @@ impl Identity {
             container_runtime_version: "unknown://Unknown".into(),
             kubelet_version: context.config.version.clone(),
             kube_proxy_version: String::new(),
+            running_in_user_namespace: context
+                .config
+                .gates
+                .enabled("KubeletInUserNamespace")
+                .then(linux::own_ids::is_in_user_namespace),
             swap: swap.map(|bytes| NodeSwapStatus { capacity: i64::try_from(bytes).ok() }),
         };
         Identity { port, info, ..Identity::default() }
@@ -102,6 +106,12 @@ fn cpu_quantity(milli: i64) -> Quantity {
     Quantity(apimachinery::quantity::Quantity::from_milli(milli).canonical())
 }
 
+/// In the form in which the API returns it: `4k` for 4000.
+fn decimal_quantity(number: i64) -> Quantity {
+    let text = number.to_string();
+    Quantity(apimachinery::quantity::Quantity::parse(&text).map_or(text, |parsed| parsed.canonical()))
+}
+
 /// Computes the current status from the previous one.
 pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeStatus {
     let config = &context.config;
@@ -110,7 +120,7 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
     let mut capacity = BTreeMap::from([
         ("cpu".to_owned(), cpu_quantity(machine.milli_cpu)),
         ("memory".to_owned(), ki(machine.memory)),
-        ("ephemeral-storage".to_owned(), ki(machine.disk)),
+        ("ephemeral-storage".to_owned(), decimal_quantity(machine.disk)),
         ("pods".to_owned(), Quantity(config.max_pods.to_string())),
     ]);
     capacity.extend(context.huge_pages.quantities());
@@ -118,7 +128,7 @@ pub fn status(context: &Context, identity: &Identity, old: &NodeStatus) -> NodeS
     let mut allocatable = capacity.clone();
     allocatable.insert("cpu".into(), cpu_quantity(cpu));
     allocatable.insert("memory".into(), ki(memory));
-    allocatable.insert("ephemeral-storage".into(), Quantity(disk.to_string()));
+    allocatable.insert("ephemeral-storage".into(), decimal_quantity(disk));
     let address = |type_: &str, address: &str| NodeAddress { type_: type_.into(), address: address.into() };
     let mut addresses: Vec<_> = context.host_ips.iter().map(|ip| address("InternalIP", ip)).collect();
     addresses.extend(config.external_ips.iter().map(|ip| address("ExternalIP", &ip.to_string())));

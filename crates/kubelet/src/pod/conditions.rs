@@ -27,11 +27,12 @@ pub fn conditions(
     phase: &str,
     others: &[PodCondition],
 ) -> Vec<PodCondition> {
-    let sandbox_ready = !plan::sandbox_changed(pod, observed).0;
+    let (reason, problem) =
+        plan::sandbox_problem(pod, observed).map_or(("", ""), |it| ("PodSandboxNotReady", it));
     let containers_ready = containers_ready(pod, statuses, phase);
     let ready = ready(pod, &containers_ready, others);
     let mut all = vec![
-        condition("PodReadyToStartContainers", sandbox_ready, "", String::new()),
+        condition("PodReadyToStartContainers", problem.is_empty(), reason, problem.into()),
         initialized(pod, old, statuses, phase),
         ready,
         containers_ready,

@@ -1,5 +1,7 @@
 //! Defaults and validates a static pod, as the API server would.
 
+use std::sync::Arc;
+
 use api::Read;
 use api::core::v1::Pod;
 use apimachinery::codec::normal_form::normalize;
@@ -42,6 +44,29 @@ pub fn checked(mut pod: Value, node_name: &str) -> Result<Pod, String> {
         return Err(format!("a static pod may not refer to API objects, but it has {what}"));
     }
     Pod::read(&pod.to_string()).map_err(|e| e.to_string())
+}
+
+/// Without the gate PodLevelResourcesFixKubeletQOSClass, even empty pod-level resources decide the class. Other
+/// pods get theirs from the API server.
+pub fn with_former_qos_class(mut pod: Arc<Pod>) -> Arc<Pod> {
+    let pod_spec = super::spec::spec(&pod);
+    if pod_spec.resources.is_some() && !kinds::pod::resources::has_pod_level(pod_spec) {
+        Arc::make_mut(&mut pod).status.get_or_insert_default().qos_class = Some("BestEffort".into());
+    }
+    pod
+}
+
+/// What may go wrong because of a static pod's priority.
+pub fn priority_warning(pod: &Pod) -> Option<&'static str> {
+    let pod_spec = super::spec::spec(pod);
+    match (pod_spec.priority, pod_spec.priority_class_name.as_deref().unwrap_or_default()) {
+        (None, "") | (Some(2_000_001_000), "system-node-critical") => None,
+        (None, _) => Some("the kubelet does not resolve priorityClassName: set priority too"),
+        (Some(_), "") => Some("without priorityClassName, the API server may refuse the mirror pod"),
+        (Some(_), _) => {
+            Some("unless it is system-node-critical, its mirror pod may be preempted to no effect")
+        }
+    }
 }
 
 fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
@@ -123,6 +148,31 @@ mod tests {
         let mut pod = manifest("hostname", json!("h"));
         pod["metadata"]["creationTimestamp"] = json!("9999-12-31T23:59:59Z");
         assert_eq!(checked(pod, "n").err(), None);
+    }
+
+    #[test]
+    fn a_priority_needs_its_class() {
+        let warns = |(priority, class): (Option<i32>, &str)| {
+            let mut pod = manifest("priority", json!(priority));
+            pod["spec"]["priorityClassName"] = json!(class);
+            priority_warning(&checked(pod, "n").expect("a pod")).is_some()
+        };
+        let critical = "system-node-critical";
+        let all =
+            [(None, ""), (Some(2_000_001_000), critical), (None, critical), (Some(1), ""), (Some(1), "a")];
+        assert_eq!(all.map(warns), [false, false, true, true, true]);
+    }
+
+    #[test]
+    fn empty_pod_level_resources_do_not_decide_the_class() {
+        for level in [json!({}), json!({"requests": {}}), json!({"limits": {}})] {
+            let mut pod = manifest("resources", level);
+            pod["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
+            let pod = Arc::new(checked(pod, "n").expect("a pod"));
+            let classes =
+                [pod.clone(), with_former_qos_class(pod)].map(|pod| crate::pod::resources::qos_class(&pod));
+            assert_eq!(classes, ["Guaranteed", "BestEffort"]);
+        }
     }
 
     #[test]

@@ -91,17 +91,25 @@ fn policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
 /// Whether the pod needs a new sandbox, with its attempt number and the one it replaces.
 pub fn sandbox_changed(pod: &Pod, observed: &PodRuntimeState) -> (bool, u32, Option<String>) {
     let Some(newest) = observed.sandboxes.first() else { return (true, 0, None) };
-    let again = newest.attempt + 1;
-    let several = observed.sandboxes.iter().filter(|s| s.ready).count() > 1;
-    let host_network = spec::host_network(pod);
-    if several || !newest.ready {
-        (true, again, Some(newest.id.clone()))
-    } else if newest.host_network != host_network {
-        (true, again, None)
-    } else if !host_network && newest.ips.is_empty() {
-        (true, again, Some(newest.id.clone()))
+    match sandbox_problem(pod, observed) {
+        None => (false, newest.attempt, Some(newest.id.clone())),
+        Some(problem) => (true, newest.attempt + 1, (problem != OTHER_NETWORK).then(|| newest.id.clone())),
+    }
+}
+
+const OTHER_NETWORK: &str = "network namespace mode changed and sandbox needs to be recreated";
+
+/// Why the pod needs a new sandbox, as upstream's condition `PodReadyToStartContainers` says it.
+pub fn sandbox_problem(pod: &Pod, observed: &PodRuntimeState) -> Option<&'static str> {
+    let Some(newest) = observed.sandboxes.first() else { return Some("no pod sandbox exists") };
+    if observed.sandboxes.iter().filter(|s| s.ready).count() > 1 {
+        Some("multiple pod sandboxes are ready and need to be reconciled")
+    } else if !newest.ready {
+        Some("pod sandbox is not ready")
+    } else if newest.host_network != spec::host_network(pod) {
+        Some(OTHER_NETWORK)
     } else {
-        (false, newest.attempt, Some(newest.id.clone()))
+        (!newest.host_network && newest.ips.is_empty()).then_some("pod sandbox has no IP address")
     }
 }
 

@@ -76,8 +76,11 @@ fn forbidden(pod: &Pod, name: &str, node: &Node) -> Option<String> {
              kubelet's allowedUnsafeSysctls"
         ));
     }
-    let (shared, field) = if name.starts_with("net.") {
+    // A pod has the node's UTS namespace if it has its network.
+    let (shared, field) = if name.starts_with("net.") || name == "kernel.domainname" {
         (spec::host_network(pod), "hostNetwork")
+    } else if name.starts_with("user.") {
+        (!spec::has_user_namespace(pod), "hostUsers")
     } else {
         (spec::spec(pod).host_ipc == Some(true), "hostIPC")
     };
@@ -94,6 +97,21 @@ mod tests {
         pod_spec["containers"] = json!([]);
         let pod: Pod = tree::from_value(json!({"spec": pod_spec})).expect("a pod");
         of(&pod, node).map(|r| format!("{:?} {}", r.outcome, r.reason)).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_sysctl_needs_its_own_namespace() {
+        let allowed = ["user.*".to_owned(), "kernel.domainname".to_owned()];
+        let node = Node { user_namespaces: true, unsafe_sysctls: &allowed, ..Node::default() };
+        for (name, mut pod_spec, expect) in [
+            ("user.max_user_namespaces", json!({}), "Fails SysctlForbidden"),
+            ("user.max_user_namespaces", json!({"hostUsers": false}), ""),
+            ("kernel.domainname", json!({"hostIPC": true}), ""),
+            ("kernel.domainname", json!({"hostNetwork": true}), "Fails SysctlForbidden"),
+        ] {
+            pod_spec["securityContext"] = json!({"sysctls": [{"name": name, "value": "1"}]});
+            assert_eq!(judge(pod_spec.clone(), &node), expect, "{pod_spec}");
+        }
     }
 
     #[test]

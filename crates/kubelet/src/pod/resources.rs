@@ -115,7 +115,7 @@ fn spare_memory(pod: &Pod) -> i64 {
     let count = pod_spec.containers.len() + spec::init_containers(pod).len();
     match amount(pod_spec.resources.as_ref().and_then(|r| r.requests.as_ref()), "memory") {
         0 => 0,
-        all => (all - sum(pod, &|c| request(c, "memory"))) / count.max(1) as i64,
+        all => (all - sum(pod, &|c| request(c, "memory"))).max(0) / count.max(1) as i64,
     }
 }
 

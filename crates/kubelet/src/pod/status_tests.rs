@@ -126,6 +126,25 @@ fn conditions(status: &PodStatus) -> String {
 }
 
 #[test]
+fn a_pod_says_why_it_cannot_start_containers() {
+    use crate::pod::runtime_state::{PodRuntimeState, Sandbox};
+    let ready = Sandbox { ready: true, ..Sandbox::default() };
+    for (sandboxes, expect) in [
+        (vec![], "no pod sandbox exists"),
+        (vec![Sandbox::default()], "pod sandbox is not ready"),
+        (vec![ready.clone()], "pod sandbox has no IP address"),
+        (vec![ready.clone(), ready], "multiple pod sandboxes are ready and need to be reconciled"),
+    ] {
+        let (pod, observed) =
+            (pod("Never", &[], &["a"]), PodRuntimeState { sandboxes, containers: Vec::new() });
+        let all =
+            crate::pod::conditions::conditions(&pod, &PodStatus::default(), &observed, &[], "Pending", &[]);
+        let said = (all[0].status.as_str(), all[0].reason.as_deref(), all[0].message.as_deref());
+        assert_eq!(said, ("False", Some("PodSandboxNotReady"), Some(expect)));
+    }
+}
+
+#[test]
 fn conditions_follow_the_containers() {
     let pod = pod("Never", &[], &["a"]);
     for (containers, expect) in [

@@ -193,7 +193,7 @@ mod tests {
                 let n = stream.read(&mut buffer).await.unwrap_or_default();
                 let text = String::from_utf8_lossy(&buffer[..n]).into_owned();
                 let response = match text.split(' ').nth(1) {
-                    Some("/ok") if text.contains("kube-probe/1.36") => "200 OK\r\n",
+                    Some("/ok") if text.contains("kube-probe/1.37") => "200 OK\r\n",
                     Some("/moved") => "302 Found\r\nLocation: /ok\r\n",
                     Some("/away") => "302 Found\r\nLocation: http://192.0.2.1/\r\n",
                     Some("/a/near") => "302 Found\r\nLocation: ../bad\r\n",

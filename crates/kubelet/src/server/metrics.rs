@@ -136,7 +136,10 @@ fn resources(seen: &Snapshot, swap: impl Fn(&Usage) -> Swap) -> String {
 pub async fn summary(shared: &ServerState, brief: bool) -> Response<Body> {
     let context = &shared.context;
     let seen = usage::measure(context, &shared.pods, &shared.rates).await;
-    let total = u64::try_from(context.machine.memory).unwrap_or_default();
+    // The working set has no huge pages, and no other allocation can use them.
+    let huge_pages =
+        if context.config.gates.enabled("HugepageAwareEviction") { context.huge_pages.total() } else { 0 };
+    let total = u64::try_from(context.machine.memory - huge_pages).unwrap_or_default();
     let (layers, mut volumes) =
         if brief { Default::default() } else { tokio::join!(layers(shared), volumes_by_pod(shared)) };
     let figures = |usage: &Usage, total: Option<u64>| {

@@ -75,6 +75,10 @@ fn text(status: StatusCode, body: impl Into<String>) -> Response<Body> {
     full(status, "text/plain; charset=utf-8", body.into())
 }
 
+fn method_not_allowed() -> Response<Body> {
+    text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed")
+}
+
 fn json_of(value: &Value) -> Response<Body> {
     full(StatusCode::OK, "application/json", value.to_string())
 }
@@ -166,10 +170,11 @@ async fn route(request: Request<Incoming>, shared: &ServerState) -> Response<Bod
         ("containerLogs", [namespace, pod, container]) if get => {
             logs::respond(&request, shared, namespace, pod, container).await
         }
-        ("logs", _) if get => system_logs::respond(shared.context.config.system_log_dir.as_deref(), &path),
-        ("exec" | "attach" | "portForward", _) if !get && request.method() != Method::POST => {
-            text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed")
+        ("containerLogs" | "pods" | "runningpods", _) if !get => method_not_allowed(),
+        ("logs" | "exec" | "attach" | "portForward", _) if !get && request.method() != Method::POST => {
+            method_not_allowed()
         }
+        ("logs", _) => system_logs::respond(shared.context.config.system_log_dir.as_deref(), &path),
         // Upstream ignores the UID for exec.
         ("exec", [namespace, pod, container] | [namespace, pod, _, container]) => {
             stream::exec(request, shared, namespace, pod, container).await

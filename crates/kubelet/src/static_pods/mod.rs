@@ -147,6 +147,9 @@ fn start(pods: &Pods, known: &BTreeMap<String, Arc<Pod>>) {
             spec::is_static(other) && !known.contains_key(spec::uid(other)) && is_namesake(other, pod)
         };
         if !pods.list().iter().any(|handle| is_former(&handle.pod())) {
+            if let Some(warning) = crate::pod::manifest::priority_warning(pod) {
+                tracing::warn!(pod = spec::full_name(pod), "the static pod's priority: {warning}");
+            }
             pods.put(pod.clone());
         }
     }

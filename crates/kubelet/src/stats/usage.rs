@@ -78,7 +78,9 @@ pub fn read(context: &Context, workers: &Pods) -> Snapshot {
     if node.stats.memory_usage == 0
         && let Ok(memory) = linux::sysinfo::memory()
     {
-        node.stats.memory_usage = memory.total.saturating_sub(memory.available);
+        // As in a cgroup's usage, huge pages do not count.
+        let unused = memory.available.saturating_add(context.huge_pages.total().unsigned_abs());
+        node.stats.memory_usage = memory.total.saturating_sub(unused);
         node.stats.memory_working_set = node.stats.memory_usage;
     }
     let mut pods = Vec::new();

@@ -207,13 +207,15 @@ impl Worker {
         self.back_off(pod, container, observed)?;
 
         let (secrets, missing) = pull_secrets(pod, &site.sources);
-        if !missing.is_empty() {
-            let message = format!(
-                "images are pulled without these secrets, which cannot be read: {}",
-                missing.join(", ")
-            );
-            context.events.pod(pod, true, "FailedToRetrieveImagePullSecret", &message);
-        }
+        let blame_secrets = |error: &StartError| {
+            if !missing.is_empty() && matches!(error.reason, Reason::ErrImagePull) {
+                let message = format!(
+                    "the image was requested without these secrets, which cannot be read: {}",
+                    missing.join(", ")
+                );
+                context.events.pod(pod, true, "FailedToRetrieveImagePullSecret", &message);
+            }
+        };
         let failed = |reason: Reason, error: String| {
             context.events.container(pod, name, true, "Failed", &format!("Error: {error}"));
             StartError::new(reason, error)
@@ -226,10 +228,15 @@ impl Worker {
             .ensure(pod, container, &secrets, &site.sandbox, observed)
             .await
             .inspect_err(|e| {
+                blame_secrets(e);
                 context.events.container(pod, name, true, "Failed", &format!("Error: {}", e.reason.as_str()));
             })?;
 
-        let images = context.images.volumes(pod, container, &secrets, &site.sandbox, observed).await?;
+        let images = context
+            .images
+            .volumes(pod, container, &secrets, &site.sandbox, observed)
+            .await
+            .inspect_err(blame_secrets)?;
         let target = spec::spec(pod).ephemeral_containers.iter().flatten().find(|c| &c.name == name);
         let target = target
             .and_then(|c| observed.container(c.target_container_name.as_deref()?))

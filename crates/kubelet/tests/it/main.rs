@@ -57,9 +57,11 @@ async fn a_pod_runs_and_goes() {
     let mut node = Node::start("n1").await;
     let api_node = node.api.until("the node ready", |api| api.get("api/v1", "nodes", "", "n1").filter(ready));
     let api_node = api_node.await;
-    assert_eq!(api_node["status"]["nodeInfo"]["kubeletVersion"], "v1.36.2");
+    assert_eq!(api_node["status"]["nodeInfo"]["kubeletVersion"], apimachinery::version::UPSTREAM);
     assert_eq!(api_node["status"]["nodeInfo"]["kubeProxyVersion"].as_str().unwrap_or_default(), "");
     assert_eq!(api_node["status"]["capacity"]["pods"], "110");
+    let is_rootless = linux::own_ids::is_in_user_namespace();
+    assert_eq!(api_node["status"]["nodeInfo"]["runningInUserNamespace"], is_rootless);
     node.api
         .until("the lease", |api| api.get("apis/coordination.k8s.io/v1", "leases", "kube-node-lease", "n1"))
         .await;
@@ -211,7 +213,10 @@ async fn a_pod_runs_and_goes() {
         }
     };
     tokio::time::timeout(std::time::Duration::from_secs(60), counted).await.expect(&probed);
-    until_event(&node, "web", "FailedToRetrieveImagePullSecret", "absent").await;
+    assert!(
+        !node.api.events("web").iter().any(|(_, message)| message.contains("absent")),
+        "no pull has failed"
+    );
     let summary = get("/stats/summary?only_cpu_and_memory=true", "good").await.1;
     let summary: Value = serde_json::from_str(&summary).expect("JSON");
     let container = &summary["pods"][0]["containers"][0];

@@ -384,11 +384,13 @@ END
         let containers = json!([{"name": "c", "image": format!("{address}/private:1"), "command": ["none"]}]);
         node.create(
             name,
-            json!({"serviceAccountName": account, "restartPolicy": "Never", "containers": containers}),
+            json!({"serviceAccountName": account, "restartPolicy": "Never", "containers": containers,
+                "imagePullSecrets": [{"name": "absent"}]}),
         );
         until_event(&node, name, reason, words).await;
     }
     until_event(&node, "third", "Failed", "Failed to pull image").await;
+    until_event(&node, "third", "FailedToRetrieveImagePullSecret", "absent").await;
     let events = format!("{:?}", ["first", "second", "third"].map(|name| node.api.events(name)));
     assert!(!events.contains("sesame") && !events.contains("token-of"), "{events}");
     node.end().await;
