@@ -37,7 +37,7 @@ pub fn decode_with<T: DeserializeOwned>(
     if version != Some(api_version.into()) || is != Some(kind.into()) {
         bail!("the file is not a {kind} of {api_version}");
     }
-    if matches!(kind, "KubeletConfiguration" | "KubeProxyConfiguration")
+    if kind == "KubeProxyConfiguration"
         && let Some(gates) = object.remove("featureGates").filter(|gates| !gates.is_null())
     {
         let gates = tree::from_value(gates).context("featureGates: give true or false for each name")?;

@@ -27,9 +27,6 @@ const KUBELET: &[FieldDefault] = &[
     ("kernelMemcgNotification", "false", ""),
     ("localStorageCapacityIsolation", "true", ""),
     ("makeIPTablesUtilChains", "true", NO_CHAINS),
-    // It applies only under the feature gate MemoryQoS.
-    ("memoryThrottlingFactor", "0.9", ""),
-    ("memoryReservationPolicy", r#""None""#, ""),
 ];
 
 const PROXY: &[FieldDefault] = &[

@@ -20,7 +20,7 @@ use super::unsupported_fields::{ACCEPTED_VALUES, IGNORED, UNSUPPORTED};
 use super::{node_flags, reservations};
 use crate::flags::component_config::decode_with;
 use crate::flags::logging_config::LoggingConfig;
-use crate::flags::{duration, tls_names};
+use crate::flags::{duration, feature_gates, tls_names};
 use crate::text::read;
 
 /// The file's settings for the process, which are not part of [`Config`].
@@ -35,6 +35,7 @@ pub struct ProcessSettings {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct File {
+    feature_gates: Option<tree::Value>,
     address: Option<IpAddr>,
     port: Option<u16>,
     healthz_bind_address: Option<IpAddr>,
@@ -105,6 +106,7 @@ struct File {
     merge_default_eviction_settings: Option<bool>,
     seccomp_default: Option<bool>,
     allowed_unsafe_sysctls: Option<Vec<String>>,
+    default_pod_sysctls: Option<BTreeMap<String, String>>,
     serialize_image_pulls: Option<bool>,
     image_pull_credentials_verification_policy: Option<String>,
     preloaded_images_verification_allowlist: Option<Vec<String>>,
@@ -129,6 +131,8 @@ struct File {
     system_reserved: Option<BTreeMap<String, String>>,
     enforce_node_allocatable: Option<Vec<String>>,
     memory_swap: Option<MemorySwap>,
+    memory_throttling_factor: Option<f64>,
+    memory_reservation_policy: Option<String>,
     cpu_manager_policy: String,
     cpu_manager_policy_options: BTreeMap<String, String>,
     cpu_manager_reconcile_period: Option<String>,
@@ -260,7 +264,7 @@ fn set_shutdown(file: &File, shutdown: &mut GracefulShutdown) -> Result<()> {
     shutdown.check().map_err(anyhow::Error::msg)
 }
 
-/// PIDs, rate limits, swap, the CPU manager and user namespaces.
+/// PIDs, rate limits, swap, memory QoS, the CPU manager and user namespaces.
 fn set_resources(file: &File, config: &mut Config) -> Result<()> {
     config.pod_pids_limit = file.pod_pids_limit.or(config.pod_pids_limit);
     set_rate(&mut config.api_rate, file.kube_api_qps, file.kube_api_burst);
@@ -272,6 +276,10 @@ fn set_resources(file: &File, config: &mut Config) -> Result<()> {
         Some("LimitedSwap") => config.swap_behavior = SwapBehavior::LimitedSwap,
         Some(other) => bail!("memorySwap.swapBehavior {other:?}: give NoSwap or LimitedSwap"),
     }
+    let qos = &mut config.memory_qos;
+    qos.throttling_factor = file.memory_throttling_factor.or(qos.throttling_factor);
+    qos.set_policy(file.memory_reservation_policy.as_deref().unwrap_or_default())
+        .map_err(anyhow::Error::msg)?;
     set_duration(
         &mut config.cpu_cfs_quota_period,
         file.cpu_cfs_quota_period.as_deref(),
@@ -314,6 +322,16 @@ fn apply(text: &str, directory: &Path, config: &mut Config) -> Result<ProcessSet
         ACCEPTED_VALUES,
         IGNORED,
     )?;
+    if let Some(gates) = &file.feature_gates {
+        let gates = tree::from_value(gates).context("featureGates: give true or false for each name")?;
+        config.gates = feature_gates::from_file(&gates).context("featureGates")?;
+    }
+    if file.default_pod_sysctls.as_ref().is_some_and(|sysctls| !sysctls.is_empty()) {
+        bail!(
+            "defaultPodSysctls is not supported, because the feature gate DefaultPodSysctls is off: set \
+             securityContext.sysctls in the pods"
+        );
+    }
     if let Some(name) = file.cgroup_driver.as_deref().filter(|name| !name.is_empty()) {
         config.cgroup_driver =
             name.parse().map_err(|error| anyhow::anyhow!("cgroupDriver {name:?}: {error}"))?;
@@ -612,6 +630,20 @@ mod tests {
     }
 
     #[test]
+    fn memory_qos() {
+        check("", Ok(|c| c.memory_qos == Default::default()));
+        check("memoryThrottlingFactor: 1", Ok(|c| c.memory_qos.throttling_factor == Some(1.0)));
+        check("memoryReservationPolicy: TieredReservation", Ok(|c| c.memory_qos.reserves_requests));
+        check("memoryReservationPolicy: Hard", Err("give None or TieredReservation"));
+    }
+
+    #[test]
+    fn default_sysctls_are_refused() {
+        check("defaultPodSysctls: {}", Ok(|_| true));
+        check("defaultPodSysctls: {net.ipv4.ip_forward: '0'}", Err("feature gate DefaultPodSysctls is off"));
+    }
+
+    #[test]
     fn periods_of_quotas_and_restarts() {
         check("cpuCFSQuotaPeriod: 10ms", Ok(|c| c.cpu_cfs_quota_period.as_millis() == 10));
         let restart = |period: &str| format!("crashLoopBackOff: {{maxContainerRestartPeriod: {period}}}");
@@ -754,7 +786,10 @@ mod tests {
         check("authorization: {webhook: {cacheAuthorizedTTL: 1s}}", Err("only 5m0s"));
         check("cgroupDriver: runc", Err("cgroupDriver \"runc\""));
         check("serverTLSBootstrap: true", Ok(|c| c.server_tls_bootstrap));
-        check("featureGates: {KubeletInUserNamespace: false}", Ok(|_| true));
+        check(
+            "featureGates: {KubeletInUserNamespace: false}",
+            Ok(|c| !c.gates.enabled("KubeletInUserNamespace")),
+        );
         check("featureGates: {ImageVolume: false}", Err("gate ImageVolume"));
         check("featureGates: {ImageVolume: true}", Ok(|_| true));
         check("cgroupDrivr: cgroupfs", Err("cgroupDrivr"));

@@ -297,7 +297,7 @@ mod tests {
             "system-reserved=cpu=1",
             "kube-reserved=cpu=1",
             "authorization-mode=AlwaysAllow",
-            "feature-gates=HPAScaleToZero=true",
+            "feature-gates=PodsAPI=false",
             "cgroup-driver=systemd",
             "read-only-port=0",
             "cpu-cfs-quota-period=10ms",

@@ -103,10 +103,14 @@ fn fields_and_their_flags() {
             "--feature-gates=WatchListClient=true",
             Ok(""),
         ),
+        ("featureGates: {KubeletInUserNamespace: true}", "", Ok("")),
+        ("featureGates: {DefaultPodSysctls: true}", "", Err("DefaultPodSysctls=true is not supported")),
+        ("memoryThrottlingFactor: 0.8", "", Ok("throttling_factor: Some(0.8)")),
+        ("memoryThrottlingFactor: 0.8", "--feature-gates=MemoryQoS=false", Err("needs the feature gate")),
         (
-            "featureGates: {KubeletInUserNamespace: true}",
-            "",
-            Err("KubeletInUserNamespace=true is not supported"),
+            "memoryThrottlingFactor: 0.8\nfeatureGates: {MemoryQoS: false}",
+            "--feature-gates=MemoryQoS=true",
+            Ok(""),
         ),
         ("featureGates: [a]", "", Err("give true or false")),
     ] {

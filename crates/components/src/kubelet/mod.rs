@@ -292,7 +292,8 @@ fn apply_flags(
     mut config: Config,
     mut process: ProcessSettings,
 ) -> Result<(Config, ProcessSettings)> {
-    flags.features.gates()?;
+    config.gates = flags.features.apply(config.gates)?;
+    config.memory_qos.check(&config.gates).map_err(anyhow::Error::msg)?;
     config.reserved = reserved(&flags)?.unwrap_or(config.reserved);
     process.fail_swap_on = flags.fail_swap_on.unwrap_or(process.fail_swap_on);
     process.oom_score_adj = flags.oom_score_adj.or(process.oom_score_adj);

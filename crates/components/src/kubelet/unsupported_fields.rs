@@ -25,8 +25,6 @@ pub const UNSUPPORTED: &[&str] = &[
     "enableSystemLogQuery",
     "enableProfilingHandler",
     "enableDebugFlagsHandler",
-    "memoryThrottlingFactor",
-    "memoryReservationPolicy",
     "tracing",
     "localStorageCapacityIsolation",
     "imageServiceEndpoint",
