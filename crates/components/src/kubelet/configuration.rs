@@ -562,6 +562,7 @@ mod tests {
                 ["cpu", "memory", "pid"].map(|name| amount(c, name)) == [1100, 1_280_000 << 20, 1_000_000]
             }),
         );
+        check("kubeReserved: {cpu: 1400u}\nsystemReserved: {cpu: 1500u}", Ok(|c| amount(c, "cpu") == 3));
         check("kubeReserved: {pods: '1'}", Err("pods cannot be reserved"));
         check("systemReserved: {cpu: '-1'}", Err("is negative"));
         check("systemReserved: {cpu: much}", Err("cpu \"much\""));

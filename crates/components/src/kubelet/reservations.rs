@@ -14,9 +14,13 @@ pub fn sum(amounts: impl Iterator<Item = (String, String)>) -> Result<BTreeMap<S
         if !RESOURCES.contains(&name.as_str()) {
             bail!("{name} cannot be reserved, only {}", RESOURCES.join(", "));
         }
-        let amount = Quantity::parse(&text).map_err(|error| anyhow!("{name} {text:?}: {error}"))?;
+        let mut amount = Quantity::parse(&text).map_err(|error| anyhow!("{name} {text:?}: {error}"))?;
         if amount.sign() < 0 {
             bail!("{name} {text:?} is negative");
+        }
+        if name == "cpu" {
+            // To the nearest millicore, as upstream.
+            amount = Quantity::from_milli(amount.scaled_value(-6).saturating_add(500) / 1000);
         }
         sums.entry(name).or_default().add(&amount);
     }
