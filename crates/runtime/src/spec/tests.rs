@@ -330,6 +330,20 @@ fn limits_are_translated_and_updated() {
 }
 
 #[test]
+fn unified_values_reach_the_oci_runtime_and_outlast_an_update() {
+    let with = |values: &[(&str, &str)]| v1::LinuxContainerResources {
+        unified: values.iter().map(|(file, value)| ((*file).into(), (*value).into())).collect(),
+        ..Default::default()
+    };
+    let new =
+        cgroup::merge(&with(&[("memory.low", "1"), ("memory.high", "2")]), with(&[("memory.high", "max")]));
+    assert_eq!(
+        cgroup::resources(&new, &host()),
+        json!({"unified": {"memory.high": "max", "memory.low": "1"}})
+    );
+}
+
+#[test]
 fn stop_signals_have_many_spellings() {
     for (image, expected) in [
         ("", Some(15)),
