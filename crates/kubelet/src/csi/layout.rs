@@ -89,6 +89,11 @@ impl VolumeId {
         format!("kubernetes.io/csi/{}^{}", self.driver, self.handle)
     }
 
+    /// The name in metrics.
+    pub fn plugin_name(&self) -> String {
+        format!("kubernetes.io/csi:{}", self.driver)
+    }
+
     pub fn attachment_name(&self, node: &str) -> String {
         format!("csi-{}", sha256(&format!("{}{}{node}", self.handle, self.driver)))
     }

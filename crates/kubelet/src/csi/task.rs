@@ -150,8 +150,7 @@ impl Task {
     }
 
     pub fn observe(&self, operation: &str, is_success: bool, started: Instant) {
-        let plugin = format!("kubernetes.io/csi:{}", self.id.driver);
-        stats::observe_operation(&self.context, &plugin, operation, is_success, started);
+        stats::observe_operation(&self.context, &self.id.plugin_name(), operation, is_success, started);
     }
 
     async fn call(&mut self, action: &Action, request: Option<&Request>) -> Result<(), Failure> {

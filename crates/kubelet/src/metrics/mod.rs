@@ -28,6 +28,8 @@ pub struct Metrics {
     /// Observed with, for example, `["kubernetes.io/csi:DRIVER", "volume_mount", "success", "false"]`. The
     /// status of a failure is `fail-unknown`.
     pub storage_operations: Histogram<4>,
+    /// From a pod's request until its volume is ready, with all retries.
+    pub volume_operations: Histogram<2>,
     /// Observed with, for example, `[DRIVER, "/csi.v1.Node/NodeStageVolume", "OK", "false"]`.
     pub csi_operations: Histogram<4>,
     health_checks: Counter<3>,
@@ -43,6 +45,12 @@ impl Default for Metrics {
                 "storage_operation_duration_seconds",
                 "[BETA] Duration of operations on volumes.",
                 ["volume_plugin", "operation_name", "status", "migrated"],
+                STORAGE_BUCKETS,
+            ),
+            volume_operations: Histogram::new(
+                "volume_operation_total_seconds",
+                "[BETA] Duration of operations on volumes, from end to end.",
+                ["plugin_name", "operation_name"],
                 STORAGE_BUCKETS,
             ),
             csi_operations: Histogram::new(
@@ -89,6 +97,7 @@ impl Metrics {
         self.runtime.write(page);
         self.evictions.write(page);
         self.storage_operations.write(page);
+        self.volume_operations.write(page);
         self.csi_operations.write(page);
     }
 }

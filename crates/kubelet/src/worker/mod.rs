@@ -134,6 +134,8 @@ pub struct Worker {
     verdict: Option<Verdict>,
     /// The host paths of the volumes that have been set up.
     volumes: BTreeMap<String, PathBuf>,
+    /// When the first attempt to set them up began.
+    volumes_requested: Option<Instant>,
     /// The resolved PersistentVolumes, by the volume's name in the pod.
     claims: BTreeMap<String, PersistentVolume>,
     /// The earliest time at which a container start may be retried, or a token must be renewed.
@@ -186,6 +188,7 @@ pub fn spawn(
         reasons: Reasons::new(),
         verdict: None,
         volumes: BTreeMap::new(),
+        volumes_requested: None,
         claims: BTreeMap::new(),
         next: None,
         paused_until: None,

@@ -63,6 +63,7 @@ impl Worker {
         pod: &Arc<Pod>,
         ips: Vec<String>,
     ) -> Result<Option<String>, String> {
+        self.volumes_requested.get_or_insert_with(tokio::time::Instant::now);
         let sources = self.context.objects.resolve(pod).await;
         let (facts, budget, used) = (self.context.facts(ips), payload::budget(), VolumeUsage::by(pod));
         let (mut missing, mut stale) = (self.find_claims(pod, &used).await.err(), None);
@@ -122,6 +123,7 @@ impl Worker {
                 continue;
             };
             self.volumes.insert(volume.name.clone(), path);
+            self.observe_mount(&request.id.plugin_name());
             context.volume_stats.add(pod, volume, Source::Driver(request));
         }
         let unmounted = format!("unmounted volumes=[{}]", unmounted.join(" "));
@@ -137,6 +139,15 @@ impl Worker {
                 self.wake.notify_one();
                 Err(message)
             }
+        }
+    }
+
+    fn observe_mount(&self, plugin: &str) {
+        if let Some(requested) = self.volumes_requested {
+            self.context
+                .metrics
+                .volume_operations
+                .observe([plugin, "overall_volume_mount"], requested.elapsed());
         }
     }
 
@@ -181,6 +192,7 @@ impl Worker {
         };
         stats::observe_operation(&self.context, plugin, "volume_mount", path.is_ok(), started);
         let path = path?;
+        self.observe_mount(plugin);
         if plugin != HOST_PATH && !bound.is_some_and(claims::is_device) {
             self.context.volume_stats.add(pod, volume, Source::FileSystem(path.clone()));
         }

@@ -202,5 +202,9 @@ async fn pods_go_on_sharing_a_volume_that_was_mounted_before_the_gate_was_on() {
     create(&node, "new", "s0:c1", Value::Null);
     until_ready(&node, "new").await;
     driver.expect(&node, &["publish noatime"]).await;
+    let page = crate::https(node.address, "/metrics".into(), "good".into()).await.1;
+    let labels =
+        format!("operation_name=\"overall_volume_mount\",plugin_name=\"kubernetes.io/csi:{DRIVER}\"");
+    assert!(page.contains(&format!("volume_operation_total_seconds_count{{{labels}}} 2\n")), "{page}");
     node.end().await;
 }
