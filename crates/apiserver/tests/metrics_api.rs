@@ -18,7 +18,10 @@ use tokio_rustls::TlsAcceptor;
 use tree::{Value, json};
 
 use crate::{access, tls::Authority, world::World};
-use apiserver::connection::trust;
+use api::feature_gates::Gates;
+use apimachinery::version::Release;
+use apiserver::{connection::trust, server::Config};
+use std::collections::BTreeSet;
 
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 
@@ -203,6 +206,86 @@ async fn it_steps_aside() {
     assert_eq!(groups(world.get("/apis").await.ok()), 1);
     world.delete(&format!("{services}/v1beta1.metrics.k8s.io")).await.ok();
     assert_eq!(names(&world.get(&format!("{METRICS}/nodes")).await.ok()), ["n1"]);
+}
+
+/// The versions in legacy and in aggregated discovery, which must agree.
+async fn offered_versions(world: &World) -> Vec<String> {
+    let versions = |group: &Value| -> Vec<String> {
+        let all = group["versions"].as_array().unwrap().iter();
+        all.map(|version| version["version"].as_str().unwrap().to_owned()).collect()
+    };
+    let group = world.get("/apis/metrics.k8s.io").await.ok();
+    assert_eq!(group["preferredVersion"], group["versions"][0]);
+    let accept = [("accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList")];
+    let aggregated = world.send("GET", "/apis", &accept, Vec::new()).await.ok();
+    let mut items = aggregated["items"].as_array().unwrap().iter();
+    assert_eq!(
+        versions(items.find(|item| item["metadata"]["name"] == "metrics.k8s.io").unwrap()),
+        versions(&group)
+    );
+    versions(&group)
+}
+
+#[tokio::test]
+async fn both_versions_have_the_same_usage() {
+    let (world, _) = cluster().await;
+    assert_eq!(offered_versions(&world).await, ["v1", "v1beta1"]);
+    let index = world.get("/openapi/v3").await.ok();
+    for version in ["v1", "v1beta1"] {
+        let api_version = format!("metrics.k8s.io/{version}");
+        let get = async |path: &str| world.get(&format!("/apis/{api_version}{path}")).await.ok();
+        assert_eq!(get("").await["groupVersion"], api_version);
+        assert_eq!(get("/pods").await["apiVersion"], api_version);
+        let node = get("/nodes/n1").await;
+        assert_eq!(node["apiVersion"], api_version);
+        assert_eq!(node["usage"], json!({"cpu": "250m", "memory": "1Gi"}));
+
+        let url =
+            index["paths"][format!("apis/{api_version}").as_str()]["serverRelativeURL"].as_str().unwrap();
+        let document = world.get(url).await.ok();
+        let operation = &document["paths"][format!("/apis/{api_version}/nodes/{{name}}").as_str()]["get"];
+        assert_eq!(operation["x-kubernetes-group-version-kind"]["kind"], "NodeMetrics");
+        let schemas = &document["components"]["schemas"];
+        let described = &schemas[format!("io.k8s.metrics.pkg.apis.metrics.{version}.NodeMetrics").as_str()];
+        let fields = |object: &Value| BTreeSet::from_iter(object.as_object().unwrap().keys().cloned());
+        assert_eq!(fields(&described["properties"]), fields(&node));
+        for reference in document.to_string().split("#/components/schemas/").skip(1) {
+            assert!(schemas.get(reference.split('"').next().unwrap()).is_some(), "{reference:.80}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_metrics_server_for_v1beta1_hides_v1_but_not_the_reverse() {
+    let (world, _) = cluster().await;
+    let services = "/apis/apiregistration.k8s.io/v1/apiservices";
+    for (version, offered, codes) in
+        [("v1beta1", &["v1beta1"][..], [404, 503]), ("v1", &["v1", "v1beta1"], [503, 200])]
+    {
+        let name = format!("{version}.metrics.k8s.io");
+        let object = json!({"metadata": {"name": name}, "spec": {"group": "metrics.k8s.io", "version": version,
+            "groupPriorityMinimum": 100, "versionPriority": 100, "insecureSkipTLSVerify": true,
+            "service": {"namespace": "kube-system", "name": "metrics-server"}}});
+        world.post(services, object).await.ok();
+        assert_eq!(offered_versions(&world).await, offered);
+        for (requested, code) in ["v1", "v1beta1"].into_iter().zip(codes) {
+            assert_eq!(
+                world.get(&format!("/apis/metrics.k8s.io/{requested}/nodes")).await.code,
+                code,
+                "{version}"
+            );
+        }
+        assert!(!world.get("/openapi/v3").await.text.contains("apis/metrics.k8s.io/v1?"));
+        world.delete(&format!("{services}/{name}")).await.ok();
+    }
+}
+
+#[tokio::test]
+async fn the_previous_release_has_only_v1beta1() {
+    let gates = Gates::emulating(Release::OLDEST);
+    let world = World::with(Config { metrics_api: true, gates, ..access::config(true) });
+    assert_eq!(offered_versions(&world).await, ["v1beta1"]);
+    assert_eq!(world.get("/apis/metrics.k8s.io/v1/nodes").await.code, 404);
 }
 
 /// Otherwise clients that list everything in discovery, such as backup tools, would fail on it.

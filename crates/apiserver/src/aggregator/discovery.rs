@@ -27,13 +27,13 @@ impl Aggregator {
     pub(crate) fn extras(&self, store: &Store) -> Vec<ExtraVersion> {
         let services = self.services(store);
         let mut extras = Vec::new();
-        if self.has_metrics && !services.iter().any(|service| service.description.name == metrics_api::NAME) {
+        for version in metrics_api::served_versions(self, store) {
             let place = VersionPriority {
                 group: metrics_api::GROUP.into(),
-                version: metrics_api::VERSION.into(),
+                version: version.into(),
                 priority: metrics_api::PRIORITY,
             };
-            extras.push(ExtraVersion { place, entry: metrics_api::entry() });
+            extras.push(ExtraVersion { place, entry: metrics_api::entry(version) });
         }
         for service in services {
             let of = &service.description;

@@ -61,8 +61,8 @@ pub struct Aggregator {
     pub(crate) config: Config,
     /// How extension servers are reached.
     way: EgressRoute,
-    /// Whether this server can serve `metrics.k8s.io` itself, which needs kubelet credentials.
-    pub(crate) has_metrics: bool,
+    /// The versions of `metrics.k8s.io` that this server can serve itself; none without kubelet credentials.
+    pub(crate) metrics_versions: &'static [&'static str],
     followed: SyncedResources,
     /// By name.
     known: RwLock<BTreeMap<String, Arc<Service>>>,
@@ -78,11 +78,11 @@ pub struct Aggregator {
 }
 
 impl Aggregator {
-    pub fn new(config: Config, way: EgressRoute, has_metrics: bool) -> Self {
+    pub fn new(config: Config, way: EgressRoute, metrics_versions: &'static [&'static str]) -> Self {
         Self {
             config,
             way,
-            has_metrics,
+            metrics_versions,
             followed: SyncedResources::new(
                 api::resource(service::OWN_GROUP, "v1", "apiservices").into_iter().collect(),
             ),

@@ -1,18 +1,19 @@
-//! A built-in `metrics.k8s.io/v1beta1`: node and pod usage for `kubectl top` and autoscalers, without
-//! metrics-server.
+//! A built-in `metrics.k8s.io`: node and pod usage for `kubectl top` and autoscalers, without metrics-server.
 //!
-//! It is served only while there is no APIService `v1beta1.metrics.k8s.io`, so installing metrics-server
-//! replaces it. A server without kubelet credentials does not serve it.
+//! Installing metrics-server replaces it ([`served_versions`]). A server without kubelet credentials does not
+//! serve it.
 //!
 //! Kubelets are scraped only on demand ([`scrape`]). Formats, selectors and messages follow metrics-server.
 
 mod objects;
 mod scrape;
 
-use apimachinery::{fields, labels, status::Status};
+use apimachinery::{fields, gvk, labels, status::Status, version::Release};
+use etcd::Store;
 use http::{Request, Response};
 use tree::{Value, json};
 
+use crate::apiservices::{Aggregator, service};
 use crate::body::Body;
 use crate::negotiation::{self, Output, Transform};
 use crate::request::{Query, RequestInfo};
@@ -20,62 +21,73 @@ use crate::response;
 use crate::state::ApiServer;
 
 pub const GROUP: &str = "metrics.k8s.io";
-pub const VERSION: &str = "v1beta1";
-/// The name of the APIService that replaces the built-in API.
-pub const NAME: &str = "v1beta1.metrics.k8s.io";
+/// The version that every metrics-server registers. Both versions have the same fields.
+const BETA: &str = "v1beta1";
 /// The group and version priorities, as in metrics-server's manifest.
 pub const PRIORITY: (i64, i64) = (100, 100);
-const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 
 /// Plural, kind, and whether it is namespaced.
-const RESOURCES: [(&str, &str, bool); 2] = [("nodes", "NodeMetrics", false), ("pods", "PodMetrics", true)];
+pub(crate) const RESOURCES: [(&str, &str, bool); 2] =
+    [("nodes", "NodeMetrics", false), ("pods", "PodMetrics", true)];
+
+/// The versions that a release has.
+pub(crate) fn versions(release: Release) -> &'static [&'static str] {
+    if release > Release::OLDEST { &["v1", BETA] } else { &[BETA] }
+}
+
+/// The built-in versions that no APIService replaces. One for `v1beta1` replaces `v1` too, or the clients that
+/// prefer `v1` would not use the metrics-server that was installed.
+pub(crate) fn served_versions(aggregator: &Aggregator, store: &Store) -> impl Iterator<Item = &'static str> {
+    let is_free = move |version: &str| aggregator.service(store, &format!("{version}.{GROUP}")).is_none();
+    aggregator.metrics_versions.iter().copied().filter(move |version| is_free(version) && is_free(BETA))
+}
 
 /// The entry for aggregated discovery.
-pub fn entry() -> Value {
+pub fn entry(version: &str) -> Value {
     let resource = |(plural, kind, namespaced): (&str, &str, bool)| {
         json!({"resource": plural, "responseKind": {"group": "", "version": "", "kind": kind},
             "scope": if namespaced { "Namespaced" } else { "Cluster" }, "singularResource": "",
             "verbs": ["get", "list"]})
     };
     let resources: tree::List = RESOURCES.into_iter().map(resource).collect();
-    json!({"version": VERSION, "freshness": "Current", "resources": resources})
+    json!({"version": version, "freshness": "Current", "resources": resources})
 }
 
-/// `/apis/metrics.k8s.io/v1beta1`
-fn resources() -> Value {
+/// `/apis/metrics.k8s.io/VERSION`
+fn resources(api_version: &str) -> Value {
     let resource = |(plural, kind, namespaced): (&str, &str, bool)| {
         json!({"name": plural, "singularName": "", "namespaced": namespaced, "kind": kind,
             "verbs": ["get", "list"]})
     };
     let resources: tree::List = RESOURCES.into_iter().map(resource).collect();
-    json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": API_VERSION, "resources": resources})
+    json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version, "resources": resources})
 }
 
-/// Whether the built-in API serves this path.
-pub(crate) fn serves(server: &ApiServer, path: &str) -> bool {
-    crate::apiservices::service::group_version(path) == Some((GROUP, VERSION))
-        && server.aggregator.has_metrics
-        && server.aggregator.service(server.storage.store(), NAME).is_none()
+/// The version in a path, if the built-in API serves it.
+pub(crate) fn version_of(server: &ApiServer, path: &str) -> Option<&'static str> {
+    let (_, requested) = service::group_version(path).filter(|(group, _)| *group == GROUP)?;
+    served_versions(&server.aggregator, server.storage.store()).find(|version| *version == requested)
 }
 
-/// Handles a request for which [`serves`] is true.
+/// Handles a request whose path has a [`version_of`] the built-in API.
 ///
 /// # Errors
 /// The same as for any resource.
 pub(crate) async fn handle(
     server: &ApiServer,
+    version: &str,
     info: &RequestInfo,
     query: &Query,
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
-    let headers = request.headers();
+    let (headers, api_version) = (request.headers(), &*gvk::api_version(GROUP, version));
     let get = *request.method() == http::Method::GET;
     if !info.is_resource_request {
         if !get {
             return Err(response::wrong_method());
         }
         let output = negotiation::plain(headers, query)?;
-        return Ok(response::value(200, &resources(), output));
+        return Ok(response::value(200, &resources(api_version), output));
     }
     let known = RESOURCES.iter().find(|(plural, ..)| *plural == info.resource);
     let Some((_, kind, namespaced)) = known else { return Err(response::no_route()) };
@@ -104,9 +116,9 @@ pub(crate) async fn handle(
                 false => Status::not_found(GROUP, "nodes", name),
                 true => Status::not_found(GROUP, "pods", &format!("{}/{name}", info.namespace)),
             };
-            one(items.into_iter().next().ok_or_else(missing)?, kind, output, include)
+            one(items.into_iter().next().ok_or_else(missing)?, (api_version, kind), output, include)
         }
-        None => list(items, kind, output, include),
+        None => list(items, (api_version, kind), output, include),
     };
     let mut response = response::value(200, &document, output);
     response::compress(headers, &mut response);
@@ -165,9 +177,12 @@ fn include(query: &Query) -> Result<Include, Status> {
     }
 }
 
-fn typed(mut object: Value, kind: &str) -> Value {
+/// An apiVersion and a kind.
+type TypeMeta<'a> = (&'a str, &'a str);
+
+fn typed(mut object: Value, (api_version, kind): TypeMeta<'_>) -> Value {
     object["kind"] = kind.into();
-    object["apiVersion"] = API_VERSION.into();
+    object["apiVersion"] = api_version.into();
     object
 }
 
@@ -176,7 +191,7 @@ fn metadata(object: Value, version: &str) -> Value {
         "metadata": object["metadata"]})
 }
 
-fn one(object: Value, kind: &str, output: Output, include: Include) -> Value {
+fn one(object: Value, kind: TypeMeta<'_>, output: Output, include: Include) -> Value {
     match output.transform {
         Transform::Table(version) => table(vec![typed(object, kind)].into(), version, include),
         Transform::Metadata(version) => metadata(object, version),
@@ -184,7 +199,7 @@ fn one(object: Value, kind: &str, output: Output, include: Include) -> Value {
     }
 }
 
-fn list(items: tree::List, kind: &str, output: Output, include: Include) -> Value {
+fn list(items: tree::List, kind: TypeMeta<'_>, output: Output, include: Include) -> Value {
     match output.transform {
         Transform::Table(version) => {
             table(items.into_iter().map(|item| typed(item, kind)).collect(), version, include)
@@ -195,7 +210,8 @@ fn list(items: tree::List, kind: &str, output: Output, include: Include) -> Valu
                 "metadata": {}, "items": items})
         }
         _ => {
-            json!({"kind": format!("{kind}List"), "apiVersion": API_VERSION, "metadata": {}, "items": items})
+            let (api_version, kind) = kind;
+            json!({"kind": format!("{kind}List"), "apiVersion": api_version, "metadata": {}, "items": items})
         }
     }
 }

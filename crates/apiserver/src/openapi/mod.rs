@@ -10,6 +10,7 @@ mod non_resource_paths;
 mod operations;
 mod parameters;
 mod paths;
+mod resource_metrics;
 mod schemas;
 mod v2;
 mod v2_paths;
@@ -266,6 +267,7 @@ pub fn handle(
         // Upstream does not label the index as JSON.
         let mut index = documents.index(added);
         server.aggregator.add_to_index(server.storage.store(), &mut index);
+        resource_metrics::add_to_index(server, &mut index);
         return Some(response::bytes(200, "text/plain; charset=utf-8", index.to_string()));
     }
     let vary = |mut response: Response<Body>, to: &'static str| {
@@ -276,6 +278,7 @@ pub fn handle(
         return vary(response::empty(406), "Accept");
     };
     let older = server.aggregator.older_document(server.storage.store(), path);
+    let older = older.or_else(|| resource_metrics::document(server, path));
     let found = match &older {
         Some(older) => of_older(older, media_type == PROTOBUF).map(Some),
         None => documents.get(path, added, media_type == PROTOBUF),

@@ -161,5 +161,5 @@ fn is_there(server: &ApiServer, labels: &Labels) -> bool {
     }
     let path = format!("/apis/{group}/{version}");
     server.aggregator.remote_service(server.storage.store(), &path).is_some()
-        || metrics_api::serves(server, &path)
+        || metrics_api::version_of(server, &path).is_some()
 }

@@ -229,7 +229,8 @@ impl ApiServer {
         storage.times = metrics.store_times();
         let tasks = config.tasks.clone().unwrap_or_default().independent().named("apiserver");
         let shutdown = tasks.shutdown().clone();
-        let has_metrics = config.metrics_api;
+        let metrics_versions =
+            if config.metrics_api { crate::metrics_api::versions(config.gates.release()) } else { &[] };
         let server = Arc::new(Self {
             conversions: crate::state::conversion_webhook::Conversions::default(),
             webhooks: crate::webhook::Client::new(storage.clone(), entropy.clone(), config.egress.clone()),
@@ -275,7 +276,7 @@ impl ApiServer {
             aggregator: crate::apiservices::Aggregator::new(
                 config.aggregator,
                 config.egress.cluster.clone(),
-                has_metrics,
+                metrics_versions,
             ),
             peers,
             stand_in,

@@ -339,8 +339,8 @@ impl ApiServer {
             self.prepare_for_api_server(request.headers_mut(), arrived);
             return Ok(boxed_future(|| aggregator::forward(self, &service, user, info, query, request)).await);
         }
-        if metrics_api::serves(self, &info.path) {
-            return boxed_future(|| metrics_api::handle(self, info, query, request)).await;
+        if let Some(version) = metrics_api::version_of(self, &info.path) {
+            return boxed_future(|| metrics_api::handle(self, version, info, query, request)).await;
         }
         if info.is_resource_request {
             let Some(resource) = handlers::find(self, info) else {
