@@ -45,6 +45,7 @@ mod revocation;
 mod services;
 mod shutdown;
 mod signer;
+mod static_manifests;
 mod streaming;
 mod table;
 mod tls;

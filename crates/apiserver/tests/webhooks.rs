@@ -1065,3 +1065,64 @@ async fn what_a_hook_has_turned_away_unread_is_sent_again() {
     }
     assert_eq!(hooks.requests().len(), 1);
 }
+
+/// A server with a gate on or off, and the namespace `default`.
+async fn with_gate(name: &str, is_on: bool) -> World {
+    let gates = api::feature_gates::Gates::parse(&format!("{name}={is_on}")).unwrap();
+    let w = World::with(Config { gates, ..Config::new(authentication::Config::default()) });
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    w
+}
+
+#[tokio::test]
+async fn reviews_are_not_sent_to_webhooks() {
+    let hooks = Hooks::new(|_, _| allow()).await;
+    let rule = |group: &str| json!({"operations": ["*"], "apiGroups": [group], "apiVersions": ["*"], "resources": ["selfsubjectreviews"]});
+    let warning = "299 - \"webhooks[0].rules[1]: selfsubjectreviews.authentication.k8s.io is excluded from admission \
+                   webhooks; this rule will have no effect\"";
+    for (is_on, warnings, calls) in [(true, &[warning][..], 0), (false, &[], 2)] {
+        let w = with_gate("ExcludeAdmissionWebhookVirtualResources", is_on).await;
+        for kind in ["mutating", "validating"] {
+            let hook = hook(
+                hooks.url("h"),
+                json!({"rules": [rule("*"), rule("authentication.k8s.io")], "timeoutSeconds": 30}),
+            );
+            let path = format!("{GROUP}/{kind}webhookconfigurations");
+            let created = w.post(&path, json!({"metadata": {"name": "h"}, "webhooks": [hook]})).await;
+            assert_eq!(Vec::from_iter(created.headers.get_all("warning")), warnings, "{}", created.text);
+        }
+        w.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await.ok();
+        assert_eq!(hooks.requests().len(), calls);
+    }
+}
+
+#[tokio::test]
+async fn consecutive_calls_are_spread_over_a_services_endpoints() {
+    use base64::{Engine as _, engine::general_purpose::STANDARD};
+    for (is_on, used_endpoints) in [(true, 2), (false, 1)] {
+        let w = with_gate("WebhookRoundTripLoadBalancing", is_on).await;
+        let service = json!({"metadata": {"name": "hooks"}, "spec": {"ports": [{"port": 443}]}});
+        w.post("/api/v1/namespaces/default/services", service).await.ok();
+        let endpoints = [Hooks::new(|_, _| allow()).await, Hooks::self_signed(&["hooks.default.svc"]).await];
+        for (name, endpoint) in ["a", "b"].into_iter().zip(&endpoints) {
+            // The API rejects loopback addresses.
+            let mut slice = json!({"metadata": {"name": name, "labels": {"kubernetes.io/service-name": "hooks"}},
+                "addressType": "IPv4", "endpoints": [{"addresses": ["127.0.0.1"]}], "ports": [{"port": endpoint.port}]});
+            let slices = api::resource("discovery.k8s.io", "v1", "endpointslices").unwrap();
+            let key = apiserver::storage::key(slices, "default", name).unwrap();
+            w.store
+                .put(etcd::Put::new(key, apiserver::storage::encode(slices, &mut slice).unwrap()))
+                .await
+                .unwrap();
+        }
+        let bundle =
+            STANDARD.encode(endpoints.each_ref().map(|it| STANDARD.decode(&it.bundle).unwrap()).concat());
+        let client = json!({"service": {"name": "hooks", "namespace": "default"}, "caBundle": bundle});
+        configure(&w, "validating", "v", vec![hook(client, json!({"timeoutSeconds": 30}))].into()).await;
+        for _ in 0..32 {
+            w.post(&format!("{MAPS}?dryRun=All"), config_map("a", &[])).await.ok();
+        }
+        assert_eq!(endpoints.iter().filter(|it| !it.requests().is_empty()).count(), used_endpoints);
+        assert_eq!(endpoints.iter().map(Hooks::connections).sum::<usize>(), used_endpoints);
+    }
+}

@@ -2,7 +2,11 @@
 //! `AdmissionConfiguration` with one configuration per plugin, inline or in another file (upstream
 //! `apiserver/pkg/admission/config.go`).
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use kinds::quota::LimitedResource;
 use serde::Deserialize;
@@ -10,9 +14,9 @@ use tree::Value;
 
 use super::{
     event_rate_limit, image_policy_webhook, names, pod_node_selector, pod_security,
-    pod_toleration_restriction, resource_quota, webhook,
+    pod_toleration_restriction, policy, resource_quota, webhook,
 };
-use crate::config_file::parse;
+use crate::config_file::{GROUP, parse};
 use crate::webhook::credentials::Credentials;
 
 /// The settings of the plugins.
@@ -28,6 +32,8 @@ pub struct Configuration {
     /// This server's client credentials for mutating and for validating webhooks.
     pub mutating_credentials: Credentials,
     pub validating_credentials: Credentials,
+    /// By plugin. [`super::Chain::with_static_manifests`] loads them.
+    pub static_manifests_dirs: BTreeMap<&'static str, PathBuf>,
     /// `--default-not-ready-toleration-seconds`.
     pub not_ready_seconds: i64,
     /// `--default-unreachable-toleration-seconds`.
@@ -45,6 +51,7 @@ impl Default for Configuration {
             image_policy: None,
             mutating_credentials: Credentials::default(),
             validating_credentials: Credentials::default(),
+            static_manifests_dirs: BTreeMap::new(),
             not_ready_seconds: 300,
             unreachable_seconds: 300,
         }
@@ -134,9 +141,9 @@ impl Configuration {
         }
         let mut seen = BTreeSet::new();
         for entry in document.plugins {
-            if !names().any(|name| name == entry.name) {
+            let Some(plugin) = names().find(|name| *name == entry.name) else {
                 return Err(Error::Plugin(entry.name));
-            }
+            };
             if !is_on(&entry.name) {
                 tracing::warn!(plugin = %entry.name, "an admission plugin is off; its configuration has no effect");
                 continue;
@@ -151,24 +158,18 @@ impl Configuration {
                 None if entry.path.is_empty() => continue,
                 None => parse(&open(&entry.path).map_err(broken)?).map_err(broken)?,
             };
-            self.of_plugin(&entry.name, &given, &open)?;
+            self.of_plugin(plugin, &given, &open)?;
         }
         Ok(())
     }
 
     fn of_plugin(
         &mut self,
-        plugin: &str,
+        plugin: &'static str,
         given: &Value,
         open: &dyn Fn(&str) -> Result<String, String>,
     ) -> Result<(), Error> {
         let broken = |why: String| Error::OfPlugin { plugin: plugin.to_owned(), why };
-        // Ignoring static webhooks or policies would admit requests that they reject.
-        if given["staticManifestsDir"].as_str().is_some_and(|path| !path.is_empty()) {
-            let why = "staticManifestsDir needs the feature gate ManifestBasedAdmissionControlConfig, which is \
-             not supported";
-            return Err(broken(why.to_owned()));
-        }
         match plugin {
             "PodSecurity" => {
                 let versions = ["v1", "v1beta1", "v1alpha1"];
@@ -208,19 +209,52 @@ impl Configuration {
             image_policy_webhook::NAME => {
                 self.image_policy = Some(image_policy_webhook::Backend::read(given).map_err(broken)?.into());
             }
-            webhook::MUTATING => self.mutating_credentials = credentials(given, open).map_err(broken)?,
-            webhook::VALIDATING => self.validating_credentials = credentials(given, open).map_err(broken)?,
+            webhook::MUTATING | webhook::VALIDATING => {
+                check(given, GROUP, &["v1"], "WebhookAdmissionConfiguration").map_err(broken)?;
+                self.read_static_manifests_dir(plugin, given, &["kubeConfigFile"]).map_err(broken)?;
+                let credentials = credentials(given, open).map_err(broken)?;
+                match plugin {
+                    webhook::MUTATING => self.mutating_credentials = credentials,
+                    _ => self.validating_credentials = credentials,
+                }
+            }
+            policy::mutating::NAME | policy::validating::NAME => {
+                check(given, GROUP, &["v1"], &format!("{plugin}Configuration")).map_err(broken)?;
+                self.read_static_manifests_dir(plugin, given, &[]).map_err(broken)?;
+            }
             _ => {
                 tracing::warn!(plugin, "an admission plugin takes no configuration; its entry has no effect")
             }
         }
         Ok(())
     }
+
+    /// Rejects unknown fields, as upstream does: a misspelled one would leave the manifests unenforced.
+    fn read_static_manifests_dir(
+        &mut self,
+        plugin: &'static str,
+        given: &Value,
+        other_fields: &[&str],
+    ) -> Result<(), String> {
+        const FIELD: &str = "staticManifestsDir";
+        let is_known =
+            |field: &str| ["apiVersion", "kind", FIELD].contains(&field) || other_fields.contains(&field);
+        if let Some((unknown, _)) =
+            given.as_object().into_iter().flatten().find(|(field, _)| !is_known(field))
+        {
+            return Err(format!("strict decoding error: unknown field {:?}", unknown.as_str()));
+        }
+        let Some(value) = given.get(FIELD).filter(|value| **value != "") else { return Ok(()) };
+        let path = value.as_str().map(Path::new).filter(|path| path.is_absolute());
+        let path =
+            path.ok_or_else(|| format!("{FIELD}: Invalid value: {value}: must be an absolute file path"))?;
+        self.static_manifests_dirs.insert(plugin, path.to_owned());
+        Ok(())
+    }
 }
 
 /// Reads the credentials of a `WebhookAdmissionConfiguration`.
 fn credentials(given: &Value, open: &dyn Fn(&str) -> Result<String, String>) -> Result<Credentials, String> {
-    check(given, "apiserver.config.k8s.io", &["v1"], "WebhookAdmissionConfiguration")?;
     let path = given["kubeConfigFile"].as_str().unwrap_or_default();
     if path.is_empty() {
         return Ok(Credentials::default());

@@ -18,7 +18,7 @@ use tree::Value;
 use crate::admission_attributes::{AdmissionAttributes, Operation};
 
 const GROUP: &str = "admissionregistration.k8s.io";
-/// Admission configuration is exempt from admission hooks, so that a broken configuration can always be
+/// Admission configuration is exempt from stored admission hooks, so that a broken configuration can always be
 /// fixed.
 const EXEMPT: [&str; 6] = [
     "MutatingAdmissionPolicy",
@@ -29,12 +29,20 @@ const EXEMPT: [&str; 6] = [
     "ValidatingWebhookConfiguration",
 ];
 
-/// Whether objects of this kind are exempt from webhooks.
+/// Whether a resource is a review of authentication or authorization. Blocking those would break the cluster.
+pub fn is_review(group: &str, resource: &str) -> bool {
+    match group {
+        "authentication.k8s.io" | "authorization.k8s.io" => resource.ends_with("reviews"),
+        _ => false,
+    }
+}
+
+/// Whether objects of this kind are exempt from stored webhooks.
 pub fn is_exempt(group: &str, kind: &str) -> bool {
     group == GROUP && EXEMPT.contains(&kind)
 }
 
-/// Whether objects of this kind are exempt from policies: policies and bindings are. Unlike webhooks,
+/// Whether objects of this kind are exempt from stored policies: policies and bindings are. Unlike webhooks,
 /// policies may guard webhook configurations.
 pub fn is_exempt_from_policies(group: &str, kind: &str) -> bool {
     is_exempt(group, kind) && !kind.ends_with("WebhookConfiguration")

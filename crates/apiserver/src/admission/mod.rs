@@ -4,7 +4,8 @@
 //! (`pkg/kubeapiserver/options/plugins.go`). All mutating plugins run first, then all validating ones. Each
 //! plugin has one file, under upstream's name. [`configuration`] has their settings.
 //!
-//! [`policy`] implements CEL admission policies, and [`webhook`] calls admission webhooks.
+//! [`policy`] implements CEL admission policies, and [`webhook`] calls admission webhooks. Both also come
+//! from files ([`static_manifests`]).
 
 mod always_deny;
 pub mod always_pull_images;
@@ -41,13 +42,18 @@ pub mod reinvocation;
 pub mod resource_quota;
 pub mod runtime_class;
 pub mod service_account;
+pub mod static_manifests;
 pub mod storage_object_in_use_protection;
 pub mod taint_nodes_by_condition;
 mod tolerations;
 pub mod version;
 pub mod webhook;
 
-use std::{collections::BTreeMap, ops::RangeBounds, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    ops::RangeBounds,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use apimachinery::{clock::Entropy, status::Status};
 use tree::{Map, Value};
@@ -194,6 +200,8 @@ pub struct Chain {
     ledger: Option<resource_quota::Ledger>,
     pub policies: policy::Policies,
     webhooks: webhook::Webhooks,
+    manifest_directories: Vec<static_manifests::ManifestDirectory>,
+    static_generation: AtomicU64,
     times: latency::Times,
 }
 
@@ -206,7 +214,16 @@ impl Chain {
         let ledger = has(resource_quota::NAME).then(resource_quota::Ledger::default);
         let webhooks = webhook::Webhooks::new(has(webhook::MUTATING), has(webhook::VALIDATING));
         let policies = policy::Policies::default();
-        Self { plugins, configuration, ledger, policies, webhooks, times: latency::Times::default() }
+        Self {
+            plugins,
+            configuration,
+            ledger,
+            policies,
+            webhooks,
+            manifest_directories: Vec::new(),
+            static_generation: AtomicU64::new(0),
+            times: latency::Times::default(),
+        }
     }
 
     /// Adds HelmChartRestriction, for a cluster whose Helm controller is Corten's. No flag names it.

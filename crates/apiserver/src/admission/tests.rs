@@ -1019,6 +1019,11 @@ fn configured() {
         "limitedResources": [{"resource": "pods", "matchContains": ["cpu"]}]});
     assert_eq!(read("ResourceQuota", limited).unwrap().limited_resources[0].match_contains, ["cpu"]);
     assert!(read("Priority", json!({})).is_ok());
+    let policies = |field: &str| {
+        let mut given = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "ValidatingAdmissionPolicyConfiguration"});
+        given[field] = "policies".into();
+        read("ValidatingAdmissionPolicy", given)
+    };
     let faults = [
         (
             security(json!({"enforce": "none"}), json!({"usernames": [""], "namespaces": ["a", "a"]})),
@@ -1032,9 +1037,14 @@ fn configured() {
              PodSecurityConfiguration in pod-security.admission.config.k8s.io",
         ),
         (
-            read("ValidatingAdmissionPolicy", json!({"staticManifestsDir": "/policies"})),
-            "reading the configuration of the admission plugin ValidatingAdmissionPolicy: staticManifestsDir needs the \
-             feature gate ManifestBasedAdmissionControlConfig, which is not supported",
+            policies("staticManifestsDir"),
+            "reading the configuration of the admission plugin ValidatingAdmissionPolicy: staticManifestsDir: Invalid \
+             value: \"policies\": must be an absolute file path",
+        ),
+        (
+            policies("staticManifestDir"),
+            "reading the configuration of the admission plugin ValidatingAdmissionPolicy: strict decoding error: \
+             unknown field \"staticManifestDir\"",
         ),
         (read("None", json!({})), "the admission configuration names the plugin \"None\", which is unknown"),
     ];

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 #[derive(Default)]
 pub struct Reloads(Mutex<State>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
     /// `None` if there is no such file.
     hash: Option<String>,
@@ -28,41 +28,64 @@ impl Reloads {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the configuration that the server starts with.
-    pub fn begin(&self, text: &str) {
-        self.state().hash = Some(hash(text));
+    /// Records the configuration that is in use from now on.
+    pub fn begin(&self, content: impl AsRef<[u8]>) {
+        self.state().hash = Some(hash(content));
     }
 
-    pub fn is_in_use(&self, text: &str) -> bool {
-        self.state().hash == Some(hash(text))
+    pub fn is_in_use(&self, content: impl AsRef<[u8]>) -> bool {
+        self.state().hash == Some(hash(content))
     }
 
     /// Records a reload. `taken` is the new text, or `None` if it was rejected.
     pub fn tried(&self, taken: Option<&str>, now: Timestamp) {
-        let mut state = self.state();
-        let (count, last) = &mut state.tries[usize::from(taken.is_none())];
+        taken.inspect(|text| self.begin(text));
+        self.count(taken.is_some(), now);
+    }
+
+    pub(crate) fn count(&self, has_succeeded: bool, now: Timestamp) {
+        let (count, last) = &mut self.state().tries[usize::from(!has_succeeded)];
         (*count, *last) = (*count + 1, now.as_second());
-        state.hash = taken.map(hash).or(state.hash.take());
     }
 
     /// `of` is `authentication`, `authorization` or `encryption`. `server` is the name of this server's
     /// Lease.
     pub(crate) fn write(&self, of: &str, server: &str, out: &mut String) {
-        let state = self.state();
-        let Some(in_use) = &state.hash else { return };
+        Self::write_all([(None, self)].into_iter(), of, server, out);
+    }
+
+    /// Like [`Reloads::write`], for several configurations, each with the label that tells it from the others.
+    pub(crate) fn write_all<'a>(
+        all: impl Iterator<Item = (Option<(&'a str, &'a str)>, &'a Self)>,
+        of: &str,
+        server: &str,
+        out: &mut String,
+    ) {
         let (name, server) = (|end| format!("apiserver_{of}_config_controller_{end}"), hash(server));
-        let server = ("apiserver_id_hash", &*server);
-        Samples::gauge(out, &name("last_config_info"), "Hash of the configuration in use.")
-            .sample(&[server, ("hash", in_use)], 1);
-        let tries =
-            || ["success", "failure"].into_iter().zip(state.tries).filter(|(_, (count, _))| *count > 0);
-        let (total, last) =
-            (name("automatic_reloads_total"), name("automatic_reload_last_timestamp_seconds"));
+        let (mut hashes, mut tries) = (Vec::new(), Vec::new());
+        for (label, reloads) in all {
+            let State { hash: Some(in_use), tries: results } = reloads.state().clone() else { continue };
+            let labels = |last: (&str, &str)| {
+                exposition::labels(&[&[("apiserver_id_hash", &*server), last], label.as_slice()].concat())
+            };
+            hashes.push(labels(("hash", &in_use)));
+            let results =
+                ["success", "failure"].into_iter().zip(results).filter(|(_, (count, _))| *count > 0);
+            tries.extend(results.map(|(status, result)| (labels(("status", status)), result)));
+        }
+        if hashes.is_empty() {
+            return;
+        }
+        let [info, total, last] =
+            ["last_config_info", "automatic_reloads_total", "automatic_reload_last_timestamp_seconds"]
+                .map(name);
+        let mut family = Samples::gauge(out, &info, "Hash of the configuration in use.");
+        hashes.iter().for_each(|labels| family.series(labels, 1));
         let mut family =
             Samples::counter(out, &total, "Number of automatic configuration reloads, by status.");
-        tries().for_each(|(status, (count, _))| family.sample(&[server, ("status", status)], count));
+        tries.iter().for_each(|(labels, (count, _))| family.series(labels, count));
         let mut family =
             Samples::gauge(out, &last, "Unix time of the last automatic configuration reload, by status.");
-        tries().for_each(|(status, (_, at))| family.sample(&[server, ("status", status)], at));
+        tries.iter().for_each(|(labels, (_, at))| family.series(labels, at));
     }
 }

@@ -40,6 +40,8 @@ pub fn locate(
     let mut slices: Vec<&Value> = slices.iter().collect();
     let turn = random.checked_rem(slices.len()).unwrap_or(0);
     slices.rotate_left(turn);
+    // With the same number, two slices of two endpoints each would use only one of their endpoints.
+    let random = random / slices.len().max(1);
     slices.sort_by_key(|slice| slice["addressType"] != family.as_str());
     let found = slices.into_iter().find_map(|slice| {
         let at = list(&slice["ports"]).into_iter().find_map(|p| {
@@ -82,6 +84,7 @@ mod tests {
         let table = [
             (Some(&service), vec![&v4], 443, 0, at("10.0.0.1", 8443)),
             (Some(&service), vec![&v4], 443, 1, at("10.0.0.2", 8443)),
+            (Some(&service), vec![&v4, &unknown], 443, 2, at("10.0.0.2", 8443)),
             (Some(&service), vec![&v6, &v4], 443, 0, at("10.0.0.1", 8443)),
             (Some(&service), vec![&v6, &unready], 443, 0, at("fd::1", 8443)),
             (Some(&service), vec![&unknown], 443, 7, at("10.0.0.4", 8443)),

@@ -34,6 +34,8 @@ pub struct ApplyAttempt<'a> {
     /// The newest revision that admission could have seen when the apply arrived. Its configuration comes by
     /// watch, slightly after the store has it.
     came: i64,
+    /// That of the static webhooks and policies when the apply arrived.
+    static_generation: u64,
     object: &'a Arc<KeyValue>,
 }
 
@@ -49,7 +51,13 @@ impl Scope<'_> {
         let anew = hooks(self.resource).has_external_inputs
             || crd::needs_webhook(self.resource)
             || storage.is_stale(object);
-        (!anew).then(|| ApplyAttempt { options, config, came: storage.store().published(), object })
+        (!anew).then(|| ApplyAttempt {
+            options,
+            config,
+            came: storage.store().published(),
+            static_generation: self.server.admission.static_generation(),
+            object,
+        })
     }
 
     /// The revisions of the other objects that an apply may depend on.
@@ -75,11 +83,17 @@ impl Scope<'_> {
     /// The hash that identifies an apply. Applies that change something rarely need it. `None` if a
     /// dependency was written after the apply arrived, and so may have been missed. A dependency deleted
     /// since then matters only if it was read.
-    fn hash(&self, ApplyAttempt { options, config, came, .. }: &ApplyAttempt<'_>) -> Option<[u8; 32]> {
+    fn hash(
+        &self,
+        ApplyAttempt { options, config, came, static_generation, .. }: &ApplyAttempt<'_>,
+    ) -> Option<[u8; 32]> {
         let around = self.around().filter(|around| around.iter().all(|revision| revision <= came))?;
         let version = (self.resource.api_version(), crd::of(self.resource).map(|custom| custom.tag));
         // Debug output quotes strings, so different inputs cannot collide.
-        let about = format!("{:?}", (self.user, self.kind, self.subresource, version, around, options));
+        let about = format!(
+            "{:?}",
+            (self.user, self.kind, self.subresource, version, around, static_generation, options)
+        );
         // ring's SHA-256 is much faster than `sha2`'s on CPUs without SHA extensions.
         let mut hash = Context::new(&SHA256);
         hash.update(about.as_bytes());

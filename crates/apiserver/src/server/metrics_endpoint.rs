@@ -49,6 +49,7 @@ pub fn handle(
     server.authorizer.counts.write(&mut out);
     server.metrics.authentication_config.write("authentication", &identity, &mut out);
     server.metrics.authorization_config.write("authorization", &identity, &mut out);
+    server.admission.write_reload_metrics(&identity, &mut out);
     if let Some(encryption) = &server.storage.encryption {
         encryption.write_metrics(&identity, &mut out);
     }

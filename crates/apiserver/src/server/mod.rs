@@ -233,7 +233,12 @@ impl ApiServer {
             if config.metrics_api { crate::metrics_api::versions(config.gates.release()) } else { &[] };
         let server = Arc::new(Self {
             conversions: crate::state::conversion_webhook::Conversions::default(),
-            webhooks: crate::webhook::Client::new(storage.clone(), entropy.clone(), config.egress.clone()),
+            webhooks: crate::webhook::Client::new(
+                storage.clone(),
+                entropy.clone(),
+                config.egress.clone(),
+                &config.gates,
+            ),
             catalog: crate::crd::Catalog::new(storage.store(), shutdown.clone()),
             history: config.history.map(|config| History::new(config, storage.clone(), clock.clone())),
             revocations: config.authentication.has_records.then(|| Revocations::new(storage.clone())),
@@ -315,6 +320,7 @@ impl ApiServer {
         let own = Arc::downgrade(&server);
         let _ = server.webhooks.here.set(Box::new(move |request| Self::ask(own.clone(), request)));
         server.authorizer.follow(server.storage.store());
+        server.admission.count_initial_loads(server.started);
         crate::registry::restore(&server);
         server
     }

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tasks::Finished;
 
+use crate::admission::static_manifests;
 use crate::state::ApiServer;
 
 /// How often stale metrics and encodings are removed. The delay lets a scraper collect the last values.
@@ -14,6 +15,9 @@ pub(super) fn start(server: &Arc<ApiServer>) {
         server.start_task("compaction", |server, _| compact(server));
     }
     server.start_task("sweep", |server, _| sweep(server));
+    if server.admission.has_static_manifests() {
+        server.start_task("admission-manifests", |server, _| static_manifests::follow(server));
+    }
     if server.revocations.is_some() {
         server.start_task("revocations", |server, _| async move {
             let Some(revocations) = &server.revocations else { return Finished };

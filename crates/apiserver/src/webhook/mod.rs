@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use api::feature_gates::Gates;
 use apimachinery::{clock::Entropy, field::quote, status::Status};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -127,6 +128,8 @@ pub struct Client {
     storage: Storage,
     entropy: Arc<dyn Entropy>,
     egress: Egress,
+    /// Whether each call chooses an endpoint. Otherwise only a new connection does.
+    balances_calls: bool,
     pub(crate) here: OnceLock<LoopbackHandler>,
     /// Equal targets share their connections. Each entry has its time of last use.
     peers: Mutex<BTreeMap<Key, (Arc<Peer>, Instant)>>,
@@ -149,8 +152,9 @@ enum CallError {
 }
 
 impl Client {
-    pub fn new(storage: Storage, entropy: Arc<dyn Entropy>, egress: Egress) -> Self {
-        Self { storage, entropy, egress, here: OnceLock::new(), peers: Mutex::default() }
+    pub fn new(storage: Storage, entropy: Arc<dyn Entropy>, egress: Egress, gates: &Gates) -> Self {
+        let balances_calls = gates.enabled("WebhookRoundTripLoadBalancing");
+        Self { storage, entropy, egress, balances_calls, here: OnceLock::new(), peers: Mutex::default() }
     }
 
     /// Resolves a `clientConfig`: `url` or `service`, and `caBundle`. `credentials` are those that may be
@@ -336,6 +340,10 @@ impl Client {
         }
         let response = match (&peer.at, self.here.get()) {
             (Location::Here, Some(here)) => here(request).await,
+            (Location::Service { .. }, _) if self.balances_calls => {
+                let to = self.locate(&peer.at).map_err(CallError::Before)?;
+                peer.server.send(&to, &|| Ok(to.clone()), request).await.map_err(CallError::Before)?
+            }
             _ => {
                 let locate = || self.locate(&peer.at);
                 let to = Address { host: peer.authority.clone(), port: 0 };
@@ -359,17 +367,17 @@ impl Client {
             found.ok_or_else(|| Status::internal(format_args!("{plural} are not served")))
         };
         let find = || {
-            let service = self.storage.read(served("", "services")?, namespace, name)?;
+            let service = self.storage.kept(served("", "services")?, namespace, name);
             let slices = served("discovery.k8s.io", "endpointslices")?;
             let mut of_service = Vec::new();
             for kv in self.storage.all(slices, namespace) {
                 if crate::store_format::scan::label(&kv.value, api::labels::SERVICE_NAME) == Some(name) {
-                    of_service.push(self.storage.decode(slices, &kv)?);
+                    of_service.extend(self.storage.keep(slices, &kv).map(Arc::unwrap_or_clone));
                 }
             }
             let mut random = [0; 8];
             self.entropy.fill(&mut random);
-            service::locate(name, port, service.as_ref(), &of_service, usize::from_le_bytes(random))
+            service::locate(name, port, service.as_deref(), &of_service, usize::from_le_bytes(random))
         };
         let found: Result<_, Status> = find();
         found.map(|(host, port)| Address { host, port }).map_err(|status| status.message)

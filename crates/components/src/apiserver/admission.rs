@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
+use api::feature_gates::Gates;
 use apiserver::admission::configuration::Configuration;
 use apiserver::admission::{Chain, is_on, names};
 use clap::Args;
@@ -31,8 +32,8 @@ pub struct AdmissionFlags {
 
 impl AdmissionFlags {
     /// # Errors
-    /// If a plugin is both enabled and disabled, or the configuration cannot be read.
-    pub fn chain(&self) -> Result<Chain> {
+    /// If a plugin is both enabled and disabled, or the configuration or its static manifests are invalid.
+    pub fn chain(&self, gates: &Gates) -> Result<Chain> {
         let enabled: Vec<&str> = self.enable_admission_plugins.iter().map(String::as_str).collect();
         let disabled: Vec<&str> = self.disable_admission_plugins.iter().map(String::as_str).collect();
         if let Some(both) = enabled.iter().find(|name| disabled.contains(name)) {
@@ -53,7 +54,9 @@ impl AdmissionFlags {
         if let Some(plugin) = enabled.iter().find(|name| configuration.lacks(name)) {
             bail!("the admission plugin {plugin} must be configured in --admission-control-config-file");
         }
-        Ok(Chain::new(&enabled, &disabled, configuration))
+        Chain::new(&enabled, &disabled, configuration)
+            .with_static_manifests(gates)
+            .map_err(anyhow::Error::msg)
     }
 }
 
@@ -72,7 +75,7 @@ mod tests {
     fn chain(line: &str) -> Result<Chain, String> {
         let words = std::iter::once("kube-apiserver").chain(line.split_whitespace());
         let line = Line::try_parse_from(words).map_err(|e| e.to_string())?;
-        line.flags.chain().map_err(|error| format!("{error:#}"))
+        line.flags.chain(&Gates::default()).map_err(|error| format!("{error:#}"))
     }
 
     #[test]

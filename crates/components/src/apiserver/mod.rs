@@ -514,7 +514,7 @@ fn tune(flags: &Flags, config: &mut Config) -> Result<()> {
     if let Some(fault) = config.coordinator.validation_error() {
         bail!("--coordinated-leadership-*: {fault}");
     }
-    config.admission = flags.admission.chain()?;
+    config.admission = flags.admission.chain(&config.gates)?;
     config.aggregator.to_endpoints = flags.enable_aggregator_routing;
     config.aggregator.forwards_redirects = !flags.aggregator_reject_forwarding_redirect;
     config.authorization = flags.authentication.access.authorizers(&config.egress.control_plane)?;

@@ -47,15 +47,6 @@ const PLURALS: [&str; 4] = [
     "mutatingadmissionpolicies",
     "mutatingadmissionpolicybindings",
 ];
-/// Review resources, which are not stored. Blocking them would break the cluster.
-const EXCLUDED: [(&str, &str); 6] = [
-    ("authentication.k8s.io", "selfsubjectreviews"),
-    ("authentication.k8s.io", "tokenreviews"),
-    ("authorization.k8s.io", "localsubjectaccessreviews"),
-    ("authorization.k8s.io", "selfsubjectaccessreviews"),
-    ("authorization.k8s.io", "selfsubjectrulesreviews"),
-    ("authorization.k8s.io", "subjectaccessreviews"),
-];
 
 /// The inputs of policies beyond those of every plugin.
 #[derive(Clone, Copy)]
@@ -79,7 +70,7 @@ pub struct PolicyContext<'a> {
     pub annotate: &'a (dyn Fn(&str, &str) + Send + Sync),
 }
 
-/// The cache of stored policies.
+/// The cache of stored and static policies.
 #[derive(Default)]
 pub struct Policies {
     followed: OnceLock<SyncedResources>,
@@ -95,9 +86,11 @@ struct PolicyCache {
     objects: BTreeMap<(String, String), Arc<Value>>,
     validating: BTreeMap<String, Arc<Policy<validating::Rules>>>,
     mutating: BTreeMap<String, Arc<Policy<mutating::Rules>>>,
+    static_hooks: Hooks,
 }
 
-/// The policies with their bindings, in name order, as evaluated for every request.
+/// The policies with their bindings, as evaluated for every request: the static ones first, each part in name
+/// order.
 #[derive(Default)]
 pub struct Hooks {
     validating: Vec<Hook<validating::Rules>>,
@@ -107,6 +100,13 @@ pub struct Hooks {
 struct Hook<T> {
     policy: Arc<Policy<T>>,
     bindings: Vec<Arc<Binding>>,
+    is_static: bool,
+}
+
+impl<T> Hook<T> {
+    fn to_static(&self) -> Self {
+        Self { policy: self.policy.clone(), bindings: self.bindings.clone(), is_static: true }
+    }
 }
 
 /// A policy, compiled.
@@ -212,7 +212,7 @@ impl PolicyCache {
     /// Compiles new and changed policies.
     fn hooks(&mut self) -> Hooks {
         let [policies, bindings, mutating, mutating_bindings] = PLURALS;
-        Hooks {
+        let mut hooks = Hooks {
             validating: bind(
                 self.bound(bindings),
                 &self.objects,
@@ -227,7 +227,10 @@ impl PolicyCache {
                 &mut self.mutating,
                 mutating::Rules::compile,
             ),
-        }
+        };
+        hooks.validating.splice(..0, self.static_hooks.validating.iter().map(Hook::to_static));
+        hooks.mutating.splice(..0, self.static_hooks.mutating.iter().map(Hook::to_static));
+        hooks
     }
 }
 
@@ -243,7 +246,7 @@ fn bind<T>(
         let object = objects.get(&(plural.to_owned(), name.clone()))?;
         let policy =
             compiled.entry(name.clone()).or_insert_with(|| Arc::new(Policy::compile(&name, object, &rules)));
-        Some(Hook { policy: policy.clone(), bindings })
+        Some(Hook { policy: policy.clone(), bindings, is_static: false })
     });
     hooks.collect()
 }
@@ -251,6 +254,23 @@ fn bind<T>(
 impl Policies {
     fn known(&self) -> MutexGuard<'_, PolicyCache> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces the mutating or the validating policies and bindings from static manifests.
+    pub(super) fn set_static(&self, are_mutating: bool, objects: &[Value]) {
+        let mut cache = PolicyCache::default();
+        for object in objects {
+            if let Some(resource) = api::resources().by_kind(GROUP, "v1", text(object, "kind")) {
+                cache.observe(&resource.plural, text(&object["metadata"], "name"), Some(object));
+            }
+        }
+        let compiled = cache.hooks();
+        let mut known = self.known();
+        match are_mutating {
+            true => known.static_hooks.mutating = compiled.mutating,
+            false => known.static_hooks.validating = compiled.validating,
+        }
+        self.changed.store(true, Ordering::Release);
     }
 
     /// The current hooks, after catching up with the store.
@@ -299,19 +319,20 @@ struct Request<'a> {
     a: &'a AdmissionAttributes<'a>,
     /// The kind in the request.
     kind: GroupVersionKind,
+    is_exempt_from_stored: bool,
 }
 
 impl<'a> Request<'a> {
-    /// `None` if the request is exempt from policies.
+    /// `None` if the request is exempt from all policies.
     fn new(view: &'a View<'a>, a: &'a AdmissionAttributes<'a>) -> Option<Self> {
         let around = view.policies;
         let resource = around.resource?;
-        let exempt = matching::is_exempt_from_policies(a.group, &resource.kind);
-        if exempt || EXCLUDED.contains(&(a.group, a.resource)) {
+        let is_exempt_from_stored = matching::is_exempt_from_policies(a.group, &resource.kind);
+        if matching::is_review(a.group, a.resource) {
             return None;
         }
         let kind = matching::kind_of(resource, a.subresource).unwrap_or_else(|| resource.gvk());
-        Some(Self { view, around, a, kind })
+        Some(Self { view, around, a, kind, is_exempt_from_stored })
     }
 
     /// Whether the criteria match, and in which version.
@@ -346,6 +367,9 @@ impl<'a> Request<'a> {
         object: &Value,
         fault: &mut impl FnMut(PolicyFailure),
     ) -> Option<MatchedPolicy> {
+        if self.is_exempt_from_stored && !hook.is_static {
+            return None;
+        }
         let policy = &hook.policy;
         let of_policy = |why: String| PolicyFailure {
             binding: None,

@@ -19,6 +19,8 @@ pub const NAME: &str = "ValidatingAdmissionPolicy";
 const MAX_MESSAGE_BYTES: usize = 5 * 1024;
 /// Maximum size in bytes of an audit annotation. A longer one is truncated.
 const MAX_ANNOTATION_BYTES: usize = 10 * 1024;
+/// Further failures are left out of the [`FAILURE`] annotation.
+const MAX_AUDITED_FAILURES: usize = 50;
 const FAILURE: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// An item of [`FAILURE`], in upstream's order.
@@ -180,6 +182,7 @@ pub fn validate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Value) ->
         }
     }
     if !noted.is_empty() {
+        noted.truncate(MAX_AUDITED_FAILURES);
         (view.policies.annotate)(FAILURE, &serde_json::to_string(&noted).unwrap_or_default());
     }
     match denied.into_iter().next() {

@@ -53,7 +53,7 @@ pub enum SideEffects {
 
 impl Hook {
     /// `index` counts the hooks of this name within the configuration.
-    fn read(configuration: &str, hook: &Value, index: usize) -> Self {
+    fn read(configuration: &str, hook: &Value, uid_prefix: &str, index: usize) -> Self {
         let text = |field: &str| hook[field].as_str().unwrap_or_default();
         let conditions = hook["matchConditions"].as_array().map(tree::List::as_slice).unwrap_or_default();
         let versions = hook["admissionReviewVersions"].as_array().into_iter().flatten();
@@ -61,7 +61,7 @@ impl Hook {
         Self {
             name: text("name").to_owned(),
             configuration: configuration.to_owned(),
-            uid: format!("{configuration}/{}/{index}", text("name")),
+            uid: format!("{uid_prefix}{configuration}/{}/{index}", text("name")),
             criteria: Criteria::of_webhook(hook).map_err(|e| e.to_string()),
             conditions: MatchConditions::of_webhook(conditions),
             ignores_failures: text("failurePolicy") == "Ignore",
@@ -94,10 +94,11 @@ impl Hook {
     }
 }
 
-/// The stored configurations of one kind, in name order.
+/// The configurations of one kind, stored and static, in name order.
 pub struct Configurations {
     plural: &'static str,
     known: ArcSwap<HookCache>,
+    pub(super) static_hooks: ArcSwap<Vec<Arc<Hook>>>,
 }
 
 #[derive(Default)]
@@ -115,7 +116,13 @@ struct ParsedConfiguration {
 
 impl Configurations {
     pub fn new(plural: &'static str) -> Self {
-        Self { plural, known: ArcSwap::default() }
+        Self { plural, known: ArcSwap::default(), static_hooks: ArcSwap::default() }
+    }
+
+    pub fn set_static(&self, configurations: &[Value]) {
+        // A stored configuration may have taken a static one's name before that was forbidden.
+        let hooks = configurations.iter().flat_map(|configuration| hooks_of(configuration, "manifest/"));
+        self.static_hooks.store(Arc::new(hooks.collect()));
     }
 
     /// All currently stored hooks. Cheap if nothing has changed, and cheaper if nothing is configured.
@@ -157,21 +164,24 @@ fn version(kv: &KeyValue) -> Option<i64> {
 }
 
 fn read(server: &ApiServer, resource: &Resource, kv: &KeyValue) -> Vec<Arc<Hook>> {
-    let configuration = match server.storage.decode(resource, kv) {
-        Ok(configuration) => configuration,
+    match server.storage.decode(resource, kv) {
+        Ok(configuration) => hooks_of(&configuration, ""),
         Err(error) => {
             let key = String::from_utf8_lossy(&kv.key);
             tracing::error!(%key, %error, "ignoring an unreadable webhook configuration");
-            return Vec::new();
+            Vec::new()
         }
-    };
+    }
+}
+
+fn hooks_of(configuration: &Value, uid_prefix: &str) -> Vec<Arc<Hook>> {
     let name = configuration["metadata"]["name"].as_str().unwrap_or_default();
     let mut count = BTreeMap::<&str, usize>::new();
     let hooks = configuration["webhooks"].as_array().into_iter().flatten();
     let read = hooks.map(|hook| {
         let index = count.entry(hook["name"].as_str().unwrap_or_default()).or_default();
         *index += 1;
-        Arc::new(Hook::read(name, hook, *index - 1))
+        Arc::new(Hook::read(name, hook, uid_prefix, *index - 1))
     });
     read.collect()
 }

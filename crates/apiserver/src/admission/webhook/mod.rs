@@ -48,6 +48,8 @@ use crate::{boxed_future, meta};
 
 pub const MUTATING: &str = "MutatingAdmissionWebhook";
 pub const VALIDATING: &str = "ValidatingAdmissionWebhook";
+/// With it, no webhook can block authentication or authorization.
+const EXCLUDE_REVIEWS_GATE: &str = "ExcludeAdmissionWebhookVirtualResources";
 
 /// Maximum size of a webhook response. Upstream has no limit. This one equals the request size limit, so a
 /// larger patch could not be stored.
@@ -67,12 +69,26 @@ impl Webhooks {
             validating: validating.then(|| Configurations::new("validatingwebhookconfigurations")),
         }
     }
+
+    /// Replaces a plugin's configurations from static manifests.
+    pub(super) fn set_static(&self, plugin: &str, configurations: &[Value]) {
+        let of_plugin = if plugin == MUTATING { &self.mutating } else { &self.validating };
+        of_plugin.iter().for_each(|all| all.set_static(configurations));
+    }
 }
 
+/// The hooks that may see a request: the static ones, then the stored ones.
 fn hooks(scope: &Scope<'_>, a: &AdmissionAttributes<'_>, of: Option<&Configurations>) -> Arc<[Arc<Hook>]> {
-    match of {
-        Some(configurations) if !matching::is_exempt(a.group, a.kind) => configurations.current(scope.server),
-        _ => Arc::default(),
+    let is_excluded =
+        matching::is_review(a.group, a.resource) && scope.server.gates.enabled(EXCLUDE_REVIEWS_GATE);
+    let Some(configurations) = of.filter(|_| !is_excluded) else { return Arc::default() };
+    let stored = match matching::is_exempt(a.group, a.kind) {
+        true => Arc::default(),
+        false => configurations.current(scope.server),
+    };
+    match &configurations.static_hooks.load()[..] {
+        [] => stored,
+        first => first.iter().chain(stored.iter()).cloned().collect(),
     }
 }
 
