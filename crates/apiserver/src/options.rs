@@ -104,6 +104,9 @@ fn dry_run(values: Vec<String>, errors: &mut ErrorList) -> bool {
     !values.is_empty()
 }
 
+/// The delete option that removes an object which cannot be read.
+pub const IGNORE_READ_ERRORS: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
+
 /// Options of a deletion.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
@@ -112,6 +115,8 @@ pub struct DeleteOptions {
     pub resource_version: Option<String>,
     pub orphan_dependents: Option<bool>,
     pub propagation_policy: Option<String>,
+    /// [`IGNORE_READ_ERRORS`].
+    pub ignores_read_errors: bool,
     pub dry_run: bool,
 }
 
@@ -125,6 +130,7 @@ impl DeleteOptions {
             resource_version: query.get("resourceVersion").map(str::to_owned),
             orphan_dependents: query.get("orphanDependents").map(|_| query.flag("orphanDependents")),
             propagation_policy: query.get("propagationPolicy").map(str::to_owned),
+            ignores_read_errors: query.flag(IGNORE_READ_ERRORS),
             dry_run: dry_run(query.all("dryRun").map(str::to_owned).collect(), &mut errors),
         };
         options.validate(errors)
@@ -141,6 +147,7 @@ impl DeleteOptions {
             resource_version: text(&body["preconditions"]["resourceVersion"]),
             orphan_dependents: body["orphanDependents"].as_bool(),
             propagation_policy: text(&body["propagationPolicy"]),
+            ignores_read_errors: body[IGNORE_READ_ERRORS] == true,
             dry_run: dry_run(dry_runs, &mut errors),
         };
         options.validate(errors)
@@ -164,6 +171,30 @@ impl DeleteOptions {
             options["propagationPolicy"] = policy.as_str().into();
         }
         options
+    }
+
+    /// Rejects what cannot be combined with [`IGNORE_READ_ERRORS`].
+    pub fn validate_unsafe(&self, is_collection: bool) -> Result<(), Status> {
+        let (path, mut errors) = (Path::new(IGNORE_READ_ERRORS), ErrorList::new());
+        for (other, is_set) in [
+            ("propagationPolicy", self.propagation_policy.is_some()),
+            ("orphanDependents", self.orphan_dependents.is_some()),
+            ("gracePeriodSeconds", self.grace_period_seconds.is_some()),
+            ("preconditions", self.uid.is_some() || self.resource_version.is_some()),
+        ] {
+            if is_set {
+                errors.push(field::Error::invalid(
+                    &path,
+                    true,
+                    format!("cannot be set together with .{other}"),
+                ));
+            }
+        }
+        if is_collection && errors.is_empty() {
+            let why = "is not allowed with DELETECOLLECTION, try again after removing the option";
+            errors.push(field::Error::invalid(&path, true, why));
+        }
+        invalid("DeleteOptions", errors)
     }
 
     fn validate(self, dry_run_errors: ErrorList) -> Result<Self, Status> {

@@ -228,6 +228,19 @@ async fn a_rule_that_cannot_be_read_lets_nothing_through() {
     w.post("/api/v1/namespaces", json!({"metadata": {"name": "other"}})).await.ok();
 }
 
+#[tokio::test]
+async fn deleting_an_unreadable_rule_lets_writes_through_again() {
+    const RANGES: &str = "/api/v1/namespaces/default/limitranges";
+    let mut w = World::new().await;
+    EncryptionFixture::start(&mut w, text("limitranges", &[key("one")]), "/registry").await;
+    w.post(RANGES, json!({"metadata": {"name": "a"}, "spec": {}})).await.ok();
+    let running = EncryptionFixture::start(&mut w, text("limitranges", &[key("two")]), "/registry").await;
+    assert_eq!(w.post(SECRETS, secret("a")).await.code, 503);
+    w.delete(&format!("{RANGES}/a?ignoreStoreReadErrorWithClusterBreakingPotential=true")).await.ok();
+    running.encryption.tend().await;
+    w.post(SECRETS, secret("a")).await.ok();
+}
+
 /// Any KMS v2 message. The second field is a string; the first and third depend on the method.
 #[derive(Clone, PartialEq, Message)]
 struct KmsRequest {

@@ -13,6 +13,7 @@ mod chaos;
 mod client_certificates;
 mod component_status;
 mod conversion;
+mod corrupt_objects;
 mod credentials;
 mod crud;
 mod custom_apply;

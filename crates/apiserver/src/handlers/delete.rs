@@ -9,17 +9,23 @@ use tree::Value;
 use super::{
     Call,
     body::{self, ExpectedKind},
-    list,
+    corrupt_objects, list,
 };
 use crate::body::Body;
 use crate::options::{DeleteOptions, FieldValidation, ListOptions, Match};
 use crate::registry::{deletion::MAX_CONCURRENT_DELETIONS, hooks};
 use crate::state::scope::Scope;
-use crate::{negotiation, storage, strategy};
+use crate::storage::corruption;
+use crate::{boxed_future, negotiation, storage, strategy};
 
 pub(super) async fn delete(call: &Call<'_>, body: Body) -> Result<Response<Body>, Status> {
     let output = call.output()?;
     let options = options(call, body).await?;
+    if is_unsafe(call, &options) {
+        options.validate_unsafe(false)?;
+        let outcome = boxed_future(|| corrupt_objects::delete(call, &options)).await?;
+        return call.respond(200, outcome, output);
+    }
     warn_of_orphans(call, &options);
     if let Some(why) = (strategy::of(call.resource).permanent)(&call.info.name) {
         return Err(Status::forbidden(&call.resource.group, &call.resource.plural, &call.info.name, why));
@@ -40,6 +46,9 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     }
     let shape = list::Shape::new(call, output)?;
     let options = options(call, body).await?;
+    if is_unsafe(call, &options) {
+        options.validate_unsafe(true)?;
+    }
     warn_of_orphans(call, &options);
     let found = list::find(call, &list_options).await?;
     let (mut waiting, mut running, mut refusal) = (found.items.iter(), FuturesUnordered::new(), None);
@@ -64,6 +73,11 @@ pub(super) async fn delete_collection(call: &Call<'_>, body: Body) -> Result<Res
     }
     // Like upstream, return the objects as they were listed.
     list::respond(call, shape, output, found)
+}
+
+/// While the gate is off, the option is ignored.
+fn is_unsafe(call: &Call<'_>, options: &DeleteOptions) -> bool {
+    options.ignores_read_errors && call.server.gates.enabled(corruption::GATE)
 }
 
 /// Deletes a listed object, ignoring NotFound. Returns false if it stays for a grace period or a finalizer.

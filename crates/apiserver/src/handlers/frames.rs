@@ -9,7 +9,7 @@ use tree::{Value, json};
 
 use super::{table, transform};
 use crate::negotiation::{Format, Output, Transform};
-use crate::storage::{self, Selection, Storage, encoding::Form, splice};
+use crate::storage::{self, Selection, Storage, corruption, encoding::Form, splice};
 use crate::store_format::codec;
 use crate::{crd, response};
 
@@ -30,6 +30,7 @@ pub(super) struct View {
     pub(super) selection: Selection,
     format: Format,
     shape: Shape,
+    reports_corruption: bool,
 }
 
 pub(super) fn too_old(requested: i64, oldest: i64) -> Status {
@@ -57,6 +58,7 @@ impl View {
             selection,
             format: output.format,
             shape,
+            reports_corruption: call.server.gates.enabled(corruption::GATE),
         })
     }
 
@@ -80,7 +82,10 @@ impl View {
             (Some(_), true) => self.frame("MODIFIED", &event.kv, &event.kv).map(Some),
             (None, true) if orphan => self.frame("MODIFIED", &event.kv, &event.kv).map(Some),
             (None, true) => self.frame("ADDED", &event.kv, &event.kv).map(Some),
-            (Some(last), false) => self.frame("DELETED", last, &event.kv).map(Some),
+            (Some(last), false) => self.frame("DELETED", last, &event.kv).map(Some).map_err(|status| {
+                let is_reported = self.reports_corruption && event.kind == EventKind::Delete;
+                corruption::deletion_error(&self.resource, last).filter(|_| is_reported).unwrap_or(status)
+            }),
             // The watcher may have the object, and would never remove it.
             (None, false) if orphan => Err(too_old(event.kv.mod_revision - 1, event.kv.mod_revision)),
             (None, false) => Ok(None),

@@ -49,6 +49,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<Body>, Status> {
         call.server.admission.wait_for_charged_writes(call.resource, call.namespace()).await;
     }
     let found = find(call, &options).await?;
+    call.server.storage.check_failed_keys(call.resource, &found.items)?;
     match call.peer_view {
         Some(_) => respond_with_peers(call, output, &found),
         None => respond(call, shape, output, found),
@@ -328,7 +329,7 @@ impl ListBody {
             out.reserve(CHUNK + CHUNK / 8);
         }
         while let Some(kv) = self.items.next() {
-            self.item(&kv, &mut out)?;
+            self.item(&kv, &mut out).inspect_err(|_| self.reader.note_failed_read(&kv))?;
             if out.len() >= CHUNK {
                 break;
             }

@@ -5,6 +5,7 @@ mod body;
 mod chaos;
 mod component_status;
 mod connect;
+mod corrupt_objects;
 mod create;
 mod delete;
 mod frames;
@@ -228,6 +229,12 @@ pub(crate) async fn resource(
         ("delete", "") => boxed_future(|| delete::delete(&call, body)).await,
         ("deletecollection", "") => boxed_future(|| delete::delete_collection(&call, body)).await,
         _ => Ok(response::not_found()),
+    };
+    let response = match response {
+        Err(status) if status.code == 500 => {
+            Err(boxed_future(|| corrupt_objects::error(&call)).await.unwrap_or(status))
+        }
+        response => response,
     };
     call.warned(response).map(|response| injection.mark(response))
 }

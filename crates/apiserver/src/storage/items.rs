@@ -68,6 +68,11 @@ impl ItemReader {
         Some(json.saturating_mul(stored) > room_for_each.saturating_mul(usual.value.len()))
     }
 
+    /// See [`Storage::check_failed_keys`].
+    pub fn note_failed_read(&self, kv: &KeyValue) {
+        self.storage.note_failed_read(kv);
+    }
+
     /// See [`Storage::message`].
     pub fn message<'a>(&self, kv: &'a KeyValue) -> Result<Cow<'a, [u8]>, Status> {
         self.storage.message(&self.resource, kv)

@@ -8,6 +8,7 @@
 //! parse: stored bytes are spliced, and other encodings are built once per revision. The exception is JSON
 //! for kinds with `Strategy::complete`.
 
+pub(crate) mod corruption;
 mod dimension;
 pub mod encoding;
 mod frames;
@@ -65,6 +66,7 @@ pub struct Storage {
     encodings: Arc<Encodings>,
     indexes: Arc<indexes::Indexes>,
     evaluations: Arc<AtomicU64>,
+    failed_keys: Arc<corruption::FailedKeys>,
     leases: Arc<leases::Leases>,
     last_loss: Arc<renewals::LastLoss>,
     /// The TTL of Events in seconds; 0 means none.
@@ -92,6 +94,7 @@ impl Storage {
             encodings: Encodings::new(encoding_bytes),
             indexes: Arc::default(),
             evaluations: Arc::default(),
+            failed_keys: Arc::default(),
             leases: Arc::default(),
             event_ttl,
             times,
