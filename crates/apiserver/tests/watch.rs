@@ -497,3 +497,48 @@ async fn thousands_of_watchers_get_the_same_bytes() {
     let event: Value = serde_json::from_slice(lines.first().unwrap()).unwrap();
     assert_eq!(event, json!({"type": "ADDED", "object": made}));
 }
+
+#[tokio::test]
+async fn only_a_streaming_list_is_compressed() {
+    use http_body_util::BodyExt as _;
+    use std::io::Write as _;
+    let (mut w, maps) = (World::new().await, "/api/v1/namespaces/default/configmaps");
+    w.post(maps, json!({"metadata": {"name": "a"}, "data": {"k": "v".repeat(100_000)}})).await.ok();
+    let plain = format!("{maps}?watch=1");
+    let list =
+        format!("{plain}&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true");
+    let gzip = [("accept-encoding", "br, gzip")];
+    let response = w.raw("GET", &list, &gzip, Vec::new()).await;
+    assert_eq!(response.headers()["content-encoding"], "gzip");
+    let (mut body, mut decoder, mut received) =
+        (response.into_body(), flate2::write::GzDecoder::new(Vec::new()), 0);
+    for (lines, last) in [(2, "BOOKMARK"), (3, "DELETED")] {
+        if last == "DELETED" {
+            assert!(received < 10_000, "{received} bytes");
+            assert!(futures::poll!(body.frame()).is_pending());
+            w.delete(&format!("{maps}/a")).await.ok();
+        }
+        while decoder.get_ref().iter().filter(|byte| **byte == b'\n').count() < lines {
+            let chunk = body.frame().await.unwrap().unwrap().into_data().unwrap();
+            received += chunk.len();
+            decoder.write_all(&chunk).and_then(|()| decoder.flush()).unwrap();
+        }
+        let line = str::from_utf8(decoder.get_ref()).unwrap().lines().last().unwrap();
+        assert_eq!(serde_json::from_str::<tree::Value>(line).unwrap()["type"], last);
+    }
+    for (metric, bound, expected) in
+        [("total", "", 2.0), ("sizes_bucket", " le=65536", 0.0), ("sizes_bucket", " le=131072", 2.0)]
+    {
+        let (metric, labels) =
+            (format!("apiserver_watch_events_{metric}"), format!("resource=configmaps{bound}"));
+        assert_eq!(crate::metrics::sum(&w, &metric, &labels).await, expected, "{metric}{bound}");
+    }
+
+    let is_plain = async |w: &World, path: &str, headers: &[(&str, &str)]| {
+        !w.raw("GET", path, headers, Vec::new()).await.headers().contains_key("content-encoding")
+    };
+    assert!(is_plain(&w, &plain, &gzip).await && is_plain(&w, &list, &[]).await);
+    let gates = api::feature_gates::Gates::parse("WatchListCompression=false").unwrap();
+    w.server = w.another(apiserver::server::Config { gates, ..crate::access::config(false) });
+    assert!(is_plain(&w, &list, &gzip).await);
+}

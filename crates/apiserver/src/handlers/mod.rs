@@ -23,6 +23,7 @@ mod table;
 mod transform;
 mod update;
 mod watch;
+mod watch_compression;
 
 use std::sync::{Arc, atomic::Ordering};
 

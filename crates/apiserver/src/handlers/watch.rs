@@ -9,13 +9,14 @@ use std::{
     vec,
 };
 
+use ::streaming::websocket;
 use apimachinery::status::Status;
 use bytes::Bytes;
 use etcd::KeyValue;
 use http::Response;
 use http_body::Frame;
 use http_body_util::BodyExt;
-use prometheus_client::metrics::{counter::Counter, histogram::Histogram};
+use prometheus_client::metrics::histogram::Histogram;
 use tokio::{
     task::coop::unconstrained,
     time::{Instant, Sleep, sleep_until},
@@ -26,8 +27,10 @@ use super::{
     Call,
     frames::{View, too_old},
     source::{Source, SourceError},
+    watch_compression,
 };
 use crate::body::{Body, BoxError};
+use crate::metrics::WatchEvents;
 use crate::negotiation::{self, Format};
 use crate::options::ListOptions;
 use crate::state::shutdown::ShutdownSlot;
@@ -114,10 +117,20 @@ pub(super) async fn watch(
         interruption,
         place: call.server.ending.place(),
         unbroken: 0,
-        events: call.server.metrics.watch_events(call.resource),
+        events: call.server.metrics.watch_events.of(call.resource),
     };
     *response.body_mut() = body.boxed_unsync();
+    if with_state && options.allow_bookmarks && may_compress(call) {
+        watch_compression::compress(&mut response);
+    }
     Ok(response)
+}
+
+/// A WebSocket's messages are cut from the body, so that must stay plain.
+fn may_compress(call: &Call<'_>) -> bool {
+    response::wants_gzip(&call.headers)
+        && !websocket::is_request(&call.headers)
+        && call.server.gates.enabled("WatchListCompression")
 }
 
 /// The token that ends a watch early: on server shutdown, or when a custom resource's CRD changes.
@@ -269,8 +282,7 @@ struct WatchBody {
     place: Option<ShutdownSlot>,
     /// Chunks sent since the timer and the shutdown token were last checked.
     unbroken: u32,
-    /// Counts the events sent by all watches of the resource.
-    events: Counter,
+    events: WatchEvents,
 }
 
 impl WatchBody {
@@ -295,7 +307,7 @@ impl WatchBody {
             if self.view.selects(&kv) {
                 match self.view.initial(&kv) {
                     Ok(frame) => {
-                        self.events.inc();
+                        self.events.observe(&frame);
                         self.out.push(frame);
                     }
                     Err(status) => {
@@ -328,7 +340,7 @@ impl WatchBody {
             match self.view.event(event) {
                 Ok(Some(frame)) => {
                     self.sent = event.kv.mod_revision;
-                    self.events.inc();
+                    self.events.observe(&frame);
                     // Keep the revision alive, so that watchers that read the event from the log later can
                     // share the frame.
                     self.out.push(if frame.len() >= LARGE_FRAME_BYTES {

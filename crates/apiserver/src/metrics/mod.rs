@@ -14,6 +14,7 @@ mod series;
 mod store;
 mod tally;
 mod waits;
+mod watch_events;
 pub mod webhooks;
 
 use std::{
@@ -37,13 +38,16 @@ pub use self::reloads::Reloads;
 pub use self::store::StoreTimes;
 pub use self::tally::Tally;
 pub use self::waits::{Wait, WaitTimer, latencies, with_waits};
+pub use self::watch_events::WatchEvents;
 
 pub(crate) type Labels = Vec<(&'static str, String)>;
 type Durations = Family<Labels, Histogram, fn() -> Histogram>;
 
 /// Upstream's buckets for streaming lists, in seconds.
-const WATCH_LISTS: [f64; 17] =
-    [0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 2.0, 4.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 45.0, 60.0];
+const WATCH_LISTS: [f64; 25] = [
+    0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
+    45.0, 60.0, 90.0, 120.0, 180.0, 300.0,
+];
 
 /// Buckets for the CEL rules of CRDs.
 const RULES: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
@@ -56,7 +60,7 @@ pub struct Metrics {
     pub(crate) registry: Registry,
     pub(crate) requests: requests::Requests,
     deprecated: Series<Gauge>,
-    watch_events: Series<Counter>,
+    pub(crate) watch_events: watch_events::WatchEventsByResource,
     watch_lists: Series<Histogram>,
     /// By status code: commands that were translated, and port-forwards that were tunnelled.
     translated: Family<Labels, Counter>,
@@ -103,12 +107,6 @@ impl Default for Metrics {
             "apiserver_requested_deprecated_apis",
             "Set to 1 for each deprecated API that has been requested",
             deprecated.family(),
-        );
-        let watch_events = Series::<Counter>::new(Counter::default);
-        registry.register(
-            "apiserver_watch_events",
-            "Number of events sent to watchers",
-            watch_events.family(),
         );
         let watch_lists = Series::<Histogram>::new(|| Histogram::new(WATCH_LISTS));
         registry.register(
@@ -174,7 +172,7 @@ impl Default for Metrics {
             registry,
             requests,
             deprecated,
-            watch_events,
+            watch_events: Default::default(),
             watch_lists,
             translated,
             tunnelled,
@@ -210,16 +208,6 @@ impl Metrics {
     /// The metrics of store operations.
     pub fn store_times(&self) -> StoreTimes {
         self.store.clone()
-    }
-
-    /// The counter of watch events sent for a resource.
-    pub fn watch_events(&self, resource: &Resource) -> Counter {
-        let labels = vec![
-            ("group", resource.group.to_string()),
-            ("resource", resource.plural.to_string()),
-            ("version", resource.version.to_string()),
-        ];
-        self.watch_events.of(&labels)
     }
 
     /// The duration histogram for streaming lists like this one.

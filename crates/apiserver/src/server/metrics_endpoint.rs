@@ -40,6 +40,7 @@ pub fn handle(
     }
     server.metrics.pod_security.write(&mut out);
     server.metrics.webhooks.write(&mut out);
+    server.metrics.watch_events.write(&mut out);
     server.metrics.crd_queue.write(&mut out);
     if let Some(auditor) = &server.auditor {
         auditor.write_metrics(&mut out);
