@@ -273,7 +273,7 @@ async fn requests_that_are_refused() {
     let strict = world.apply_text(&path, "a&fieldValidation=Strict", twice).await;
     let expected =
         "error converting YAML to JSON: yaml: unmarshal errors:\n  line 7: key \"a\" already set in map";
-    check(strict, 400, &format!("error strict decoding YAML: {expected}"));
+    check(strict, 400, &format!("error strict decoding patch: {expected}"));
     let warned = world.apply_text(&path, "a", twice).await;
     let header = warned.headers.get("warning").and_then(|h| h.to_str().ok()).unwrap_or_default().to_owned();
     assert_eq!(header, r#"299 - "line 7: key \"a\" already set in map""#);

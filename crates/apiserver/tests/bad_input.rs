@@ -268,3 +268,24 @@ async fn a_time_that_has_no_year_of_four_digits_in_utc() {
         assert_eq!(w.post("/api/v1/namespaces/default/events", event).await.code, 400, "{time}");
     }
 }
+
+#[tokio::test]
+async fn a_patch_with_a_syntax_error() {
+    let (w, maps) = (World::new().await, "/api/v1/namespaces/default/configmaps");
+    w.post(maps, json!({"metadata": {"name": "a"}})).await.ok();
+    for (media_type, patch, start) in [
+        ("json-patch+json", "[{", "invalid JSON patch"),
+        ("merge-patch+json", "data: {}", "invalid JSON patch"),
+        ("strategic-merge-patch+json", "{} x", "invalid JSON patch"),
+        ("apply-patch+yaml", "data: [", "error encoding patch: yaml: "),
+        ("apply-patch+yaml", "{\"data\": [", "error decoding patch: error converting YAML to JSON: "),
+    ] {
+        for name in ["a", "missing"] {
+            let headers = [("content-type", &*format!("application/{media_type}"))];
+            let response =
+                w.send("PATCH", &format!("{maps}/{name}?fieldManager=m"), &headers, patch.into()).await;
+            let (code, _, why) = response.fault();
+            assert!(code == 400 && why.starts_with(start), "{media_type} {name}: {code} {why}");
+        }
+    }
+}

@@ -71,7 +71,7 @@ impl Rule {
         match function {
             "check" => Rule::Fixed(CHECK),
             "fieldSelector" | "labelSelector" => Rule::Selector,
-            "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => Rule::Walk,
+            "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" | "includes" => Rule::Walk,
             "url" | "lowerAscii" | "upperAscii" | "substring" | "trim" | "jsonpatch.escapeKey" => {
                 Rule::Text(1.0)
             }

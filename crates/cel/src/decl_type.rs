@@ -389,7 +389,7 @@ fn read_object(schema: &impl Schema, root: bool) -> Option<DeclType> {
         properties.insert(name.to_owned(), declared);
     }
     if root {
-        add_type_and_names(&mut properties);
+        add_type_and_names(schema, &mut properties);
     }
     let mut declared = DeclType::object("object", properties);
     declared.min_size = min_size;
@@ -397,7 +397,7 @@ fn read_object(schema: &impl Schema, root: bool) -> Option<DeclType> {
 }
 
 /// Adds the fields that every resource has. Expressions see only the names in `metadata`.
-fn add_type_and_names(properties: &mut BTreeMap<String, DeclType>) {
+fn add_type_and_names(schema: &impl Schema, properties: &mut BTreeMap<String, DeclType>) {
     let text = || DeclType::plain(Type::String).with_max_elements(MAX_REQUEST_BYTES - 2);
     let names = |declared: &DeclType| ["name", "generateName"].iter().all(|it| declared.field(it).is_some());
     let complete = ["kind", "apiVersion"].iter().all(|it| properties.contains_key(*it))
@@ -407,8 +407,17 @@ fn add_type_and_names(properties: &mut BTreeMap<String, DeclType>) {
     }
     properties.insert("kind".to_owned(), text());
     properties.insert("apiVersion".to_owned(), text());
-    let metadata = [("name".to_owned(), text()), ("generateName".to_owned(), text())];
+    // A name is a DNS subdomain, and at least one generated character follows `generateName`.
+    let metadata = [("name", 253), ("generateName", 252)].map(|(field, limit)| {
+        let own = child(schema, "metadata").and_then(|metadata| child(metadata, field)?.max_length());
+        let characters = own.map_or(limit, |own| own.min(limit));
+        (field.to_owned(), DeclType::plain(Type::String).with_max_elements(4 * characters))
+    });
     properties.insert("metadata".to_owned(), DeclType::object("object", metadata));
+}
+
+fn child<'s, S: Schema>(schema: &'s S, name: &str) -> Option<&'s S> {
+    schema.properties().find(|(property, _)| *property == name).map(|(_, child)| child)
 }
 
 fn read_string(schema: &impl Schema) -> DeclType {

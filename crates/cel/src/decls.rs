@@ -1,6 +1,6 @@
 //! Function declarations, loaded from `functions.tsv`: one line each with name, overload, global or member,
-//! parameters and result. Kubernetes 1.36 declares the same set for new and stored expressions, because it
-//! uses the 1.35 environment.
+//! parameters and result. New expressions cannot use all of them: see
+//! [`Environment::for_stored_expressions`](crate::Environment::for_stored_expressions).
 
 use std::collections::HashMap;
 use std::sync::OnceLock;

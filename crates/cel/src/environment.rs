@@ -14,6 +14,7 @@ pub struct Environment {
     objects: BTreeMap<Arc<str>, Arc<DeclType>>,
     mutation: bool,
     binds: bool,
+    is_stored: bool,
 }
 
 impl Environment {
@@ -55,6 +56,13 @@ impl Environment {
         self
     }
 
+    /// Adds the functions that v1.37 introduces: `includes`. Upstream evaluates them, but accepts them in new API
+    /// objects only one release later, so that a cluster can be downgraded.
+    pub fn for_stored_expressions(mut self) -> Environment {
+        self.is_stored = true;
+        self
+    }
+
     pub(crate) fn binds(&self) -> bool {
         self.binds
     }
@@ -82,7 +90,7 @@ impl Environment {
     }
 
     pub(crate) fn function(&self, name: &str) -> Option<&'static Function> {
-        if name == "jsonpatch.escapeKey" && !self.mutation {
+        if (name == "jsonpatch.escapeKey" && !self.mutation) || (name == "includes" && !self.is_stored) {
             return None;
         }
         decls::functions().get(name)

@@ -131,6 +131,9 @@ impl Call<'_, '_> {
                 cost(Range::fixed(LIST).plus(length.scaled(TRAVERSAL)).plus(requirements))
             }
             "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => self.walk(),
+            // A dynamic target may be a list.
+            "includes" if parameter(self.target?.kind).is_none() => cost(self.target_size()?),
+            "includes" => self.walk(),
             "url" | "jsonpatch.escapeKey" if self.args.len() == 1 => {
                 let size = self.size(0)?;
                 Some((size.scaled(TRAVERSAL), Some(size)))

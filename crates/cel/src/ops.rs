@@ -113,13 +113,14 @@ fn lists_equal(one: &List<'_>, other: &List<'_>, left: &mut u32) -> Result<bool>
     }
     match list_type(one.declared()) {
         Some(ListType::Set) => {
-            let known: BTreeSet<_> = one.iter().map(|it| it.map(|it| it.key())).collect::<Result<_>>()?;
+            let known: BTreeSet<_> =
+                one.iter().map(|it| set_member(it).map(|it| it.key())).collect::<Result<_>>()?;
+            let mut seen = BTreeSet::new();
             for item in other.iter() {
-                if !known.contains(&item?.key()) {
-                    return Ok(false);
-                }
+                let Some(member) = known.get(&set_member(item)?.key()) else { return Ok(false) };
+                seen.insert(member);
             }
-            Ok(true)
+            Ok(seen.len() == known.len())
         }
         Some(ListType::Map(keys)) => {
             let mut known = std::collections::BTreeMap::new();
@@ -127,14 +128,15 @@ fn lists_equal(one: &List<'_>, other: &List<'_>, left: &mut u32) -> Result<bool>
                 let item = item?;
                 known.insert(map_key(&item, keys)?, item);
             }
+            let mut seen = BTreeSet::new();
             for item in other.iter() {
                 let item = item?;
-                match known.get(&map_key(&item, keys)?) {
-                    Some(mine) if equal_within(mine, &item, left)? => {}
+                match known.get_key_value(&map_key(&item, keys)?) {
+                    Some((key, mine)) if equal_within(mine, &item, left)? => drop(seen.insert(key)),
                     _ => return Ok(false),
                 }
             }
-            Ok(true)
+            Ok(seen.len() == known.len())
         }
         _ => {
             let declared = one.declared().is_some();
@@ -149,6 +151,15 @@ fn lists_equal(one: &List<'_>, other: &List<'_>, left: &mut u32) -> Result<bool>
             }
             Ok(true)
         }
+    }
+}
+
+fn set_member(item: Result<Value<'_>>) -> Result<Value<'_>> {
+    match item? {
+        Value::List(_) | Value::Map(_) => {
+            Err(Error::new("listSet operations are only supported on lists of scalar values"))
+        }
+        scalar => Ok(scalar),
     }
 }
 
@@ -272,9 +283,12 @@ fn concat<'a>(one: &List<'a>, other: &List<'a>) -> Result<Value<'a>> {
     let mut items = one.to_vec()?;
     match list_type(declared) {
         Some(ListType::Set) => {
-            let mut known: BTreeSet<_> = items.iter().map(Value::key).collect();
+            let mut known: BTreeSet<_> = items
+                .iter()
+                .map(|it| set_member(Ok(it.clone())).map(|it| it.key()))
+                .collect::<Result<_>>()?;
             for item in other.iter() {
-                let item = item?;
+                let item = set_member(item)?;
                 if known.insert(item.key()) {
                     items.push(item);
                 }

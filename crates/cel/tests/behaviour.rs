@@ -15,6 +15,38 @@ fn evaluate(source: &str, limit: u64) -> std::result::Result<String, String> {
 }
 
 #[test]
+fn only_stored_expressions_have_includes() {
+    assert!(evaluate("[1].includes(1)", 100).unwrap_err().contains("undeclared reference to 'includes'"));
+    let environment = Environment::new().for_stored_expressions();
+    for (source, expected) in [
+        ("[1, 2].includes(2)", true),
+        ("[1, 2].includes('2')", false),
+        ("'ab'.includes('ab')", true),
+        ("'ab'.includes('a')", false),
+        ("[[1]].includes([1]) && ![1].includes([1])", true),
+    ] {
+        let program = cel::compile(source, &environment).unwrap().program(&environment).unwrap();
+        assert_eq!(program.evaluate(&[], 100).value.unwrap().show(), expected.to_string(), "{source}");
+    }
+}
+
+#[test]
+fn a_resources_names_have_a_limit_in_estimates() {
+    let cost = |metadata: tree::Value, field: &str| {
+        let schema = json!({"type": "object", "properties": {"metadata": metadata}});
+        let declared = DeclType::from_schema(&schema, true).unwrap().named("selfType");
+        let environment = Environment::new().with_variable("self", declared.into());
+        let source = format!("self.metadata.{field}.contains('a')");
+        cel::compile(&source, &environment).unwrap().estimate(&environment).max
+    };
+    let limited = |length: u64| json!({"type": "object", "properties": {"name": {"type": "string", "maxLength": length}}});
+    // Three for the selection, and a tenth of four bytes for each character.
+    assert_eq!(cost(json!({"type": "object"}), "name"), 3 + 102);
+    assert_eq!(cost(json!({"type": "object"}), "generateName"), 3 + 101);
+    assert_eq!([cost(limited(10), "name"), cost(limited(1000), "name")], [3 + 4, 3 + 102]);
+}
+
+#[test]
 fn budgets() {
     let spends = "lists.range(1000).all(x, lists.range(1000).all(y, x + y >= 0))";
     for (source, limit) in [

@@ -180,7 +180,7 @@ impl Expressions {
             self.errors.push(Error::internal(&all, why));
             return;
         };
-        let mut environments = Environments::new(declared);
+        let mut environments = Environments::new(cel::Environment::new(), declared);
         let times = context.cardinality.unwrap_or_else(|| declared.max_cardinality());
         let given = list(fields, "x-kubernetes-validations");
         for (index, (rule, given)) in context.schema.rules.iter().zip(given).enumerate() {

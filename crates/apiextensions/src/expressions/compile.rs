@@ -44,8 +44,9 @@ pub(crate) struct Environments {
 }
 
 impl Environments {
-    pub fn new(declared: &Arc<DeclType>) -> Environments {
-        let plain = Environment::new().with_variable(SELF, declared.clone());
+    /// `base` decides which functions there are.
+    pub fn new(base: Environment, declared: &Arc<DeclType>) -> Environments {
+        let plain = base.with_variable(SELF, declared.clone());
         let plain = plain.with_variable(OLD_SELF, declared.clone());
         Environments { declared: declared.clone(), plain, optional: None }
     }
@@ -54,10 +55,8 @@ impl Environments {
         if rule.optional_old_self != Some(true) {
             return &self.plain;
         }
-        let declared = &self.declared;
         self.optional.get_or_insert_with(|| {
-            let environment = Environment::new().with_variable(SELF, declared.clone());
-            environment.with(OLD_SELF, Type::optional(declared.cel_type()))
+            self.plain.clone().with(OLD_SELF, Type::optional(self.declared.cel_type()))
         })
     }
 }

@@ -180,7 +180,8 @@ impl NodeRules {
         self.ready.get_or_init(|| {
             let declared = known.cloned().or_else(|| compile::declare(schema, self.root));
             let rules = declared.as_ref().map_or_else(Box::default, |declared| {
-                let mut environments = compile::Environments::new(declared);
+                let mut environments =
+                    compile::Environments::new(cel::Environment::new().for_stored_expressions(), declared);
                 schema.rules.iter().map(|rule| prepare(rule, schema, &mut environments)).collect()
             });
             let use_old = rules.iter().any(|rule| rule.uses_old);

@@ -28,6 +28,33 @@ fn texts(value: &Value) -> Vec<String> {
 }
 
 #[test]
+fn a_list_with_duplicates_equals_no_set_or_map() {
+    let strings = json!({"type": "array", "items": {"type": "string"}});
+    let entries =
+        json!({"type": "array", "items": {"type": "object", "properties": {"k": {"type": "string"}}}});
+    let with = |mut list: Value, list_type: &str| {
+        list["x-kubernetes-list-type"] = list_type.into();
+        list
+    };
+    let mut map = with(entries.clone(), "map");
+    map["x-kubernetes-list-map-keys"] = json!(["k"]);
+    let line = json!({"schema": {"type": "object",
+        "properties": {"set": with(strings, "set"), "map": map, "objects": with(entries, "set")}}});
+    let object = json!({"set": ["a", "b"], "map": [{"k": "a"}, {"k": "b"}], "objects": [{"k": "a"}]});
+    for (rule, expected) in [
+        ("self.set == ['b', 'a'] && self.set != ['a', 'a']", ""),
+        ("self.map == [self.map[1], self.map[0]] && self.map != [self.map[0], self.map[0]]", ""),
+        ("self.objects == self.objects", "listSet operations are only supported on lists of scalar values"),
+    ] {
+        let (schema, mut budget) = (schema(&line, json!([rule])), Rules::BUDGET);
+        let errors =
+            Rules::at(&schema, false).validate_strictly(&schema, &object, None, &Path::NIL, &mut budget);
+        let message: String = errors.iter().map(Error::to_string).collect();
+        assert!(message.contains(expected) && message.is_empty() == expected.is_empty(), "{rule}: {message}");
+    }
+}
+
+#[test]
 fn objects() {
     let (mut wrong, mut count) = (String::new(), 0);
     for line in include_str!("tables/objects.jsonl").lines() {
@@ -72,7 +99,7 @@ fn rules() {
             let Some(declared) = compile::declare(&schema, case["root"] == true) else {
                 panic!("{line}");
             };
-            let mut environments = compile::Environments::new(&declared);
+            let mut environments = compile::Environments::new(cel::Environment::new(), &declared);
             let compiled = compile::compile(&schema.rules[0], &schema, &mut environments, true);
             let mut rule = json!({ "rule": case["rule"] });
             if case["root"] == true {

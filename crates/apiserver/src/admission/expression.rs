@@ -33,7 +33,8 @@ pub struct Expression {
 impl Expression {
     /// Compiles an expression without variables of its own.
     pub fn compile(source: &str, declared: OptionalDeclarations, expected: ResultType) -> Self {
-        Self::within(source, &language::environment(declared, None, ObjectTypes::default()), expected).0
+        let environment = language::environment(declared, None, ObjectTypes::default());
+        Self::within(source, &environment.for_stored_expressions(), expected).0
     }
 
     fn within(
@@ -83,7 +84,7 @@ impl Composition {
     }
 
     fn environment(&self, declared: OptionalDeclarations) -> cel::Environment {
-        language::environment(declared, Some(&self.types), ObjectTypes::default())
+        language::environment(declared, Some(&self.types), ObjectTypes::default()).for_stored_expressions()
     }
 
     /// Compiles an expression that may refer to the variables. `declared` controls `mutation` and

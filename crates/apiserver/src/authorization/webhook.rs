@@ -85,7 +85,8 @@ impl Condition {
     /// The compile error, in upstream's wording.
     pub fn compile(source: &str) -> Result<Self, String> {
         let declared = Arc::new(declared());
-        let environment = Environment::new().with_variable("request", declared.clone());
+        let environment =
+            Environment::new().for_stored_expressions().with_variable("request", declared.clone());
         let compiled =
             cel::compile(source, &environment).map_err(|issues| format!("compilation failed: {issues}"))?;
         if *compiled.result() != Type::Bool {

@@ -84,20 +84,22 @@ impl Configuration {
     /// Parses YAML or JSON. Parts that equal the `live` object or an `earlier` configuration are shared with
     /// them: see [`codec::json::parse_like`].
     pub(super) fn parse(bytes: &[u8], live: Option<&Value>, earlier: Option<&Parts>) -> Result<Self, Status> {
-        let json = match bytes.iter().find(|b| !b.is_ascii_whitespace()) {
-            Some(b'{') => codec::json::parse_like(bytes, live, earlier).ok(),
-            _ => None,
+        let looks_like_json = bytes.trim_ascii_start().starts_with(b"{");
+        let json = looks_like_json.then(|| codec::json::parse_like(bytes, live, earlier).ok()).flatten();
+        let bad = |why: &str| Status::bad_request(format!("error decoding patch: {why}"));
+        let (mut value, duplicate, may_have_doubles, parts) = match json
+            .filter(|json| json.duplicates.is_empty())
+        {
+            Some(json) => (json.value, None, json.has_doubles, json.parts),
+            None => {
+                let (value, duplicate) = codec::yaml::parse(bytes).map_err(|e| match looks_like_json {
+                    true => bad(&format!("error converting YAML to JSON: {e}")),
+                    // Upstream first converts YAML for the audit log.
+                    false => Status::bad_request(format!("error encoding patch: {e}")),
+                })?;
+                (value, duplicate, true, Parts::default())
+            }
         };
-        let bad = |why: &str| Status::bad_request(format!("error decoding YAML: {why}"));
-        let (mut value, duplicate, may_have_doubles, parts) =
-            match json.filter(|json| json.duplicates.is_empty()) {
-                Some(json) => (json.value, None, json.has_doubles, json.parts),
-                None => {
-                    let (value, duplicate) = codec::yaml::parse(bytes)
-                        .map_err(|e| bad(&format!("error converting YAML to JSON: {e}")))?;
-                    (value, duplicate, true, Parts::default())
-                }
-            };
         match &value {
             Value::Object(_) => {}
             Value::Null => value = json!({}),
@@ -124,7 +126,7 @@ impl Configuration {
                 Ok(())
             }
             FieldValidation::Strict => Err(Status::bad_request(format!(
-                "error strict decoding YAML: error converting YAML to JSON: {duplicate}"
+                "error strict decoding patch: error converting YAML to JSON: {duplicate}"
             ))),
         }
     }

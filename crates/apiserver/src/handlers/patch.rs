@@ -41,6 +41,7 @@ pub(super) async fn patch(call: &Call<'_>, body: Body) -> Result<Response<Body>,
     } else {
         let exists = call.server.storage.get(call.resource, call.namespace(), &call.info.name)?;
         if exists.is_none() {
+            check_syntax(&bytes)?;
             return Err(call.not_found());
         }
         let change = |old: Option<&Value>| {
@@ -95,6 +96,12 @@ pub(super) fn patch_type(call: &Call<'_>) -> Result<PatchType, Status> {
     }
 }
 
+/// Upstream checks this first. Here only a patch that has failed is read once more.
+fn check_syntax(bytes: &[u8]) -> Result<(), Status> {
+    let parsed = serde_json::from_slice::<serde::de::IgnoredAny>(bytes);
+    parsed.map(drop).map_err(|_| Status::bad_request("invalid JSON patch"))
+}
+
 /// Parses a patch that is a JSON object. Also returns its strict decoding errors.
 fn object_patch(bytes: &[u8], prefix: &str) -> Result<(Value, Vec<String>), Status> {
     let bad = |why: String| Status::bad_request(format!("{prefix}{why}"));
@@ -127,7 +134,8 @@ pub(super) fn apply(
 ) -> Result<Value, Status> {
     let schema = api::schema();
     let lenient = validation == FieldValidation::Ignore;
-    let (patched, mut complaints) = patched(patch_type, bytes, old, expected, lenient)?;
+    let (patched, mut complaints) = patched(patch_type, bytes, old, expected, lenient)
+        .or_else(|status| check_syntax(bytes).and(Err(status)))?;
     // For custom objects, upstream drops an empty list before it reads the managed fields, so only `[{}]`
     // resets them.
     let resets =

@@ -15,6 +15,7 @@ pub(super) fn implementation(name: &str) -> Option<Implementation> {
         "sum" => sum,
         "min" => |args, _| extreme(args, "min", Ordering::Greater),
         "max" => |args, _| extreme(args, "max", Ordering::Less),
+        "includes" => includes,
         "slice" => slice,
         "flatten" => flatten,
         "sort" => |args, _| sort(list(args, 0)?, list(args, 0)?),
@@ -109,6 +110,15 @@ pub(crate) fn index_of<'a>(list: &List<'a>, needle: &Value<'a>, last: bool) -> R
     let matches = |index: &usize| list.at(*index).and_then(|it| ops::equal(&it, needle)) == Ok(true);
     let found = if last { (0..list.len()).rev().find(matches) } else { (0..list.len()).find(matches) };
     Ok(Value::Int(found.map_or(-1, |index| index as i64)))
+}
+
+/// Whether a list has the item, or any other value equals it.
+fn includes<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
+    Ok(Value::Bool(match args {
+        [Value::List(list), item] => index_of(list, item, false)?.as_int() != Some(-1),
+        [value, item] => ops::equal(value, item) == Ok(true),
+        _ => return Err(Error::no_such_overload()),
+    }))
 }
 
 fn slice<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {

@@ -111,21 +111,26 @@ impl<'a> Schemas<'a> {
 
 /// Warns about each unrecognized format when it first appears in a CRD.
 pub(super) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let before = old.map(unknown_formats).unwrap_or_default();
-    unknown_formats(new)
-        .difference(&before)
-        .map(|format| format!("unrecognized format {}", quote(format)))
-        .collect()
+    let before = old.map(all_warnings).unwrap_or_default();
+    all_warnings(new).difference(&before).cloned().collect()
 }
 
-fn unknown_formats(definition: &Value) -> BTreeSet<String> {
+fn all_warnings(definition: &Value) -> BTreeSet<String> {
     let found = RefCell::new(BTreeSet::new());
     for schema in items(&definition["spec"], "versions").iter().filter_map(of) {
         definition::any(schema, &|node| {
             let field_text = |field: &str| node.get(field).and_then(Value::as_str).unwrap_or_default();
             let format = field_text("format");
             if !format.is_empty() && !formats::is_known(Kind::parse(field_text("type")), format) {
-                found.borrow_mut().insert(format.to_owned());
+                found.borrow_mut().insert(format!("unrecognized format {}", quote(format)));
+            }
+            if field_text("x-kubernetes-list-type") == "set"
+                && let Some(kind @ ("object" | "array")) = node.get("items").map(|item| text(item, "type"))
+            {
+                found.borrow_mut().insert(format!(
+                    "x-kubernetes-list-type: set for items of type {kind:?} is not supported by server-side apply or \
+                     CEL validation rules"
+                ));
             }
             false
         });

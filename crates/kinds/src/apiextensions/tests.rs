@@ -34,6 +34,23 @@ fn named(patch: Value) -> Value {
 }
 
 #[test]
+fn a_set_of_objects_gets_a_warning() {
+    let set = |items: Value| {
+        let set = json!({"type": "array", "x-kubernetes-list-type": "set", "items": items});
+        versions(&[version(
+            "v1",
+            json!({"schema": {"openAPIV3Schema": {"type": "object", "properties": {"a": set}}}}),
+        )])
+    };
+    table().warnings(set(json!({"type": "string"})), &[]);
+    table().warnings(
+        set(json!({"type": "object", "x-kubernetes-map-type": "atomic"})),
+        &["x-kubernetes-list-type: set for items of type \"object\" is not supported by server-side apply or CEL \
+           validation rules"],
+    );
+}
+
+#[test]
 fn new_definitions() {
     let v1 = |patch: Value| versions(&[version("v1", patch)]);
     let two = |first: Value, second: Value| versions(&[version("v1", first), version("v2", second)]);

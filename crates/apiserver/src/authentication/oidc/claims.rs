@@ -49,7 +49,9 @@ pub struct Mapper {
 }
 
 fn claims_environment() -> Environment {
-    Environment::new().with_variable("claims", Arc::new(DeclType::map(DeclType::dynamic(), None)))
+    Environment::new()
+        .for_stored_expressions()
+        .with_variable("claims", Arc::new(DeclType::map(DeclType::dynamic(), None)))
 }
 
 fn user_type() -> Arc<DeclType> {
@@ -118,7 +120,7 @@ impl Rule {
     }
 
     pub fn of_user(source: &str, message: &str, path: &Path<'_>, faults: &mut Vec<Fault>) -> Option<Self> {
-        let environment = Environment::new().with_variable("user", user_type());
+        let environment = Environment::new().for_stored_expressions().with_variable("user", user_type());
         let expression = compile(source, &environment, Some(Type::Bool), path, faults)?;
         Some(Self { expression, message: message.into() })
     }

@@ -66,6 +66,13 @@ async fn messages_that_make_no_sense() {
             Code::Unimplemented,
             "unknown method Nothing for service etcdserverpb.KV",
         ),
+        // On this code, upstream's API server lists in pages instead.
+        (
+            "/etcdserverpb.KV/RangeStream",
+            framed(0, 0, &[]),
+            Code::Unimplemented,
+            "unknown method RangeStream",
+        ),
         ("/nobody.Nothing/Put", vec![], Code::Unimplemented, "unknown service nobody.Nothing"),
     ] {
         let (got, message) = call(served.address, path, body).await;
