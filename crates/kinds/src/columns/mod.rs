@@ -5,6 +5,7 @@
 //! the `meta.k8s.io/v1.Table` with its row objects.
 
 mod admissionregistration;
+mod apiextensions;
 mod apiregistration;
 mod apiserverinternal;
 mod apps;
@@ -113,6 +114,7 @@ pub fn columns(group: &str, kind: &str) -> &'static Columns {
     let kinds: Kinds = match group {
         "" => core::KINDS,
         "admissionregistration.k8s.io" => admissionregistration::KINDS,
+        "apiextensions.k8s.io" => apiextensions::KINDS,
         "apiregistration.k8s.io" => apiregistration::KINDS,
         "apps" => apps::KINDS,
         "autoscaling" => autoscaling::KINDS,
