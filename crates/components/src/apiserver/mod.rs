@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use apimachinery::field;
 use apiserver::allocator::Cidr;
 use apiserver::authentication::request_header;
 use apiserver::authorization::{AuthorizerEntry, Mode};
@@ -569,7 +570,7 @@ fn jwks_uri(flags: &Flags) -> Option<String> {
 async fn advertise_address(flags: &Flags) -> Result<Option<IpAddr>> {
     let bound = flags.bind_address;
     match flags.advertise_address {
-        Some(address) => Ok(Some(address)),
+        Some(address) => check_endpoint(address, flags).map(|()| Some(address)),
         None if !bound.is_unspecified() && !bound.is_loopback() => Ok(Some(bound)),
         None => {
             let netlink = linux::netlink::Netlink::connect()
@@ -587,6 +588,16 @@ async fn advertise_address(flags: &Flags) -> Result<Option<IpAddr>> {
             }
             Ok(found)
         }
+    }
+}
+
+/// The server could never write an address into the `kubernetes` Service that validation rejects.
+fn check_endpoint(address: IpAddr, flags: &Flags) -> Result<()> {
+    let mut errors = field::ErrorList::new();
+    apimachinery::ip::endpoint(&address.to_string(), &field::Path::new("--advertise-address"), &mut errors);
+    match field::aggregate(&errors).filter(|_| flags.endpoint_reconciler_type == "lease") {
+        Some(why) => bail!("{why}; give an address that pods can reach, or --endpoint-reconciler-type=none"),
+        None => Ok(()),
     }
 }
 
@@ -748,6 +759,18 @@ mod tests {
         let flags = Program::try_parse_from(["x", &flag].into_iter().chain(others)).unwrap().flags;
         let way = kubelets(&ClientCredentials::read(&flags).unwrap());
         assert!(way.authority.is_some() && way.identity.is_none());
+    }
+
+    #[test]
+    fn an_advertised_address_must_be_a_valid_endpoint() {
+        let check = |address: &str, more: &str| {
+            let words = ["x"].into_iter().chain(KUBEADM.split_whitespace()).chain(more.split_whitespace());
+            let flags = Program::try_parse_from(words).unwrap().flags;
+            check_endpoint(address.parse().unwrap(), &flags).map_err(|error| error.to_string())
+        };
+        assert_eq!(check("192.0.2.7", ""), Ok(()));
+        assert!(check("127.0.0.1", "").unwrap_err().contains("may not be in the loopback range"));
+        assert_eq!(check("127.0.0.1", "--endpoint-reconciler-type=none"), Ok(()));
     }
 
     #[test]
