@@ -113,6 +113,36 @@ async fn only_the_store_sees_it() {
     w.delete(A).await.ok();
 }
 
+/// The storage version migrator relies on this.
+#[tokio::test]
+async fn an_empty_patch_rewrites_what_has_an_old_key_or_version() {
+    let mut w = World::new().await;
+    let running = EncryptionFixture::start(&mut w, text("secrets", &[key("one")]), "/registry").await;
+    let is_patched = async |path: &str| {
+        let version = w.get(path).await.ok()["metadata"]["resourceVersion"].clone();
+        let patched = w.patch("merge", path, json!({"metadata": {"resourceVersion": version}})).await.ok();
+        patched["metadata"]["resourceVersion"] != version
+    };
+    w.post(SECRETS, secret("a")).await.ok();
+    running.change(text("secrets", &[key("two"), key("one")])).await;
+    assert!(is_patched(A).await && !is_patched(A).await);
+    assert!(at(&w, "secrets/default/a").starts_with("k8s:enc:aesgcm:v1:two:"));
+
+    let group = "admissionregistration.k8s.io/v1";
+    let bindings = format!("/apis/{group}/mutatingadmissionpolicybindings");
+    w.post(&bindings, json!({"metadata": {"name": "b"}, "spec": {"policyName": "p"}})).await.ok();
+    let stored_at = "/registry/mutatingadmissionpolicybindings/b";
+    let current = w.store.get(stored_at.as_bytes()).unwrap().value.clone();
+    // The envelope begins with the lengths of its TypeMeta and of the apiVersion.
+    let (mut old, end) = (current.to_vec(), 8 + group.len());
+    old.splice(end..end, *b"beta1");
+    (old[5], old[7]) = (old[5] + 5, old[7] + 5);
+    w.store.put(etcd::Put::new(stored_at, old)).await.unwrap();
+    let binding = format!("{bindings}/b");
+    assert!(is_patched(&binding).await && !is_patched(&binding).await);
+    assert_eq!(w.store.get(stored_at.as_bytes()).unwrap().value, current);
+}
+
 /// The steps of the page "Encrypting Confidential Data at Rest".
 #[tokio::test]
 async fn turning_it_on_changing_a_key_and_turning_it_off() {

@@ -89,3 +89,11 @@ fn requests_are_signed_and_the_front_proxy_is_published() {
         fixture.get("/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication");
     assert_eq!(published["data"]["requestheader-allowed-names"], r#"["front-proxy-client"]"#);
 }
+
+#[test]
+fn the_ca_is_published_as_a_trust_bundle() {
+    let fixture = Fixture::start(0);
+    let bundles = "/apis/certificates.k8s.io/v1/clustertrustbundles";
+    let list = fixture.wait(bundles, |list| crate::fixture::items(list).len() == 1);
+    assert_eq!(list["items"][0]["spec"]["trustBundle"], *fixture.cluster.credentials().ca);
+}
