@@ -11,6 +11,7 @@ use crate::node::{Node, NodeId, NodeInfo};
 use crate::nominator::Nominator;
 use crate::plugins::node_affinity::possible_nodes;
 use crate::pod::{PodInfo, Uid, Volume};
+use crate::pod_groups::PodGroups;
 use crate::topology::{Topology, TopologyKey};
 
 type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
@@ -31,6 +32,7 @@ pub struct Cluster {
     topology: Topology,
     census: Census,
     nominated: Nominator,
+    pub(crate) pod_groups: PodGroups,
     /// The number of references to each claim from placed pods, by namespace and name.
     claims: Map<(Box<str>, Box<str>), usize>,
     /// By reference.
@@ -245,6 +247,7 @@ impl Cluster {
     fn pod_added(&mut self, id: NodeId, pod: &PodInfo) {
         self.census.pod_changed(id, pod, 1);
         self.count_claims(pod, true);
+        self.pod_groups.set_placed(pod, true);
         *self.priorities.entry(pod.template.priority).or_default() += 1;
         self.changes.add(id);
     }
@@ -252,6 +255,7 @@ impl Cluster {
     fn pod_removed(&mut self, id: NodeId, pod: &PodInfo) {
         self.census.pod_changed(id, pod, -1);
         self.count_claims(pod, false);
+        self.pod_groups.set_placed(pod, false);
         if let Entry::Occupied(mut pods) = self.priorities.entry(pod.template.priority) {
             *pods.get_mut() -= 1;
             if *pods.get() == 0 {

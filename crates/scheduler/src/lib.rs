@@ -40,6 +40,7 @@ pub mod topology;
 pub mod trial;
 
 mod metrics;
+mod pod_groups;
 mod ranking;
 mod scheduler;
 mod sparse_vec;

@@ -81,10 +81,14 @@ pub(crate) fn arrange(profile: &Profile, handle: &Handle) -> Result<framework::P
     let mut arranged = framework::Profile::arranged(profile.name(), made.plugins, points);
     let percentage = profile.percentage_of_nodes_to_score.and_then(|percentage| percentage.try_into().ok());
     arranged.percentage_of_nodes_to_score = percentage.unwrap_or(0);
+    let set = &plugins.pod_group_post_filter;
+    let lists = |list: &[Plugin], name: &str| list.iter().any(|plugin| plugin.name == name);
+    let runs = |name: &&str| lists(set.enabled(), name) || lists(&everywhere, name) && !set.disables(name);
+    arranged.pod_group_post_filters = POD_GROUP_POST_FILTERS.into_iter().filter(runs).collect();
     Ok(arranged)
 }
 
-/// No plugin runs at these extension points, since pod groups are not supported.
+/// Checks the extension points for pod groups. No plugin generates or scores placements.
 fn check_pod_group_points(plugins: &Plugins) -> Result<(), ProfileError> {
     for (point, set) in
         [("PlacementGenerate", &plugins.placement_generate), ("PlacementScore", &plugins.placement_score)]

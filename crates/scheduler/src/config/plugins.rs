@@ -22,10 +22,10 @@ pub struct Plugins {
     pub post_bind: PluginSet,
     /// Applies to every extension point that a plugin implements.
     pub multi_point: PluginSet,
-    /// For pod groups, which are not supported. Any plugin named here is reported as not existing.
+    /// For topology-aware pod groups, which are not supported. Any plugin named here is reported as not existing.
     pub placement_generate: PluginSet,
     pub placement_score: PluginSet,
-    /// For pod groups too. It is only validated.
+    /// For a gang that does not fit.
     pub pod_group_post_filter: PluginSet,
 }
 

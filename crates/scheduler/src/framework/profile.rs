@@ -26,6 +26,8 @@ pub struct Profile {
     /// Indexes into `plugins`, in the order of [`Point`].
     points: Vec<Vec<usize>>,
     pub(crate) timer: Arc<PluginTimer>,
+    /// The names of the plugins that run when a gang does not fit.
+    pub(crate) pod_group_post_filters: Vec<&'static str>,
 }
 
 impl Profile {
@@ -52,6 +54,7 @@ impl Profile {
             plugins,
             points,
             timer: Arc::default(),
+            pod_group_post_filters: Vec::new(),
         }
     }
 
@@ -140,6 +143,12 @@ impl Profile {
                 self.timer
                     .time((&**plugin, Point::Filter), status_of, || plugin.filter(state, pod, node, cluster))
             })
+    }
+
+    /// Whether PreFilter has skipped every cluster-wide filter, so that a node's result depends on it alone.
+    pub(crate) fn filters_locally(&self, state: &CycleState) -> bool {
+        self.slots(Point::Filter)
+            .all(|(slot, enabled)| state.skips(slot) || enabled.plugin.reach() == Reach::Node)
     }
 
     pub fn add_pod(&self, state: &mut CycleState, pod: &PodInfo, other: &PodInfo, node: &NodeInfo) {

@@ -10,13 +10,13 @@ use client::{Informer, Object, Store};
 
 use crate::pod::PodInfo;
 
-pub(super) struct Budgets {
+pub(crate) struct Budgets {
     informer: Informer<PodDisruptionBudget>,
     known: Arc<Mutex<BudgetCache>>,
 }
 
 impl Budgets {
-    pub(super) fn new(informer: Informer<PodDisruptionBudget>) -> Budgets {
+    pub(crate) fn new(informer: Informer<PodDisruptionBudget>) -> Budgets {
         let known = Arc::<Mutex<BudgetCache>>::default();
         let shared = known.clone();
         informer.add_handler(move |event| lock(&shared).changed(event.object().namespace()));

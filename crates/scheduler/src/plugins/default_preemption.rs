@@ -11,18 +11,18 @@ use tree::json;
 
 use super::budgets::Budgets;
 use super::dry_run_cache::DryRunCache;
+use super::victims::{self, Victim};
 use crate::cluster::Cluster;
 use crate::cycle::MAX_SAMPLED_CLUSTER;
 use crate::extender::Candidate;
 use crate::framework::{
-    Code, CycleState, Diagnosis, Handle, Plugin, Point, PostFilter, Profile, Reach, Rejection,
-    UnschedulablePod,
+    Code, CycleState, Diagnosis, Handle, Plugin, Point, PostFilter, Profile, Rejection, UnschedulablePod,
 };
 use crate::node::{NodeId, NodeInfo};
 use crate::pod::PodInfo;
 use crate::walk::Walk;
 
-const NAME: &str = "DefaultPreemption";
+pub(crate) const NAME: &str = "DefaultPreemption";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
 /// `DefaultPreemptionArgs`: the number of candidate nodes to find, as a percentage of the eligible nodes and
@@ -100,15 +100,29 @@ struct DryRun<'a> {
     state: CycleState,
 }
 
-impl DryRun<'_> {
-    fn remove(&mut self, pod: &PodInfo) {
-        self.node.remove_pod(pod.uid);
-        self.profile.remove_pod(&mut self.state, self.pod, pod, &self.node);
+impl<'a> DryRun<'a> {
+    fn remove(&mut self, victim: &Victim) {
+        for pod in victim.pods() {
+            self.node.remove_pod(pod.uid);
+            let node = self.other_node_of(pod).unwrap_or(&self.node);
+            self.profile.remove_pod(&mut self.state, self.pod, pod, node);
+        }
     }
 
-    fn add(&mut self, pod: &Arc<PodInfo>) {
-        self.node.add_pod(pod.clone());
-        self.profile.add_pod(&mut self.state, self.pod, pod, &self.node);
+    fn add(&mut self, victim: &Victim) {
+        for pod in victim.pods() {
+            let other_node = self.other_node_of(pod);
+            if other_node.is_none() {
+                self.node.add_pod(pod.clone());
+            }
+            self.profile.add_pod(&mut self.state, self.pod, pod, other_node.unwrap_or(&self.node));
+        }
+    }
+
+    /// The node of a pod that is preempted only because of its group. Only the plugins' states see it leave.
+    fn other_node_of(&self, pod: &PodInfo) -> Option<&'a NodeInfo> {
+        pod.template.pod_group.as_ref()?;
+        self.cluster.node_of(pod.uid).filter(|node| node.id != self.node.id)
     }
 
     fn fits(&self) -> Result<(), Rejection> {
@@ -118,22 +132,17 @@ impl DryRun<'_> {
     /// The minimal set of victims. Pods that a budget protects are spared first, then the more important
     /// ones.
     fn victims(mut self, budgets: &Budgets) -> Result<Victims, Rejection> {
-        let priority = self.pod.template.priority;
-        let less = |pod: &&Arc<PodInfo>| pod.template.priority < priority;
-        let mut pods: Vec<Arc<PodInfo>> = self.node.pods.iter().filter(less).cloned().collect();
-        pods.iter().for_each(|pod| self.remove(pod));
+        let mut candidates = victims::below(self.pod.template.priority, self.node.pods.iter(), self.cluster);
+        candidates.iter().for_each(|victim| self.remove(victim));
         self.fits()?;
-        pods.sort_by_key(|pod| importance(pod));
-        let mut ordered: Vec<(bool, Arc<PodInfo>)> =
-            budgets.violations(&pods).into_iter().zip(pods).collect();
-        ordered.sort_by_key(|(violates, _)| !violates);
+        victims::sort_for_reprieve(&mut candidates, budgets);
         let (mut gone, mut violations) = (Vec::new(), 0);
-        for (violates, pod) in ordered {
-            self.add(&pod);
+        for victim in &candidates {
+            self.add(victim);
             if self.fits().is_err() {
-                self.remove(&pod);
-                violations += usize::from(violates);
-                gone.push(pod);
+                self.remove(victim);
+                violations += victim.violations;
+                gone.extend(victim.pods().cloned());
             }
         }
         // Only an extender rejected this node. Preemption cannot change that, and with no victims the node
@@ -166,7 +175,7 @@ impl DefaultPreemption {
             return Vec::new();
         }
         let limit = self.args.limit(eligible);
-        let version = self.budgets.version();
+        let version = self.budgets.version() + cluster.pod_groups.version();
         let rehearse = |node: &NodeInfo| -> Outcome {
             if !node.pods.iter().any(|other| other.template.priority < pod.template.priority) {
                 return Err(Arc::new(Rejection::unresolvable(NAME, NO_VICTIMS)));
@@ -175,9 +184,7 @@ impl DefaultPreemption {
             rehearsal.victims(&self.budgets).map(Arc::new).map_err(Arc::new)
         };
         // Results can be cached only if no cluster-wide plugin filters this pod.
-        let alone = profile
-            .slots(Point::Filter)
-            .all(|(slot, enabled)| state.skips(slot) || enabled.plugin.reach() == Reach::Node);
+        let alone = profile.filters_locally(state);
         let mut rehearsals = self.rehearsals.lock().unwrap_or_else(PoisonError::into_inner);
         let mut known = alone.then(|| rehearsals.of(&pod.template, version, cluster));
         let mut found: Vec<Arc<Victims>> = Vec::new();
@@ -235,7 +242,7 @@ impl DefaultPreemption {
             };
             let nominated = Some(best.node.as_ref().into());
             let message = placement_message(&best.node, best.victims.len());
-            let work = evict(handle, pod, best.node, best.victims, best.waiting);
+            let work = evict(handle, Preemptor::pod(pod), best.node, best.victims, best.waiting);
             PostFilter { nominated, message, work: Some(Box::pin(work)), ..PostFilter::default() }
         };
         PostFilter { later: Some(Box::pin(later)), ..PostFilter::default() }
@@ -280,10 +287,25 @@ fn may_help(why: &Rejection) -> bool {
     why.code == Code::Unschedulable
 }
 
+/// The pod or pod group that victims leave for.
+pub(crate) struct Preemptor {
+    /// `pod` or `podgroup`.
+    pub kind: &'static str,
+    pub uid: String,
+    /// The pod, or any of the group.
+    pub pod: Arc<PodInfo>,
+}
+
+impl Preemptor {
+    fn pod(pod: Arc<PodInfo>) -> Preemptor {
+        Preemptor { kind: "pod", uid: pod.meta.uid.clone().unwrap_or_default(), pod }
+    }
+}
+
 /// Deletes the victims, and clears the nominations of lower-priority pods for the node.
-async fn evict(
+pub(crate) async fn evict(
     handle: Handle,
-    pod: Arc<PodInfo>,
+    preemptor: Preemptor,
     node: Arc<str>,
     victims: Vec<Arc<PodInfo>>,
     waiting: Vec<Arc<PodInfo>>,
@@ -297,14 +319,14 @@ async fn evict(
         }
     }
     let living = victims.iter().filter(|victim| !victim.is_terminating());
-    let gone = living.map(|victim| make_room(&handle, &pod, victim, &node));
+    let gone = living.map(|victim| make_room(&handle, &preemptor, victim, &node));
     futures::future::join_all(gone).await.into_iter().all(|gone| gone)
 }
 
 /// Preempts one victim. Returns whether it is now terminating.
-async fn make_room(handle: &Handle, pod: &PodInfo, victim: &PodInfo, node: &str) -> bool {
-    let mut message =
-        format!("Preempted by pod {} on node {node}", pod.meta.uid.as_deref().unwrap_or_default());
+async fn make_room(handle: &Handle, preemptor: &Preemptor, victim: &PodInfo, node: &str) -> bool {
+    let Preemptor { kind, uid, pod } = preemptor;
+    let mut message = format!("Preempted by {kind} {uid} on node {node}");
     let in_memory = handle.waiting.reject(victim.uid, Rejection::unschedulable(NAME, "preempted"));
     if in_memory {
         message.push_str(" (in kube-scheduler memory).");
@@ -314,7 +336,7 @@ async fn make_room(handle: &Handle, pod: &PodInfo, victim: &PodInfo, node: &str)
         let patch =
             Patch::Strategic(json!({"metadata": {"uid": victim.meta.uid}, "status": {"conditions": [{
                 "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
-                "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
+                "message": format!("{scheduler}: preempting to accommodate a higher priority {kind}"),
                 "lastTransitionTime": at, "observedGeneration": victim.meta.generation,
             }]}}));
         let (namespace, name) = (victim.namespace(), victim.name());
@@ -350,10 +372,13 @@ fn ineligible(unfit: &UnschedulablePod<'_>) -> Option<&'static str> {
     if diagnosis.rejection_of(node.id).is_some_and(|why| why.code == Code::Unresolvable) {
         return None;
     }
-    let leaving = |other: &Arc<PodInfo>| {
-        other.template.priority < pod.template.priority && other.is_terminating() && other.preempted
-    };
-    node.pods.iter().any(leaving).then_some("not eligible due to a terminating pod on the nominated node.")
+    has_terminating_victim(node, pod.template.priority)
+        .then_some("not eligible due to a terminating pod on the nominated node.")
+}
+
+/// Whether a preempted pod below this priority is still on the node.
+pub(crate) fn has_terminating_victim(node: &NodeInfo, priority: i32) -> bool {
+    node.pods.iter().any(|pod| pod.template.priority < priority && pod.is_terminating() && pod.preempted)
 }
 
 impl Plugin for DefaultPreemption {
@@ -385,7 +410,7 @@ impl Plugin for DefaultPreemption {
         let nominated = Some(node.as_ref().into());
         let waiting = cluster.nominated().behind(pod, &node);
         let message = placement_message(&node, best.pods.len());
-        let work = evict(self.handle.clone(), pod.clone(), node, best.pods.clone(), waiting);
+        let work = evict(self.handle.clone(), Preemptor::pod(pod.clone()), node, best.pods.clone(), waiting);
         PostFilter { nominated, message, work: Some(Box::pin(work)), ..PostFilter::default() }
     }
 }

@@ -1,10 +1,10 @@
 //! One file per plugin, named as upstream names it.
 
 mod allocation;
-mod budgets;
+pub(crate) mod budgets;
 mod claims;
 mod default_binder;
-mod default_preemption;
+pub(crate) mod default_preemption;
 mod deferred_pod_scheduling;
 mod dry_run_cache;
 pub(crate) mod dynamic_resources;
@@ -26,6 +26,7 @@ mod shape;
 mod taint_toleration;
 #[cfg(test)]
 mod test;
+pub(crate) mod victims;
 mod volume_binding;
 mod volume_restrictions;
 mod volume_zone;

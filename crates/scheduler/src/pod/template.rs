@@ -29,6 +29,8 @@ pub struct Parts {
     pub priority: i32,
     pub preemption_policy: Option<Box<str>>,
     pub scheduler_name: Box<str>,
+    /// The name of its PodGroup.
+    pub pod_group: Option<Box<str>>,
     /// The total requests of containers, sidecars and overhead.
     pub requests: Resources,
     /// The requests for scoring. Containers without a CPU or memory request count with a default.
@@ -125,6 +127,7 @@ impl Parts {
             priority: spec.priority.unwrap_or(0),
             preemption_policy: spec.preemption_policy.map(Into::into),
             scheduler_name: spec.scheduler_name.unwrap_or_else(|| "default-scheduler".to_owned()).into(),
+            pod_group: spec.scheduling_group.and_then(|group| group.pod_group_name).map(Into::into),
             node_selector: spec.node_selector.unwrap_or_default(),
             affinity: spec.affinity.map(Box::new),
             tolerations: spec.tolerations.unwrap_or_default(),

@@ -81,6 +81,8 @@ pub(super) struct Spec {
     #[serde(skip_serializing_if = "Option::is_none")]
     scheduling_gates: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
+    scheduling_group: RawJson,
+    #[serde(skip_serializing_if = "Option::is_none")]
     tolerations: RawJson,
     #[serde(skip_serializing_if = "Option::is_none")]
     topology_spread_constraints: RawJson,

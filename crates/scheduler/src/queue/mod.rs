@@ -2,6 +2,7 @@
 //! is synchronous, and `now` is the time since a fixed moment.
 
 mod events;
+mod pod_groups;
 #[cfg(test)]
 mod tests;
 mod waiting;

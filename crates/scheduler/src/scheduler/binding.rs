@@ -20,6 +20,7 @@ impl SchedulerState {
         let Some(profile) = self.profiles.iter().nth(number) else { return };
         let (metrics, recorder) = (&self.metrics, &self.recorders[number]);
         let attempted = |outcome| metrics.attempted(&profile.scheduler_name, outcome, begun.elapsed());
+        self.report_member(&pod, &outcome);
         match outcome {
             Outcome::Skipped => {
                 let message = format!("skip schedule deleting pod: {}", pod.key());

@@ -90,7 +90,7 @@ pub(super) struct NextPod {
     pub pod: Arc<PodInfo>,
     /// The index of its profile.
     pub profile: usize,
-    begun: Instant,
+    pub begun: Instant,
     counts: SchedulingStats,
 }
 
@@ -120,6 +120,9 @@ impl SchedulerState {
             let outcome = if next.pod.is_terminating() {
                 core.queue.remove(next.pod.uid);
                 Outcome::Skipped
+            } else if let Some(of_gang) = self.decide_group(&mut core, &next) {
+                attempts.extend(of_gang);
+                continue;
             } else if self.handle.extenders.any_interested(&next.pod) {
                 return (attempts, Some(next));
             } else {
@@ -133,6 +136,11 @@ impl SchedulerState {
 
     fn next(&self, core: &mut Core) -> Option<NextPod> {
         let pod = core.queue.pop(self.now())?;
+        self.begin(core, pod)
+    }
+
+    /// Begins the attempt for a popped pod.
+    pub(super) fn begin(&self, core: &Core, pod: Arc<PodInfo>) -> Option<NextPod> {
         let begun = Instant::now();
         self.metrics.plugins.begin_cycle(begun);
         let queued = core.queue.get(pod.uid)?;
@@ -174,8 +182,8 @@ impl SchedulerState {
         if core.has_left(pod) {
             return Outcome::Skipped;
         }
-        match self.hold(core, pod, profile, decision) {
-            Ok(place) => Outcome::Place(place),
+        match self.reserve(&mut core.cluster, pod, profile, decision) {
+            Ok(place) => Outcome::Place(self.commit(core, pod, place)),
             Err(rejection) => {
                 core.queue.failed(pod.uid, refused_by(&rejection), self.now());
                 self.end_nomination(core, pod, "");
@@ -229,17 +237,17 @@ impl SchedulerState {
     }
 
     /// Assumes the pod on the node, and reserves it with the plugins.
-    fn hold(
+    pub(super) fn reserve(
         &self,
-        core: &mut Core,
+        cluster: &mut Cluster,
         pod: &Arc<PodInfo>,
         profile: &Profile,
         decision: Decision,
     ) -> Result<Reservation, Rejection> {
         let Decision { node, mut state } = decision;
-        let name = core.cluster.node(node).name.clone();
-        core.cluster.assume(pod.clone(), node);
-        let node = core.cluster.node(node);
+        let name = cluster.node(node).name.clone();
+        cluster.assume(pod.clone(), node);
+        let node = cluster.node(node);
         let begun = Instant::now();
         let reserved = profile.at(Point::Reserve).try_for_each(|plugin| {
             profile.timer.time((plugin, Point::Reserve), status_of, || plugin.reserve(&mut state, pod, node))
@@ -264,30 +272,31 @@ impl SchedulerState {
             &profile.scheduler_name,
             begun.elapsed(),
         );
-        if let Err(rejection) = allowed {
-            // Nothing was written yet.
-            for plugin in profile.at(Point::Reserve).rev() {
-                drop(plugin.unreserve(&mut state, pod, &name));
-            }
-            core.cluster.remove_pod(pod.uid);
-            return Err(rejection);
-        }
-        let plugins: BTreeSet<&'static str> = waits.iter().map(|(plugin, _)| *plugin).collect();
+        let is_sampled = profile.timer.is_sampling();
+        let mut place = Reservation { node: name, state, waits, permit: None, nominated: false, is_sampled };
+        allowed.inspect_err(|_| roll_back(cluster, pod, profile, &mut place))?;
+        Ok(place)
+    }
+
+    /// Hands a reserved pod over to binding.
+    pub(super) fn commit(&self, core: &mut Core, pod: &Arc<PodInfo>, place: Reservation) -> Reservation {
+        let plugins: BTreeSet<&'static str> = place.waits.iter().map(|(plugin, _)| *plugin).collect();
         let permit = (!plugins.is_empty()).then(|| self.handle.waiting.add(pod.clone(), plugins));
-        self.end_nomination(core, pod, &name);
+        self.end_nomination(core, pod, &place.node);
         match permit {
             None => core.queue.binding(pod.uid),
             Some(_) => core.queue.pass_turn(pod.uid),
         }
-        Ok(Reservation {
-            node: name,
-            state,
-            waits,
-            permit,
-            nominated: false,
-            is_sampled: profile.timer.is_sampling(),
-        })
+        Reservation { permit, ..place }
     }
+}
+
+/// Undoes a reservation for which nothing was written yet.
+pub(super) fn roll_back(cluster: &mut Cluster, pod: &PodInfo, profile: &Profile, place: &mut Reservation) {
+    for plugin in profile.at(Point::Reserve).rev() {
+        drop(plugin.unreserve(&mut place.state, pod, &place.node));
+    }
+    cluster.remove_pod(pod.uid);
 }
 
 /// Runs the PostFilter plugins until one nominates a node.

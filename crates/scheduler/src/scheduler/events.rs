@@ -23,6 +23,7 @@ impl SchedulerState {
         self.nodes.add_handler(move |event| on_node.node_event(event));
         self.pods.add_handler(move |event| on_pod.pod_event(event));
         self.follow_others();
+        self.follow_pod_groups(tasks);
         self.nodes.start(tasks);
         self.pods.start(tasks);
         self.handle.informers.start(tasks);
@@ -148,6 +149,7 @@ impl SchedulerState {
             }
             Event::Deleted(pod) => self.pod_deleted(core, pod),
         }
+        self.member_event(core, event);
     }
 
     fn pod_added(&self, core: &mut Core, pod: &Arc<PodInfo>) {

@@ -6,7 +6,10 @@ mod decide;
 mod events;
 mod explain;
 mod extenders;
+mod gang;
+mod gang_preemption;
 mod nomination;
+mod pod_groups;
 mod query;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +17,7 @@ use std::time::Duration;
 
 use apimachinery::clock::{Backoff, Clock, Entropy};
 use apimachinery::field;
+use apimachinery::version::Release;
 use client::{
     Client, EventWriter, Gvr, Informer, Kind, ListParams, Recorder, SharedInformers, TransportError,
 };
@@ -24,6 +28,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use self::decide::Attempt;
+use self::pod_groups::GroupSupport;
 use crate::cluster::Cluster;
 use crate::config::{self, Config, ProfileError};
 use crate::cycle::Decider;
@@ -75,6 +80,7 @@ struct SchedulerState {
     started: Instant,
     pods: Informer<PodInfo>,
     nodes: Informer<Node>,
+    groups: Option<GroupSupport>,
     metrics: Metrics,
 }
 
@@ -171,8 +177,13 @@ impl Scheduler {
             Informer::compact(client, nodes, ListParams::default(), |_: &mut Node| {}, entropy.clone());
 
         let backoff = Backoff::new(config.pod_initial_backoff, config.pod_max_backoff);
+        // The release that can be emulated does not have this version of PodGroups.
+        let groups = || GroupSupport::new(&handle.informers, config.gates.release() == Release::BINARY);
+        let groups = config.gates.enabled("GenericWorkload").then(groups);
+        let mut cluster = Cluster::default();
+        cluster.pod_groups.enabled = groups.is_some();
         let core = Core {
-            cluster: Cluster::default(),
+            cluster,
             queue: Queue::new(backoff, profiles.clone()),
             deciders: profiles.iter().map(|_| Decider::default()).collect(),
         };
@@ -187,6 +198,7 @@ impl Scheduler {
             started: Instant::now(),
             pods,
             nodes,
+            groups,
         };
         Ok(Scheduler { shared: Arc::new(shared), event_writers })
     }

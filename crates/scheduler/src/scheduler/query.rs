@@ -26,6 +26,16 @@ impl SchedulerState {
             return Some(format!("{key} waits for another scheduler: {scheduler}\n"));
         };
         let mut core = self.core();
+        let groups = &core.cluster.pod_groups;
+        if let Some(name) = groups.key_of(&pod) {
+            match groups.get(&name).filter(|group| group.spec.is_some()).map(|group| group.missing()) {
+                None => return Some(format!("{key} waits for the PodGroup {name}, which does not exist\n")),
+                Some(0 | 1) => {}
+                Some(count) => {
+                    return Some(format!("{key} waits until {count} pods of {name} fit at once\n"));
+                }
+            }
+        }
         Some(advice::explain(&pod, &mut core.cluster, profile).to_string())
     }
 }

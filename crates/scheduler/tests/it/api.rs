@@ -141,6 +141,12 @@ impl ServerState {
             ["apis", _, _, "namespaces", _, "resourceclaims", rest @ ..] => {
                 self.claim(request.method().as_str(), rest, body)
             }
+            ["apis", _, _, "namespaces", _, "podgroups", name, "status"] => {
+                let key = ("podgroups".to_owned(), (*name).to_owned());
+                let mut group = self.objects.get(&key).cloned().ok_or((404, "NotFound"))?;
+                group["status"] = body["status"].clone();
+                Ok(self.put("podgroups", group))
+            }
             ["api", "v1", "persistentvolumes", _] => Ok(self.put("persistentvolumes", body)),
             ["api", "v1", "namespaces", _, "events", ..] => {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();

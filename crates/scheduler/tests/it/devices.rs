@@ -6,7 +6,7 @@ use super::api::Api;
 use super::{node, node_of, pass, pod, scheduler_with, start};
 
 /// Nodes `a` and `b`; a device `x` on `b`, which may wait for a condition; and a class that is also a resource.
-fn cluster(waits: Value) -> Api {
+pub fn cluster(waits: Value) -> Api {
     let api = Api::default();
     for name in ["a", "b"] {
         api.put("nodes", node(name, "100"));
@@ -23,7 +23,7 @@ fn cluster(waits: Value) -> Api {
 }
 
 /// A pod with a claim template, whose claim does not exist yet.
-fn claiming(name: &str) -> Value {
+pub fn claiming(name: &str) -> Value {
     let mut pod = pod(name, "1");
     pod["metadata"]["uid"] = name.into();
     pod["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimTemplateName": "gpu"}]);
@@ -31,7 +31,7 @@ fn claiming(name: &str) -> Value {
 }
 
 /// Creates a pod's claim and adds it to the pod's status.
-fn make_claim(api: &Api, name: &str) {
+pub fn make_claim(api: &Api, name: &str) {
     let claim = format!("{name}-gpu");
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": name, "uid": name, "controller": true});
     let exactly = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1});

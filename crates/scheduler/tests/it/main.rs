@@ -3,6 +3,7 @@
 mod api;
 mod devices;
 mod faults;
+mod gangs;
 mod permit;
 mod upstream_replay;
 
