@@ -70,6 +70,7 @@ mod pacing;
 mod pod_control;
 mod podautoscaler;
 mod podgc;
+mod podgroupprotection;
 mod pods;
 mod registry;
 mod replacement_backoff;

@@ -4,9 +4,9 @@ use crate::context::Context;
 use crate::{
     Config, ConfigError, bootstrap, certificates, clusterroleaggregation, cronjob, daemon, deployment,
     devicetainteviction, disruption, endpoint, endpointslice, endpointslicemirroring, garbagecollector, job,
-    namespace, nodeipam, nodelifecycle, podautoscaler, podgc, replicaset, resourceclaim, resourcequota,
-    rootcacertpublisher, serviceaccount, servicecidrs, statefulset, storageversiongc, storageversionmigrator,
-    tainteviction, ttl, ttlafterfinished, validatingadmissionpolicystatus, volume,
+    namespace, nodeipam, nodelifecycle, podautoscaler, podgc, podgroupprotection, replicaset, resourceclaim,
+    resourcequota, rootcacertpublisher, serviceaccount, servicecidrs, statefulset, storageversiongc,
+    storageversionmigrator, tainteviction, ttl, ttlafterfinished, validatingadmissionpolicystatus, volume,
 };
 
 /// A controller: upstream's name and its older alias, its service account in kube-system, and its start
@@ -17,6 +17,8 @@ pub(crate) struct Entry {
     pub(crate) account: &'static str,
     pub(crate) start: fn(&Context),
 }
+
+const POD_GROUP_PROTECTION: &str = "podgroup-protection-controller";
 
 /// The token controller issues the tokens that other controllers may need. It runs regardless of the
 /// selection, with the controller manager's own identity.
@@ -73,6 +75,12 @@ const ALL: &[Entry] = &[
         alias: "garbagecollector",
         account: "generic-garbage-collector",
         start: garbagecollector::start,
+    },
+    Entry {
+        name: POD_GROUP_PROTECTION,
+        alias: POD_GROUP_PROTECTION,
+        account: POD_GROUP_PROTECTION,
+        start: podgroupprotection::start,
     },
     Entry { name: "job-controller", alias: "job", account: "job-controller", start: job::start },
     Entry {
@@ -305,7 +313,7 @@ const DISABLED_BY_DEFAULT: &[&str] =
     &["bootstrap-signer-controller", "token-cleaner-controller", "selinux-warning-controller"];
 
 /// Upstream controllers that do not start there either, because their feature gates are off.
-const GATED: [&str; 2] = ["podgroup-protection-controller", "resourcepoolstatusrequest-controller"];
+const GATED: [&str; 1] = ["resourcepoolstatusrequest-controller"];
 
 /// Upstream accepted these names until v1.36, and started nothing for them. Saved settings may have them.
 const CLOUD: [&str; 6] = [
@@ -379,6 +387,7 @@ impl Entry {
     /// gets no service account.
     pub(crate) fn is_enabled(&self, config: &Config) -> bool {
         match self.name {
+            POD_GROUP_PROTECTION => config.gates.enabled("GenericWorkload"),
             "garbage-collector-controller" => config.enable_garbage_collector,
             "storageversion-garbage-collector-controller" => config.gates.enabled("StorageVersionAPI"),
             MIGRATOR => config.gates.enabled("StorageVersionMigrator"),

@@ -1,5 +1,5 @@
 //! Compact cached forms of the numerous kinds that hold a pod template. They have all fields, but keep the
-//! template as JSON text.
+//! template as JSON text. Workload and PodGroup, which belong to Jobs, are here too.
 //!
 //! A typed template takes ten times the memory of its JSON, because each variable and volume has a field for
 //! every kind of source. Most of these objects are only history, and a template is read only to create pods
@@ -12,6 +12,7 @@ use api::apps::v1 as apps;
 use api::batch::v1 as batch;
 use api::core::v1::{PodSpec, PodTemplateSpec};
 use api::meta::v1::{LabelSelector, ObjectMeta};
+use api::scheduling::v1beta1 as scheduling;
 use apimachinery::codec::json::skim;
 use kinds::pod_template::equal_ignoring_hash;
 use serde::ser::SerializeMap;
@@ -85,24 +86,24 @@ impl From<&PodTemplateSpec> for Template {
 /// Defines a struct with the name and fields of an API type: first the fields that are always serialized,
 /// then the optional ones.
 macro_rules! like {
-    ($(#[$more:meta])? $group:ident::$name:ident { $($field:ident: $ty:ty),+; $($option:ident: $of:ty),+ $(,)? }) => {
+    ($(#[$more:meta])? $group:ident::$name:ident { $($field:ident: $ty:ty),+; $($option:ident: $of:ty),* $(,)? }) => {
         #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
         $(#[$more])?
         #[serde(rename_all = "camelCase", default)]
         pub(crate) struct $name {
             $(pub(crate) $field: $ty,)+
-            $(#[serde(skip_serializing_if = "Option::is_none")] pub(crate) $option: Option<$of>,)+
+            $(#[serde(skip_serializing_if = "Option::is_none")] pub(crate) $option: Option<$of>,)*
         }
 
         // Fails to compile if the API type gains a field, which a write would otherwise drop.
-        const _: fn($group::$name) = |$group::$name { $($field: _,)+ $($option: _,)+ }| ();
+        const _: fn($group::$name) = |$group::$name { $($field: _,)+ $($option: _,)* }| ();
     };
 }
 
 /// Like `like!`, for a top-level kind.
 macro_rules! kind {
-    ($group:ident::$name:ident { $($field:ident: $ty:ty),+; $($option:ident: $of:ty),+ }) => {
-        like!($group::$name { $($field: $ty),+; $($option: $of),+ });
+    ($group:ident::$name:ident { $($field:ident: $ty:ty),+; $($option:ident: $of:ty),* }) => {
+        like!($group::$name { $($field: $ty),+; $($option: $of),* });
         api::stands_for!($name, $group::$name);
 
         impl Serialize for $name {
@@ -113,7 +114,7 @@ macro_rules! kind {
                 $(map.serialize_entry(stringify!($field), &self.$field)?;)+
                 $(if let Some(value) = &self.$option {
                     map.serialize_entry(stringify!($option), value)?;
-                })+
+                })*
                 map.end()
             }
         }
@@ -124,6 +125,10 @@ kind!(apps::Deployment { metadata: ObjectMeta; spec: DeploymentSpec, status: app
 kind!(apps::ReplicaSet { metadata: ObjectMeta; spec: ReplicaSetSpec, status: apps::ReplicaSetStatus });
 kind!(apps::ControllerRevision { metadata: ObjectMeta, revision: i64; data: Json });
 kind!(batch::Job { metadata: ObjectMeta; spec: JobSpec, status: batch::JobStatus });
+kind!(scheduling::Workload { metadata: ObjectMeta, spec: scheduling::WorkloadSpec; });
+kind!(scheduling::PodGroup {
+    metadata: ObjectMeta, spec: scheduling::PodGroupSpec; status: scheduling::PodGroupStatus
+});
 
 like!(#[derive(Serialize)] apps::DeploymentSpec {
     selector: LabelSelector,

@@ -12,6 +12,7 @@ mod orphans;
 mod plan;
 mod pod;
 mod pod_failure_policy;
+mod pod_group;
 mod state;
 mod success_policy;
 mod surplus;
@@ -41,10 +42,13 @@ pub(crate) fn start(context: &Context) {
     let jobs = context.informers.get::<Job>();
     let pods = context.informers.get::<Pod>();
     owners::index(pods.store());
+    let recorder = context.recorder("job-controller");
+    let has_groups = context.config.gates.enabled("WorkloadWithJob");
     let controller = Arc::new(Controller {
+        pod_groups: has_groups.then(|| pod_group::PodGroups::new(context, &recorder)),
         context: context.clone(),
         client: context.client.clone(),
-        recorder: context.recorder("job-controller"),
+        recorder,
         jobs: jobs.store().clone(),
         pods: pods.store().clone(),
         queue: WorkQueue::with_delays(RETRY.0, RETRY.1),
@@ -88,6 +92,7 @@ struct Controller {
     expectations: Expectations,
     written: WriteTracker,
     notes: state::JobStates,
+    pod_groups: Option<pod_group::PodGroups>,
 }
 
 impl Controller {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::batch::v1::{JobCondition, JobStatus};
-
+use api::core::v1::PodSchedulingGroup;
 use api::meta::v1::DeleteOptions;
 use client::{EventType, Key, key_of};
 use futures::future::join_all;
@@ -52,6 +52,10 @@ impl Controller {
         let finalizer = Some(facts::FINALIZER);
         let matches = |pod: &Pod| selector.matches_map(pod.metadata.labels.as_deref());
         let pods = owners::claim_matching(&self.client, &*job, matches, candidates, finalizer).await?;
+        let group = match &self.pod_groups {
+            Some(groups) => Box::pin(groups.ensure(&job, spec, !pods.is_empty())).await?,
+            None => None,
+        };
         let status = job.status.clone().unwrap_or_default();
         let seen = SyncInput {
             job: &job,
@@ -68,7 +72,7 @@ impl Controller {
         if let Some(again) = plan.again {
             self.queue.add_after(key.clone(), again);
         }
-        let (done, failure) = self.change(&key, &job, &plan.change).await;
+        let (done, failure) = self.change(&key, &job, &plan.change, group).await;
         let mut count = count::count(&seen, &plan, done, now);
         if let Some((reason, message)) = count.event {
             self.recorder.event(&*job, EventType::Normal, reason, message);
@@ -108,10 +112,17 @@ impl Controller {
         Ok(true)
     }
 
-    async fn change(&self, key: &Key, job: &Job, change: &Change) -> (PodChanges, Option<Error>) {
+    /// New pods join the PodGroup named `group`.
+    async fn change(
+        &self,
+        key: &Key,
+        job: &Job,
+        change: &Change,
+        group: Option<String>,
+    ) -> (PodChanges, Option<Error>) {
         match change {
             Change::Unjudged | Change::Right => (PodChanges::default(), None),
-            Change::Create(pods) => self.create(key, job, pods.clone()).await,
+            Change::Create(pods) => self.create(key, job, pods.clone(), group).await,
             Change::Stop(pods) => self.delete(key, job, pods, false).await,
             Change::Delete(pods) => {
                 self.expectations.expect(key, 0, pods);
@@ -120,12 +131,22 @@ impl Controller {
         }
     }
 
-    async fn create(&self, key: &Key, job: &Job, pods: Vec<NewPod>) -> (PodChanges, Option<Error>) {
-        let template = &match job.spec.as_ref().map(|spec| spec.template.typed()).transpose() {
+    async fn create(
+        &self,
+        key: &Key,
+        job: &Job,
+        pods: Vec<NewPod>,
+        group: Option<String>,
+    ) -> (PodChanges, Option<Error>) {
+        let mut template = match job.spec.as_ref().map(|spec| spec.template.typed()).transpose() {
             Ok(template) => template.unwrap_or_default(),
             Err(error) => return (PodChanges::default(), Some(error)),
         };
-        let requested = pods.len();
+        if group.is_some() {
+            template.spec.get_or_insert_default().scheduling_group =
+                Some(PodSchedulingGroup { pod_group_name: group });
+        }
+        let (template, requested) = (&template, pods.len());
         self.expectations.expect_creations(key, requested);
         let create = |NewPod { index, replaced }| async move {
             self.client

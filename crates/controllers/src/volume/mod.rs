@@ -12,7 +12,7 @@ pub(crate) mod ephemeral;
 pub(crate) mod expand;
 mod migration;
 pub(crate) mod persistentvolume;
-mod protection;
+pub(crate) mod protection;
 pub(crate) mod pvcprotection;
 pub(crate) mod pvprotection;
 pub(crate) mod selinuxwarning;

@@ -10,7 +10,7 @@ use crate::error::ErrorContext;
 
 /// The state of an object's protection finalizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Guard {
+pub(crate) enum Guard {
     /// The finalizer is missing, because the object predates the admission plugin.
     Missing,
     /// The object is being deleted, and still has the finalizer.
@@ -19,7 +19,7 @@ pub(super) enum Guard {
     Quiet,
 }
 
-pub(super) fn guard(meta: &ObjectMeta, finalizer: &str) -> Guard {
+pub(crate) fn guard(meta: &ObjectMeta, finalizer: &str) -> Guard {
     let held = meta.finalizers.iter().flatten().any(|name| name == finalizer);
     match (held, meta.deletion_timestamp.is_some()) {
         (true, true) => Guard::Deleting,
@@ -29,7 +29,7 @@ pub(super) fn guard(meta: &ObjectMeta, finalizer: &str) -> Guard {
 }
 
 /// Writes the object with or without the finalizer.
-pub(super) async fn write<K: Kind + Serialize>(
+pub(crate) async fn write<K: Kind + Serialize>(
     client: &Client,
     object: &K,
     finalizer: &str,

@@ -47,6 +47,8 @@ const KINDS: &[(&str, &str, &str, &str, bool)] = &[
     ("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice", true),
     ("internal.apiserver.k8s.io", "v1alpha1", "storageversions", "StorageVersion", false),
     ("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true),
+    ("scheduling.k8s.io", "v1beta1", "podgroups", "PodGroup", true),
+    ("scheduling.k8s.io", "v1beta1", "workloads", "Workload", true),
     ("storage.k8s.io", "v1", "storageclasses", "StorageClass", false),
     ("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment", false),
     ("storage.k8s.io", "v1", "volumeattributesclasses", "VolumeAttributesClass", false),

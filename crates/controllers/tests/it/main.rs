@@ -9,6 +9,7 @@ mod growth;
 mod jobs;
 mod migrations;
 mod nodes;
+mod pod_groups;
 mod policies;
 mod quotas;
 mod roles;
