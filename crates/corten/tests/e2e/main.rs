@@ -53,6 +53,7 @@ mod network;
 mod network_host;
 mod network_policy;
 mod operation;
+mod pod_certificates;
 mod pod_network;
 mod ports;
 mod proxy_modes;
