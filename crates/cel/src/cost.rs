@@ -24,6 +24,8 @@ pub(crate) enum Rule {
     Fixed(u64),
     /// The length of the first argument, times this factor.
     Text(f64),
+    /// The length of the prefix or suffix.
+    Affix,
     /// A full traversal of the first argument.
     Walk,
     /// The second argument is a selector to be parsed.
@@ -106,8 +108,8 @@ impl Rule {
 
     fn of_standard(overload: &str) -> Rule {
         match overload {
-            "starts_with_string" | "ends_with_string" | "string_to_bytes" | "bytes_to_string"
-            | "strings_quote" | "string_format" => Rule::Text(1.0),
+            "starts_with_string" | "ends_with_string" => Rule::Affix,
+            "string_to_bytes" | "bytes_to_string" | "strings_quote" | "string_format" => Rule::Text(1.0),
             "in_list" => Rule::Items,
             "less_string"
             | "greater_string"
@@ -118,7 +120,7 @@ impl Rule {
             | "less_equals_bytes"
             | "greater_equals_bytes" => Rule::Compare,
             "add_string" | "add_bytes" => Rule::Concat,
-            "matches_string" => Rule::Matches,
+            "matches" | "matches_string" => Rule::Matches,
             "contains_string" => Rule::Contains,
             _ => Rule::Fixed(1),
         }
@@ -131,6 +133,7 @@ impl Rule {
         match self {
             Rule::Fixed(cost) => cost,
             Rule::Text(times) => ceil(size(0) as f64 * times * TRAVERSAL),
+            Rule::Affix => text(size(1)),
             Rule::Walk => {
                 let mut left = MAX_TRAVERSED_PARTS;
                 args.first().map_or(0, |it| walk(it, &mut left))

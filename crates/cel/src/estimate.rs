@@ -368,10 +368,8 @@ impl<'c> Coster<'c> {
             }
             ("starts_with_string" | "ends_with_string", [it]) => (it.scaled(TRAVERSAL), None),
             ("in_list", [_, list]) => (list.scaled(1.0), None),
-            ("matches_string", [pattern]) if target.is_some() => {
-                let through = on.plus(Range::fixed(1)).scaled(TRAVERSAL);
-                (through.times(pattern.scaled(REGEX)), None)
-            }
+            ("matches_string", [pattern]) if target.is_some() => (matching(on, *pattern), None),
+            ("matches", [text, pattern]) => (matching(*text, *pattern), None),
             ("contains_string", [part]) if target.is_some() => {
                 (on.scaled(TRAVERSAL).times(part.scaled(TRAVERSAL)), None)
             }
@@ -516,3 +514,7 @@ fn has_sizes(declared: &DeclType) -> bool {
 
 /// The cost of an authorization check.
 pub(crate) const CHECK_COST: Range = Range::fixed(CHECK);
+
+fn matching(text: Range, pattern: Range) -> Range {
+    text.plus(Range::fixed(1)).scaled(TRAVERSAL).times(pattern.scaled(REGEX))
+}

@@ -268,7 +268,8 @@ impl<'a> Run<'a, '_> {
         match self.eval(args[0])? {
             Value::Optional(Some(inner)) if unwrap => Ok((*inner).clone()),
             Value::Optional(None) => self.eval(args[1]),
-            other => Ok(other),
+            present @ Value::Optional(_) => Ok(present),
+            _ => Err(Error::no_such_overload()),
         }
     }
 

@@ -47,11 +47,24 @@ fn a_resources_names_have_a_limit_in_estimates() {
 }
 
 #[test]
+fn arguments_out_of_range() {
+    for (source, expected) in [
+        ("lists.range(1000001)", Err("lists.range: size 1000001 exceeds maximum allowed (1000000)")),
+        ("['é'.indexOf('', 5), 'é'.lastIndexOf('', 5)] == [1, 1]", Ok("true")),
+        ("'a'.indexOf('', -1)", Err("index out of range: -1")),
+        ("timestamp(0).getHours('+01:60')", Err("timezone offset minutes out of range [0, 59]: +01:60")),
+        ("dyn(1).orValue(2)", Err("no such overload")),
+    ] {
+        assert_eq!(evaluate(source, 100), expected.map(str::to_owned).map_err(str::to_owned), "{source}");
+    }
+}
+
+#[test]
 fn budgets() {
     let spends = "lists.range(1000).all(x, lists.range(1000).all(y, x + y >= 0))";
     for (source, limit) in [
         (spends, 1_000_000),
-        ("lists.range(1000000000).size() > 0", 1_000_000),
+        ("lists.range(1000000).size() > 0", 1_000_000),
         ("lists.range(100).map(x, x).size() == 100", 1_000),
         // No operator swallows it.
         ("true || lists.range(100).all(x, x >= 0)", u64::MAX),
@@ -149,7 +162,6 @@ fn work_without_a_price_is_counted() {
         "[text] == [text]",
         "[text, text].sort().size() == 2",
         "size(text) > 0",
-        "!matches(text, 'b')",
         "!(text in ['a', 'b'])",
         "{'k': true}[text] || true",
     ] {
@@ -159,6 +171,18 @@ fn work_without_a_price_is_counted() {
             let result = program.evaluate(&variables, 50_000).value.map(|it| it.as_bool());
             assert_eq!(result, expect, "{source}");
         }
+    }
+}
+
+#[test]
+fn both_forms_of_matches_cost_the_same() {
+    let environment =
+        Environment::new().with_variable("text", DeclType::plain(Type::String).with_max_elements(99).into());
+    for source in ["matches(text, 'b')", "text.matches('b')"] {
+        let compiled = cel::compile(source, &environment).unwrap();
+        let program = compiled.program(&environment).unwrap();
+        let cost = program.evaluate(&[Some(Value::string("a".repeat(49)))], 100).cost;
+        assert_eq!((compiled.estimate(&environment).max, cost), (1 + 10, 1 + 5), "{source}");
     }
 }
 

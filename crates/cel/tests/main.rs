@@ -1,4 +1,5 @@
-//! Compares results, errors, estimated costs and actual costs with tables recorded from upstream v1.36.
+//! Compares results, errors, estimated costs and actual costs with tables recorded from upstream v1.36. The rows of
+//! `duration(1)` and `lists.range(-1)` follow the source of v1.37's cel-go instead.
 //!
 //! Each line of `tables/*.jsonl` is an expression with upstream's output: `compile` (the errors) or `type`,
 //! `min` and `max` (the estimate), then `program` (why it cannot be planned), or `result` or `error`, and

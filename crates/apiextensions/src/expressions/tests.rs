@@ -1,5 +1,5 @@
 //! Compares errors and costs, for objects and for rules, with tables recorded from upstream v1.36 (the cases
-//! of `schema/cel`'s own tests).
+//! of `schema/cel`'s own tests). The costs of `startsWith` and `endsWith` were edited to follow v1.37.
 
 use std::fmt::Write;
 

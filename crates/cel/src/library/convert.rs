@@ -77,7 +77,6 @@ fn to_duration<'a>(value: &Value<'a>) -> Result<Value<'a>> {
         Value::String(text) => apimachinery::time::parse_duration(text)
             .map(Value::Duration)
             .map_err(|_| from_text(text, "google.protobuf.Duration")),
-        Value::Int(_) => Err(Error::new("type conversion error from 'int' to 'google.protobuf.Duration'")),
         _ => Err(Error::no_such_overload()),
     }
 }

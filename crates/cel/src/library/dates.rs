@@ -48,6 +48,9 @@ fn offset(zone: &str, at: &Time) -> Result<i64> {
                 .and_then(|it| if it.unsigned_abs() > 100_000 { Err(invalid()) } else { Ok(it) })
         };
         let (hours, minutes) = (number(hours)?, number(minutes)?);
+        if !(0..60).contains(&minutes) {
+            return Err(Error::new(format!("timezone offset minutes out of range [0, 59]: {zone}")));
+        }
         let minutes = if zone.starts_with('-') { hours * 60 - minutes } else { hours * 60 + minutes };
         return Ok(minutes * 60);
     }

@@ -9,6 +9,9 @@ use crate::ops;
 use crate::value::{List, MAX_LIST_ITEMS, Result, Value};
 use crate::work::{self, READ_BYTES_PER_STEP};
 
+/// cel-go's limit for `lists.range`.
+const MAX_RANGE: i64 = 1_000_000;
+
 pub(super) fn implementation(name: &str) -> Option<Implementation> {
     Some(match name {
         "isSorted" => is_sorted,
@@ -194,8 +197,11 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>) -> Result<Value<'a>> {
 
 fn range<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     let end = int(args, 0)?;
-    if end > MAX_LIST_ITEMS as i64 {
-        return Err(Error::CostExceeded);
+    if end < 0 {
+        return Err(Error::new(format!("lists.range: size must be non-negative, got {end}")));
+    }
+    if end > MAX_RANGE {
+        return Err(Error::new(format!("lists.range: size {end} exceeds maximum allowed ({MAX_RANGE})")));
     }
     Ok(Value::list((0..end).map(Value::Int).collect()))
 }

@@ -72,11 +72,11 @@ fn index_of<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
     }
     let (text, needle) = (string(args, 0)?, string(args, 1)?);
     let from = if args.len() > 2 { int(args, 2)? } else { 0 };
-    if needle.is_empty() {
-        return Ok(Value::Int(from));
-    }
     if from < 0 {
         return Err(out_of_range(from));
+    }
+    if needle.is_empty() {
+        return Ok(Value::Int(text.chars().take(from as usize).count() as i64));
     }
     let Ok(start) = place(text, from) else { return Ok(Value::Int(-1)) };
     let found = text[start..].find(needle).map(|at| from + text[start..start + at].chars().count() as i64);
@@ -97,11 +97,11 @@ fn last_index_of<'a>(args: &[Value<'a>], _: &str) -> Result<Value<'a>> {
         return Ok(Value::Int(found.unwrap_or(-1)));
     }
     let offset = int(args, 2)?;
-    if needle.is_empty() {
-        return Ok(Value::Int(offset));
-    }
     if offset < 0 {
         return Err(out_of_range(offset));
+    }
+    if needle.is_empty() {
+        return Ok(Value::Int(offset.min(characters)));
     }
     if offset >= characters {
         return Ok(Value::Int(-1));
