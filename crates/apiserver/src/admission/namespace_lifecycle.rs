@@ -19,8 +19,7 @@ pub fn check_namespace(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Va
     if a.operation == Operation::Delete && is_namespace && IMMORTAL.contains(&a.name) {
         return Err(Status::forbidden(a.group, a.resource, a.name, "this namespace may not be deleted"));
     }
-    if a.namespace.is_empty() || is_namespace || !matches!(a.operation, Operation::Create | Operation::Update)
-    {
+    if a.namespace.is_empty() || is_namespace || a.operation != Operation::Create {
         return Ok(());
     }
     if a.group == "authorization.k8s.io" && a.resource == "localsubjectaccessreviews" {
@@ -29,7 +28,7 @@ pub fn check_namespace(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &Va
     let Some(phase) = (view.phase)(a.namespace) else {
         return Err(Status::not_found("", "namespaces", a.namespace));
     };
-    if a.operation == Operation::Create && phase == "Terminating" {
+    if phase == "Terminating" {
         let why = format!(
             "unable to create new content in namespace {} because it is being terminated",
             a.namespace

@@ -184,7 +184,7 @@ fn namespaces() {
     let table = [
         ("CREATE configmaps ns", None),
         ("CREATE configmaps none", Some((404, "namespaces \"none\" not found"))),
-        ("UPDATE configmaps none x", Some((404, "namespaces \"none\" not found"))),
+        ("UPDATE configmaps none x", None),
         ("DELETE configmaps none x", None),
         (
             "CREATE configmaps dying",
