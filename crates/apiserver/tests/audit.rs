@@ -390,3 +390,24 @@ async fn who_is_unknown_makes_no_series_by_hanging_up() {
         assert_eq!(sum as u64, counted, "{token}");
     }
 }
+
+#[tokio::test]
+async fn at_most_fifty_failed_validations_are_recorded() {
+    let rules =
+        "omitStages: [RequestReceived]\nrules: [{level: Metadata, resources: [{resources: [configmaps]}]}]";
+    let (w, mut entries) = world(rules, Mode::Batch);
+    w.post("/api/v1/namespaces", json!({"metadata": {"name": "default"}})).await.ok();
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": vec![json!({"expression": "false"}); 51]});
+    for (plural, spec) in
+        [("policies", policy), ("policybindings", json!({"policyName": "p", "validationActions": ["Audit"]}))]
+    {
+        let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{plural}");
+        w.post(&path, json!({"metadata": {"name": "p"}, "spec": spec})).await.ok();
+    }
+    w.post(MAPS, config_map("a", &[])).await.ok();
+    let event = next(&mut entries);
+    let failures =
+        event["annotations"]["validation.policy.admission.k8s.io/validation_failure"].as_str().unwrap();
+    assert_eq!(serde_json::from_str::<Vec<Value>>(failures).unwrap().len(), 50);
+}
