@@ -55,7 +55,7 @@ fn render(chart: &Path) -> Result<PathBuf> {
     remove_directory(&copy.join("charts"))?;
     std::fs::write(copy.join("Chart.yaml"), about.replace("\ndependencies:", "\nunusedDependencies:"))?;
     let mut helm = std::process::Command::new(program("helm", "kubernetes-helm")?);
-    helm.args(["template", "--namespace=monitoring", "--kube-version=1.36.0", "stack"]).arg(&copy);
+    helm.args(["template", "--namespace=monitoring", "--kube-version=1.37.0", "stack"]).arg(&copy);
     // The chart reads these defaults of its dependencies.
     helm.arg("--set=prometheus-node-exporter.kubeRBACProxy.enabled=false,kube-state-metrics.kubeRBACProxy.enabled=false");
     let rendered = work.join("chart.yaml");

@@ -1,7 +1,7 @@
 //! Decides which built-in resources are served: the stable versions, as modified by `--runtime-config`
 //! (upstream's `apiserver/pkg/server/resourceconfig`).
 
-use apimachinery::{gvk, schema::Resource};
+use apimachinery::{gvk, schema::Resource, version::Release};
 use go_compat::parse_bool;
 
 use api::feature_gates::Gates;
@@ -28,7 +28,7 @@ const NEEDED: [(&str, &str, &str, &str); 2] = [
 
 /// Versions that upstream knows but that have no resources, by group. Flags from older releases still name
 /// them, to no effect.
-const EMPTY: [(&str, &[&str]); 17] = [
+const EMPTY: [(&str, &[&str]); 18] = [
     ("admission.k8s.io", &["v1", "v1beta1"]),
     ("apiextensions.k8s.io", &["v1beta1"]),
     ("apiregistration.k8s.io", &["v1beta1"]),
@@ -36,16 +36,17 @@ const EMPTY: [(&str, &[&str]); 17] = [
     ("authentication.k8s.io", &["v1alpha1", "v1beta1"]),
     ("authorization.k8s.io", &["v1beta1"]),
     ("batch", &["v1beta1"]),
+    ("certificates.k8s.io", &["v1alpha1"]),
     ("discovery.k8s.io", &["v1beta1"]),
     ("events.k8s.io", &["v1beta1"]),
     ("extensions", &["v1beta1"]),
     ("flowcontrol.apiserver.k8s.io", &["v1beta1", "v1beta2", "v1beta3"]),
     ("imagepolicy.k8s.io", &["v1alpha1"]),
+    ("networking.k8s.io", &["v1beta1"]),
     ("node.k8s.io", &["v1alpha1", "v1beta1"]),
     ("policy", &["v1beta1"]),
     ("rbac.authorization.k8s.io", &["v1alpha1", "v1beta1"]),
-    ("scheduling.k8s.io", &["v1beta1"]),
-    ("storage.k8s.io", &["v1alpha1"]),
+    ("storage.k8s.io", &["v1alpha1", "v1beta1"]),
 ];
 
 /// A key, and a predicate for the versions that it covers.
@@ -81,9 +82,17 @@ pub enum Error {
 }
 
 /// The set of served resources, stored as overrides of the defaults. There are usually none.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct ServedResources {
+    /// The emulated version.
+    pub release: Release,
     except: Vec<(&'static Resource, bool)>,
+}
+
+impl Default for ServedResources {
+    fn default() -> Self {
+        Self { release: Release::BINARY, except: Vec::new() }
+    }
 }
 
 impl ServedResources {
@@ -123,7 +132,7 @@ impl ServedResources {
         // A key for a single resource takes precedence.
         exact.sort_by_key(|rule| matches!(rule.of, RuleScope::Resource(..)));
         rules.extend(exact);
-        let mut served = Self::default();
+        let mut served = Self { release: gates.release(), except: Vec::new() };
         for resource in api::resources() {
             let mut on = resource.default_on;
             for rule in rules.iter().filter(|rule| rule.matches(resource)) {
@@ -131,7 +140,7 @@ impl ServedResources {
             }
             let gate = GATED.iter().find(|(g, r, _)| *g == resource.group && *r == resource.plural);
             on &= gate.is_none_or(|(.., gate)| gates.enabled(gate));
-            on &= resource.lifecycle.introduced <= Some(gates.release());
+            on &= resource.lifecycle.introduced.is_none_or(|since| since <= gates.release());
             if on != resource.default_on {
                 served.except.push((resource, on));
             }
@@ -216,21 +225,21 @@ mod tests {
 
     #[test]
     fn runtime_config() {
-        const BUNDLES: &str = "ClusterTrustBundle=true";
+        const OFF: &str =
+            "ClusterTrustBundle=false,ClusterTrustBundleProjection=false,PodCertificateRequest=false";
         let table = [
             ("", "", Ok("v1")),
-            ("api/beta=true", "", Ok("v1")),
-            ("api/beta=true", BUNDLES, Ok("v1 v1beta1")),
-            ("api/all=true", BUNDLES, Ok("v1 v1beta1 v1alpha1")),
-            ("api/all=true,api/alpha=false", BUNDLES, Ok("v1 v1beta1")),
-            ("certificates.k8s.io/v1alpha1=true", BUNDLES, Ok("v1 v1alpha1")),
-            ("certificates.k8s.io/v1alpha1", BUNDLES, Ok("v1 v1alpha1")),
+            ("api/beta=true", OFF, Ok("v1")),
+            ("api/beta=true", "", Ok("v1 v1beta1")),
+            ("api/all=true,api/beta=false", "", Ok("v1")),
+            ("certificates.k8s.io/v1alpha1=true", "", Ok("v1")),
+            ("certificates.k8s.io/v1beta1", "", Ok("v1 v1beta1")),
             ("certificates.k8s.io/v1=false", "", Ok("")),
-            ("certificates.k8s.io/v1beta1/podcertificaterequests=true", "", Ok("v1")),
-            ("certificates.k8s.io/v1beta1/clustertrustbundles=true", BUNDLES, Ok("v1 v1beta1")),
+            ("certificates.k8s.io/v1beta1/podcertificaterequests=true", OFF, Ok("v1")),
+            ("certificates.k8s.io/v1beta1/clustertrustbundles=true", "", Ok("v1 v1beta1")),
             (
                 "certificates.k8s.io/v1beta1/clustertrustbundles=false,certificates.k8s.io/v1beta1=true",
-                BUNDLES,
+                "PodCertificateRequest=false",
                 Ok("v1"),
             ),
             ("/v1=false", "", Ok("v1")),

@@ -1,7 +1,7 @@
 //! The `/statusz` and `/flagz` endpoints: version, uptime and flags. They return text, or a `config.k8s.io`
 //! object if `Accept` names its kind and version.
 
-use apimachinery::version::{GIT_VERSION, RELEASE};
+use apimachinery::version::GIT_VERSION;
 use http::{HeaderMap, Response, header};
 use tree::{Map, Value, json};
 
@@ -117,7 +117,7 @@ fn flags(server: &ApiServer, object: &mut Value) -> String {
 fn status(server: &ApiServer, object: &mut Value) -> String {
     let up = (server.clock.now().as_second() - server.started.as_second()).max(0);
     let started = apimachinery::time::format(server.started);
-    let (binary, emulated) = (GIT_VERSION.trim_start_matches('v'), RELEASE);
+    let (binary, emulated) = (GIT_VERSION.trim_start_matches('v'), server.gates.release().to_string());
     let mut others = vec!["/healthz", "/livez", "/metrics", "/readyz", "/version"];
     others.extend(paths(server));
     others.sort_unstable();

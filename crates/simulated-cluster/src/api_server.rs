@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use apimachinery::version::Release;
 use apiserver::authentication::jwt::SigningKey;
 use components::api_server::{Kubelets, TokenKeys};
 use components::apiserver::Credentials;
@@ -25,6 +26,7 @@ const CLUSTER_DOMAIN: &str = "cluster.local";
 
 pub fn control_plane(config: &Config, record: &Record) -> Result<ControlPlane> {
     let mut control_plane = ControlPlane::new(
+        components::flags::emulation::in_arguments(&config.api_server_args).unwrap_or(Release::BINARY),
         &record.pod_cidr,
         config.nodes.len(),
         &config.controller_args,
@@ -52,6 +54,7 @@ pub fn build(
 ) -> Result<Server> {
     let ip = if address.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { address.ip() };
     let options = Options {
+        release: Release::BINARY,
         arguments: config.api_server_args.clone(),
         advertise_address: ip,
         secure_port: address.port(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use apimachinery::version::Release;
 use apiserver::connection::EgressRoute;
 use apiserver::request::UserInfo;
 use apiserver::server::ApiServer;
@@ -36,6 +37,7 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// All three parts, without keys and CAs. The arguments are `FLAG=VALUE`.
     pub fn new(
+        release: Release,
         pod_cidr: &str,
         node_count: usize,
         controller_args: &[String],
@@ -43,6 +45,7 @@ impl ControlPlane {
     ) -> Result<ControlPlane> {
         let pod_cidrs = parse_cidrs(pod_cidr).context("the pod CIDR")?;
         let options = controller_args::Options {
+            release,
             arguments: controller_args.to_vec(),
             pod_cidrs: pod_cidr.to_owned(),
             has_ipv6: pod_cidrs.iter().any(|cidr| cidr.addr().is_ipv6()),
@@ -66,7 +69,7 @@ impl ControlPlane {
         }
         // The paths of volumes are not this machine's.
         controllers.remove_host_path = Some(|_| Box::pin(async { Ok(()) }));
-        let options = scheduler_args::Options { arguments: scheduler_args.to_vec() };
+        let options = scheduler_args::Options { release, arguments: scheduler_args.to_vec() };
         let scheduler = scheduler_args::config(&options).context("the scheduler's arguments")?;
         Ok(ControlPlane {
             controllers,

@@ -28,7 +28,7 @@ pub enum Mode {
 struct EnvtestCompanion(ControlPlane);
 
 pub fn companion(mode: Mode) -> Result<Box<dyn Companion>> {
-    let mut parts = ControlPlane::new(POD_CIDR, 1, &[], &[])?;
+    let mut parts = ControlPlane::new(apimachinery::version::Release::BINARY, POD_CIDR, 1, &[], &[])?;
     let mut selection =
         vec!["*", "-node-ipam-controller", "-pod-garbage-collector-controller", "-ttl-controller"];
     if mode == Mode::Controllers {
@@ -48,7 +48,10 @@ impl Companion for EnvtestCompanion {
         self.0.confine(config);
     }
 
-    fn start(self: Box<Self>, server: Arc<ApiServer>, tasks: Tasks) -> BoxFuture<'static, Result<()>> {
+    fn start(mut self: Box<Self>, server: Arc<ApiServer>, tasks: Tasks) -> BoxFuture<'static, Result<()>> {
+        // A suite gives its gates and its emulated version only to the API server.
+        self.0.controllers.gates = server.gates.clone();
+        self.0.scheduler.iter_mut().for_each(|scheduler| scheduler.gates = server.gates.clone());
         Box::pin(async move {
             let has_node = self.0.network.is_some();
             start_controllers(&server, self.0, &tasks)?;

@@ -195,13 +195,14 @@ impl<'a> Startup<'a> {
         let records = store.as_ref().map(|opened| Link::Store(Records::new(&opened.store, settings)));
         let link =
             records.or(node_client.clone().map(Link::Servers)).context("there is no store and no server")?;
+        let served = server.as_ref().map(|server| server.handle.server.gates.release());
         let parts = Parts { server: server.map(|server| server.handle), store, tasks: tasks.clone() };
         let parts = match node_client {
             Some(client) => parts.ready(client, directory, settings, &world, progress, tasks).await?,
             None => parts,
         };
         // Last, since its first report says that the start has succeeded.
-        agent::start(directory, settings, self.arguments, link, tasks);
+        agent::start(directory, settings, self.arguments, served, link, tasks);
         Ok(parts)
     }
 

@@ -31,7 +31,7 @@ pub fn start_controllers(
 ) -> Result<()> {
     const NAME: &str = "kube-controller-manager";
     let config = configs::configure(directory, &controller_args::COMPONENT, || {
-        controller_args::config(&component_options::controllers(settings))
+        controller_args::config(&component_options::controllers(settings, server.gates.release()))
     })?;
     let config = controllers::Config {
         signers: Signers::all(&signing),
@@ -70,7 +70,7 @@ pub fn start_scheduler(
 ) -> Result<()> {
     const NAME: &str = "kube-scheduler";
     let config = configs::configure(directory, &scheduler_args::COMPONENT, || {
-        scheduler_args::config(&component_options::scheduler(settings))
+        scheduler_args::config(&component_options::scheduler(settings, server.gates.release()))
     })?;
     let client = metrics.scheduler.measure(transport::client(server, "system:kube-scheduler", &[], NAME));
     let (own_client, World { clock, entropy }) = (client.clone(), world.clone());

@@ -28,7 +28,7 @@ use membership::key_rotation::{self, server::ServerKeys};
 use membership::replication::admission::Admission;
 use membership::replication::encryption_config::{self, SharedConfig};
 use membership::replication::stand_in;
-use membership::rollout::{self, records::Records};
+use membership::rollout::{self, kubernetes_version::VersionChoice, records::Records};
 use membership::{chosen_token, joined_nodes};
 use tasks::{Finished, Tasks};
 
@@ -123,10 +123,12 @@ pub async fn start_api_server(
     let encryption =
         api_server::encryption_read_by(read, file.as_deref(), true, etcd, &opened.store, world).await?;
     let history = crate::history::config(directory, settings)?;
+    let records = Records::new(&opened.store, settings);
+    let release = VersionChoice::new(directory, settings, records.clone()).choose()?;
     let for_scrapers = Arc::new(std::sync::OnceLock::new());
     let built = configs::configure(directory, &apiserver_args::COMPONENT, || {
         let (arguments, identity) = (
-            apiserver_args::Arguments::parse(&component_options::api_server(settings))?,
+            apiserver_args::Arguments::parse(&component_options::api_server(settings, release))?,
             identities.api_server.clone(),
         );
         arguments.build(credentials, identity, opened.store.clone(), world, tasks, |config| {
@@ -145,9 +147,8 @@ pub async fn start_api_server(
             let (tokens, nodes) = (&settings.tokens, JoinedNodesConfig::of(settings));
             config.join_handler =
                 Some(chosen_token::gate::handler(directory, tokens, nodes, admission.clone()));
-            let records = Records::new(&opened.store, settings);
             config.rollout_handler =
-                Some(rollout::endpoint::handler(directory, records, tasks.shutdown().clone()));
+                Some(rollout::endpoint::handler(directory, records.clone(), tasks.shutdown().clone()));
             config.node_tunnels = true;
             config.node_feed = Some(route_feed);
             config.scraper_check = Some(crate::scrapers::handler(for_scrapers.clone()));

@@ -43,7 +43,7 @@ pub fn handle(
         [] => return Some(response::value(200, &json!({ "paths": paths(server) }), INDENTED)),
         ["version"] => {
             return match route(negotiation::Route::Json) {
-                Ok(()) => Some(response::json_text(200, version().into(), INDENTED)),
+                Ok(()) => Some(response::json_text(200, version(server.gates.release()).into(), INDENTED)),
                 Err(status) => refused(&status),
             };
         }
@@ -132,7 +132,7 @@ fn public(server: &ApiServer, media_type: &'static str, document: &Value) -> Opt
     Some(response)
 }
 
-fn version() -> Vec<u8> {
+fn version(emulated: version::Release) -> Vec<u8> {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -142,9 +142,9 @@ fn version() -> Vec<u8> {
         major: "1",
         minor: version::MINOR,
         emulation_major: "1",
-        emulation_minor: version::MINOR,
+        emulation_minor: &emulated.minor.to_string(),
         min_compatibility_major: "1",
-        min_compatibility_minor: version::MIN_COMPATIBILITY_MINOR,
+        min_compatibility_minor: &emulated.previous().minor.to_string(),
         git_version: version::GIT_VERSION,
         git_commit: "",
         git_tree_state: "clean",

@@ -48,9 +48,7 @@ fn aggregated_as_upstream() {
         !version.contains("alpha") && !version.contains("beta")
     };
     let theirs: BTreeMap<_, _> = all.clone().into_iter().filter(|(k, _)| stable(k)).collect();
-    let gates =
-        "ClusterTrustBundle=true,GenericWorkload=true,PodCertificateRequest=true,StorageVersionMigrator=true";
-    let everything = ServedResources::parse("api/all=true", &Gates::parse(gates).unwrap()).unwrap();
+    let everything = ServedResources::parse("api/all=true", &Gates::all_on()).unwrap();
     for (served, theirs) in [(ServedResources::default(), theirs), (everything, all)] {
         let ours = flatten(&aggregated::document(false, &self::all(&served)));
         for (key, expect) in &theirs {
@@ -58,6 +56,21 @@ fn aggregated_as_upstream() {
         }
         assert_eq!(ours.len(), theirs.len());
     }
+}
+
+#[test]
+fn emulation_serves_the_resources_of_the_older_release() {
+    let facts = Facts::read(upstream::SERVED.previous().unwrap()).unwrap();
+    let mut theirs = facts.digests("discovery");
+    theirs.retain(|key, _| {
+        key.split('/').nth(1).is_some_and(|it| !it.contains("alpha") && !it.contains("beta"))
+    });
+    let served = ServedResources::parse("", &Gates::emulating(version::Release::OLDEST)).unwrap();
+    let ours = flatten(&aggregated::document(false, &all(&served)));
+    assert_eq!(Vec::from_iter(ours.keys()), Vec::from_iter(theirs.keys()));
+    // Upstream's emulation also keeps the new subresource `csinodes/status`.
+    let differing = theirs.iter().filter(|(key, expect)| digest(&ours[**key]) != **expect);
+    assert_eq!(Vec::from_iter(differing.map(|(key, _)| *key)), ["storage.k8s.io/v1/csinodes"]);
 }
 
 #[test]

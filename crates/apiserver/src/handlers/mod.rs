@@ -167,7 +167,9 @@ pub(crate) async fn resource(
     // The audit event may need the response body.
     let unread = trail.is_none() && parts.extensions.get::<client::DiscardResponse>().is_some();
     let warnings = Warnings::default();
-    if let Some(Deprecation { warning, removal }) = Deprecation::of(resource) {
+    if let Some(Deprecation { warning, removal }) = Deprecation::of(resource, server.gates.release()) {
+        let removal = removal.map(|release| release.to_string());
+        let removal = removal.as_deref();
         warnings.add(warning);
         server.metrics.deprecated(resource, &info.subresource, removal);
         if let Some(trail) = &trail {

@@ -23,6 +23,7 @@ use std::{
 };
 
 use apimachinery::schema::{Resource, ResourceRef};
+use apimachinery::version::Release;
 use bytes::Bytes;
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -40,9 +41,6 @@ const CACHE_BYTES: usize = 512 << 10;
 
 /// Maximum size in bytes of an extension server's operation bodies after conversion to v3.
 const MAX_BODIES_BYTES: u64 = 64 << 20;
-
-/// The version in the documents: upstream's emulated version.
-const VERSION: &str = apimachinery::version::RELEASE;
 
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
 
@@ -89,6 +87,7 @@ impl Documents {
         let fingerprint = self.fingerprint.get_or_init(|| {
             let mut hash = Sha256::new();
             hash.update(apimachinery::version::GIT_VERSION);
+            hash.update(self.served.release.to_string());
             hash.update(include_str!("schemas.rs"));
             hash.update(include_str!("enums.txt"));
             for source in [
@@ -157,13 +156,26 @@ impl Documents {
             .find(|(p, _)| p == path)
             .map(|(_, other)| other);
         let made: Bytes = match (resources.is_empty(), other) {
-            (false, _) => {
-                write(paths::all(&resources), &resources, &[], std::iter::empty(), protobuf)?.into()
-            }
+            (false, _) => write(
+                self.served.release,
+                paths::all(&resources),
+                &resources,
+                &[],
+                std::iter::empty(),
+                protobuf,
+            )?
+            .into(),
             (true, Some(other)) => {
                 let types: Vec<&str> = other.response_schema.into_iter().collect();
-                write([(other.path, other.item)].into_iter(), &[], &types, std::iter::empty(), protobuf)?
-                    .into()
+                write(
+                    self.served.release,
+                    [(other.path, other.item)].into_iter(),
+                    &[],
+                    &types,
+                    std::iter::empty(),
+                    protobuf,
+                )?
+                .into()
             }
             (true, None) => return Ok(None),
         };
@@ -189,12 +201,13 @@ fn converted(older: &Specification, protobuf: bool) -> io::Result<Bytes> {
     }
     let paths = older.paths.iter().map(|(path, item)| (path.to_string(), from_v2::path(item)));
     let schemas = older.definitions.iter().map(|(name, of)| (name.to_string(), from_v2::schema(of.clone())));
-    Ok(write(paths, &[], &[], schemas, protobuf)?.into())
+    Ok(write(Release::BINARY, paths, &[], &[], schemas, protobuf)?.into())
 }
 
 /// Writes a document: paths, and the schemas of resources, of other types and of `more`. Only one type and
 /// one path at a time are in memory as values.
 fn write(
+    release: Release,
     paths: impl Iterator<Item = (String, Value)>,
     resources: &[&Resource],
     types: &[&str],
@@ -205,7 +218,7 @@ fn write(
     let security = json!({"type": "apiKey", "description": "Bearer Token authentication", "in": "header",
         "name": "authorization"});
     if protobuf {
-        out.write_all(&v3_protobuf::head(VERSION))?;
+        out.write_all(&v3_protobuf::head(&release.to_string()))?;
         for (path, item) in paths {
             out.write_all(&v3_protobuf::path(&path, &item))?;
         }
@@ -218,7 +231,7 @@ fn write(
         out.write_all(&v3_protobuf::security("BearerToken", &security))?;
         return out.finish();
     }
-    let info = json!({"title": "Kubernetes", "version": VERSION});
+    let info = json!({"title": "Kubernetes", "version": release.to_string()});
     write!(out, r#"{{"openapi":"3.0.0","info":{info},"paths":{{"#)?;
     let mut separator = "";
     for (path, item) in paths {

@@ -12,7 +12,7 @@ use flate2::{Compression, write::GzEncoder};
 use http::{HeaderMap, HeaderValue, Response, header};
 use tree::{Map, Value, json};
 
-use super::{VERSION, non_resource_paths, paths, schemas, v2_paths};
+use super::{non_resource_paths, paths, schemas, v2_paths};
 use crate::apiservices::openapi::Specification;
 use crate::body::Body;
 use crate::response;
@@ -103,7 +103,7 @@ fn write(
     let all_paths = others.into_iter().map(|other| (other.path, other.item)).chain(paths::all(resources));
     if protobuf {
         let mut info = Message::default();
-        info.text(1, "Kubernetes").text(2, VERSION);
+        info.text(1, "Kubernetes").text(2, &served.release.to_string());
         let mut head = Message::default();
         head.text(1, "2.0").message(2, &info).message(8, &Message::default());
         out.write_all(&head.0)?;
@@ -137,7 +137,7 @@ fn write(
             out.write_all(&piece.0)
         });
     }
-    let info = json!({"title": "Kubernetes", "version": VERSION});
+    let info = json!({"title": "Kubernetes", "version": served.release.to_string()});
     write!(out, r#"{{"swagger":"2.0","info":{info},"paths":{{"#)?;
     let mut separator = "";
     for (path, item) in all_paths {

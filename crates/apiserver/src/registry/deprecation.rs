@@ -1,6 +1,7 @@
-//! API versions that are deprecated as of v1.36. Users rely on their warnings to plan upgrades.
+//! The warnings for deprecated API versions. Users rely on them to plan upgrades.
 
-use apimachinery::schema::Resource;
+use apimachinery::schema::{Lifecycle, Resource};
+use apimachinery::version::Release;
 
 use crate::crd;
 
@@ -8,36 +9,42 @@ pub struct Deprecation {
     /// The warning for every request.
     pub warning: String,
     /// The first release without the version, if that is settled.
-    pub removal: Option<&'static str>,
+    pub removal: Option<Release>,
 }
 
 impl Deprecation {
-    pub fn of(resource: &Resource) -> Option<Self> {
+    /// `None` unless the resource is deprecated in the emulated version.
+    pub fn of(resource: &Resource, emulated: Release) -> Option<Self> {
         if let Some(custom) = crd::of(resource) {
             return Some(Self { warning: custom.facts().warning.as_deref()?.to_owned(), removal: None });
         }
-        let (since, removal, successor) = match (&*resource.group, &*resource.version, &*resource.kind) {
-            ("", "v1", "ComponentStatus") => ("1.19", None, None),
-            ("", "v1", "Endpoints") => ("1.33", None, Some("discovery.k8s.io/v1 EndpointSlice")),
-            ("storage.k8s.io", "v1beta1", _) => {
-                ("1.34", Some("1.37"), Some("storage.k8s.io/v1 VolumeAttributesClass"))
-            }
-            ("certificates.k8s.io", "v1alpha1", _) | ("networking.k8s.io", "v1beta1", _) => {
-                ("1.34", Some("1.37"), None)
-            }
-            ("admissionregistration.k8s.io", "v1alpha1", _)
-            | ("coordination.k8s.io", "v1alpha2", _)
-            | ("resource.k8s.io", "v1beta1", _) => ("1.35", Some("1.38"), None),
-            // This kind is newer than the rest of its version.
-            ("resource.k8s.io", "v1beta2", "DeviceTaintRule") => return None,
-            ("coordination.k8s.io", "v1beta1", _)
-            | ("resource.k8s.io", "v1beta2", _)
-            | ("resource.k8s.io", "v1alpha3", "DeviceTaintRule") => ("1.36", Some("1.39"), None),
-            _ => return None,
+        let Lifecycle { deprecated, removed, successor, .. } = resource.lifecycle;
+        // Upstream generates no deprecation for stable kinds.
+        let (since, successor) = match (&*resource.group, &*resource.kind) {
+            ("", "ComponentStatus") => (Release { minor: 19 }, None),
+            ("", "Endpoints") => (Release { minor: 33 }, Some("discovery.k8s.io/v1/EndpointSlice")),
+            _ => (deprecated.filter(|since| *since <= emulated)?, successor),
         };
         let mut warning = format!("{} {} is deprecated in v{since}+", resource.api_version(), resource.kind);
-        warning.extend(removal.map(|release| format!(", unavailable in v{release}+")));
-        warning.extend(successor.map(|other| format!("; use {other}")));
-        Some(Self { warning, removal })
+        warning.extend(removed.map(|release| format!(", unavailable in v{release}+")));
+        let successor = successor.and_then(|name| name.rsplit_once('/'));
+        warning.extend(successor.map(|(version, kind)| format!("; use {version} {kind}")));
+        Some(Self { warning, removal: removed })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_is_deprecated_from_its_release_on() {
+        let bundles = api::resource("certificates.k8s.io", "v1beta1", "clustertrustbundles").unwrap();
+        assert!(Deprecation::of(bundles, Release { minor: 36 }).is_none());
+        assert_eq!(
+            Deprecation::of(bundles, Release { minor: 37 }).unwrap().warning,
+            "certificates.k8s.io/v1beta1 ClusterTrustBundle is deprecated in v1.37+, unavailable in v1.40+; \
+             use certificates.k8s.io/v1 ClusterTrustBundle"
+        );
     }
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use apimachinery::version::Release;
 use apiserver::audit::Auditor;
 use apiserver::authentication::{self, request_header, token_file};
 use apiserver::authorization::{AuthorizerEntry, Mode};
@@ -64,6 +65,8 @@ pub const COMPONENT: Component = Component {
 /// What the settings of `up` decide for this component.
 #[derive(Clone, Debug)]
 pub struct Options {
+    /// The emulated version, unless an argument names another.
+    pub release: Release,
     /// `--kube-apiserver-arg`.
     pub arguments: Vec<String>,
     pub advertise_address: IpAddr,
@@ -121,6 +124,7 @@ impl Arguments {
         let mut presets = vec![
             Preset::new("advertise-address", options.advertise_address),
             Preset::new("allow-privileged", true),
+            Preset::new("emulated-version", options.release),
             // Cluster IPs may not be routable from this process.
             Preset::new("enable-aggregator-routing", true),
             Preset::new("enable-bootstrap-token-auth", true),
@@ -232,6 +236,7 @@ mod tests {
 
     fn options() -> Options {
         Options {
+            release: Release::BINARY,
             arguments: Vec::new(),
             advertise_address: [192, 0, 2, 1].into(),
             secure_port: 6443,

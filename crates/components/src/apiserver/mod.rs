@@ -95,7 +95,7 @@ pub struct Flags {
     #[arg(long, value_name = "KEY=BOOL,...", default_value = "")]
     runtime_config: Vec<String>,
     #[command(flatten)]
-    features: crate::flags::feature_gates::FeatureGateFlags,
+    features: crate::flags::emulation::EmulationFlags,
     /// With CoordinatedLeaderElection: the duration of the Lease of the API server that coordinates elections
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     coordinated_leadership_lease_duration: Duration,

@@ -1,10 +1,8 @@
 //! The flags of upstream's kube-apiserver that Corten does not implement, and how each is treated.
 
-use apimachinery::version;
-
-use crate::flags::unsupported::UnsupportedFlag::{Entries, Ignored, Only, Rejected, Version};
+use crate::flags::unsupported::UnsupportedFlag::{Entries, Ignored, Only, Rejected};
 use crate::flags::unsupported::ValueType::{Bool, Duration, Integer, Number, Text};
-use crate::flags::unsupported::{EMULATION, FlagRules, Table, UnsupportedFlags};
+use crate::flags::unsupported::{FlagRules, Table, UnsupportedFlags};
 
 pub type UnsupportedApiServerFlags = UnsupportedFlags<ApiServerTable>;
 
@@ -15,6 +13,7 @@ impl Table for ApiServerTable {
 }
 
 const BATCHES: &str = "audit events are delivered without throttling or delay";
+const EMULATION: &str = "an emulated version has only the resources that it had itself";
 const TRUNCATION: &str = "audit events are not truncated";
 const CACHE: &str = "the store itself is the watch cache, and holds every object once";
 
@@ -47,7 +46,6 @@ const TABLE: FlagRules = &[
     ),
     ("disable-http2-serving", Only(&["false"], "HTTP/2 is always offered")),
     ("disabled-metrics", Rejected("metrics cannot be turned off one by one")),
-    ("emulated-version", Version(version::RELEASE)),
     ("emulation-forward-compatible", Only(&["false"], EMULATION)),
     ("enable-garbage-collector", Only(&["true"], "garbage collection is always on")),
     ("enable-logs-handler", Only(&["false"], "the host's logs are not served")),
@@ -69,7 +67,6 @@ const TABLE: FlagRules = &[
     ("log-text-info-buffer-size", Ignored(Text, "log lines are written at once")),
     ("log-text-split-stream", Rejected("all logs go to one stream")),
     ("max-connection-bytes-per-sec", Only(&["0"], "connections are not throttled")),
-    ("min-compatibility-version", Version(version::MIN_COMPATIBILITY)),
     ("permit-address-sharing", Only(&["false"], "address sharing is not supported")),
     ("permit-port-sharing", Only(&["false"], "port sharing is not supported")),
     ("profiling", Only(&["false"], "profiling is not supported")),
@@ -123,9 +120,6 @@ mod tests {
                 &["--audit-log-truncate-enabled"],
                 Err("--audit-log-truncate-enabled: audit events are not truncated"),
             ),
-            (&["--emulated-version=kube=1.36", "--min-compatibility-version", "v1.35"], Ok(0)),
-            (&["--emulated-version=1.35"], Err("no older version is emulated; it can only be 1.36")),
-            (&["--emulated-version=wardle=1.2", "--emulated-version=1.36"], Err("it can only be 1.36")),
             (&["--admission-control=NodeRestriction"], Err("--enable-admission-plugins")),
             (&["--nonsense"], Err("unexpected argument '--nonsense' found")),
         ];

@@ -8,7 +8,7 @@ use clap::Args;
 use controllers::{AutoscalerConfig, Config, EndpointsConfig};
 
 use super::tuning::at_least_one;
-use crate::flags::feature_gates::FeatureGateFlags;
+use crate::flags::emulation::EmulationFlags;
 use crate::flags::{duration, positive_duration};
 
 #[derive(Args, Clone, Debug)]
@@ -86,7 +86,7 @@ pub struct Nodes {
 #[derive(Args, Clone, Debug)]
 pub struct Controllers {
     #[command(flatten)]
-    features: FeatureGateFlags,
+    features: EmulationFlags,
     #[command(flatten)]
     autoscaler: Autoscaler,
     #[command(flatten)]

@@ -1,6 +1,7 @@
 //! The controllers inside `up`: `--kube-controller-manager-arg`.
 
 use anyhow::Result;
+use apimachinery::version::Release;
 use apiserver::request::UserInfo;
 
 use super::Flags;
@@ -24,6 +25,8 @@ pub const COMPONENT: Component = Component {
 /// What the settings of `up` decide for this component.
 #[derive(Clone, Debug)]
 pub struct Options {
+    /// The emulated version, unless an argument names another.
+    pub release: Release,
     /// `--kube-controller-manager-arg`.
     pub arguments: Vec<String>,
     /// One for each IP family, with a comma between them.
@@ -46,6 +49,7 @@ pub fn config(options: &Options) -> Result<controllers::Config> {
         Preset::new("cluster-cidr", &options.pod_cidrs),
         // As with kubeadm: bootstrap tokens work, and are deleted when they expire.
         Preset::new("controllers", "*,bootstrap-signer-controller,token-cleaner-controller"),
+        Preset::new("emulated-version", options.release),
         // Required, but not read.
         Preset::new("kubeconfig", "none"),
         Preset::new("leader-elect", false),
@@ -80,6 +84,7 @@ mod tests {
 
     fn options() -> Options {
         Options {
+            release: Release::BINARY,
             arguments: Vec::new(),
             pod_cidrs: "10.244.0.0/16".into(),
             has_ipv6: false,

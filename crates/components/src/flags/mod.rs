@@ -2,6 +2,7 @@
 //! unsupported flags, configuration files, and common groups of flags.
 
 pub(crate) mod component_config;
+pub mod emulation;
 pub mod etcd;
 pub mod eviction;
 pub(crate) mod feature_gates;

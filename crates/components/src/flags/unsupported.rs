@@ -4,7 +4,7 @@
 
 use std::marker::PhantomData;
 
-use UnsupportedFlag::{Entries, Ignored, IgnoredUnless, Only, Rejected, Version};
+use UnsupportedFlag::{Entries, Ignored, IgnoredUnless, Only, Rejected};
 use ValueType::{Bool, Duration, Integer, Number, Text};
 use anyhow::bail;
 use apimachinery::time::parse_duration;
@@ -26,8 +26,6 @@ pub enum UnsupportedFlag {
     /// A comma-separated list. For each entry the function returns why it is ignored (`Ok`) or rejected
     /// (`Err`).
     Entries(fn(&str) -> Result<&'static str, &'static str>),
-    /// A Kubernetes version (KEP-4330). Only this one is accepted.
-    Version(&'static str),
 }
 
 /// The type of a flag's value upstream. A malformed value is rejected even if the flag is ignored.
@@ -60,7 +58,6 @@ pub trait Table {
     const PARTS: &'static [FlagRules];
 }
 
-pub const EMULATION: &str = "no older version is emulated";
 pub const NO_RATE_LIMIT: &str =
     "there is no client-side rate limit: the API server applies priority and fairness";
 pub const FLEX_VOLUMES: &str = "FlexVolume drivers are not supported";
@@ -172,8 +169,6 @@ impl<T: Table> clap::FromArgMatches for UnsupportedFlags<T> {
                         Err(why) => why,
                     }
                 }
-                Version(own) if given.iter().all(|text| names_only(text, own)) => continue,
-                Version(own) => &format!("{EMULATION}; it can only be {own}"),
                 Ignored(_, why) | IgnoredUnless(_, _, why) => {
                     ignored.push((*flag, *why));
                     continue;
@@ -194,14 +189,6 @@ impl<T: Table> clap::FromArgMatches for UnsupportedFlags<T> {
 fn is_among(values: &[&str], given: &str) -> bool {
     let truth = parse_bool(given).map(|truth| if truth { "true" } else { "false" });
     values.iter().any(|value| *value == given || Some(*value) == truth)
-}
-
-/// Whether a list such as `1.36` or `kube=v1.36` contains only the version `own`.
-fn names_only(list: &str, own: &str) -> bool {
-    list.split(',').filter(|entry| !entry.is_empty()).all(|entry| {
-        let version = entry.strip_prefix("kube=").unwrap_or(entry);
-        version.strip_prefix('v').unwrap_or(version) == own
-    })
 }
 
 impl<T: Table> clap::Args for UnsupportedFlags<T> {

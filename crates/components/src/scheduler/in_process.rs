@@ -1,6 +1,7 @@
 //! The scheduler inside `up`: `--kube-scheduler-arg`.
 
 use anyhow::Result;
+use apimachinery::version::Release;
 
 use super::{Flags, load};
 use crate::component_args::{Component, Preset, SERVING};
@@ -10,15 +11,21 @@ use crate::flags::warnings::warn;
 pub const COMPONENT: Component = Component { name: super::NAME, managed: &[SERVING] };
 
 /// What the settings of `up` decide for this component.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Options {
+    /// The emulated version, unless an argument names another.
+    pub release: Release,
     /// `--kube-scheduler-arg`.
     pub arguments: Vec<String>,
 }
 
 pub fn config(options: &Options) -> Result<scheduler::Config> {
     // The kubeconfig is required, but not read.
-    let presets = [Preset::new("kubeconfig", "none"), Preset::new("leader-elect", false)];
+    let presets = [
+        Preset::new("emulated-version", options.release),
+        Preset::new("kubeconfig", "none"),
+        Preset::new("leader-elect", false),
+    ];
     let mut flags = COMPONENT.parse::<Flags>(&presets, &options.arguments)?.0;
     flags.common.absent.warn_of_ignored();
     flags.absent.warn_of_ignored();
@@ -40,7 +47,7 @@ mod tests {
     use crate::component_args::tests::assert_no_flag_is_ignored;
 
     fn options() -> Options {
-        Options::default()
+        Options { release: Release::BINARY, arguments: Vec::new() }
     }
 
     #[test]
@@ -52,6 +59,8 @@ mod tests {
         let samples = [
             &format!("config={}", file.path().display()),
             "feature-gates=VolumeLimitScaling=false",
+            "emulated-version=1.36",
+            "min-compatibility-version=1.35",
             "bind-address=0.0.0.0",
         ];
         assert_no_flag_is_ignored::<Flags>(&COMPONENT, &samples, |arguments| {

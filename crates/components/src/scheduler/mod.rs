@@ -14,7 +14,7 @@ use client::{Key, SharedInformers};
 use component_base::endpoints::{self, Reply};
 use scheduler::{Scheduler, View};
 
-use crate::flags::feature_gates::FeatureGateFlags;
+use crate::flags::emulation::EmulationFlags;
 use crate::flags::parsed::WithParsedFlags;
 use crate::flags::unsupported::{SchedulerTable, UnsupportedFlags};
 use crate::master::MasterFlag;
@@ -41,7 +41,7 @@ pub struct Flags {
     #[command(flatten)]
     serving: ServingFlags,
     #[command(flatten)]
-    features: FeatureGateFlags,
+    features: EmulationFlags,
     #[command(flatten)]
     absent: UnsupportedFlags<SchedulerTable>,
 }

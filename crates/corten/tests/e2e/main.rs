@@ -41,6 +41,7 @@ mod kind;
 mod kubeadm;
 mod kubectl;
 mod kubelet_paths;
+mod kubernetes_version;
 mod lan;
 mod lifecycle;
 mod load_balancer;

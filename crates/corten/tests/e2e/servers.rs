@@ -37,7 +37,7 @@ metadata: {name: web}
 spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 "#;
 
-const JOB: &str = r#"
+pub const JOB: &str = r#"
 apiVersion: batch/v1
 kind: Job
 metadata: {name: NAME}

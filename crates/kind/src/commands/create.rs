@@ -10,7 +10,6 @@ use anyhow::{Context, Result, bail, ensure};
 use api::meta::v1::{DeleteOptions, ObjectMeta};
 use api::storage::v1::StorageClass;
 use apimachinery::codec::yaml;
-use apimachinery::version::UPSTREAM;
 use client::{Access, Client, HttpTransport};
 use test_cluster::spec::ClusterSpec;
 use test_cluster::{Cluster, Creation, Home, Source};
@@ -54,7 +53,7 @@ fn create(flags: &CreateFlags, is_verbose: bool) -> Result<()> {
         ..Creation::default()
     };
     let cluster = Home::find()?.create(&name, creation)?;
-    eprintln!(" ✓ Starting nodes (Corten, Kubernetes {UPSTREAM})");
+    eprintln!(" ✓ Starting nodes (Corten)");
     if let Err(error) = rename_storage_class(&cluster) {
         if !flags.retain {
             cluster.delete().with_context(|| format!("deleting the cluster after: {error:#}"))?;

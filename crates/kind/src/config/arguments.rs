@@ -41,6 +41,7 @@ impl Component {
         match self {
             Component::ApiServer => {
                 api_server::in_process::Arguments::parse(&api_server::in_process::Options {
+                    release: apimachinery::version::Release::BINARY,
                     arguments: arguments.into(),
                     advertise_address: Ipv4Addr::LOCALHOST.into(),
                     secure_port: 6443,
@@ -65,25 +66,6 @@ impl Component {
             }
         }
     }
-
-    /// Whether this component can change the gate.
-    fn takes_gate(self, gate: &str) -> bool {
-        match self {
-            Component::ApiServer => true,
-            Component::ControllerManager => controllers_take(gate),
-            _ => false,
-        }
-    }
-}
-
-fn controllers_take(gate: &str) -> bool {
-    let options = controller_manager::in_process::Options {
-        arguments: vec![format!("feature-gates={gate}")],
-        pod_cidrs: "10.244.0.0/16".to_owned(),
-        has_ipv6: false,
-        certificate_validity: None,
-    };
-    controller_manager::in_process::config(&options).is_ok()
 }
 
 /// The flags in either of kubeadm's forms: a map, or a list of `name` and `value`. A null value removes the flag.
@@ -135,7 +117,18 @@ impl Arguments {
     pub fn set(&mut self, name: &str, mut value: String, source: &Field, report: &mut Report) {
         match (self.component, name) {
             (_, "v") => drop(source.parse::<u8>("a log level", report)),
-            (_, "feature-gates") => value = self.own_gates(&value, source, report),
+            (component, "feature-gates") => {
+                // These have a map in their files, which a patch adds to.
+                if let (Component::Kubelet | Component::Proxy, Some(earlier)) =
+                    (component, self.flags.get(name))
+                {
+                    value = format!("{earlier},{value}").trim_matches(',').to_owned();
+                }
+                if let Err(error) = Gates::parse(&value) {
+                    report.error(source, error);
+                    value.clear();
+                }
+            }
             // These become settings.
             (
                 Component::ApiServer,
@@ -148,21 +141,6 @@ impl Arguments {
             }
         }
         self.flags.insert(name.to_owned(), value);
-    }
-
-    /// Checks a list of gates, and returns those that this component takes.
-    fn own_gates(&self, list: &str, source: &Field, report: &mut Report) -> String {
-        let mut own = Vec::new();
-        for gate in list.split(',').map(str::trim).filter(|gate| !gate.is_empty()) {
-            // Another gate of the list may be required.
-            match Gates::parse(&format!("ClusterTrustBundle=true,{gate}")) {
-                Err(error) => report.error(source, error),
-                Ok(_) if self.component.takes_gate(gate) => own.push(gate),
-                Ok(_) if Gates::parse(gate) == Ok(Gates::default()) || controllers_take(gate) => {}
-                Ok(_) => report.warnings.push(format!("the feature gate {gate} changes only the API server")),
-            }
-        }
-        own.join(",")
     }
 
     /// Replaces the volumes, as a merge patch replaces a list.

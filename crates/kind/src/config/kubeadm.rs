@@ -1,6 +1,7 @@
 //! `kubeadmConfigPatches`. As with kubeadm, the first control-plane node's documents configure the whole cluster,
 //! and every other node reads only its `JoinConfiguration`.
 
+use apimachinery::version::Release;
 use components::kubelet::taint;
 use serde_json::json;
 use test_cluster::spec::{ClusterSpec, NodeSpec, Settings};
@@ -120,8 +121,15 @@ impl Default for ClusterPatches {
 impl ClusterPatches {
     pub fn set_feature_gates(&mut self, gates: &Field, report: &mut Report) {
         let list = flag_value("feature-gates", gates, report);
-        self.api_server.set("feature-gates", list.clone(), gates, report);
-        self.controller_manager.set("feature-gates", list, gates, report);
+        let ClusterPatches { api_server, controller_manager, scheduler, kubelet, proxy } = self;
+        for arguments in [api_server, controller_manager, scheduler, kubelet, proxy] {
+            arguments.set("feature-gates", list.clone(), gates, report);
+        }
+    }
+
+    /// The other components follow the API server.
+    pub fn emulate(&mut self, release: Release, source: &Field, report: &mut Report) {
+        self.api_server.set("emulated-version", release.to_string(), source, report);
     }
 
     pub fn set_runtime_config(&mut self, versions: &Field, report: &mut Report) {

@@ -51,6 +51,11 @@ pub fn read(
             node.labels.insert(NO_LOAD_BALANCERS.to_owned(), String::new());
             node.taints.push(format!("{CONTROL_PLANE}=:NoSchedule"));
         }
+        let image =
+            overrides.image.as_deref().map_or_else(|| field.child("image"), |it| Field::new("--image", it));
+        if let Some(release) = image::check(&image, overrides.ignore_image, report).filter(|_| *is_server) {
+            cluster_patches.emulate(release, &image, report);
+        }
         read_node(field, &mut node, overrides, spec, report);
 
         let own = kubeadm::patches(&field.child("kubeadmConfigPatches"), report);
@@ -99,9 +104,6 @@ fn read_node(
     spec: &ClusterSpec,
     report: &mut Report,
 ) {
-    let image =
-        overrides.image.as_deref().map_or_else(|| field.child("image"), |it| Field::new("--image", it));
-    image::check(&image, overrides.ignore_image, report);
     for (key, field) in field.fields(report) {
         match key.as_str() {
             "role" | "image" | "kubeadmConfigPatches" => {}

@@ -92,7 +92,16 @@ fn fields_become_settings() {
             "/settings/kube-apiserver-arg",
             json!(["feature-gates=GenericWorkload=true,HPAScaleToZero=true"]),
         ),
-        (gates.into(), "/settings/kube-controller-manager-arg", json!(["feature-gates=HPAScaleToZero=true"])),
+        (
+            gates.into(),
+            "/settings/kube-scheduler-arg",
+            json!(["feature-gates=GenericWorkload=true,HPAScaleToZero=true"]),
+        ),
+        (
+            "nodes: [{image: 'kindest/node:v1.36.1'}, {role: worker}]".into(),
+            "/settings/kube-apiserver-arg",
+            json!(["emulated-version=1.36"]),
+        ),
         (
             "runtimeConfig: {api/alpha: 'true'}".into(),
             "/settings/kube-apiserver-arg",

@@ -1,13 +1,22 @@
 //! The options of the Kubernetes components that run inside `up`.
 
+use apimachinery::version::Release;
 use clap::ValueEnum as _;
+use components::flags::emulation;
 use components::{apiserver, controller_manager, kubelet, proxy, scheduler};
 
 use crate::settings::Settings;
 use crate::settings::options::Feature;
 
-pub fn api_server(settings: &Settings) -> apiserver::in_process::Options {
+/// The version of Kubernetes that the user has chosen. The controllers and the scheduler follow the API server.
+pub fn emulated_version(settings: &Settings) -> Option<Release> {
+    emulation::in_arguments(&settings.control_plane.kube_apiserver_arg)
+        .or(settings.control_plane.emulated_version)
+}
+
+pub fn api_server(settings: &Settings, release: Release) -> apiserver::in_process::Options {
     apiserver::in_process::Options {
+        release,
         arguments: settings.control_plane.kube_apiserver_arg.clone(),
         advertise_address: settings.api_server_address(),
         secure_port: settings.secure_port,
@@ -18,8 +27,9 @@ pub fn api_server(settings: &Settings) -> apiserver::in_process::Options {
     }
 }
 
-pub fn controllers(settings: &Settings) -> controller_manager::in_process::Options {
+pub fn controllers(settings: &Settings, release: Release) -> controller_manager::in_process::Options {
     controller_manager::in_process::Options {
+        release,
         arguments: settings.control_plane.kube_controller_manager_arg.clone(),
         pod_cidrs: settings.ranges.pods.to_string(),
         has_ipv6: settings.ranges.has_ipv6(),
@@ -27,8 +37,8 @@ pub fn controllers(settings: &Settings) -> controller_manager::in_process::Optio
     }
 }
 
-pub fn scheduler(settings: &Settings) -> scheduler::in_process::Options {
-    scheduler::in_process::Options { arguments: settings.control_plane.kube_scheduler_arg.clone() }
+pub fn scheduler(settings: &Settings, release: Release) -> scheduler::in_process::Options {
+    scheduler::in_process::Options { release, arguments: settings.control_plane.kube_scheduler_arg.clone() }
 }
 
 pub fn kubelet(settings: &Settings) -> kubelet::in_process::Options {

@@ -388,7 +388,8 @@ fn the_address_of_the_dns_is_chosen_once() {
 fn the_advertised_address_is_not_the_node_ip() {
     let file = "node-ip: 192.0.2.1\nnode-external-ip: 192.0.2.2\nadvertise-address: 192.0.2.3";
     let settings = Machine::new().start(file, &[]).unwrap();
-    let advertised = component_options::api_server(&settings).advertise_address;
+    let advertised =
+        component_options::api_server(&settings, apimachinery::version::Release::BINARY).advertise_address;
     assert_eq!(format!("{} {advertised}", settings.node_ips()), "192.0.2.1 192.0.2.3");
     assert_eq!(settings.public_endpoint().ip(), advertised);
     assert!(certificates::spec(&settings).unwrap().api_server_addresses.contains(&advertised));

@@ -67,17 +67,19 @@ fn check_proxy(settings: &Settings, warnings: &mut Vec<Problem>) -> Result<()> {
 }
 
 fn build_control_plane(settings: &Settings, warnings: &mut Vec<Problem>, errors: &mut ErrorList) {
+    let release =
+        component_options::emulated_version(settings).unwrap_or(apimachinery::version::Release::BINARY);
     let (World { clock, entropy }, client) = (World::real(), Client::new(Arc::new(NoServer), "corten"));
     errors.keep(apiserver_args::COMPONENT.configure(warnings, || {
-        apiserver_args::Arguments::parse(&component_options::api_server(settings))?.check()
+        apiserver_args::Arguments::parse(&component_options::api_server(settings, release))?.check()
     }));
     errors.keep(controller_args::COMPONENT.configure(warnings, || {
-        let config = controller_args::config(&component_options::controllers(settings))?;
+        let config = controller_args::config(&component_options::controllers(settings, release))?;
         Ok(Controllers::build(config, client.clone(), clock.clone(), entropy.clone()).map(drop)?)
     }));
     errors.keep(scheduler_args::COMPONENT.configure(warnings, || {
         let informers = SharedInformers::new(client.clone(), entropy.clone());
-        let config = scheduler_args::config(&component_options::scheduler(settings))?;
+        let config = scheduler_args::config(&component_options::scheduler(settings, release))?;
         Ok(Scheduler::build(config, client, clock, entropy, informers).map(drop)?)
     }));
 }

@@ -234,6 +234,11 @@ pub struct ControlPlaneOptions {
     #[command(flatten)]
     #[serde(flatten)]
     pub k3s: K3sClusterOptions,
+    /// Serve the API and the defaults of this version of Kubernetes, such as 1.36 [default: the newest that all
+    /// servers have]
+    #[arg(long, value_name = "VERSION", value_parser = components::flags::emulation::parse_emulated_version)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub emulated_version: Option<apimachinery::version::Release>,
     /// The port range of NodePort Services [default: 30000-32767]
     #[arg(long, value_name = "FROM-TO")]
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use apimachinery::version::Release;
 use client::{Backoff, Client};
 use components::environment::own_program;
+use components::world::World;
 use machine::configs::membership::MemberConfig;
 use machine::data_dir::learned::Learned;
 use machine::data_dir::trial::{SettingsTrial, Stage, Trial};
@@ -17,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::action::{self, Action, Orders};
 use super::endpoint::{self, Request};
+use super::kubernetes_version::VersionChoice;
 use super::model::{Change, Progress, Report, Rollout, State};
 use super::preview::Preview;
 use super::records::Records;
@@ -28,6 +31,8 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_s
 /// A worker then asks again, in case its server has fallen behind unnoticed.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a server may take to become healthy with the next version of Kubernetes.
+const MOVE_TIMEOUT_SECONDS: u64 = 300;
 
 /// The way to the records.
 #[derive(Clone)]
@@ -46,6 +51,8 @@ struct Agent {
     arguments: Vec<String>,
     /// On a server, the values with which it runs.
     settings: Option<ClusterSettings>,
+    /// On a server, the version of Kubernetes that it serves, and how the next start would choose one.
+    version: Option<(Release, VersionChoice)>,
     member: Option<MemberConfig>,
     origin_url: String,
     link: Link,
@@ -59,8 +66,18 @@ enum Next {
     Restart,
 }
 
-pub fn start(directory: &Directory, settings: &Settings, arguments: &[String], link: Link, tasks: &Tasks) {
+/// `served` is the version of Kubernetes that this machine's API server serves, if it has one.
+pub fn start(
+    directory: &Directory,
+    settings: &Settings,
+    arguments: &[String],
+    served: Option<Release>,
+    link: Link,
+    tasks: &Tasks,
+) {
+    let mut version = None;
     if let (Link::Store(records), Role::Server) = (link.clone(), settings.role()) {
+        version = served.map(|served| (served, VersionChoice::new(directory, settings, records.clone())));
         tasks.restarting("rollout/coordinator", move |_| records.clone().coordinate());
     }
     let agent = Agent {
@@ -69,11 +86,19 @@ pub fn start(directory: &Directory, settings: &Settings, arguments: &[String], l
         role: settings.role(),
         arguments: arguments.to_vec(),
         settings: (settings.role() == Role::Server).then(|| cluster_settings::effective(settings)),
+        version,
         member: MemberConfig::of(settings),
         origin_url: packages::origin_url(settings),
         link,
         tasks: tasks.clone(),
     };
+    if let Some((served, choice)) = agent.version.clone() {
+        let agent = agent.clone();
+        tasks.job(
+            "rollout/kubernetes-version",
+            async move { choice.follow(served, || agent.begin_move()).await },
+        );
+    }
     tasks.restarting("rollout/agent", move |_| agent.clone().run());
 }
 
@@ -123,6 +148,7 @@ impl Agent {
         });
         let report = Report {
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            kubernetes: Some(Release::BINARY),
             architecture: std::env::consts::ARCH.to_owned(),
             settings: self.settings.clone(),
             progress,
@@ -186,6 +212,19 @@ impl Agent {
         }
     }
 
+    /// Begins a rollout without changes, unless it would have to wait for another operation or for a server.
+    async fn begin_move(&self) -> Result<()> {
+        let Link::Store(records) = &self.link else { return Ok(()) };
+        self.check_other_members(&State::default()).await?;
+        let id = format!("{:016x}", components::datastore::new_id(&World::real()));
+        let rollout = Rollout::new(id, Change::Settings([].into()), MOVE_TIMEOUT_SECONDS, [].into());
+        let begin = |state: State| match state.active().is_some() || records.rotation().is_some() {
+            true => Ok(state),
+            false => plan::begin(state, &rollout),
+        };
+        records.change(begin).await
+    }
+
     /// The server that has an upgrade's files may come back with another address.
     async fn correct_origin(&self, state: &State) -> Result<()> {
         if let Link::Store(records) = &self.link
@@ -222,7 +261,9 @@ impl Agent {
                     changes.keys().filter_map(|key| Some(format!("{key} from {}", next.own_keys.get(key)?)));
                 let own = Vec::from_iter(own).join(", and ");
                 trial.message = (!own.is_empty()).then(|| format!("it keeps its own {own}"));
-                if Some(&next.settings) != self.settings.as_ref() {
+                let versions = self.version.as_ref().map(|(served, choice)| (*served, choice.choose()));
+                let is_behind = matches!(versions, Some((served, Ok(next))) if served < next);
+                if Some(&next.settings) != self.settings.as_ref() || is_behind {
                     trial.settings = Some(SettingsTrial { values, earlier: None });
                 }
             }

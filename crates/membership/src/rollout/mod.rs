@@ -23,6 +23,7 @@ pub mod agent;
 pub mod endpoint;
 mod health;
 mod installation;
+pub mod kubernetes_version;
 pub mod model;
 pub mod packages;
 mod plan;

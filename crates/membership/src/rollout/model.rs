@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use apimachinery::version::Release;
 use machine::Role;
 use machine::data_dir::trial::Stage;
 use machine::settings::ClusterSettings;
@@ -64,7 +65,7 @@ impl Phase {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Change {
-    /// Only the keys that change.
+    /// Only the keys that change. With none, only servers that can serve a newer version of Kubernetes restart.
     Settings(ClusterSettings),
     Upgrade(Upgrade),
 }
@@ -99,6 +100,9 @@ impl Change {
 impl std::fmt::Display for Change {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
+            Change::Settings(changes) if changes.is_empty() => {
+                write!(f, "the move to Kubernetes {}", Release::BINARY)
+            }
             Change::Settings(changes) => {
                 write!(f, "the change of {}", Vec::from_iter(changes.keys().map(String::as_str)).join(", "))
             }
@@ -112,6 +116,9 @@ impl std::fmt::Display for Change {
 #[serde(default, rename_all = "camelCase")]
 pub struct Report {
     pub version: String,
+    /// The newest version that its program can serve.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Release>,
     /// `x86_64` or `aarch64`.
     pub architecture: String,
     /// On a server, the values with which it runs.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use apimachinery::version::Release;
 use etcd::{KeyRange, Put, Range, Store, Watch};
 use machine::{Role, Settings};
 
@@ -17,6 +18,8 @@ const PREFIX: &str = "/corten/v1/rollout/";
 /// Of an external etcd, Corten uses only this tree. No API resource can be stored here, since its group needs a dot.
 const PREFIX_IN_EXTERNAL_ETCD: &str = "/registry/corten/v1/rollout/";
 const STATE: &str = "state";
+/// The newest version that a server has served, as a JSON string.
+const KUBERNETES_VERSION: &str = "kubernetes-version";
 const NODES: &str = "/registry/minions/";
 /// How often a server looks at the reports during a rollout.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -62,6 +65,28 @@ impl Records {
             serde_json::from_slice(&stored.value).context("reading the rollout's state")?,
             stored.mod_revision,
         ))
+    }
+
+    fn stored_kubernetes_version(&self) -> Result<(Option<Release>, i64)> {
+        let key = format!("{}{KUBERNETES_VERSION}", self.prefix);
+        let Some(stored) = self.store.get(key.as_bytes()) else { return Ok((None, 0)) };
+        Ok((
+            serde_json::from_slice(&stored.value).with_context(|| format!("reading {key}"))?,
+            stored.mod_revision,
+        ))
+    }
+
+    pub(super) fn kubernetes_version(&self) -> Result<Option<Release>> {
+        Ok(self.stored_kubernetes_version()?.0)
+    }
+
+    pub(super) async fn raise_kubernetes_version(&self, served: Release) -> Result<()> {
+        let (recorded, revision) = self.stored_kubernetes_version()?;
+        if recorded < Some(served) {
+            let put = Put::new(format!("{}{KUBERNETES_VERSION}", self.prefix), serde_json::to_vec(&served)?);
+            anyhow::ensure!(self.store.put_if(put, revision).await?.is_ok(), "another server has written it");
+        }
+        Ok(())
     }
 
     /// The key rotation in progress.
@@ -111,6 +136,26 @@ impl Records {
             role,
         }));
         view.machines.sort_by_key(|machine| (machine.role == Role::Worker, machine.name.clone()));
+        Ok(view)
+    }
+
+    /// Also has the servers of an external etcd that send no reports. Only their nodes' label shows them.
+    pub(super) fn view_with_silent_servers(&self) -> Result<View> {
+        let mut view = self.local_view()?;
+        let is_server = |name: &&String| {
+            let stored = self.store.get(format!("{NODES}{name}").as_bytes());
+            let node = stored.and_then(|stored| components::datastore::decode_object(&stored.value));
+            node.is_some_and(|node| {
+                !node["metadata"]["labels"][network::policy::CONTROL_PLANE_LABEL].is_null()
+            })
+        };
+        let silent =
+            view.other_nodes.iter().filter(|_| self.prefix == PREFIX_IN_EXTERNAL_ETCD).filter(is_server);
+        view.machines.extend(silent.map(|name| Machine {
+            name: name.clone(),
+            role: Role::Server,
+            report: None,
+        }));
         Ok(view)
     }
 

@@ -1,6 +1,6 @@
 //! The default RBAC roles and bindings, as data.
 //!
-//! The text files in this folder hold upstream's policy (`bootstrappolicy`, its v1.36 test data). An
+//! The text files in this folder hold upstream's policy (`bootstrappolicy`, its test data). An
 //! unindented line begins an object, and indented lines are its rules or subjects:
 //!
 //! ```text
@@ -159,6 +159,8 @@ fn bind_controller(role: &Value) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
+    use apimachinery::version::Release;
+
     use super::*;
     use crate::authorization::Attributes;
 
@@ -181,14 +183,18 @@ mod tests {
     #[test]
     fn the_permissions_are_upstreams() {
         let is_upstreams = |it: &&Value| it["metadata"]["name"] != "corten:aggregated-metrics-reader";
-        let objects = objects(&Gates::default());
-        let objects =
-            Vec::from_iter(objects.iter().filter(is_upstreams).map(|it| serde_json::to_value(it).unwrap()));
-        let ours = upstream::derive::rbac_facts(&objects).unwrap();
-        let facts = upstream::facts::Facts::read(upstream::SERVED).unwrap();
-        let [ours, theirs] = [&ours, facts.text(upstream::facts::Subject::Rbac)].map(upstream::facts::blocks);
-        ours.iter().zip(&theirs).for_each(|(ours, theirs)| assert_eq!(ours, theirs));
-        assert_eq!(ours.len(), theirs.len());
+        for release in [Release::OLDEST, Release::BINARY] {
+            let objects = objects(&Gates::emulating(release));
+            let objects = Vec::from_iter(
+                objects.iter().filter(is_upstreams).map(|it| serde_json::to_value(it).unwrap()),
+            );
+            let ours = upstream::derive::rbac_facts(&objects).unwrap();
+            let facts = upstream::facts::Facts::read(release.to_string().parse().unwrap()).unwrap();
+            let [ours, theirs] =
+                [&ours, facts.text(upstream::facts::Subject::Rbac)].map(upstream::facts::blocks);
+            ours.iter().zip(&theirs).for_each(|(ours, theirs)| assert_eq!(ours, theirs));
+            assert_eq!(ours.len(), theirs.len());
+        }
     }
 
     #[test]

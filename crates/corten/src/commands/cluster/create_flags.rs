@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use apimachinery::version::Release;
 use clap::Args;
 use serde_json::Value;
 use test_cluster::spec::{ClusterSpec, Mount, PublishedPort, Settings};
@@ -34,13 +35,16 @@ pub struct CreateFlags {
     #[arg(long, value_name = "N", default_value = "1", conflicts_with = "simulated")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=7))]
     servers: u8,
+    /// Serve this version of Kubernetes, such as 1.36 [default: the newest]
+    #[arg(long, value_name = "VERSION", value_parser = Release::parse_supported)]
+    kubernetes_version: Option<Release>,
     /// Sync writes to disk, so that the cluster survives a power cut of this machine
     #[arg(long)]
     durable: bool,
     /// Start from this snapshot, with its nodes and settings
     #[arg(long, value_name = "SNAPSHOT")]
     #[arg(conflicts_with_all = ["simulated", "nodes", "servers", "durable", "publish", "mount", "set"])]
-    #[arg(conflicts_with_all = ["api_address", "api_port", "cluster_cidr", "service_cidr"])]
+    #[arg(conflicts_with_all = ["kubernetes_version", "api_address", "api_port", "cluster_cidr", "service_cidr"])]
     from: Option<String>,
     /// Lead a port of this machine to the first node: 8080:80, or 80 for a free one. It is on 127.0.0.1 unless you
     /// give an address
@@ -95,10 +99,12 @@ fn settings(pairs: Vec<(String, String)>) -> Settings {
 }
 
 impl CreateFlags {
-    pub fn source(self, home: &Home) -> Result<Source> {
+    pub fn source(mut self, home: &Home) -> Result<Source> {
         if let Some(name) = &self.from {
             return home.snapshot(name).map(Source::Snapshot);
         }
+        let emulation = self.kubernetes_version.map(|release| format!("emulated-version={release}"));
+        self.set.extend(emulation.map(|argument| ("kube-apiserver-arg".to_owned(), argument)));
         let servers = usize::from(self.servers);
         let mut spec = ClusterSpec {
             durable: self.durable,

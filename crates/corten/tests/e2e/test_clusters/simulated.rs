@@ -184,3 +184,17 @@ fn a_simulated_cluster_runs_pods_and_goes_back_and_forward_in_time() {
     user.sh("corten cluster delete --all").ok();
     user.has_nothing_left();
 }
+
+#[test]
+fn a_cluster_serves_the_version_that_is_asked_for() {
+    let Some(user) = User::new(false) else { return };
+    user.sh("corten cluster create x --simulated --kubernetes-version 1.30")
+        .fails()
+        .has(&["give 1.36 or 1.37"]);
+    user.sh("corten cluster create old --simulated --kubernetes-version v1.36.2").ok();
+    user.sh("kubectl get --raw /version").ok().has(&[r#""emulationMinor": "36""#]);
+    user.sh("kubectl get clustertrustbundles").fails().has(&["doesn't have a resource type"]);
+    user.sh("kubectl create deployment web --image nginx").ok();
+    user.until("kubectl get deployment web -o jsonpath={.status.readyReplicas}", "1");
+    user.sh("corten cluster delete old").ok();
+}

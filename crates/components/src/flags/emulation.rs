@@ -1,0 +1,86 @@
+//! `--emulated-version` of the API server, the controller manager and the scheduler (KEP-4330).
+
+use anyhow::{Result, ensure};
+use api::feature_gates::Gates;
+use apimachinery::version::Release;
+use clap::Args;
+
+use super::feature_gates::FeatureGateFlags;
+use crate::component_args::last_value;
+
+#[derive(Args, Clone, Debug)]
+pub struct EmulationFlags {
+    /// Have the API and the defaults of this version of Kubernetes, such as 1.36 [default: the program's]
+    #[arg(long, value_name = "VERSION", value_parser = parse_emulated_version)]
+    emulated_version: Option<Release>,
+    #[arg(long, hide = true, value_parser = parse_release)]
+    min_compatibility_version: Option<Release>,
+    #[command(flatten)]
+    features: FeatureGateFlags,
+}
+
+/// A version may be given with its component, and `kube` is the only one.
+fn without_component(text: &str) -> &str {
+    text.trim().strip_prefix("kube=").unwrap_or(text).trim()
+}
+
+fn parse_release(text: &str) -> Result<Release, &'static str> {
+    Release::parse(without_component(text)).ok_or("expected a version such as 1.36")
+}
+
+/// Parses `1.36`, `v1.36` or `kube=1.36`.
+pub fn parse_emulated_version(text: &str) -> Result<Release, String> {
+    Release::parse_supported(without_component(text))
+}
+
+/// The version that a component's `FLAG=VALUE` arguments name. The component's own parser reports an invalid one.
+pub fn in_arguments(arguments: &[String]) -> Option<Release> {
+    parse_emulated_version(last_value(arguments, "emulated-version")?).ok()
+}
+
+impl EmulationFlags {
+    pub fn gates(&self) -> Result<Gates> {
+        let release = self.emulated_version.unwrap_or(Release::BINARY);
+        let compatible = release.previous();
+        ensure!(
+            self.min_compatibility_version.is_none_or(|given| given == compatible),
+            "--min-compatibility-version: it can only be {compatible}, the version before the emulated one"
+        );
+        self.features.apply(Gates::emulating(release))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        flags: EmulationFlags,
+    }
+
+    #[test]
+    fn the_version_chooses_the_defaults_of_the_gates() {
+        for (line, expected) in [
+            ("", Ok((37, true))),
+            ("--emulated-version=1.37 --min-compatibility-version=1.36", Ok((37, true))),
+            ("--emulated-version=kube=v1.36 --min-compatibility-version=v1.35", Ok((36, false))),
+            ("--emulated-version=1.36 --feature-gates=HPAScaleToZero=true", Ok((36, true))),
+            ("--emulated-version=1.35", Err("give 1.36 or 1.37")),
+            ("--emulated-version=wardle=1.36", Err("give 1.36 or 1.37")),
+            ("--min-compatibility-version=1.35", Err("it can only be 1.36")),
+        ] {
+            let parsed = Line::try_parse_from(["it"].into_iter().chain(line.split_whitespace()));
+            match (parsed.map_err(anyhow::Error::new).and_then(|line| line.flags.gates()), expected) {
+                (Ok(gates), Ok(expected)) => {
+                    assert_eq!((gates.release().minor, gates.enabled("HPAScaleToZero")), expected, "{line}");
+                }
+                (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{line}: {error}"),
+                (got, _) => panic!("{line}: {got:?}"),
+            }
+        }
+    }
+}
