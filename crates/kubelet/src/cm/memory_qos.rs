@@ -32,6 +32,7 @@ pub struct MemoryThresholds {
     pub min: i64,
     /// Reclaimed only if nothing else can be.
     pub low: i64,
+    /// `None` leaves the cgroup's value, which an administrator may have set. `i64::MAX` is no limit.
     pub high: Option<i64>,
 }
 
@@ -115,25 +116,31 @@ impl MemoryQosSettings {
 }
 
 impl MemoryThresholds {
-    /// For a container's `unified` resources.
+    /// Lifts a `memory.high` that an earlier size or configuration may have set.
+    pub fn after_resize(self) -> MemoryThresholds {
+        MemoryThresholds { high: self.high.or(Some(i64::MAX)), ..self }
+    }
+
+    /// The content of each file, as in a container's `unified` resources.
     pub fn unified(&self) -> BTreeMap<String, String> {
+        let text = |bytes: i64| if bytes == i64::MAX { UNLIMITED.to_owned() } else { bytes.to_string() };
         let all = [(MIN, Some(self.min)), (LOW, Some(self.low)), (HIGH, self.high)];
-        all.into_iter().filter_map(|(file, bytes)| Some((file.to_owned(), bytes?.to_string()))).collect()
+        all.into_iter().filter_map(|(file, bytes)| Some((file.to_owned(), text(bytes?)))).collect()
     }
 
     /// The files of a cgroup's directory that have another value, with the right one.
     pub fn changes(&self, directory: &Path) -> BTreeMap<String, String> {
         let mut files = self.unified();
-        files.entry(HIGH.to_owned()).or_insert_with(|| UNLIMITED.to_owned());
         files.retain(|file, value| {
             !std::fs::read_to_string(directory.join(file)).is_ok_and(|current| current.trim() == value)
         });
         files
     }
 
-    pub fn systemd_properties(&self) -> [systemd::SliceLimit; 3] {
-        let high = self.high.map_or(u64::MAX, i64::unsigned_abs);
-        [("MemoryMin", self.min.unsigned_abs()), ("MemoryLow", self.low.unsigned_abs()), ("MemoryHigh", high)]
+    pub fn systemd_properties(&self) -> Vec<systemd::SliceLimit> {
+        let number = |bytes: i64| if bytes == i64::MAX { u64::MAX } else { bytes.unsigned_abs() };
+        let all = [("MemoryMin", Some(self.min)), ("MemoryLow", Some(self.low)), ("MemoryHigh", self.high)];
+        all.into_iter().filter_map(|(name, bytes)| Some((name, number(bytes?)))).collect()
     }
 }
 
@@ -201,10 +208,18 @@ mod tests {
         }
         let (none, same) =
             (MemoryThresholds::default(), MemoryThresholds { min: 0, low: 4096, high: Some(8192) });
-        assert_eq!(format!("{:?}", none.changes(dir.path())), r#"{"memory.high": "max", "memory.low": "0"}"#);
-        assert!(same.changes(dir.path()).is_empty());
+        assert_eq!(format!("{:?}", none.changes(dir.path())), r#"{"memory.low": "0"}"#);
+        let resized = none.after_resize();
+        assert_eq!(
+            format!("{:?}", resized.changes(dir.path())),
+            r#"{"memory.high": "max", "memory.low": "0"}"#
+        );
+        assert!(same.after_resize().changes(dir.path()).is_empty());
         assert_eq!(format!("{:?}", none.unified()), r#"{"memory.low": "0", "memory.min": "0"}"#);
-        assert_eq!(none.systemd_properties(), [("MemoryMin", 0), ("MemoryLow", 0), ("MemoryHigh", u64::MAX)]);
+        assert_eq!(
+            resized.systemd_properties(),
+            [("MemoryMin", 0), ("MemoryLow", 0), ("MemoryHigh", u64::MAX)]
+        );
     }
 
     #[test]

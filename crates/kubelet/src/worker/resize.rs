@@ -126,7 +126,7 @@ impl Worker {
             resizing.note(pod, &container);
         }
         manager.set(&group, &cgroups::resized(to, pod_cpu_period)).await?;
-        manager.set_memory_thresholds(&group, manager.memory_thresholds(pod)).await?;
+        manager.set_memory_thresholds(&group, manager.memory_thresholds(pod).after_resize()).await?;
         resizing.note_pod(pod);
         Ok(())
     }
