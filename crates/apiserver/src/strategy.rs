@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use apimachinery::{fields::Selector, schema::Resource, status::Status};
-use kinds::strategy::{GarbageCollection, Strategy};
+use kinds::strategy::{GarbageCollection, Strategy, WriteContext};
 use tree::{Text, Value, json};
 
 use crate::{conversion, crd, meta};
@@ -25,7 +25,7 @@ pub fn of(resource: &Resource) -> &'static Strategy {
     if crd::of(resource).is_some() {
         return &CUSTOM;
     }
-    kinds::strategy(&resource.group, &resource.kind)
+    kinds::strategy::of_version(&resource.group, &resource.version, &resource.kind)
 }
 
 /// Restores the old metadata, except for the managed fields.
@@ -35,9 +35,10 @@ fn keep_metadata(new: &mut Value, old: &Value) {
     meta::set(new, "managedFields", owners);
 }
 
-/// The strategy under the server's feature gates.
-pub(crate) fn with(resource: &Resource, gates: &Gates) -> &'static Strategy {
-    of(resource).with(|feature| gates.enabled(feature))
+/// Applies a built-in kind's defaults, including those that depend on a feature gate.
+pub(crate) fn apply_defaults(resource: &Resource, gates: &Gates, object: &mut Value) {
+    kinds::defaults::apply(resource.object, object);
+    (of(resource).default_gated)(object, gates);
 }
 
 /// Converts an object to the version that its strategy is written for.
@@ -66,7 +67,7 @@ pub fn prepare_for_create(
     object: &mut Value,
     now: &str,
 ) -> Result<(), Status> {
-    let strategy = with(resource, gates);
+    let strategy = of(resource);
     if resource.subresource("status").is_some() && !strategy.keep_status_on_create {
         reset_status(resource, object)?;
     }
@@ -74,8 +75,7 @@ pub fn prepare_for_create(
         meta::set(object, "generation", Some(json!(1)));
     }
     by_rules(resource, object, |object| {
-        strategy.drop_disabled(object, &Value::Null, &|feature| gates.enabled(feature));
-        (strategy.prepare_for_create)(object);
+        strategy.prepare(object, WriteContext::create(gates));
         (strategy.stamp_new)(object, now);
     });
     Ok(())
@@ -107,7 +107,7 @@ pub fn prepare_for_update(
     old: &Value,
     now: &str,
 ) {
-    let strategy = with(resource, gates);
+    let strategy = of(resource);
     let has_status = resource.subresource("status").is_some();
     match subresource {
         "" | "scale" | "finalize" if has_status => copy(new, old, "status"),
@@ -126,10 +126,7 @@ pub fn prepare_for_update(
     }
     let before = for_rules(resource, old);
     by_rules(resource, new, |new| {
-        if subresource != "status" {
-            strategy.drop_disabled(new, &before, &|feature| gates.enabled(feature));
-        }
-        (strategy.prepare_for_update)(new, &before, subresource);
+        strategy.prepare(new, WriteContext::update(&before, subresource, gates));
         (strategy.stamp)(new, &before, subresource, now);
     });
     // The labels of a Job or ReplicationController default to those of its pods. Defaulting saw only the

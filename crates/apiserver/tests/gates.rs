@@ -16,7 +16,7 @@ fn config(gates: &str, versions: &str) -> Config {
     config
 }
 
-async fn cluster(gates: &str, versions: &str) -> World {
+pub async fn cluster(gates: &str, versions: &str) -> World {
     let world = World::with(config(gates, versions));
     apiserver::bootstrap::run(&world.server).await.unwrap();
     world

@@ -243,36 +243,3 @@ async fn an_owner_of_a_custom_kind_may_be_blocked() {
     );
     w.server.call(crate::bypasses::jane(), http::Method::POST, maps, Some(&map)).await.unwrap();
 }
-
-#[tokio::test]
-async fn a_gang_has_its_template_and_keeps_its_size() {
-    let mut config = crate::access::config(true);
-    config.gates = api::feature_gates::Gates::parse("GenericWorkload=true").unwrap();
-    config.served =
-        apiserver::runtime_config::ServedResources::parse("scheduling.k8s.io/v1alpha2", &config.gates)
-            .unwrap();
-    let mut w = World::with(config);
-    apiserver::bootstrap::run(&w.server).await.unwrap();
-    let path = |plural: &str| format!("/apis/scheduling.k8s.io/v1alpha2/namespaces/default/{plural}");
-    let policy = json!({"gang": {"minCount": 2}});
-    let group = json!({"metadata": {"name": "g"}, "spec": {"schedulingPolicy": policy,
-        "podGroupTemplateRef": {"workload": {"workloadName": "w", "podGroupTemplateName": "t"}}}});
-    assert_eq!(w.post(&path("podgroups"), group.clone()).await.code, 403);
-    let workload = json!({"metadata": {"name": "w"}, "spec": {"podGroupTemplates": [{"name": "t", "schedulingPolicy": policy}]}});
-    w.post(&path("workloads"), workload).await.ok();
-    let made = w.post(&path("podgroups"), group).await.ok();
-    assert_eq!(made["metadata"]["finalizers"], json!(["scheduling.k8s.io/podgroup-protection"]));
-    let jobs = "/apis/batch/v1/namespaces/default/jobs";
-    for (name, code) in [("g", 403), ("other", 200)] {
-        let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}], "schedulingGroup": {"podGroupName": name}});
-        w.post(jobs, json!({"metadata": {"name": name}, "spec": {"template": {"spec": spec}}})).await.ok();
-        assert_eq!(
-            w.patch("merge", &format!("{jobs}/{name}"), json!({"spec": {"parallelism": 5}})).await.code,
-            code
-        );
-    }
-    // Without the feature, a group that is left in the store restricts nothing.
-    w.server = w.another(crate::access::config(true));
-    apiserver::bootstrap::run(&w.server).await.unwrap();
-    w.patch("merge", &format!("{jobs}/g"), json!({"spec": {"parallelism": 5}})).await.ok();
-}

@@ -1,6 +1,5 @@
 //! Tests of pod certificates (KEP-4317), from the pod's volume to the signer's response.
 
-use api::feature_gates::Gates;
 use apiserver::request::UserInfo;
 use apiserver::runtime_config::ServedResources;
 use base64::Engine as _;
@@ -13,12 +12,12 @@ use crate::access::config;
 use crate::bypasses::{jane, let_jane};
 use crate::world::World;
 
-const REQUESTS: &str = "/apis/certificates.k8s.io/v1beta1/namespaces/default/podcertificaterequests";
+const REQUESTS: &str = "/apis/certificates.k8s.io/v1/namespaces/default/podcertificaterequests";
 
 /// A pod on the node `one`, and the request that its kubelet would make.
 async fn cluster(key: &KeyPair) -> (World, Value) {
     let mut config = config(true);
-    config.gates = Gates::parse("PodCertificateRequest=true").unwrap();
+
     config.served = ServedResources::parse("certificates.k8s.io/v1beta1", &config.gates).unwrap();
     let w = World::with(config);
     apiserver::bootstrap::run(&w.server).await.unwrap();
@@ -55,6 +54,7 @@ async fn a_node_asks_for_its_own_pods_only() {
         ("two", json!({}), 403),
         ("two", json!({"nodeName": "two", "nodeUID": two["metadata"]["uid"]}), 403),
         ("one", json!({"serviceAccountName": "other"}), 403),
+        ("one", json!({"signerName": "example.com/other"}), 403),
         ("one", json!({"podName": "other"}), 404),
         ("one", json!({"podUID": "x"}), 500),
         ("one", json!({"nodeUID": "x"}), 500),
@@ -73,6 +73,13 @@ async fn a_node_asks_for_its_own_pods_only() {
     ] {
         assert_eq!(code(node, method, rest, json!({})).await, expect, "{node} {rest}");
     }
+    // Another signer needs a permission of its own.
+    let rule = json!({"apiGroups": ["certificates.k8s.io"], "resources": ["example.com:other"], "resourceNames": ["default"],
+"verbs": ["request-serviceaccounts-podcertificate-signer"]});
+    let_jane(&w, json!([rule])).await;
+    let binding = json!({"metadata": {"name": "nodes"}, "roleRef": {"kind": "ClusterRole", "name": "jane"}, "subjects": [{"kind": "Group", "name": "system:nodes"}]});
+    w.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding).await.ok();
+    assert_eq!(code("one", Method::POST, "", json!({"signerName": "example.com/other"})).await, 409);
     w.get("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:controller:podcertificaterequestcleaner").await.ok();
 }
 
@@ -125,4 +132,41 @@ async fn the_signer_responds_once_with_a_certificate_of_the_key() {
     w.patch("merge", "/apis/rbac.authorization.k8s.io/v1/clusterroles/jane", rules).await.ok();
     assert_eq!(fault(&good).await, "");
     assert_eq!(fault(&issued(&key, "c.d", [0, 1800, 3600])).await, "status");
+}
+
+/// The status of a request that is issued at the test clock's start.
+fn issued_now(key: &KeyPair) -> Value {
+    let at =
+        |after: u64| rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(1_700_000_000 + after);
+    let mut params = CertificateParams::default();
+    (params.not_before, params.not_after) = (at(0), at(3600));
+    let condition = json!({"type": "Issued", "status": "True", "reason": "R", "message": "m", "lastTransitionTime": "2023-11-14T22:13:20Z"});
+    json!({"status": {"conditions": [condition], "certificateChain": params.self_signed(key).unwrap().pem(),
+        "notBefore": "2023-11-14T22:13:20Z", "beginRefreshAt": "2023-11-14T22:43:20Z", "notAfter": "2023-11-14T23:13:20Z"}})
+}
+
+#[tokio::test]
+async fn requests_are_served_as_v1() {
+    let key = KeyPair::generate().unwrap();
+    let (w, request) = cluster(&key).await;
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    crate::kind_rules::check_operations(&w, REQUESTS, request, label, issued_now(&key)).await;
+}
+
+#[tokio::test]
+async fn a_request_with_a_key_that_v1_cannot_show_is_signed_through_v1() {
+    use rcgen::{PublicKeyData, SigningKey};
+    // The proof is over SHA-256 with every curve.
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let (w, mut request) = cluster(&key).await;
+    let proof = key.sign(request["spec"]["podUID"].as_str().unwrap().as_bytes()).unwrap();
+    request["spec"]["stubPKCS10Request"] = Value::Null;
+    request["spec"]["pkixPublicKey"] = STANDARD.encode(key.subject_public_key_info()).into();
+    request["spec"]["proofOfPossession"] = STANDARD.encode(proof).into();
+    let beta = REQUESTS.replace("/v1/", "/v1beta1/");
+    let created = w.post(&beta, request).await.ok();
+    let status = format!("{REQUESTS}/r/status");
+    assert_eq!(w.patch("merge", &status, issued_now(&KeyPair::generate().unwrap())).await.code, 422);
+    w.patch("merge", &status, issued_now(&key)).await.ok();
+    assert_eq!(w.get(&format!("{beta}/r")).await.ok()["spec"], created["spec"]);
 }

@@ -303,16 +303,10 @@ async fn node_port_keys_are_repaired_at_startup() {
 }
 
 #[tokio::test]
-async fn endpoints_go_with_their_service_unless_they_are_held() {
+async fn the_endpoints_of_a_deleted_service_are_left_to_their_controller() {
     let (w, endpoints) = (World::new().await, "/api/v1/namespaces/default/endpoints");
-    for (name, finalizers, expect) in [("a", json!([]), 404), ("b", json!(["a.b/c"]), 200)] {
-        w.post(SERVICES, service(name, json!({"ports": [{"port": 80}]}))).await.ok();
-        w.post(endpoints, json!({"metadata": {"name": name, "finalizers": finalizers}})).await.ok();
-        w.delete(&format!("{SERVICES}/{name}")).await.ok();
-        assert_eq!(w.get(&format!("{endpoints}/{name}")).await.code, expect);
-    }
-    let held = format!("{endpoints}/b");
-    assert!(w.get(&held).await.ok()["metadata"]["deletionTimestamp"].is_string());
-    w.patch("merge", &held, json!({"metadata": {"finalizers": null}})).await.ok();
-    assert_eq!(w.get(&held).await.code, 404);
+    w.post(SERVICES, service("a", json!({"ports": [{"port": 80}]}))).await.ok();
+    let created = w.post(endpoints, json!({"metadata": {"name": "a"}})).await.ok();
+    w.delete(&format!("{SERVICES}/a")).await.ok();
+    assert_eq!(w.get(&format!("{endpoints}/a")).await.ok(), created);
 }

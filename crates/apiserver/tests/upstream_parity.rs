@@ -288,13 +288,17 @@ async fn a_service_does_not_lead_into_another_namespace() {
     .await
     .ok();
     w.post("/api/v1/namespaces", json!({"metadata": {"name": "n"}})).await.ok();
-    let address = json!({"ip": ip, "targetRef": {"kind": "Pod", "namespace": "default", "name": "p"}});
-    let subset = json!({"addresses": [address], "ports": [{"port": 80}]});
-    w.post("/api/v1/namespaces/n/endpoints", json!({"metadata": {"name": "s"}, "subsets": [subset]}))
-        .await
-        .ok();
-    // With an endpoint this would be a redirect.
-    assert_eq!(w.get("/api/v1/namespaces/n/services/s/proxy").await.code, 503);
+    let endpoint =
+        json!({"addresses": [ip], "targetRef": {"kind": "Pod", "namespace": "default", "name": "p"}});
+    let slice = json!({"metadata": {"name": "s", "labels": {"kubernetes.io/service-name": "s"}},
+"addressType": "IPv4", "endpoints": [endpoint], "ports": [{"port": 80}]});
+    // With an endpoint, a path without the last slash is redirected.
+    for (namespace, expect) in [("n", 503), ("default", 301)] {
+        w.post(&format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"), slice.clone())
+            .await
+            .ok();
+        assert_eq!(w.get(&format!("/api/v1/namespaces/{namespace}/services/s/proxy")).await.code, expect);
+    }
 }
 
 #[tokio::test]
@@ -320,19 +324,18 @@ async fn a_review_tells_of_selectors_that_it_could_not_read() {
 }
 
 #[tokio::test]
-async fn a_port_is_missed_before_the_endpoints_are() {
+async fn a_proxy_to_a_service_says_what_is_missing() {
     let w = World::new().await;
     let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
     w.post(&format!("{CORE}/services"), service).await.ok();
-    assert_eq!(w.get(&format!("{CORE}/services/s:81/proxy/")).await.code, 503);
-    assert_eq!(w.get(&format!("{CORE}/services/s:80/proxy/")).await.code, 404);
-}
-
-#[tokio::test]
-async fn a_proxy_to_no_service_misses_the_service() {
-    let w = World::new().await;
-    let message = w.get(&format!("{CORE}/services/none:web/proxy/")).await.fault().2;
-    assert_eq!(message, "services \"none\" not found");
+    for (target, expect) in [
+        ("s:81", "no service port 81 found for service \"s\""),
+        ("s:80", "no endpoints available for service \"s\""),
+        ("none:80", "services \"none\" not found"),
+        ("none:web", "no endpoints available for service \"none\""),
+    ] {
+        assert_eq!(w.get(&format!("{CORE}/services/{target}/proxy/")).await.fault().2, expect);
+    }
 }
 
 #[tokio::test]

@@ -38,14 +38,10 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
 fn attributes(review: &Value, errors: &mut ErrorList) {
     let path = Path::new("spec");
     let spec = &review["spec"];
-    match (present(spec, "resourceAttributes"), present(spec, "nonResourceAttributes")) {
-        (Some(_), Some(other)) => {
-            let why = "cannot be specified in combination with resourceAttributes";
-            errors.push(Error::invalid(&path.child("nonResourceAttributes"), other.clone(), why));
-        }
-        (None, None) => {
+    match (present(spec, "resourceAttributes").is_some(), present(spec, "nonResourceAttributes")) {
+        (true, other @ Some(_)) | (false, other @ None) => {
             let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-            errors.push(Error::invalid(&path.child("resourceAttributes"), Value::Null, why));
+            errors.push(Error::invalid(&path, other.cloned().unwrap_or_default(), why));
         }
         _ => {}
     }
@@ -150,9 +146,9 @@ mod tests {
         let resource = |patch: Value| json!({"spec": {"resourceAttributes": patch}});
         let at = |tail: &str| format!("spec.resourceAttributes.{tail}");
         let common: &[(Value, &[&str])] = &[
-            (spec(json!({"resourceAttributes": null})), &["spec.resourceAttributes: Invalid"]),
+            (spec(json!({"resourceAttributes": null})), &["spec: Invalid"]),
             (spec(json!({"resourceAttributes": null, "nonResourceAttributes": {}})), &[]),
-            (spec(json!({"nonResourceAttributes": {}})), &["spec.nonResourceAttributes: Invalid"]),
+            (spec(json!({"nonResourceAttributes": {}})), &["spec: Invalid"]),
             (json!({"metadata": {"name": "a"}}), &["metadata: Invalid"]),
             (json!({"metadata": {"managedFields": [{"manager": "m"}]}}), &[]),
             (resource(json!({"fieldSelector": {}})), &[&at("fieldSelector.requirements: Required")]),

@@ -7,17 +7,15 @@ use apimachinery::names;
 use tree::Value;
 
 use crate::check::{immutable, int, not_negative, present, qualified, text};
+use crate::gated_fields::gated;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::SPEC;
 
 const LEASE: Strategy = Strategy {
-    prepare_for_create: |lease| drop_coordination(lease, &Value::Null),
-    prepare_for_update: |new, old, _| drop_coordination(new, old),
-    gated: &[("CoordinatedLeaderElection", &COORDINATED)],
-    ..COORDINATED
-};
-
-const COORDINATED: Strategy = Strategy {
+    gated_fields: &[
+        gated("CoordinatedLeaderElection", &["spec/strategy"]),
+        gated("CoordinatedLeaderElection", &["spec/preferredHolder"]),
+    ],
     qualified_finalizers: false,
     allow_create_on_update: true,
     allow_unconditional_update: false,
@@ -46,17 +44,6 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
         "LeaseCandidate" => &CANDIDATE,
         _ => return None,
     })
-}
-
-/// While `CoordinatedLeaderElection` is off, its fields stay only where they already are.
-fn drop_coordination(new: &mut Value, old: &Value) {
-    for field in ["strategy", "preferredHolder"] {
-        if present(&old["spec"], field).is_none()
-            && let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut)
-        {
-            spec.remove(field);
-        }
-    }
 }
 
 fn lease(lease: &Value, errors: &mut ErrorList) {

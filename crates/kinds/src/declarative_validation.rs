@@ -1,10 +1,15 @@
-//! Declarative validation rules (`+k8s:required` and the like, KEP-5073), for the kinds that have no others.
-//! Their messages differ slightly from those of hand-written validation.
+//! Declarative validation rules (`+k8s:required` and the like, KEP-5073). Where upstream enforces them,
+//! their messages replace those of its hand-written validation.
 
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
 use crate::check::{int, present, text};
+
+/// The messages of `+k8s:update`.
+pub const SET: &str = "field cannot be set once created";
+pub const CLEARED: &str = "field cannot be cleared once set";
+pub const MODIFIED: &str = "field cannot be modified once set";
 
 /// A required string with a format.
 pub fn required(
@@ -56,7 +61,7 @@ pub fn union(object: &Value, members: &[&str], path: &Path<'_>, errors: &mut Err
 
 /// An immutable field.
 pub fn immutable(new: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    if !crate::meta::same(new, old) {
+    if !crate::meta::is_unchanged(new, old) {
         errors.push(Error::invalid(path, Value::Null, "field is immutable"));
     }
 }

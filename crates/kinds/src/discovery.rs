@@ -7,7 +7,8 @@ use apimachinery::ip;
 use apimachinery::names;
 use tree::Value;
 
-use crate::check::{immutable, items, label, messages, present, qualified, subdomain, text};
+use crate::check::{items, label, messages, present, qualified, subdomain, text};
+use crate::declarative_validation;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload;
 
@@ -80,7 +81,12 @@ fn validate_update(new: &Value, old: &Value, _subresource: &str, errors: &mut Er
     if new.get("endpoints") != old.get("endpoints") {
         endpoints(new, errors);
     }
-    immutable(&new["addressType"], &old["addressType"], &Path::new("addressType"), errors);
+    declarative_validation::immutable(
+        &new["addressType"],
+        &old["addressType"],
+        &Path::new("addressType"),
+        errors,
+    );
 }
 
 fn address_type(slice: &Value, errors: &mut ErrorList) {
@@ -126,7 +132,7 @@ fn endpoints(slice: &Value, errors: &mut ErrorList) {
         let at = path.index(index);
         let (list, addresses) = (at.child("addresses"), items(endpoint, "addresses"));
         if addresses.is_empty() {
-            errors.push(Error::required(&list, "must contain at least 1 address"));
+            errors.push(Error::required(&list, ""));
         } else if addresses.len() > MAX_ADDRESSES {
             errors.push(Error::too_many(&list, addresses.len(), MAX_ADDRESSES));
         }

@@ -311,8 +311,7 @@ fn priority_level(level: &Value, errors: &mut ErrorList) {
     match kind {
         "Exempt" => {
             if limited.is_some() {
-                let why = "must be nil if the type is not Limited";
-                errors.push(Error::forbidden(&path.child("limited"), why));
+                errors.push(Error::forbidden(&path.child("limited"), ""));
             }
             if let Some(exempt) = exempt {
                 shares(exempt, &path.child("exempt"), errors);
@@ -321,16 +320,16 @@ fn priority_level(level: &Value, errors: &mut ErrorList) {
         }
         "Limited" => {
             if exempt.is_some() {
-                errors.push(Error::forbidden(&path.child("exempt"), "must be nil if the type is Limited"));
+                errors.push(Error::forbidden(&path.child("exempt"), ""));
             }
             match limited {
                 None => {
-                    let why = "must not be empty when type is Limited";
-                    errors.push(Error::required(&path.child("limited"), why));
+                    errors.push(Error::required(&path.child("limited"), ""));
                 }
                 Some(limited) => self::limited(limited, &path.child("limited"), errors),
             }
         }
+        "" => errors.push(Error::required(&path.child("type"), "")),
         other => errors.push(Error::not_supported(&path.child("type"), other, ["Exempt", "Limited"])),
     }
     if let Some(fixed) = mandatory("PriorityLevelConfiguration", name) {
@@ -367,15 +366,14 @@ fn limited(level: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let queuing = present(response, "queuing");
     match (text(response, "type"), queuing) {
         ("Reject", Some(_)) => {
-            let why = "must be nil if limited.limitResponse.type is not Limited";
-            errors.push(Error::forbidden(&at.child("queuing"), why));
+            errors.push(Error::forbidden(&at.child("queuing"), ""));
         }
         ("Reject", None) => {}
         ("Queue", None) => {
-            let why = "must not be empty if limited.limitResponse.type is Limited";
-            errors.push(Error::required(&at.child("queuing"), why));
+            errors.push(Error::required(&at.child("queuing"), ""));
         }
         ("Queue", Some(queuing)) => self::queuing(queuing, &at.child("queuing"), errors),
+        ("", _) => errors.push(Error::required(&at.child("type"), "")),
         (other, _) => errors.push(Error::not_supported(&at.child("type"), other, ["Queue", "Reject"])),
     }
     lendable(level, path, errors);

@@ -27,6 +27,7 @@ pub mod defaults;
 mod discovery;
 mod events;
 mod flowcontrol;
+pub mod gated_fields;
 pub mod jwt;
 mod meta;
 mod networking;

@@ -159,11 +159,15 @@ pub fn same(a: &Value, b: &Value) -> bool {
     a == b || nothing(a) && nothing(b)
 }
 
+/// Like [`same`], and an absent map equals an empty one too.
+pub fn is_unchanged(new: &Value, old: &Value) -> bool {
+    let empty_map = |value: &Value| value.is_null() || value.as_object().is_some_and(|map| map.is_empty());
+    same(new, old) || empty_map(new) && empty_map(old)
+}
+
 /// A field that cannot change after creation; lists and maps that are empty count as absent.
 pub fn unchanged(new: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    let empty_map = |value: &Value| value.is_null() || value.as_object().is_some_and(|map| map.is_empty());
-    let unchanged = same(new, old) || empty_map(new) && empty_map(old);
-    if !unchanged {
+    if !is_unchanged(new, old) {
         errors.push(Error::invalid(path, new.clone(), "field is immutable"));
     }
 }
@@ -174,6 +178,13 @@ pub fn keep_for_status(new: &mut Value, old: &Value) {
     for field in ["generation", "labels", "annotations", "finalizers", "ownerReferences", "deletionTimestamp"]
     {
         keep(new, old, field);
+    }
+}
+
+/// A `prepare_for_update` that does nothing but [`keep_for_status`].
+pub fn keep_for_status_update(new: &mut Value, old: &Value, subresource: &str) {
+    if subresource == "status" {
+        keep_for_status(new, old);
     }
 }
 

@@ -8,7 +8,8 @@ use tree::{Value, json};
 
 use crate::check::{entries, items, label, present, text};
 use crate::core::pod;
-use crate::meta::{deprecated_node_label, unchanged};
+use crate::declarative_validation;
+use crate::meta::deprecated_node_label;
 use crate::strategy::{GENERIC, Strategy};
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
@@ -58,7 +59,7 @@ fn tolerations(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
 
 fn class_update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
     class(new, errors);
-    unchanged(&new["handler"], &old["handler"], &Path::new("handler"), errors);
+    declarative_validation::immutable(&new["handler"], &old["handler"], &Path::new("handler"), errors);
 }
 
 fn warnings(class: &Value) -> Vec<String> {

@@ -70,7 +70,7 @@ fn rules(role: &Value, namespaced: bool, errors: &mut ErrorList) {
         let at = list.index(index);
         let has = |field: &str| !items(rule, field).is_empty();
         if !has("verbs") {
-            errors.push(Error::required(&at.child("verbs"), "verbs must contain at least one value"));
+            errors.push(Error::required(&at.child("verbs"), ""));
         }
         if has("nonResourceURLs") {
             let urls = rule["nonResourceURLs"].clone();
@@ -156,7 +156,7 @@ fn subject(subject: &Value, namespaced: bool, path: &Path<'_>, errors: &mut Erro
 fn binding_update(new: &Value, old: &Value, namespaced: bool, errors: &mut ErrorList) {
     binding(new, namespaced, errors);
     if new["roleRef"] != old["roleRef"] {
-        errors.push(Error::invalid(&Path::new("roleRef"), new["roleRef"].clone(), "cannot change roleRef"));
+        errors.push(Error::invalid(&Path::new("roleRef"), new["roleRef"].clone(), "field is immutable"));
     }
 }
 

@@ -1,6 +1,8 @@
 //! Support for table-driven validation tests: an object, a change to it, and the expected errors as `path:
 //! Type`.
 
+use crate::strategy::WriteContext;
+use api::feature_gates::Gates;
 use apimachinery::field::{Error, ErrorList};
 use apimachinery::patch::merge;
 use tree::Value;
@@ -30,22 +32,29 @@ impl Subject {
     /// The object after defaulting and the strategy's create preparation.
     pub fn create(&self, patch: &Value) -> Value {
         let mut object = self.made(patch);
-        crate::strategy(self.group, self.kind).drop_disabled(&mut object, &Value::Null, &|_| false);
-        (crate::strategy(self.group, self.kind).prepare_for_create)(&mut object);
+        crate::strategy(self.group, self.kind).prepare(&mut object, WriteContext::create(&Gates::default()));
         object
     }
 
     /// Checks the errors of a new object: the valid one with `patch` applied.
     pub fn created(&self, patch: Value, expect: &[&str]) {
         let mut errors = ErrorList::new();
-        (crate::strategy(self.group, self.kind).validate)(&self.create(&patch), &mut errors);
+        crate::strategy(self.group, self.kind).check(
+            &self.create(&patch),
+            WriteContext::create(&Gates::default()),
+            &mut errors,
+        );
         assert_eq!(short(&errors), expect, "{patch}\n{errors:#?}");
     }
 
     /// Checks the full message of a new object's only error.
     pub fn says(&self, patch: Value, expect: &str) {
         let mut errors = ErrorList::new();
-        (crate::strategy(self.group, self.kind).validate)(&self.create(&patch), &mut errors);
+        crate::strategy(self.group, self.kind).check(
+            &self.create(&patch),
+            WriteContext::create(&Gates::default()),
+            &mut errors,
+        );
         assert_eq!(apimachinery::field::aggregate(&errors).unwrap_or_default(), expect, "{patch}");
     }
 
@@ -54,8 +63,8 @@ impl Subject {
         let old = self.create(before);
         let mut new = merge::apply(old.clone(), after.clone()).expect("a merge patch");
         self.default(&mut new);
-        crate::strategy(self.group, self.kind).drop_disabled(&mut new, &old, &|_| false);
-        (crate::strategy(self.group, self.kind).prepare_for_update)(&mut new, &old, subresource);
+        crate::strategy(self.group, self.kind)
+            .prepare(&mut new, WriteContext::update(&old, subresource, &Gates::default()));
         (old, new)
     }
 
@@ -64,7 +73,11 @@ impl Subject {
     pub fn updated(&self, before: Value, after: Value, subresource: &str, expect: &[&str]) {
         let (old, new) = self.update(&before, &after, subresource);
         let mut errors = ErrorList::new();
-        (crate::strategy(self.group, self.kind).validate_update)(&new, &old, subresource, &mut errors);
+        crate::strategy(self.group, self.kind).check(
+            &new,
+            WriteContext::update(&old, subresource, &Gates::default()),
+            &mut errors,
+        );
         assert_eq!(short(&errors), expect, "{before} -> {after}\n{errors:#?}");
     }
 

@@ -5,17 +5,13 @@ use apimachinery::names;
 use tree::Value;
 
 use crate::check::{items, text};
-use crate::meta::{conditions, keep_for_status, unchanged};
+use crate::meta::{conditions, keep_for_status_update, unchanged};
 use crate::strategy::{GENERIC, Strategy};
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     const MIGRATION: Strategy = Strategy {
         allow_unconditional_update: false,
-        prepare_for_update: |new, old, subresource| {
-            if subresource == "status" {
-                keep_for_status(new, old);
-            }
-        },
+        prepare_for_update: keep_for_status_update,
         validate: migration,
         validate_update: migration_update,
         ..GENERIC

@@ -3,10 +3,12 @@
 //! All functions work on a `Value` in normal form. The `apiserver` crate does what is common to all kinds:
 //! metadata, dropping or keeping `status`, generation and managed fields. A strategy only adds to that.
 
+use api::feature_gates::Gates;
 use apimachinery::field::ErrorList;
 use apimachinery::names;
 use tree::Value;
 
+use crate::gated_fields::{GatedFields, drop_disabled};
 use crate::{
     admissionregistration, apiregistration, apps, autoscaling, batch, certificates, coordination, core,
     discovery, events, flowcontrol, networking, node, policy, rbac, resource, scheduling, storage,
@@ -28,12 +30,33 @@ pub enum GarbageCollection {
     Unsupported,
 }
 
-/// The rules of a kind. [`GENERIC`] is a kind without any.
+/// What a rule that depends on a feature gate knows about a write, besides the new object.
+#[derive(Clone, Copy)]
+pub struct WriteContext<'a> {
+    /// `None` on create.
+    pub old: Option<&'a Value>,
+    /// `""` is the object itself.
+    pub subresource: &'a str,
+    pub gates: &'a Gates,
+}
+
+impl<'a> WriteContext<'a> {
+    pub fn create(gates: &'a Gates) -> Self {
+        Self { old: None, subresource: "", gates }
+    }
+
+    pub fn update(old: &'a Value, subresource: &'a str, gates: &'a Gates) -> Self {
+        Self { old: Some(old), subresource, gates }
+    }
+}
+
+/// The rules of a kind. [`GENERIC`] is a kind without any. [`Strategy::prepare`] and [`Strategy::check`] run
+/// them.
 #[derive(Clone, Copy)]
 pub struct Strategy {
     /// The kind's `status` survives a create (Node, and kinds without a status subresource).
     pub keep_status_on_create: bool,
-    /// The JSON pointer to the kind's pod spec, for [`Strategy::drop_disabled`].
+    /// The JSON pointer to the kind's pod spec, which has its own gated fields and rules.
     pub pod_spec: Option<&'static str>,
     /// Warnings about a new object that must be computed before `prepare_for_create` removes their cause.
     pub warnings_as_given: fn(&Value) -> Vec<String>,
@@ -81,24 +104,56 @@ pub struct Strategy {
     pub permanent: fn(&str) -> Option<&'static str>,
     /// A completed delete returns the object instead of a Status.
     pub returns_deleted: bool,
-    /// Feature gates that are off by default, each with the strategy that applies when it is on.
-    pub gated: &'static [(&'static str, &'static Strategy)],
+    /// The fields that are dropped while their gate is off, except those of the pod spec.
+    pub gated_fields: &'static [GatedFields],
+    /// Defaults that depend on a gate. Runs after [`crate::defaults::apply`], and is idempotent.
+    pub default_gated: fn(&mut Value, &Gates),
+    /// Preparation that depends on a gate. Runs before `prepare_for_create` or `prepare_for_update`.
+    pub prepare_gated: fn(&mut Value, WriteContext<'_>),
+    /// Validation that depends on a gate. Runs after `validate` or `validate_update`.
+    pub validate_gated: fn(&Value, WriteContext<'_>, &mut ErrorList),
+    /// Warnings that depend on a gate, in addition to `warnings`.
+    pub warnings_gated: fn(&Value, WriteContext<'_>) -> Vec<String>,
 }
 
 impl Strategy {
-    /// The strategy for the feature gates that `enabled` reports as on.
-    pub fn with(&'static self, enabled: impl Fn(&str) -> bool) -> &'static Strategy {
-        self.gated.iter().find(|(feature, _)| enabled(feature)).map_or(self, |(_, rules)| rules)
+    /// Runs the kind's preparation of a write, except for the timestamps.
+    pub fn prepare(&self, new: &mut Value, write: WriteContext<'_>) {
+        let old = write.old.unwrap_or(&Value::Null);
+        // Admission may have added something that has a default.
+        (self.default_gated)(new, write.gates);
+        drop_disabled(self.gated_fields, new, old, write.gates);
+        if let Some((pointer, old_spec)) = self.changed_pod_spec(new, old)
+            && let Some(spec) = new.pointer_mut(pointer)
+        {
+            drop_disabled(core::pod::gated::SPEC_FIELDS, spec, old_spec, write.gates);
+        }
+        (self.prepare_gated)(new, write);
+        match write.old {
+            None => (self.prepare_for_create)(new),
+            Some(old) => (self.prepare_for_update)(new, old, write.subresource),
+        }
     }
 
-    /// Drops the fields of disabled features from the pod spec, unless the old one has them. Runs before
-    /// `prepare_for_create` (where `old` is null) and `prepare_for_update`.
-    pub fn drop_disabled(&self, new: &mut Value, old: &Value, enabled: &dyn Fn(&str) -> bool) {
-        let Some(pointer) = self.pod_spec else { return };
-        let old = old.pointer(pointer).unwrap_or(&Value::Null);
-        if let Some(spec) = new.pointer_mut(pointer).filter(|spec| !spec.is(old)) {
-            core::pod::disabled_fields::spec(spec, old, enabled);
+    /// Runs the kind's validation of a prepared object.
+    pub fn check(&self, new: &Value, write: WriteContext<'_>, errors: &mut ErrorList) {
+        match write.old {
+            None => (self.validate)(new, errors),
+            Some(old) => (self.validate_update)(new, old, write.subresource, errors),
         }
+        if let Some((pointer, old_spec)) = self.changed_pod_spec(new, write.old.unwrap_or(&Value::Null))
+            && let Some(spec) = new.pointer(pointer)
+        {
+            core::pod::gated::validate_spec(spec, old_spec, pointer, write.gates, errors);
+        }
+        (self.validate_gated)(new, write, errors);
+    }
+
+    /// The pointer to the pod spec and its old value, unless the write certainly leaves it alone.
+    fn changed_pod_spec<'a>(&self, new: &Value, old: &'a Value) -> Option<(&'static str, &'a Value)> {
+        let pointer = self.pod_spec?;
+        let old = old.pointer(pointer).unwrap_or(&Value::Null);
+        (!new.pointer(pointer)?.is(old)).then_some((pointer, old))
     }
 }
 
@@ -128,7 +183,11 @@ pub const GENERIC: Strategy = Strategy {
     deletion_warning: None,
     permanent: |_| None,
     returns_deleted: false,
-    gated: &[],
+    gated_fields: &[],
+    default_gated: |_, _| {},
+    prepare_gated: |_, _| {},
+    validate_gated: |_, _, _| {},
+    warnings_gated: |_, _| Vec::new(),
 };
 
 /// Upstream's `NameIsDNSSubdomain`.
@@ -151,6 +210,14 @@ fn masked(name: &str, prefix: bool) -> String {
     match name.strip_suffix('-') {
         Some(start) if prefix && !start.is_empty() => format!("{start}a"),
         _ => name.to_owned(),
+    }
+}
+
+/// Like [`strategy`], for a request to one API version.
+pub fn of_version(group: &str, version: &str, kind: &str) -> &'static Strategy {
+    match (kind, version, group) {
+        ("DeviceTaintRule", "v1alpha3" | "v1beta2", "resource.k8s.io") => &resource::EARLY_TAINT_RULE,
+        _ => strategy(group, kind),
     }
 }
 

@@ -1,5 +1,7 @@
 //! Support for table-driven tests: patches to a valid object of a kind, and the errors that they cause.
 
+use crate::strategy::WriteContext;
+use api::feature_gates::Gates;
 use apimachinery::field::ErrorList;
 use apimachinery::patch::merge;
 use tree::Value;
@@ -10,14 +12,20 @@ pub struct Table {
     version: &'static str,
     kind: &'static str,
     good: Value,
+    gates: Gates,
 }
 
 impl Table {
     /// Checks that the object is valid on create and on an unchanged update.
     pub fn new(group: &'static str, version: &'static str, kind: &'static str, good: Value) -> Table {
-        let table = Table { group, version, kind, good };
+        let table = Table { group, version, kind, good, gates: Gates::default() };
         table.create(&[(tree::json!({}), &[])]);
         table
+    }
+
+    /// The same table under other gates, given as for `--feature-gates`.
+    pub fn with_gates(self, gates: &str) -> Table {
+        Table { gates: Gates::parse(gates).expect("changeable gates"), ..self }
     }
 
     /// The valid object with a merge patch applied, normalized and defaulted like a request body.
@@ -27,6 +35,7 @@ impl Table {
         apimachinery::codec::normal_form::normalize(api::schema(), id, &mut object)
             .expect("an object that matches its type");
         crate::defaults::apply(id, &mut object);
+        (self.strategy().default_gated)(&mut object, &self.gates);
         object
     }
 
@@ -40,7 +49,7 @@ impl Table {
         for (patch, expect) in rows {
             let object = self.object(patch);
             let mut errors = ErrorList::new();
-            (self.strategy().validate)(&object, &mut errors);
+            self.strategy().check(&object, WriteContext::create(&self.gates), &mut errors);
             assert_eq!(shown(&errors), *expect, "{patch}: {errors:?}");
         }
     }
@@ -57,9 +66,10 @@ impl Table {
     #[track_caller]
     pub fn change(&self, old: &Value, new: &Value, subresource: &str, expect: &[&str]) {
         let (old, mut prepared) = (self.object(old), self.object(new));
-        (self.strategy().prepare_for_update)(&mut prepared, &old, subresource);
+        let write = WriteContext::update(&old, subresource, &self.gates);
+        self.strategy().prepare(&mut prepared, write);
         let mut errors = ErrorList::new();
-        (self.strategy().validate_update)(&prepared, &old, subresource, &mut errors);
+        self.strategy().check(&prepared, write, &mut errors);
         assert_eq!(shown(&errors), *expect, "{new}: {errors:?}");
     }
 

@@ -9,6 +9,7 @@ use apiserver::conversion;
 use jiff::Timestamp;
 use kinds::pod_security::{Level, Standard, Version};
 use kinds::quota::Object;
+use kinds::strategy::WriteContext;
 use tree::Value;
 
 use super::{Kind, first_line};
@@ -78,12 +79,12 @@ fn written(kind: &OwnedKind, resource: Option<&Resource>, new: &Value, old: &Val
     const NOW: &str = "2023-11-14T22:13:20Z";
     let strategy = kinds::strategy(&kind.group, &kind.kind);
     let mut created = new.clone();
-    strategy.drop_disabled(&mut created, &Value::Null, &|_| false);
-    (strategy.prepare_for_create)(&mut created);
+    let gates = api::feature_gates::Gates::default();
+    strategy.prepare(&mut created, WriteContext::create(&gates));
     (strategy.stamp_new)(&mut created, NOW);
     assert_normal(kind, &created, "a new object");
     let mut errors = ErrorList::new();
-    (strategy.validate)(&created, &mut errors);
+    strategy.check(&created, WriteContext::create(&gates), &mut errors);
     for error in errors {
         assert!(!error.to_string().is_empty());
     }
@@ -92,11 +93,11 @@ fn written(kind: &OwnedKind, resource: Option<&Resource>, new: &Value, old: &Val
     let subresources = resource.into_iter().flat_map(|r| r.subresources.iter().map(|s| &*s.name));
     for subresource in std::iter::once("").chain(subresources) {
         let mut updated = new.clone();
-        strategy.drop_disabled(&mut updated, old, &|_| false);
-        (strategy.prepare_for_update)(&mut updated, old, subresource);
+        let write = WriteContext::update(old, subresource, &gates);
+        strategy.prepare(&mut updated, write);
         (strategy.stamp)(&mut updated, old, subresource, NOW);
         assert_normal(kind, &updated, "an update");
-        (strategy.validate_update)(&updated, old, subresource, &mut ErrorList::new());
+        strategy.check(&updated, write, &mut ErrorList::new());
         let _ = (strategy.warnings)(&updated, Some(old), subresource);
     }
 }

@@ -31,10 +31,7 @@ const EXEMPT: [&str; 6] = [
 
 /// Whether a resource is a review of authentication or authorization. Blocking those would break the cluster.
 pub fn is_review(group: &str, resource: &str) -> bool {
-    match group {
-        "authentication.k8s.io" | "authorization.k8s.io" => resource.ends_with("reviews"),
-        _ => false,
-    }
+    kinds::admissionregistration::EXCLUDED_RESOURCES.contains(&(group, resource))
 }
 
 /// Whether objects of this kind are exempt from stored webhooks.

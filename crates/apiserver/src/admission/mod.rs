@@ -164,9 +164,7 @@ const PLUGINS: &[Plugin] = &[
     on("DefaultIngressClass", Some(default_ingress_class::mutate), None),
     off("DenyServiceExternalIPs", None, Some(deny_service_external_ips::validate)),
     on("PodTopologyLabels", Some(pod_topology_labels::mutate), None),
-    on("PodGroupWorkloadExists", None, Some(pod_group::workload_exists)),
     on("NodeDeclaredFeatureValidator", None, Some(node_declared_feature_validator::validate)),
-    on("JobValidation", None, Some(pod_group::job_validation)),
     on("PodResizeValidator", None, Some(pod_resize_validator::validate)),
     // May be asynchronous: see `policy::conversions::mutate`.
     on(policy::mutating::NAME, None, None),

@@ -53,6 +53,7 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, object: &mut Value) 
         ("storage.k8s.io", "csinodes", _) if !is_named(a, object, node) => {
             no("can only access CSINode with the same name as the requesting node".into())
         }
+        ("storage.k8s.io", "csinodes", "status") => no("CSIVolumeHealth feature gate is disabled".into()),
         ("resource.k8s.io", "resourceslices", _) => {
             let (verb, slice) = match a.operation {
                 Operation::Create => ("create", Some(object)),
@@ -211,7 +212,24 @@ fn pod_certificate_request(
     if text(&pod, "/spec/serviceAccountName") != spec("serviceAccountName") {
         return no(format!("pod {:?} does not run as {:?}", spec("podName"), spec("serviceAccountName")));
     }
-    named("serviceaccounts", a.namespace, "serviceAccountName", "serviceAccountUID").map(drop)
+    named("serviceaccounts", a.namespace, "serviceAccountName", "serviceAccountUID")?;
+    let signer = spec("signerName");
+    let mut sources = items(&pod, "/spec/volumes").flat_map(|volume| items(volume, "/projected/sources"));
+    let question = authorization::Attributes {
+        is_resource: true,
+        verb: "request-serviceaccounts-podcertificate-signer",
+        group: a.group,
+        version: a.version,
+        resource: &signer.replace('/', ":"),
+        namespace: a.namespace,
+        name: spec("serviceAccountName"),
+        ..authorization::Attributes::default()
+    };
+    if sources.any(|source| source["podCertificate"]["signerName"] == signer) || (view.may)(&question) {
+        return Ok(());
+    }
+    let pod = format!("{}/{}", a.namespace, spec("podName"));
+    no(format!("pod {pod:?} does not mount a podCertificate projected volume for signer {signer:?}"))
 }
 
 fn pod_status(a: &AdmissionAttributes<'_>, node: &str, pod: &Value) -> Result<(), Status> {
@@ -232,6 +250,9 @@ fn pod_status(a: &AdmissionAttributes<'_>, node: &str, pod: &Value) -> Result<()
     }
     if differs(old, pod, "/status/extendedResourceClaimStatus") {
         return no(format!("node {node:?} cannot update extended resource claim status"));
+    }
+    if differs(old, pod, "/status/nodeAllocatableResourceClaimStatuses") {
+        return no(format!("node {node:?} cannot update node allocatable resource claim statuses"));
     }
     Ok(())
 }
@@ -405,10 +426,7 @@ fn token(view: &View<'_>, a: &AdmissionAttributes<'_>, node: &str, request: &Val
     if (view.may)(&question) {
         return Ok(());
     }
-    no(format!(
-        "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",
-        a.user.name
-    ))
+    no(format!("{} is not authorized to request tokens for audience {audience:?}", a.user.name))
 }
 
 /// Whether the volume's CSI driver requests tokens for this audience. The error names the object that is

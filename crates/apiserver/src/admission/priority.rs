@@ -1,4 +1,4 @@
-//! The Priority plugin resolves a pod's priority from its PriorityClass (upstream
+//! The Priority plugin resolves the priority of a pod or PodGroup from its PriorityClass (upstream
 //! `plugin/pkg/admission/priority`).
 
 use std::sync::Arc;
@@ -11,6 +11,9 @@ use super::{AdmissionAttributes, Operation, View, forbidden, is_pod, text};
 const GROUP: &str = "scheduling.k8s.io";
 
 pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> Result<(), Status> {
+    if super::pod_group::creates_group(a) {
+        return establish_for_group(view, a, pod);
+    }
     if !is_pod(a) {
         return Ok(());
     }
@@ -30,15 +33,44 @@ pub fn mutate(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> 
     }
 }
 
+/// The class that the spec names, or else the default one.
+fn class_of(
+    view: &View<'_>,
+    a: &AdmissionAttributes<'_>,
+    object: &Value,
+) -> Result<Option<Arc<Value>>, Status> {
+    match text(object, "/spec/priorityClassName") {
+        "" => Ok(default_class(view)),
+        name => match (view.kept)(GROUP, "priorityclasses", "", name) {
+            None => Err(forbidden(a, object, format!("no PriorityClass with name {name} was found"))),
+            class => Ok(class),
+        },
+    }
+}
+
+fn establish_for_group(
+    view: &View<'_>,
+    a: &AdmissionAttributes<'_>,
+    group: &mut Value,
+) -> Result<(), Status> {
+    let class = class_of(view, a, group)?;
+    let priority = class.as_ref().and_then(|class| class["value"].as_i64()).unwrap_or(0);
+    if let Some(given) = group["spec"]["priority"].as_i64().filter(|given| *given != priority) {
+        let why = format!(
+            "priority set in the pod group ({given}) must match the priority computed ({priority}) based on the \
+             priority class set in the spec"
+        );
+        return Err(forbidden(a, group, why));
+    }
+    group["spec"]["priority"] = priority.into();
+    if let Some(class) = class {
+        group["spec"]["priorityClassName"] = class["metadata"]["name"].clone();
+    }
+    Ok(())
+}
+
 fn establish(view: &View<'_>, a: &AdmissionAttributes<'_>, pod: &mut Value) -> Result<(), Status> {
-    let requested = text(pod, "/spec/priorityClassName");
-    let class = if requested.is_empty() {
-        default_class(view)
-    } else {
-        let class = (view.kept)(GROUP, "priorityclasses", "", requested);
-        let missing = || forbidden(a, pod, format!("no PriorityClass with name {requested} was found"));
-        Some(class.ok_or_else(missing)?)
-    };
+    let class = class_of(view, a, pod)?;
     let (name, priority, policy) = match &class {
         Some(class) => (
             text(class, "/metadata/name"),

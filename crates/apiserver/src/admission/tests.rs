@@ -532,8 +532,7 @@ fn node_restriction() {
             "CREATE serviceaccounts:token ns sa",
             None,
             token("mine", "p1", &["bank"]),
-            "audience \"bank\" not found in pod spec volume, system:node:one is not authorized to request tokens for this \
-             audience",
+            "system:node:one is not authorized to request tokens for audience \"bank\"",
         ),
         (
             "CREATE serviceaccounts:token ns sa",

@@ -22,7 +22,7 @@ use crate::proxy::{
 use crate::request::{Query, RequestInfo, UserInfo};
 use crate::response;
 use crate::state::ApiServer;
-use crate::store_format::scan;
+
 use crate::upgrade::Upgrade;
 
 /// Discovery has a short timeout, because every client fetches all of it.
@@ -59,15 +59,8 @@ pub(super) fn service_and_slices(
     let storage = &server.storage;
     let Some(services) = api::resource("", "v1", "services") else { return (None, tree::List::new()) };
     let service = storage.read(services, &reference.namespace, &reference.name).ok().flatten();
-    let mut found = Vec::new();
-    if let (true, Some(resource)) = (slices, api::resource("discovery.k8s.io", "v1", "endpointslices")) {
-        for kv in storage.all(resource, &reference.namespace) {
-            if scan::label(&kv.value, api::labels::SERVICE_NAME) == Some(&reference.name) {
-                found.extend(storage.decode(resource, &kv).ok());
-            }
-        }
-    }
-    (service, found.into())
+    let found = slices.then(|| storage.endpoint_slices(&reference.namespace, &reference.name));
+    (service, found.unwrap_or_default())
 }
 
 /// Sets the front proxy's identity headers, and removes any that the client sent.

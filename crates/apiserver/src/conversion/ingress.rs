@@ -3,7 +3,7 @@
 
 use tree::{Value, json};
 
-/// Converts a stored beta Ingress to `v1`.
+/// Converts a stored beta Ingress to `v1`. In protobuf, its backends were converted while decoding.
 pub fn to_v1(ingress: &mut Value) {
     let Some(spec) = ingress.get_mut("spec") else { return };
     if let Some(mut default) = spec.as_object_mut().and_then(|fields| fields.remove("backend")) {

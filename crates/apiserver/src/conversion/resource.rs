@@ -5,8 +5,16 @@
 use tree::{Map, Value};
 
 /// The fields of `exactly` in the later versions.
-const EXACTLY: [&str; 7] =
-    ["deviceClassName", "selectors", "allocationMode", "count", "adminAccess", "tolerations", "capacity"];
+const EXACTLY: [&str; 8] = [
+    "deviceClassName",
+    "selectors",
+    "allocationMode",
+    "count",
+    "adminAccess",
+    "tolerations",
+    "capacity",
+    "derivedAttributes",
+];
 
 pub fn to_v1(kind: &str, object: &mut Value) {
     for request in requests(kind, object) {

@@ -25,6 +25,7 @@ const LIKE_V1: [&str; 19] = [
     "storage.k8s.io/v1alpha1",
     "storage.k8s.io/v1beta1",
 ];
+pub const POD_GROUPS: &str = "scheduling.k8s.io/v1alpha2";
 pub const SLICES: &str = "discovery.k8s.io/v1beta1";
 pub const CLASSES: &str = "node.k8s.io/v1alpha1";
 pub const ROLES: &str = "rbac.authorization.k8s.io/v1alpha1";
@@ -36,7 +37,15 @@ pub fn type_of((resource, at): (&Resource, &Location), api_version: &str, kind: 
     let (group, version) = api_version.split_once('/')?;
     let is_ours = match api_version {
         "extensions/v1beta1" => SUCCESSOR_GROUPS.contains(&&*at.group),
-        "networking.k8s.io/v1beta1" => kind == "Ingress",
+        "networking.k8s.io/v1beta1" => {
+            matches!(kind, "Ingress" | "IngressClass" | "IPAddress" | "ServiceCIDR")
+        }
+        POD_GROUPS => {
+            return (matches!(kind, "PodGroup" | "Workload") && kind == resource.kind).then_some(at.object);
+        }
+        "certificates.k8s.io/v1alpha1" => {
+            return (kind == "ClusterTrustBundle" && kind == resource.kind).then_some(at.object);
+        }
         _ => group == at.group && LIKE_V1.contains(&api_version),
     };
     let fits = is_ours && ("v1", kind) == (&*at.version, &*resource.kind);

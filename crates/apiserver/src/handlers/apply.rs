@@ -51,6 +51,7 @@ pub(super) async fn apply(
         let mut defaulted = &last.defaulted;
         if changed {
             apply_defaults(crd::of(call.resource), expected, &mut object, defaulted)?;
+            call.apply_gated_defaults(expected, &mut object);
             let spec = strategy::of(call.resource).pod_spec.and_then(|pointer| object.pointer(pointer));
             defaulted = spec.unwrap_or(&Value::Null);
         }

@@ -59,6 +59,13 @@ impl Call<'_> {
         })
     }
 
+    /// Applies the defaults that depend on a feature gate, after the others.
+    pub(super) fn apply_gated_defaults(&self, expected: ExpectedKind<'_>, object: &mut Value) {
+        if expected.is_of(self.resource) {
+            (crate::strategy::of(self.resource).default_gated)(object, &self.server.gates);
+        }
+    }
+
     /// Decodes the body into normal form, and applies defaults.
     pub(super) fn decode(
         &self,
@@ -75,6 +82,7 @@ impl Call<'_> {
         let mut value = decode(bytes, format, expected, validation, &self.warnings)?;
         crate::conversion::agree(expected.group, expected.kind, &mut value);
         kinds::defaults::apply(expected.object, &mut value);
+        self.apply_gated_defaults(expected, &mut value);
         let may_reset = self.subresource.is_none() && self.resource.storage.is_some();
         if may_reset && value["metadata"].get("managedFields").is_none() && resets_owners(bytes, format) {
             crate::meta::set(&mut value, "managedFields", Some(Value::Array(List::new())));

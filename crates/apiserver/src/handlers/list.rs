@@ -95,6 +95,19 @@ pub(super) fn respond(
 ) -> Result<Response<Body>, Status> {
     let storage = &call.server.storage;
     let meta = ListMeta::of(&found);
+    // These rows depend on each other, so they cannot come from the cache.
+    if let Shape::Table { columns, version, options, now } = &shape
+        && let Some(default_row) = columns.default_row()
+    {
+        let objects = found.items.iter().map(|kv| storage.decode(call.resource, kv));
+        let objects = objects.collect::<Result<tree::List, _>>()?;
+        let marked = default_row(&objects);
+        let mut table = table::build(columns, version, *options, objects, &meta, *now);
+        if let Some(name) = marked.and_then(|row| table.pointer_mut(&format!("/rows/{row}/cells/0"))) {
+            *name = format!("{} (default)", name.as_str().unwrap_or_default()).into();
+        }
+        return Ok(response::value(200, &table, output));
+    }
     if let Shape::Table { columns, .. } = &shape
         && let Some(order) = columns.order()
     {

@@ -48,7 +48,9 @@ pub(super) async fn patch(call: &Call<'_>, body: Body) -> Result<Response<Body>,
             let old = old.ok_or_else(|| call.not_found())?;
             let validation = options.field_validation;
             let custom = crd::of(call.resource);
-            check_name(call, apply(patch_type, &bytes, old, expected, custom, validation, &call.warnings)?)
+            let mut object = apply(patch_type, &bytes, old, expected, custom, validation, &call.warnings)?;
+            call.apply_gated_defaults(expected, &mut object);
+            check_name(call, object)
         };
         call.scope().update(&options, &change).await?
     };

@@ -37,7 +37,7 @@ pub(super) async fn proxy(call: &Call<'_>, mut request: Request<Body>) -> Result
     let target = Target::parse(id)
         .ok_or_else(|| Status::bad_request(format!("invalid {kind} request {}", quote(id))))?;
     let (backend, address) =
-        registry::core::proxy::backend(call.server, call.resource, call.namespace(), id, &target).await?;
+        registry::core::proxy::backend(call.server, call.resource, call.namespace(), &target).await?;
 
     let uri = request.uri().clone();
     let (prefix, rest) = path(call);

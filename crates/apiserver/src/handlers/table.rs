@@ -119,6 +119,14 @@ impl TableColumns {
         }
     }
 
+    /// See [`Columns::default_row`].
+    pub(super) fn default_row(&self) -> Option<kinds::columns::PickRow> {
+        match self {
+            Self::BuiltIn(columns) => columns.default_row,
+            Self::Custom(_) => None,
+        }
+    }
+
     /// The row order, if it differs from the list's order.
     pub(super) fn order(&self) -> Option<fn(&Value, &Value) -> Ordering> {
         match self {

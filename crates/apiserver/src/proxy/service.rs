@@ -35,26 +35,43 @@ pub fn locate(
         let why = format!("no service port {port} found for service {}", quote(name));
         return Err(Status::service_unavailable(why));
     };
-    let service_port = text(&service_port["name"]);
-    let family = text(&spec["ipFamilies"][0]);
+    let family = spec["ipFamilies"][0].as_str().unwrap_or_default();
+    ready_endpoint(name, (&text(&service_port["name"]), family), slices, random, |_| true)
+}
+
+/// The address of a ready endpoint that has this port and `is_allowed`, chosen by `random`, preferring the IP
+/// family (upstream's `RandomEndpoint`).
+///
+/// # Errors
+/// 503 if there is none.
+pub fn ready_endpoint(
+    service: &str,
+    (port_name, family): (&str, &str),
+    slices: &[Value],
+    random: usize,
+    is_allowed: impl Fn(&Value) -> bool,
+) -> Result<(String, u16), Status> {
     let mut slices: Vec<&Value> = slices.iter().collect();
     let turn = random.checked_rem(slices.len()).unwrap_or(0);
     slices.rotate_left(turn);
     // With the same number, two slices of two endpoints each would use only one of their endpoints.
     let random = random / slices.len().max(1);
-    slices.sort_by_key(|slice| slice["addressType"] != family.as_str());
+    slices.sort_by_key(|slice| slice["addressType"] != family);
     let found = slices.into_iter().find_map(|slice| {
-        let at = list(&slice["ports"]).into_iter().find_map(|p| {
-            let number = p["port"].as_u64().and_then(|n| u16::try_from(n).ok())?;
-            (text(&p["name"]) == service_port).then_some(number)
+        let port = slice["ports"].as_array()?.iter().find_map(|port| {
+            let number = port["port"].as_u64().and_then(|number| u16::try_from(number).ok())?;
+            (port["name"].as_str().unwrap_or_default() == port_name).then_some(number)
         })?;
-        let ready: tree::List =
-            list(&slice["endpoints"]).into_iter().filter(|e| e["conditions"]["ready"] != false).collect();
-        let endpoint = ready.get(random.checked_rem(ready.len())?)?;
-        Some((endpoint["addresses"][0].as_str()?.to_owned(), at))
+        let endpoints = slice["endpoints"].as_array()?.iter();
+        let mut ready: Vec<&Value> =
+            endpoints.filter(|endpoint| endpoint["conditions"]["ready"] != false).collect();
+        let turn = random.checked_rem(ready.len())?;
+        ready.rotate_left(turn);
+        let endpoint = ready.into_iter().find(|endpoint| is_allowed(endpoint))?;
+        Some((endpoint["addresses"][0].as_str()?.to_owned(), port))
     });
     found.ok_or_else(|| {
-        Status::service_unavailable(format!("no endpoints available for service {}", quote(name)))
+        Status::service_unavailable(format!("no endpoints available for service {}", quote(service)))
     })
 }
 

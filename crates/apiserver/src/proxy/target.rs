@@ -95,33 +95,26 @@ impl<'a> Target<'a> {
     /// 503 if there is no such endpoint.
     pub fn service(
         &self,
-        id: &str,
-        port: &str,
-        endpoints: &Value,
+        service: &Value,
+        slices: &[Value],
         random: usize,
         pod_has: impl Fn(&str, &str, &str) -> bool,
     ) -> Result<Address, Status> {
-        let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-        let mut found = Vec::new();
-        for subset in list(&endpoints["subsets"]) {
-            for at in list(&subset["ports"]) {
-                let number = at["port"].as_u64().and_then(|p| u16::try_from(p).ok());
-                let (true, Some(number)) = (at["name"].as_str().unwrap_or_default() == port, number) else {
-                    continue;
-                };
-                found.extend(list(&subset["addresses"]).into_iter().filter_map(|address| {
-                    let ip = address["ip"].as_str()?;
-                    let pod = &address["targetRef"];
-                    let of = (pod["namespace"].as_str()?, pod["name"].as_str()?);
-                    let good = pod["kind"] == "Pod" && is_unicast(ip) && pod_has(of.0, of.1, ip);
-                    good.then(|| self.at(ip, number))
-                }));
-            }
-        }
-        let nothing =
-            || Status::service_unavailable(format!("no endpoints available for service {}", quote(id)));
-        let index = random.checked_rem(found.len()).ok_or_else(nothing)?;
-        Ok(found.swap_remove(index))
+        let is_pod = |endpoint: &Value| {
+            let pod = &endpoint["targetRef"];
+            let [namespace, name, ip] = [&pod["namespace"], &pod["name"], &endpoint["addresses"][0]]
+                .map(|text| text.as_str().unwrap_or_default());
+            pod["kind"] == "Pod" && is_unicast(ip) && pod_has(namespace, name, ip)
+        };
+        let family = service["spec"]["ipFamilies"][0].as_str().unwrap_or_default();
+        let (ip, port) = super::service::ready_endpoint(
+            self.name,
+            (&self.port_name(service)?, family),
+            slices,
+            random,
+            is_pod,
+        )?;
+        Ok(self.at(&ip, port))
     }
 }
 
@@ -211,24 +204,26 @@ mod tests {
     #[test]
     fn services() {
         let service = json!({"spec": {"ports": [{"name": "web", "port": 80}, {"name": "tls", "port": 443}]}});
-        let pod = |name: &str, ip: &str| json!({"ip": ip, "targetRef": {"kind": "Pod", "namespace": "n", "name": name}});
-        let endpoints = json!({"subsets": [
-            {"addresses": [pod("a", "10.0.0.1"), pod("b", "10.0.0.2"), {"ip": "10.0.0.9"}],
-             "ports": [{"name": "web", "port": 8080}, {"name": "tls", "port": 8443}]},
-        ]});
-        let check = |id: &str, endpoints: &Value, random: usize, expect: Result<&str, &str>| {
+        let pod = |name: &str, ip: &str| json!({"addresses": [ip], "targetRef": {"kind": "Pod", "namespace": "n", "name": name}});
+        let mut unready = pod("c", "10.0.0.3");
+        unready["conditions"] = json!({"ready": false});
+        let endpoints = json!({
+        "endpoints": [pod("a", "10.0.0.1"), pod("b", "10.0.0.2"), {"addresses": ["10.0.0.9"]}, unready],
+        "ports": [{"name": "web", "port": 8080}, {"name": "tls", "port": 8443}],
+        });
+        let check = |id: &str, slice: &Value, random: usize, expect: Result<&str, &str>| {
             let has = |_: &str, name: &str, ip: &str| (name, ip) != ("b", "10.0.0.2");
             let target = Target::parse(id).unwrap();
-            let got =
-                target.port_name(&service).and_then(|port| target.service(id, &port, endpoints, random, has));
+            let got = target.service(&service, std::slice::from_ref(slice), random, has);
             let got = got.map(show).map_err(|s| s.message);
             assert_eq!(got, expect.map(str::to_owned).map_err(str::to_owned), "{id}");
         };
         check("s:web", &endpoints, 5, Ok("http 10.0.0.1 8080"));
+        check("s:web", &endpoints, 3, Ok("http 10.0.0.1 8080"));
         check("s:80", &endpoints, 0, Ok("http 10.0.0.1 8080"));
         check("https:s:443", &endpoints, 0, Ok("https 10.0.0.1 8443"));
         check("s", &endpoints, 0, Err("no endpoints available for service \"s\""));
-        check("s:web", &json!({}), 0, Err("no endpoints available for service \"s:web\""));
+        check("s:web", &json!({}), 0, Err("no endpoints available for service \"s\""));
         check("s:81", &endpoints, 0, Err("no service port 81 found for service \"s\""));
     }
 

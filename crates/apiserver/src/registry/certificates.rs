@@ -31,7 +31,15 @@ pub fn begin_write(
 /// Validates the status of a PodCertificateRequest, and authorizes its writer (KEP-4317).
 pub fn validate_pod_request_status(scope: &Scope<'_>, new: &Value, old: Option<&Value>) -> ErrorList {
     let (Some(old), "status") = (old, scope.subresource) else { return ErrorList::new() };
-    let mut errors = kinds::certificates::pod_request::status_update(new, old, scope.server.clock.now());
+    // `v1` does not show a key that was given as `pkixPublicKey`.
+    let in_beta = api::resource("certificates.k8s.io", "v1beta1", "podcertificaterequests")
+        .filter(|_| old["spec"]["stubPKCS10Request"].as_str().is_none_or(str::is_empty))
+        .and_then(|beta| scope.server.storage.read(beta, scope.namespace, scope.name).ok()?);
+    let mut whole = old.clone();
+    if let Some(in_beta) = in_beta {
+        whole["spec"] = in_beta["spec"].clone();
+    }
+    let mut errors = kinds::certificates::pod_request::status_update(new, &whole, scope.server.clock.now());
     let signer = old["spec"]["signerName"].as_str().unwrap_or_default();
     let may_sign =
         || for_signer("sign", signer, |a| scope.server.authorizer.decide(scope.user, a).is_allowed());

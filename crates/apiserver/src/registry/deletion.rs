@@ -106,7 +106,7 @@ impl Scope<'_> {
             let beside = (hooks.extra_delete_keys)(self.server, &last);
             match self.server.storage.delete_with(self.resource, key.clone(), revision, beside).await? {
                 Ok(deleted_at) => {
-                    self.gone(hooks, &last).await;
+                    self.gone(hooks, &last);
                     meta::set(&mut last, "resourceVersion", Some(deleted_at.to_string().into()));
                     return Ok((self.after(last, true), true));
                 }
@@ -120,9 +120,9 @@ impl Scope<'_> {
     }
 
     /// Runs the kind's hook after an object is removed.
-    pub(super) async fn gone(&self, hooks: &super::Hooks, last: &Value) {
+    pub(super) fn gone(&self, hooks: &super::Hooks, last: &Value) {
         if let Some(after_delete) = hooks.after_delete {
-            after_delete(*self, last).await;
+            after_delete(self.server, last);
         }
     }
 

@@ -41,7 +41,7 @@ impl Scope<'_> {
     fn with_defaults(&self, stored: &Value) -> Value {
         let (resource, mut object) = (self.resource, stored.clone());
         conversion::agree(&resource.group, &resource.kind, &mut object);
-        kinds::defaults::apply(resource.object, &mut object);
+        crate::strategy::apply_defaults(resource, &self.server.gates, &mut object);
         (hooks(resource).fill_old)(self.server, &mut object);
         object
     }

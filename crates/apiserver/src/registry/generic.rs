@@ -426,7 +426,13 @@ impl Scope<'_> {
         if !errors.is_empty() {
             return Err(self.invalid(meta::name(&object), &errors));
         }
-        validation::warnings_of_create(self.resource, self.subresource, &object, self.warnings);
+        validation::warnings_of_create(
+            self.resource,
+            self.subresource,
+            &self.server.gates,
+            &object,
+            self.warnings,
+        );
         let _charged = self.check(Operation::Create, &object, None, options.into()).await?;
         if !options.dry_run
             && meta::text(&object, "resourceVersion").parse().is_ok_and(|version: u64| version != 0)
@@ -639,7 +645,8 @@ impl Scope<'_> {
         if !errors.is_empty() {
             return Err(self.invalid(meta::name(&new), &errors));
         }
-        let warned = validation::warnings_of_update(kind, &new, &old, warned, self.warnings);
+        let warned =
+            validation::warnings_of_update(kind, &self.server.gates, &new, &old, warned, self.warnings);
         let found = WriteCache { passed, warned, applied: None };
         if managed_fields::equal_but_for_times(&new, &old) {
             meta::set(&mut new, "managedFields", old["metadata"].get("managedFields").cloned());
@@ -655,7 +662,7 @@ impl Scope<'_> {
                     .delete_with(self.resource, key.clone(), kv.mod_revision, beside)
                     .await?
                 {
-                    Ok(_) => self.gone(hooks, &old).await,
+                    Ok(_) => self.gone(hooks, &old),
                     // It is already deleted, which was the goal.
                     Err(None) => {}
                     Err(Some(_)) => return Ok(None),

@@ -58,7 +58,7 @@ pub fn reset(resource: &Resource, subresource: &str) -> &'static Reset {
         ("certificates.k8s.io", "certificatesigningrequests", "status") => &REQUEST_STATUS,
         ("certificates.k8s.io", "certificatesigningrequests", "approval") => &REQUEST_APPROVAL,
         ("certificates.k8s.io", "podcertificaterequests", "") => &NOTHING,
-        ("" | "apps" | "autoscaling" | "batch" | "certificates.k8s.io" | "policy", _, "status")
+        ("" | "apps" | "autoscaling" | "batch" | "policy", _, "status")
         | ("apiextensions.k8s.io", _, "status")
         | ("networking.k8s.io", "ingresses", "status") => &SPEC,
         (_, _, "status") => &METADATA_AND_SPEC,

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use apimachinery::{field::ErrorList, schema::Resource, status::Status};
 use bytes::Bytes;
-use futures::future::BoxFuture;
+
 use jiff::Timestamp;
 use tree::Value;
 
@@ -65,7 +65,7 @@ pub struct Hooks {
 }
 
 type PlanDeletion = fn(&Value, &DeleteOptions, Timestamp) -> Option<Deletion>;
-type AfterDelete = for<'a> fn(Scope<'a>, &Value) -> BoxFuture<'a, ()>;
+type AfterDelete = fn(&ApiServer, &Value);
 type BeginWrite = fn(&Scope<'_>, &mut Value, Option<&Value>, bool) -> Result<Option<Reservation>, Status>;
 type ExtraWriteOperations = fn(&Scope<'_>, &Value, &Reservation) -> Result<ExtraOperations, Status>;
 type Faults = fn(&Scope<'_>, &Value, Option<&Value>) -> ErrorList;
@@ -90,8 +90,8 @@ static SERVICES: Hooks = Hooks {
     begin_write: Some(core::service_hooks::begin_write),
     reserves: true,
     extra_write_operations: core::service_hooks::extra_write_operations,
-    extra_delete_keys: core::service_hooks::extra_delete_keys,
-    after_delete: Some(core::service_hooks::after_delete),
+    extra_delete_keys: |_, service| core::service_hooks::extra_delete_keys(service),
+    after_delete: Some(|server, service| server.allocators.release(service)),
     has_external_inputs: true,
     ..NONE
 };

@@ -2,24 +2,26 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use api::feature_gates::Gates;
 use apimachinery::{field::ErrorList, schema::Resource};
+use kinds::strategy::WriteContext;
 use tree::Value;
 
 use super::validate_meta;
 use crate::state::{ApiServer, scope::Warnings};
 use crate::storage::CachedWarnings;
-use crate::strategy::{for_rules, of, with};
+use crate::strategy::{for_rules, of};
 use crate::{crd, meta};
 
 /// Validates a new object.
 pub fn validate_create(resource: &Resource, server: &ApiServer, object: &Value) -> ErrorList {
-    let strategy = with(resource, &server.gates);
+    let strategy = of(resource);
     let mut errors = ErrorList::new();
     validate_meta::validate(resource, object, strategy.name, &mut errors);
     if let Some(custom) = crd::of(resource) {
         custom.validate(object, &server.metrics.rules, &mut errors);
     }
-    (strategy.validate)(&for_rules(resource, object), &mut errors);
+    strategy.check(&for_rules(resource, object), WriteContext::create(&server.gates), &mut errors);
     errors
 }
 
@@ -32,7 +34,7 @@ pub fn validate_update(
     passed: Option<Value>,
     warnings: &Warnings,
 ) -> ErrorList {
-    let strategy = with(resource, &server.gates);
+    let strategy = of(resource);
     let mut errors = ErrorList::new();
     errors.passed = passed;
     // The name was validated on create, under the rules of that time.
@@ -43,16 +45,24 @@ pub fn validate_update(
         tolerated.into_iter().for_each(|warning| warnings.add(warning));
     }
     let (new, old) = (for_rules(resource, new), for_rules(resource, old));
-    (strategy.validate_update)(&new, &old, subresource, &mut errors);
+    strategy.check(&new, WriteContext::update(&old, subresource, &server.gates), &mut errors);
     errors
 }
 
 /// Collects the warnings for a new object.
-pub fn warnings_of_create(resource: &Resource, subresource: &str, object: &Value, all: &Warnings) {
+pub fn warnings_of_create(
+    resource: &Resource,
+    subresource: &str,
+    gates: &Gates,
+    object: &Value,
+    all: &Warnings,
+) {
     if crd::of(resource).is_some() {
         finalizers(object, None, all);
     }
-    for warning in (of(resource).warnings)(&for_rules(resource, object), None, subresource) {
+    let (strategy, object) = (of(resource), for_rules(resource, object));
+    let gated = (strategy.warnings_gated)(&object, WriteContext::create(gates));
+    for warning in (strategy.warnings)(&object, None, subresource).into_iter().chain(gated) {
         all.add(warning);
     }
 }
@@ -61,6 +71,7 @@ pub fn warnings_of_create(resource: &Resource, subresource: &str, object: &Value
 /// result is `earlier` for the next call.
 pub fn warnings_of_update(
     (resource, subresource): (&Resource, &str),
+    gates: &Gates,
     new: &Value,
     old: &Value,
     earlier: Option<Arc<CachedWarnings>>,
@@ -71,6 +82,9 @@ pub fn warnings_of_update(
     }
     let strategy = of(resource);
     let (new, old) = (for_rules(resource, new), for_rules(resource, old));
+    for warning in (strategy.warnings_gated)(&new, WriteContext::update(&old, subresource, gates)) {
+        all.add(warning);
+    }
     let texts = || (strategy.warnings)(&new, Some(&*old), subresource);
     let Some(part) = (strategy.warned_of)(&new, &old, subresource) else {
         texts().into_iter().for_each(|text| all.add(text));

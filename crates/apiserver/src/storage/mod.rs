@@ -76,6 +76,19 @@ pub struct Storage {
 }
 
 impl Storage {
+    /// The EndpointSlices of a Service.
+    pub(crate) fn endpoint_slices(&self, namespace: &str, service: &str) -> tree::List {
+        let Some(resource) = api::resource("discovery.k8s.io", "v1", "endpointslices") else {
+            return tree::List::new();
+        };
+        let all = self.all(resource, namespace).into_iter();
+        all.filter(|kv| {
+            crate::store_format::scan::label(&kv.value, api::labels::SERVICE_NAME) == Some(service)
+        })
+        .filter_map(|kv| self.keep(resource, &kv).map(Arc::unwrap_or_clone))
+        .collect()
+    }
+
     /// `encoding_bytes` is the capacity of the encoding cache, and `event_ttl` the TTL of objects that
     /// expire.
     pub fn new(

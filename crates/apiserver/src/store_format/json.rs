@@ -26,6 +26,9 @@ pub fn decode((resource, at): (&Resource, &Location), value: &[u8]) -> Result<Va
     if api_version == "apiextensions.k8s.io/v1beta1" {
         to_v1(&mut object["spec"]);
     }
+    if api_version == crate::conversion::retired_versions::POD_GROUPS {
+        super::pod_groups::convert_json(&mut object);
+    }
     let written = WrittenVersion::named((resource, at), &api_version, &resource.kind)
         .unwrap_or_else(|| WrittenVersion::today(at));
     if written.is_of_today() {

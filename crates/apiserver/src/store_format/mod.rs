@@ -15,7 +15,9 @@ pub mod codec;
 pub(crate) mod compact_json;
 mod json;
 pub(crate) mod keys;
+mod pod_groups;
 mod retired_versions;
+mod rewrite;
 pub mod scan;
 mod version;
 

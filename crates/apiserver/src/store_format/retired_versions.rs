@@ -1,39 +1,75 @@
 //! Decodes objects that are stored in versions that are no longer served. An object keeps the version of its
 //! last write, so a cluster that has been upgraded for years has some.
 
-use apimachinery::schema::TypeId;
+use apimachinery::{codec::protobuf::put_bytes, schema::TypeId};
 use tree::Value;
 
-use super::{codec, scan};
-use crate::conversion::retired_versions;
+use super::{codec, rewrite};
+use crate::conversion::retired_versions::{self, FieldMoves};
 
 /// Decodes a message of an old version, with the type from [`retired_versions::type_of`].
 pub fn decode(ty: TypeId, (api_version, kind): (&str, &str), raw: &[u8]) -> Result<Value, String> {
-    let Some(moved) = retired_versions::moved(api_version, kind) else { return codec::decode(ty, raw) };
-    let (mut message, mut rest) = (Vec::with_capacity(raw.len()), raw);
-    while let Some((field, inside)) = scan::place(rest, |tag| tag == 2) {
-        let kept = if moved.is_lifted { field.start } else { field.end - inside.len() };
-        message.extend_from_slice(&rest[..kept]);
-        message.extend(renumbered(inside, moved.numbers));
-        rest = &rest[field.end..];
+    if api_version == retired_versions::POD_GROUPS {
+        return super::pod_groups::decode(ty, kind, raw);
     }
-    message.extend_from_slice(rest);
-    codec::decode(ty, &message)
+    let message = match retired_versions::moved(api_version, kind) {
+        Some(moved) => renumbered(raw, &moved),
+        // The default backend, and those of the rules' paths.
+        None if kind == "Ingress" => rewrite::at(raw, &[2, 1], ingress_backend)
+            .and_then(|message| rewrite::at(&message, &[2, 3, 2, 1, 1, 2], ingress_backend)),
+        None => return codec::decode(ty, raw),
+    };
+    codec::decode(ty, &message.ok_or(rewrite::CORRUPT)?)
 }
 
-/// Renumbers a message's fields by `(from, to)`. All numbers are below 16, so each fits into the first byte
-/// of its key.
-fn renumbered(message: &[u8], moves: &[(u8, u8)]) -> Vec<u8> {
-    const NUMBER: u8 = 0b0111_1000;
-    let (mut out, mut end) = (message.to_vec(), 0);
-    while let Some((field, _)) = scan::place(&message[end..], |tag| tag < 16) {
-        let key = &mut out[end + field.start];
-        if let Some(&(_, to)) = moves.iter().find(|&&(from, _)| (from << 3) == (*key & NUMBER)) {
-            *key = (*key & !NUMBER) | (to << 3);
+fn renumbered(object: &[u8], moved: &FieldMoves) -> Option<Vec<u8>> {
+    let mut out = Vec::with_capacity(object.len());
+    for outer in rewrite::fields(object)? {
+        if outer.number != 2 {
+            out.extend_from_slice(outer.bytes);
+            continue;
         }
-        end += field.end;
+        let mut inner = Vec::with_capacity(outer.payload.len());
+        for field in rewrite::fields(outer.payload)? {
+            match moved.numbers.iter().find(|(from, _)| u64::from(*from) == field.number) {
+                Some((_, to)) => field.put_as(*to, &mut inner),
+                None => inner.extend_from_slice(field.bytes),
+            }
+        }
+        if moved.is_lifted {
+            out.extend(inner);
+        } else {
+            put_bytes(2, &inner, &mut out);
+        }
     }
-    out
+    Some(out)
+}
+
+/// A beta backend has `serviceName` (1) and `servicePort` (2), where `v1` has `service` (4). The port is an
+/// IntOrString, whose number (2) and name (3) are zero when they are not used.
+fn ingress_backend(backend: &[u8]) -> Option<Vec<u8>> {
+    let (mut out, mut service, mut port) = (Vec::new(), Vec::new(), Vec::new());
+    for field in rewrite::fields(backend)? {
+        match field.number {
+            1 if field.payload.is_empty() => {}
+            1 => service.extend_from_slice(field.bytes),
+            2 => {
+                for part in rewrite::fields(field.payload)? {
+                    match part.number {
+                        2 => part.put_as(2, &mut port),
+                        3 => part.put_as(1, &mut port),
+                        _ => {}
+                    }
+                }
+            }
+            _ => out.extend_from_slice(field.bytes),
+        }
+    }
+    if !service.is_empty() {
+        put_bytes(2, &port, &mut service);
+        put_bytes(4, &service, &mut out);
+    }
+    Some(out)
 }
 
 #[cfg(test)]
@@ -182,9 +218,16 @@ mod tests {
     fn an_ingress_keeps_its_backends() {
         let paths = json!([{"path": "/", "backend": {"serviceName": "b", "servicePort": "web"}}]);
         let spec = json!({"backend": {"serviceName": "a", "servicePort": 80}, "rules": [{"http": {"paths": paths}}]});
-        let oldest = read_as("networking.k8s.io", "extensions/v1beta1", "ingresses", spec.clone()).unwrap();
-        let ingress = read("networking.k8s.io/v1beta1", "ingresses", spec).unwrap();
-        assert_eq!(oldest, ingress);
+        let number = field(1, &[&text(1, "a"), &field(2, &[&[1 << 3, 0, 2 << 3, 80], &text(3, "")])]);
+        let named = field(2, &[&text(1, "b"), &field(2, &[&[1 << 3, 1, 2 << 3, 0], &text(3, "web")])]);
+        let rule = field(3, &[&field(2, &[&field(1, &[&field(1, &[&text(1, "/"), &named])])])]);
+        let message = field(2, &[&number, &rule]);
+        let ingress = read_both("networking.k8s.io/v1beta1", "ingresses", &[&message], json!({"spec": spec}));
+        let oldest = envelope::wrap("extensions/v1beta1", "Ingress", &message);
+        assert_eq!(
+            decode(api::resource("networking.k8s.io", "v1", "ingresses").unwrap(), &oldest).unwrap()["spec"],
+            ingress["spec"]
+        );
         let backend = |name: &str, port: Value| json!({"service": {"name": name, "port": port}});
         assert_eq!(ingress["spec"]["defaultBackend"], backend("a", json!({"number": 80})));
         let path = &ingress["spec"]["rules"][0]["http"]["paths"][0];

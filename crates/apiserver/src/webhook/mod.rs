@@ -368,13 +368,7 @@ impl Client {
         };
         let find = || {
             let service = self.storage.kept(served("", "services")?, namespace, name);
-            let slices = served("discovery.k8s.io", "endpointslices")?;
-            let mut of_service = Vec::new();
-            for kv in self.storage.all(slices, namespace) {
-                if crate::store_format::scan::label(&kv.value, api::labels::SERVICE_NAME) == Some(name) {
-                    of_service.extend(self.storage.keep(slices, &kv).map(Arc::unwrap_or_clone));
-                }
-            }
+            let of_service = self.storage.endpoint_slices(namespace, name);
             let mut random = [0; 8];
             self.entropy.fill(&mut random);
             service::locate(name, port, service.as_deref(), &of_service, usize::from_le_bytes(random))

@@ -256,7 +256,7 @@ pub fn validating_binding(binding: &Value, errors: &mut ErrorList) {
                    response and headers serves no purpose)";
         errors.push(Error::invalid(&list, actions, why));
     } else if actions.is_empty() {
-        errors.push(Error::required(&list, "at least one validation action is required"));
+        errors.push(Error::required(&list, ""));
     }
 }
 

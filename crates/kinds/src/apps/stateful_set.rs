@@ -3,58 +3,43 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use api::feature_gates::Gates;
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::labels::Selector;
 use tree::{Value, json};
 
 use crate::check::{int, items, label as dns_label, not_negative, present, text};
 use crate::core::claim;
+use crate::gated_fields::gated;
 use crate::strategy::{GENERIC, Strategy, label};
 use crate::workload::{self, SPEC, TEMPLATE, amount, at_most_all, int_or_percent};
 
-pub const STRATEGY: Strategy = Strategy { gated: &[("MaxUnavailableStatefulSet", &SEVERAL)], ..ONE };
-
-/// The strategy that updates one pod at a time.
-const ONE: Strategy = Strategy {
+pub const STRATEGY: Strategy = Strategy {
     name: label,
     generation: true,
     complete: Some(complete),
     pod_spec: workload::POD_SPEC,
-    prepare_for_create: |object| prepare(object, &Value::Null, false),
-    prepare_for_update: |new, old, _| prepare(new, old, false),
+    gated_fields: &[gated(MAX_UNAVAILABLE, &["spec/updateStrategy/rollingUpdate/maxUnavailable"])],
+    default_gated,
+    prepare_for_create: complete,
+    prepare_for_update: |new, _, _| complete(new),
     validate: |object, errors| validate(&object["spec"], &Value::Null, Rules::NEW, &SPEC, errors),
     validate_update,
     warnings,
     ..GENERIC
 };
 
-const SEVERAL: Strategy = Strategy {
-    prepare_for_create: |object| prepare(object, &Value::Null, true),
-    prepare_for_update: |new, old, _| prepare(new, old, true),
-    ..ONE
-};
+const MAX_UNAVAILABLE: &str = "MaxUnavailableStatefulSet";
 
-/// `several` is the feature gate MaxUnavailableStatefulSet, off by default in v1.36. When it is off, the
-/// field is kept only where it already exists. When it is on, the field gets a default, except in an older
-/// StatefulSet, where that would bump the generation on the next write.
-fn prepare(new: &mut Value, old: &Value, several: bool) {
-    const ROLLING: &str = "/spec/updateStrategy/rollingUpdate";
-    let has =
-        |object: &Value| object.pointer(ROLLING).is_some_and(|r| present(r, "maxUnavailable").is_some());
-    if !several
-        && !has(old)
-        && let Some(rolling) = new.pointer_mut(ROLLING).and_then(Value::as_object_mut)
+fn default_gated(set: &mut Value, gates: &Gates) {
+    let strategy = &set["spec"]["updateStrategy"];
+    if strategy["type"] == "RollingUpdate"
+        && present(strategy, "rollingUpdate")
+            .is_some_and(|rolling| present(rolling, "maxUnavailable").is_none())
+        && gates.enabled(MAX_UNAVAILABLE)
     {
-        rolling.remove("maxUnavailable");
+        set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = json!(1);
     }
-    if several
-        && (has(old) || old.pointer(ROLLING).is_none())
-        && new["spec"]["updateStrategy"]["type"] == "RollingUpdate"
-        && let Some(rolling) = new.pointer_mut(ROLLING).and_then(Value::as_object_mut)
-    {
-        rolling.entry("maxUnavailable").or_insert(json!(1));
-    }
-    complete(new);
 }
 
 /// Restores the kind and apiVersion of claim templates, which protobuf, and so the store, cannot hold.
@@ -176,15 +161,6 @@ fn as_of_pods(spec: &Value) -> Cow<'_, Value> {
 }
 
 fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut ErrorList) {
-    const UPDATABLE: &[&str] = &[
-        "minReadySeconds",
-        "ordinals",
-        "persistentVolumeClaimRetentionPolicy",
-        "replicas",
-        "revisionHistoryLimit",
-        "template",
-        "updateStrategy",
-    ];
     if subresource == "status" {
         status(&new["status"], errors);
         return workload::collisions(new, old, errors);
@@ -194,13 +170,8 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     validate(&old["spec"], &old["spec"], Rules::OLD, &Path::NIL, &mut before);
     let rules = Rules { template: before.is_empty(), ..Rules::OLD };
     validate(&new["spec"], &old["spec"], rules, &SPEC, errors);
-    let (Some(after), Some(before)) = (new["spec"].as_object(), old["spec"].as_object()) else { return };
-    let fixed = |name: &&tree::Text| !UPDATABLE.contains(&name.as_str());
-    if after.keys().chain(before.keys()).filter(fixed).any(|name| after.get(name) != before.get(name)) {
-        let why = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \
-                   'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and \
-                   'minReadySeconds' are forbidden";
-        errors.push(Error::forbidden(&SPEC, why));
+    for field in ["selector", "volumeClaimTemplates", "serviceName", "podManagementPolicy"] {
+        crate::meta::unchanged(&new["spec"][field], &old["spec"][field], &SPEC.child(field), errors);
     }
 }
 
@@ -277,8 +248,11 @@ mod tests {
             json!({"updateStrategy": {"rollingUpdate": {"partition": -1}}}),
             &["spec.updateStrategy.rollingUpdate.partition: Invalid"],
         );
-        // The field is dropped while its gate is off.
-        check(json!({"updateStrategy": {"rollingUpdate": {"maxUnavailable": "x"}}}), &[]);
+
+        check(
+            json!({"updateStrategy": {"rollingUpdate": {"maxUnavailable": "x"}}}),
+            &["spec.updateStrategy.rollingUpdate.maxUnavailable: Invalid"],
+        );
         check(
             json!({"replicas": -1, "minReadySeconds": -1}),
             &["spec.replicas: Invalid", "spec.minReadySeconds: Invalid"],
@@ -331,12 +305,15 @@ mod tests {
             "template": {"spec": {"nodeSelector": {"a": "b"}}}}),
             &[],
         );
-        check(json!({"serviceName": "other"}), &["spec: Forbidden"]);
-        check(json!({"podManagementPolicy": "Parallel"}), &["spec: Forbidden"]);
-        check(json!({"volumeClaimTemplates": [{"metadata": {"name": "x"}}]}), &["spec: Forbidden"]);
+        check(json!({"serviceName": "other"}), &["spec.serviceName: Invalid"]);
+        check(json!({"podManagementPolicy": "Parallel"}), &["spec.podManagementPolicy: Invalid"]);
+        check(
+            json!({"volumeClaimTemplates": [{"metadata": {"name": "x"}}]}),
+            &["spec.volumeClaimTemplates: Invalid"],
+        );
         check(
             json!({"selector": {"matchLabels": {"a": "b", "c": "d"}}}),
-            &["spec.template.metadata.labels: Invalid", "spec: Forbidden"],
+            &["spec.template.metadata.labels: Invalid", "spec.selector: Invalid"],
         );
         check(
             json!({"template": {"spec": {"containers": []}}}),

@@ -12,7 +12,7 @@ use apimachinery::{field, names};
 use tree::Value;
 
 use crate::check::{int, items, messages, present, text};
-use crate::strategy::{GENERIC, Strategy};
+use crate::strategy::{GENERIC, Strategy, WriteContext};
 use crate::workload::{self, SPEC};
 
 const MAX_PERIOD: i64 = 1800;
@@ -24,24 +24,26 @@ pub fn default_policies(up: bool) -> &'static [(&'static str, i32, i32)] {
 }
 
 pub fn strategy(kind: &str) -> Option<&'static Strategy> {
-    const AUTOSCALER: Strategy = Strategy { gated: &[("HPAScaleToZero", &TO_ZERO)], ..ONE };
-    const ONE: Strategy = Strategy {
+    const AUTOSCALER: Strategy = Strategy {
+        prepare_gated: set_generation,
         prepare_for_create: |object| prepare(object, &Value::Null, ""),
         prepare_for_update: prepare,
-        validate: |object, errors| validate(&as_v2(object)["spec"], Rules::new(object, None), errors),
-        validate_update: |new, old, subresource, errors| {
-            validate_update(new, old, subresource, false, errors)
-        },
+        validate_gated: validate_write,
         ..GENERIC
     };
-    const TO_ZERO: Strategy = Strategy {
-        validate: |object, errors| {
-            validate(&as_v2(object)["spec"], Rules::new(object, None).with_zero(true), errors);
-        },
-        validate_update: |new, old, subresource, errors| validate_update(new, old, subresource, true, errors),
-        ..ONE
-    };
     (kind == "HorizontalPodAutoscaler").then_some(&AUTOSCALER)
+}
+
+/// With the gate HPAGeneration, the generation counts changes of the spec. In `v1`, annotations hold some of it.
+fn set_generation(new: &mut Value, write: WriteContext<'_>) {
+    if !write.subresource.is_empty() || !write.gates.enabled("HPAGeneration") {
+        return;
+    }
+    match write.old {
+        None => new["metadata"]["generation"] = 1.into(),
+        Some(old) if as_v2(new)["spec"] != as_v2(old)["spec"] => workload::next_generation(new, old),
+        Some(_) => {}
+    }
 }
 
 fn is_v1(object: &Value) -> bool {
@@ -86,7 +88,7 @@ enum Reference {
 }
 
 impl Rules {
-    fn new(new: &Value, old: Option<&Value>) -> Rules {
+    fn new(new: &Value, old: Option<&Value>, scale_to_zero: bool) -> Rules {
         let target = |object: &Value, field: &str| text(&object["spec"]["scaleTargetRef"], field).to_owned();
         let same =
             |old: &Value| ["apiVersion", "kind"].iter().all(|field| target(old, field) == target(new, field));
@@ -97,8 +99,9 @@ impl Rules {
             objects.any(|m| version_fault(&m["object"]["describedObject"], Reference::Valid).is_some())
         };
         Rules {
-            // The feature HPAScaleToZero is off by default in v1.36.
-            min_replicas: i64::from(old.and_then(|old| int(&old["spec"], "minReplicas")) != Some(0)),
+            min_replicas: i64::from(
+                !scale_to_zero && old.and_then(|old| int(&old["spec"], "minReplicas")) != Some(0),
+            ),
             target: match old {
                 Some(old) if same(old) => Reference::Anything,
                 _ if target(new, "kind") == "ReplicationController" => Reference::Valid,
@@ -107,19 +110,19 @@ impl Rules {
             object: if old.is_some_and(bad_object) { Reference::Anything } else { Reference::Valid },
         }
     }
-
-    /// Adjusts the options to the feature gate HPAScaleToZero.
-    fn with_zero(self, allowed: bool) -> Rules {
-        Rules { min_replicas: if allowed { 0 } else { self.min_replicas }, ..self }
-    }
 }
 
-fn validate_update(new: &Value, old: &Value, subresource: &str, zero: bool, errors: &mut ErrorList) {
-    if subresource == "status" {
+fn validate_write(new: &Value, write: WriteContext<'_>, errors: &mut ErrorList) {
+    let new = as_v2(new);
+    if write.subresource == "status" {
+        let path = Path::new("status.conditions");
+        for (index, condition) in items(&new["status"], "conditions").iter().enumerate() {
+            crate::check::not_negative(condition, "observedGeneration", &path.index(index), errors);
+        }
         return workload::counts(&new["status"], &["currentReplicas", "desiredReplicas"], errors);
     }
-    let (new, old) = (as_v2(new), as_v2(old));
-    validate(&new["spec"], Rules::new(&new, Some(&old)).with_zero(zero), errors);
+    let old = write.old.map(as_v2);
+    validate(&new["spec"], Rules::new(&new, old.as_deref(), write.gates.enabled("HPAScaleToZero")), errors);
 }
 
 fn validate(spec: &Value, rules: Rules, errors: &mut ErrorList) {
@@ -130,7 +133,7 @@ fn validate(spec: &Value, rules: Rules, errors: &mut ErrorList) {
         errors.push(Error::invalid(&SPEC.child("minReplicas"), min, why));
     }
     if max == 0 {
-        errors.push(Error::required(&at, "must be set and greater than 0"));
+        errors.push(Error::required(&at, ""));
     } else if max < 0 {
         errors.push(Error::invalid(&at, max, "must be greater than or equal to 1"));
     }

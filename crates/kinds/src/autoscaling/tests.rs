@@ -19,7 +19,7 @@ fn check(spec: Value, expect: &[&str]) {
 #[test]
 fn create() {
     check(json!({}), &[]);
-    check(json!({"minReplicas": 0}), &["spec.minReplicas: Invalid", "spec.metrics: Forbidden"]);
+    check(json!({"minReplicas": 0}), &["spec.metrics: Forbidden"]);
     check(json!({"minReplicas": -1}), &["spec.minReplicas: Invalid"]);
     check(json!({"maxReplicas": 0}), &["spec.maxReplicas: Required", "spec.maxReplicas: Invalid"]);
     check(json!({"maxReplicas": -1}), &["spec.maxReplicas: Invalid"]);
@@ -152,12 +152,7 @@ fn update() {
         "",
         &[],
     );
-    subject().updated(
-        json!({}),
-        spec(json!({"minReplicas": 0})),
-        "",
-        &["spec.minReplicas: Invalid", "spec.metrics: Forbidden"],
-    );
+    subject().updated(json!({}), spec(json!({"minReplicas": 0})), "", &["spec.metrics: Forbidden"]);
     subject().updated(
         json!({}),
         json!({"status": {"currentReplicas": -1, "desiredReplicas": -1}}),

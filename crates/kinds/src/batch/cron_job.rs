@@ -7,6 +7,7 @@ use tree::Value;
 use super::job;
 use crate::check::{flag, not_negative, one_of, present, text};
 use crate::cron;
+use crate::gated_fields::gated;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::{self, SPEC};
 
@@ -15,6 +16,7 @@ const MAX_NAME: usize = 63 - 11;
 
 pub const STRATEGY: Strategy = Strategy {
     generation: true,
+    gated_fields: &[gated("WorkloadWithJob", &["spec/jobTemplate/spec/scheduling"])],
     pod_spec: Some("/spec/jobTemplate/spec/template/spec"),
     validate,
     validate_update,

@@ -8,6 +8,7 @@ use tree::{Map, Value, json};
 use super::{job_status, policies};
 use crate::check::{flag, immutable, int, items, not_negative, present, text};
 use crate::core::pod::update::restore;
+use crate::gated_fields::gated;
 use crate::meta;
 use crate::strategy::{GENERIC, GarbageCollection, Strategy};
 use crate::workload::{self, SPEC};
@@ -25,6 +26,7 @@ const MAX_FAILED_INDEXES_OF_MANY: i64 = 10_000;
 const MAX_MANAGED_BY: usize = 63;
 
 pub const STRATEGY: Strategy = Strategy {
+    gated_fields: &[gated("WorkloadWithJob", &["spec/scheduling"])],
     // As `batch/v1` always did.
     garbage_collection: GarbageCollection::Orphan,
     deletion_warning: Some(
@@ -94,6 +96,11 @@ impl Rules {
 fn validate(job: &Value, old: &Value, rules: Rules, errors: &mut ErrorList) {
     generated_selector(job, rules.prefixed_labels, errors);
     selected_spec(&job["spec"], old, rules, errors);
+    name_fits_indexes(job, errors);
+}
+
+/// The pods of an Indexed Job have its name and their index as host name.
+fn name_fits_indexes(job: &Value, errors: &mut ErrorList) {
     let spec = &job["spec"];
     if let Some(completions) = int(spec, "completions").filter(|completions| *completions > 0)
         && text(spec, "completionMode") == "Indexed"
@@ -210,6 +217,7 @@ pub fn job_spec(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorLi
             errors.push(Error::not_supported(&path.child("podReplacementPolicy"), replacement, supported));
         }
     }
+    super::scheduling::validate(spec, old, path, errors);
     workload::template(spec, old, path, errors);
     let at = path.child("template.spec.restartPolicy");
     match text(&spec["template"]["spec"], "restartPolicy") {
@@ -274,8 +282,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
         return job_status::validate_update(new, old, errors);
     }
     let rules = Rules::of(old);
-    validate(new, &old["spec"], rules, errors);
-    // Upstream validates the spec twice, so its errors appear twice.
+
     let (spec, before) = (&new["spec"], &old["spec"]);
     selected_spec(spec, before, rules, errors);
     completions(spec, before, errors);
@@ -288,6 +295,7 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
     {
         fixed(field, errors);
     }
+    name_fits_indexes(new, errors);
 }
 
 /// An Indexed Job is scaled in completions and parallelism at once (KEP-3715).

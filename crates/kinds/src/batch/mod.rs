@@ -5,6 +5,7 @@ mod indexes;
 mod job;
 mod job_status;
 mod policies;
+mod scheduling;
 
 use crate::strategy::Strategy;
 

@@ -11,7 +11,7 @@ use apimachinery::field::Path;
 
 pub use self::key::is_self_signed;
 pub use self::subject::{Subject, attribute_text, request_der};
-use crate::meta::{keep_for_status, unchanged};
+use crate::meta::{keep_for_status_update, unchanged};
 use crate::strategy::{GENERIC, Strategy};
 
 /// The API server fills in the requester's identity, which only it knows.
@@ -35,11 +35,7 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
     };
     const POD_REQUEST: Strategy = Strategy {
         allow_unconditional_update: false,
-        prepare_for_update: |new, old, subresource| {
-            if subresource == "status" {
-                keep_for_status(new, old);
-            }
-        },
+        prepare_for_update: keep_for_status_update,
         validate: pod_request::request,
         // Status validation also needs the time, so the API server calls `pod_request::status_update`.
         validate_update: |new, old, subresource, errors| {

@@ -197,8 +197,10 @@ fn conditions(object: &Value, lenient: &Leniency, path: &Path<'_>, errors: &mut 
             && other.is_some_and(|other| seen.contains(other))
             && !lenient.both_decisions
         {
-            let why = "Approved and Denied conditions are mutually exclusive";
-            errors.push(Error::invalid(path, kind, why));
+            let [approved, denied] =
+                ["Approved", "Denied"].map(|kind| format!(r#"conditions[{{"type": "{kind}"}}]"#));
+            let why = format!("must specify at most one of: `{approved}`, `{denied}`");
+            errors.push(Error::invalid(path, format!("{{{approved}, {denied}}}"), why));
         }
         if !seen.insert(kind) && !lenient.duplicate_conditions {
             errors.push(Error::duplicate(&at.child("type"), kind));

@@ -86,6 +86,9 @@ const CONTAINERS: Column = Column::wide("Containers", "Names of each container i
 const IMAGES: Column = Column::wide("Images", "Images referenced by each container in the template.");
 const SELECTOR: Column = Column::wide("Selector", "Selects the objects that belong to this one.");
 
+/// Picks one object of a list, by its index.
+pub type PickRow = fn(&[Value]) -> Option<usize>;
+
 /// How objects of one kind are shown.
 pub struct Columns {
     pub definitions: &'static [Column],
@@ -95,6 +98,8 @@ pub struct Columns {
     pub conditions: fn(&Value) -> Vec<Value>,
     /// The order of rows where it is not that of the list.
     pub order: Option<fn(&Value, &Value) -> Ordering>,
+    /// The index of the object in a list whose name is followed by ` (default)`.
+    pub default_row: Option<PickRow>,
     /// JSON pointers to all fields that cells and conditions read, if that is a small part of a large object.
     /// Lists along a pointer keep their length.
     pub reads: Option<&'static [&'static str]>,
@@ -102,7 +107,14 @@ pub struct Columns {
 
 impl Columns {
     const fn new(definitions: &'static [Column], cells: fn(&Value, Timestamp) -> Vec<Value>) -> Columns {
-        Columns { definitions, cells, conditions: |_| Vec::new(), order: None, reads: None }
+        Columns {
+            definitions,
+            cells,
+            conditions: |_| Vec::new(),
+            order: None,
+            default_row: None,
+            reads: None,
+        }
     }
 }
 

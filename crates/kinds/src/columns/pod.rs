@@ -23,6 +23,7 @@ pub(super) const POD: Columns = Columns {
     cells,
     conditions,
     order: None,
+    default_row: None,
     reads: Some(&[
         "/metadata/name",
         "/metadata/creationTimestamp",

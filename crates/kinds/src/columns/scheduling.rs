@@ -41,9 +41,9 @@ pub(super) static KINDS: Kinds = &[
             |o, now| {
                 let spec = &o["spec"];
                 let policy = if spec["schedulingPolicy"]["gang"].is_null() { "Basic" } else { "Gang" };
-                let workload = match &spec["podGroupTemplateRef"] {
+                let workload = match &spec["workloadRef"] {
                     Value::Null => "<none>".into(),
-                    reference => given_or(&reference["workload"]["workloadName"], ""),
+                    reference => given_or(&reference["workloadName"], ""),
                 };
                 vec![name(o), policy.into(), workload, group_state(o).into(), created(o, now)]
             },
@@ -55,7 +55,7 @@ fn group_state(o: &Value) -> &str {
     if let Some(disrupted) = condition(o, "DisruptionTarget") {
         return string(&disrupted["reason"]);
     }
-    match condition(o, "PodGroupScheduled").map(|c| string(&c["status"])) {
+    match condition(o, "PodGroupInitiallyScheduled").map(|c| string(&c["status"])) {
         None => "Pending",
         Some("True") => "Scheduled",
         Some(_) => "Unschedulable",

@@ -1,36 +1,39 @@
 //! Table columns for `storage.k8s.io`.
 
-use super::cell::{count, created, given_or, join, joined, name, text, text_or};
-use super::core::class_name;
+use std::cmp::Reverse;
+
+use tree::Value;
+
+use super::cell::{count, created, given_or, join, joined, name, string, text, text_or};
+
 use super::{AGE, Column, Columns, Kinds, NAME};
 
 pub(super) static KINDS: Kinds = &[
     (
         "StorageClass",
-        Columns::new(
-            &[
-                NAME,
-                Column::text("Provisioner", "The provisioner of the volumes."),
-                Column::text("ReclaimPolicy", "What happens to a volume when it is released."),
-                Column::text("VolumeBindingMode", "When volumes are provisioned and bound."),
-                Column::text("AllowVolumeExpansion", "Whether volumes can be expanded."),
-                AGE,
-            ],
-            |o, now| {
-                let annotations = [
-                    "storageclass.kubernetes.io/is-default-class",
-                    "storageclass.beta.kubernetes.io/is-default-class",
-                ];
-                vec![
-                    class_name(o, &annotations),
-                    text(&o["provisioner"]),
-                    given_or(&o["reclaimPolicy"], "Delete"),
-                    given_or(&o["volumeBindingMode"], "Immediate"),
-                    (o["allowVolumeExpansion"] == true).into(),
-                    created(o, now),
-                ]
-            },
-        ),
+        Columns {
+            default_row: Some(default_class),
+            ..Columns::new(
+                &[
+                    NAME,
+                    Column::text("Provisioner", "The provisioner of the volumes."),
+                    Column::text("ReclaimPolicy", "What happens to a volume when it is released."),
+                    Column::text("VolumeBindingMode", "When volumes are provisioned and bound."),
+                    Column::text("AllowVolumeExpansion", "Whether volumes can be expanded."),
+                    AGE,
+                ],
+                |o, now| {
+                    vec![
+                        name(o),
+                        text(&o["provisioner"]),
+                        given_or(&o["reclaimPolicy"], "Delete"),
+                        given_or(&o["volumeBindingMode"], "Immediate"),
+                        (o["allowVolumeExpansion"] == true).into(),
+                        created(o, now),
+                    ]
+                },
+            )
+        },
     ),
     (
         "VolumeAttributesClass",
@@ -102,3 +105,19 @@ pub(super) static KINDS: Kinds = &[
         ),
     ),
 ];
+
+/// The class that a claim without one gets: the newest of those marked as default, and then the first by name.
+fn default_class(classes: &[Value]) -> Option<usize> {
+    const MARKS: [&str; 2] =
+        ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+    let marked = classes
+        .iter()
+        .map(|class| &class["metadata"])
+        .enumerate()
+        .filter(|(_, metadata)| MARKS.iter().any(|mark| metadata["annotations"][*mark] == "true"));
+    marked
+        .max_by_key(|(_, metadata)| {
+            (string(&metadata["creationTimestamp"]), Reverse(string(&metadata["name"])))
+        })
+        .map(|(index, _)| index)
+}

@@ -487,7 +487,7 @@ fn other_groups() {
         "storage.k8s.io",
         "StorageClass",
         json!({"metadata": {"annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}, "provisioner": "p", "allowVolumeExpansion": true}),
-        json!(["x (default)", "p", "Delete", "Immediate", true, "60m"]),
+        json!(["x", "p", "Delete", "Immediate", true, "60m"]),
     );
     check(
         "admissionregistration.k8s.io",

@@ -6,11 +6,13 @@ use tree::{Value, json};
 
 use super::{diff, resources, volume};
 use crate::check::{annotations, entries, items, label, one_of_if_set, present, subdomain, text};
+use crate::gated_fields::gated;
 use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
 
 pub const STRATEGY: Strategy = Strategy {
     returns_deleted: true,
+    gated_fields: &[gated("CSIVolumeHealth", &["status/healthStatus"])],
     prepare_for_create: |claim| {
         prepare(claim, None);
         claim["status"] = json!({"phase": "Pending"});
@@ -44,7 +46,7 @@ struct Leniency {
 }
 
 /// Drops disabled fields, and synchronizes `dataSource` with `dataSourceRef` (KEP-1495). Cross-namespace
-/// references are disabled in v1.36 (KEP-3294).
+/// references are disabled (KEP-3294).
 fn prepare(claim: &mut Value, old: Option<&Value>) {
     let before = old.map(|old| &old["spec"]);
     let Some(spec) = claim.get_mut("spec").filter(|spec| spec.is_object()) else { return };

@@ -2,10 +2,9 @@
 //! `core/v1`, and the request's group decides which rules apply.
 
 use apimachinery::field::{Error, ErrorList, Path};
-use apimachinery::names;
 use tree::Value;
 
-use crate::check::{int, messages, present, qualified, text};
+use crate::check::{int, present, qualified, text};
 use crate::meta;
 use crate::strategy::{GENERIC, GarbageCollection, Strategy, path_segment};
 
@@ -137,7 +136,6 @@ fn common(event: &Value, group: &str, errors: &mut ErrorList) {
         }
         at_most(text(event, "message"), NOTE_BYTES, &Path::new("message"), errors);
     }
-    messages(names::is_dns1123_subdomain(namespace), namespace, &Path::new("namespace"), errors);
 }
 
 fn at_most(value: &str, most: usize, path: &Path<'_>, errors: &mut ErrorList) {

@@ -10,10 +10,16 @@ use tree::{Value, json};
 
 use super::resources;
 use crate::check::{entries, int, items, label, messages, one_of, present, subdomain, text};
+use crate::declarative_validation::{CLEARED, MODIFIED};
+use crate::gated_fields::gated;
 use crate::strategy::{GENERIC, Strategy};
 
 pub const STRATEGY: Strategy = Strategy {
     keep_status_on_create: true,
+    gated_fields: &[
+        gated("InPlacePodVerticalScalingSchedulerPreemption", &["spec/podPreemptionPolicy"]),
+        gated("KubeletInUserNamespace", &["status/nodeInfo/runningInUserNamespace"]),
+    ],
     prepare_for_create,
     prepare_for_update,
     validate,
@@ -213,10 +219,10 @@ fn validate_update(new: &Value, old: &Value, subresource: &str, errors: &mut Err
         let why = "node updates may not change podCIDR except from \"\" to valid";
         errors.push(Error::forbidden(&spec.child("podCIDRs"), why));
     }
-    let provider = text(before, "providerID");
-    if !provider.is_empty() && provider != text(after, "providerID") {
-        let why = "node updates may not change providerID except from \"\" to valid";
-        errors.push(Error::forbidden(&spec.child("providerID"), why));
+    let (provider, given) = (text(before, "providerID"), text(after, "providerID"));
+    if !provider.is_empty() && provider != given {
+        let why = if given.is_empty() { CLEARED } else { MODIFIED };
+        errors.push(Error::invalid(&spec.child("providerID"), Value::Null, why));
     }
     if let Some(source) = present(after, "configSource") {
         config_source(source, false, &spec.child("configSource"), errors);
@@ -353,7 +359,7 @@ mod tests {
             &provider("provider:///a"),
             &provider("provider:///b"),
             "",
-            &["spec.providerID: Forbidden"],
+            &["spec.providerID: Invalid"],
         );
         table.change(&none, &json!({"spec": {"externalID": "x"}}), "", &["spec.externalID: Forbidden"]);
         let source = |map: Value| json!({"spec": {"configSource": {"configMap": map}}});

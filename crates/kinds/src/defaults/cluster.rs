@@ -24,7 +24,6 @@ pub const RULES: &[(&str, Rule)] = &[
     ("flowcontrol.v1.QueuingConfiguration", queuing),
     ("resource.v1.ExactDeviceRequest", device_request),
     ("resource.v1.DeviceSubRequest", device_request),
-    ("resource.v1.Device", device),
     (
         "apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition",
         custom_resource_definition,
@@ -40,10 +39,8 @@ pub const RULES: &[(&str, Rule)] = &[
     ("admissionregistration.v1alpha1.ParamRef", |map| set(map, "parameterNotFoundAction", "Deny")),
     ("resource.v1beta2.ExactDeviceRequest", device_request),
     ("resource.v1beta2.DeviceSubRequest", device_request),
-    ("resource.v1beta2.Device", device),
     ("resource.v1beta1.DeviceRequest", flat_device_request),
     ("resource.v1beta1.DeviceSubRequest", device_request),
-    ("resource.v1beta1.BasicDevice", device),
 ];
 
 fn storage_class(map: &mut Map) {
@@ -99,15 +96,6 @@ fn device_request(map: &mut Map) {
     set(map, "allocationMode", "ExactCount");
     if text(map, "allocationMode") == "ExactCount" {
         number(map, "count", 1);
-    }
-}
-
-/// By default, a device's capacity maps to a node resource with multiplier one.
-fn device(map: &mut Map) {
-    for (_, mapping) in there(map, "nodeAllocatableResourceMappings").into_iter().flatten() {
-        if let Some(mapping) = mapping.as_object_mut() {
-            set(mapping, "allocationMultiplier", "1");
-        }
     }
 }
 

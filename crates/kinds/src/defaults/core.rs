@@ -190,9 +190,6 @@ fn pod(map: &mut Map) {
             }
         }
     }
-    if let Some(spec) = map.get_mut("spec") {
-        crate::core::pod::resources::default_pod_level(spec);
-    }
     if let Some(spec) = there(map, "spec") {
         set(spec, "enableServiceLinks", true);
     }
@@ -387,10 +384,9 @@ mod tests {
         check(
             "Pod",
             json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}],
-                "resources": {"limits": {"cpu": "4", "memory": "1Gi"}},
                 "volumes": [{"name": "t", "projected": {"sources": [{"serviceAccountToken": {"path": "a"}}]}},
                     {"name": "s", "secret": {"secretName": "s"}}, {"name": "i", "image": {"reference": "a/b"}}]}}),
-            json!({"spec": {"resources": {"requests": {"cpu": "1", "memory": "1Gi"}},
+            json!({"spec": {
                 "volumes": [{"name": "t", "projected": {"defaultMode": 420, "sources": [{"serviceAccountToken": {"path": "a", "expirationSeconds": 3600}}]}},
                     {"name": "s", "secret": {"secretName": "s", "defaultMode": 420}}, {"name": "i", "image": {"reference": "a/b", "pullPolicy": "Always"}}]}}),
         );

@@ -5,7 +5,8 @@ use apimachinery::ip;
 use tree::Value;
 
 use super::{required_segment, segment};
-use crate::check::{immutable, present, subdomain, text};
+use crate::check::{present, subdomain, text};
+use crate::declarative_validation;
 use crate::strategy::{GENERIC, Strategy};
 use crate::workload::SPEC;
 
@@ -39,7 +40,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 fn validate_update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
     validate(new, errors);
     let (after, before) = (&new["spec"]["parentRef"], &old["spec"]["parentRef"]);
-    immutable(after, before, &SPEC.child("parentRef"), errors);
+    declarative_validation::immutable(after, before, &SPEC.child("parentRef"), errors);
 }
 
 #[cfg(test)]

@@ -94,8 +94,7 @@ fn policy_port(value: &Value, path: &Path<'_>, errors: &mut ErrorList) {
             let Some(end) = end else { return };
             let first = first.as_i64().unwrap_or(0);
             if end < first {
-                // Upstream shows the first port here.
-                errors.push(Error::invalid(&at, first, "must be greater than or equal to `port`"));
+                errors.push(Error::invalid(&at, end, "must be greater than or equal to `port`"));
             }
             port(&end.into(), &at, errors);
         }

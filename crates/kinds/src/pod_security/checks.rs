@@ -33,7 +33,7 @@ const fn restricted(
 }
 
 /// The release after which no check changed: newer versions and `latest` mean this one.
-const NEWEST: u32 = 35;
+const NEWEST: u32 = 37;
 
 /// In the order in which violations are reported: by level, then by name.
 const CHECKS: &[Check] = &[
@@ -54,6 +54,7 @@ const CHECKS: &[Check] = &[
             (27, |_, s| sysctls(s, 6)),
             (29, |_, s| sysctls(s, 10)),
             (32, |_, s| sysctls(s, 12)),
+            (37, |_, s| sysctls(s, 14)),
         ],
     ),
     baseline("windowsHostProcess", &[(0, windows_host_process)]),
@@ -376,7 +377,7 @@ fn seccomp(spec: &Value, required: bool) -> Option<Violation> {
 
 /// The safe sysctls, which affect no other pod, in the order in which they were allowed. The kubelet uses
 /// this list too.
-pub const SYSCTLS: [&str; 12] = [
+pub const SYSCTLS: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.tcp_syncookies",
@@ -389,6 +390,8 @@ pub const SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_keepalive_probes",
     "net.ipv4.tcp_rmem",
     "net.ipv4.tcp_wmem",
+    "net.ipv4.tcp_slow_start_after_idle",
+    "net.ipv4.tcp_notsent_lowat",
 ];
 
 /// `allowed` is how many of the names above are allowed.

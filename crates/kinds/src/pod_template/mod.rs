@@ -142,41 +142,46 @@ mod tests {
             let template = template(value);
             assert_eq!((hash(&template, None), hash(&template, Some(1))), (expect.into(), collided.into()));
         };
-        check(json!({}), "85748b7f68", "b54bc767c");
+        check(json!({}), "54f4c57dcb", "6554565b97");
         check(
             json!({"spec": {"containers": [{"name": "c", "image": "i"}]}, "metadata": {"labels": {"b": "1", "a": "2"}}}),
-            "69654bf757",
-            "7c687464d4",
+            "68d78ddf5f",
+            "5dccd9796b",
         );
         check(
             json!({"spec": {"containers": [{"name": "c", "image": "i", "command": ["sh", "-c", "a && b <c>"], "args": [""], "ports": [{"containerPort": 80, "protocol": "TCP"}], "tty": true}]}}),
-            "75859b66fc",
-            "fb884bfbd",
+            "554c7d8555",
+            "766489f68b",
         );
         check(
             json!({"spec": {"containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "1500m", "memory": "64Mi", "x/y": "0.5"}, "limits": {"cpu": "2", "memory": "200Ti", "z": "3k", "n": "0"}}}]}}),
-            "7f98ddb4b8",
-            "7dd8446445",
+            "85b96549cb",
+            "847b665bd5",
         );
         check(
             json!({"spec": {"containers": [{"name": "c", "image": "i", "livenessProbe": {"httpGet": {"path": "/", "port": 80, "scheme": "HTTP"}, "timeoutSeconds": 1}, "readinessProbe": {"tcpSocket": {"port": "http"}, "terminationGracePeriodSeconds": 0}}]}}),
-            "5c4ff84b7f",
-            "5f985449c8",
+            "7bcf5c6844",
+            "68dd5f64d5",
         );
         check(
             json!({"spec": {"containers": [{"name": "c", "image": "i", "env": [{"name": "A", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "status.podIP"}}}, {"name": "S", "valueFrom": {"secretKeyRef": {"name": "n", "key": "k", "optional": true}}}], "securityContext": {"capabilities": {"add": ["A"]}, "privileged": true, "seLinuxOptions": {"level": "l"}}}]}}),
-            "59f9585c5b",
-            "79f8455b7c",
+            "786999d9d4",
+            "67bdf459df",
         );
         check(
             json!({"spec": {"containers": [{"name": "c", "image": "i"}], "volumes": [{"name": "v", "emptyDir": {"sizeLimit": "1Gi"}}, {"name": "s", "secret": {"secretName": "z", "defaultMode": 420}}, {"name": "r", "rbd": {"monitors": ["m"], "image": "i", "pool": "p", "user": "u"}}, {"name": "p", "projected": {"sources": [{"configMap": {"name": "c", "items": [{"key": "k", "path": "p"}]}}]}}]}}),
-            "788f9bfcbc",
-            "b6d7df94",
+            "5d5cb894d4",
+            "5f9c7dbd4f",
         );
         check(
             json!({"spec": {"containers": [{"name": "c", "image": "i"}], "nodeSelector": {"x": "y"}, "restartPolicy": "Always", "terminationGracePeriodSeconds": 30, "hostNetwork": true, "serviceAccount": "sa", "dnsPolicy": "ClusterFirst", "tolerations": [{"operator": "Exists"}], "securityContext": {"fsGroup": 1, "supplementalGroups": [1, 2]}, "os": {"name": "linux"}, "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "k", "operator": "In", "values": ["v"]}]}]}}}}}),
-            "58b95dbd5f",
-            "54b9598b6b",
+            "65db85cd9c",
+            "6c5855fdc6",
+        );
+        check(
+            json!({"spec": {"containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/", "bindMountOptions": ["noexec"]}], "livenessProbe": {"grpc": {"port": 1, "mode": "TLS"}}, "startupProbe": {"httpGet": {"port": 1, "protocol": "HTTP2"}}}], "evictionResponders": [{"name": "a.b/c", "priority": 1000}], "volumes": [{"name": "v", "emptyDir": {"mode": 1}}, {"name": "w", "configMap": {"defaultUser": 1, "items": [{"key": "k", "path": "p", "user": 2}]}}]}}),
+            "7f8f99456d",
+            "5cddc6c565",
         );
         assert_eq!(safe_encode("0123456789"), "456789bcdf");
     }

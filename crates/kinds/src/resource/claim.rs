@@ -12,6 +12,7 @@ use super::parts::{
 };
 use super::status;
 use crate::check::{entries, int, items, label, present, subdomain, text};
+use crate::declarative_validation;
 use crate::meta::unchanged;
 
 const MAX_REQUESTS: usize = 32;
@@ -68,7 +69,7 @@ pub fn claim(claim: &Value, errors: &mut ErrorList) {
 pub fn claim_update(new: &Value, old: &Value, subresource: &str, errors: &mut ErrorList) {
     match subresource {
         "status" => status::update(new, old, errors),
-        _ => unchanged(&new["spec"], &old["spec"], &Path::new("spec"), errors),
+        _ => declarative_validation::immutable(&new["spec"], &old["spec"], &Path::new("spec"), errors),
     }
 }
 
@@ -181,7 +182,7 @@ fn device_request(request: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     }
 }
 
-fn toleration(toleration: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+pub fn toleration(toleration: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let (key, value) = (text(toleration, "key"), text(toleration, "value"));
     if !key.is_empty() {
         errors.extend(validate_label_name(key, &path.child("key")));

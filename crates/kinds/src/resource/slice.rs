@@ -1,8 +1,9 @@
 //! The strategy and validation of ResourceSlice, which lists the devices that a driver offers.
 
+use api::feature_gates::Gates;
 use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
-use apimachinery::quantity::Quantity;
+
 use tree::{Value, json};
 
 use super::parts::{
@@ -11,7 +12,10 @@ use super::parts::{
 };
 use crate::check::{entries, flag, int, items, label, present, subdomain, text};
 use crate::core::pod::affinity::node_selector;
+use crate::declarative_validation::union;
+use crate::gated_fields::{GatedFields, gated};
 use crate::meta::{csi_driver_name, same};
+use crate::strategy::WriteContext;
 
 const MAX_DEVICES: usize = 128;
 /// The device limit for slices with taints, counters or list attributes.
@@ -22,7 +26,7 @@ const MAX_CONSUMED_SETS: usize = 2;
 const MAX_ATTRIBUTES: usize = 32;
 const MAX_ATTRIBUTE_VALUES: usize = 48;
 const MAX_TAINTS: usize = 16;
-const MAX_VALID_VALUES: usize = 10;
+
 const VALUE_MAX: usize = 64;
 
 /// The fields of list attributes.
@@ -37,23 +41,13 @@ fn has_lists(object: &Value) -> bool {
     attributes.any(|(_, attribute)| LISTS.iter().any(|field| present(attribute, field).is_some()))
 }
 
-/// Drops the fields of disabled features, unless the old object has them.
-pub fn prepare(new: &mut Value, old: &Value) {
-    let lists = has_lists(old);
-    let mapped = "nodeAllocatableResourceMappings";
-    let mappings = devices(old).iter().any(|device| entries(device, mapped).next().is_some());
-    for device in new.pointer_mut("/spec/devices").and_then(Value::as_array_mut).into_iter().flatten() {
-        if !mappings && let Some(device) = device.as_object_mut() {
-            device.remove(mapped);
-        }
-        let attributes = device.get_mut("attributes").and_then(Value::as_object_mut);
-        for attribute in
-            attributes.into_iter().flatten().filter_map(|(_, attribute)| attribute.as_object_mut())
-        {
-            attribute.retain(|field, _| lists || !LISTS.contains(&field.as_str()));
-        }
-    }
-}
+pub const GATED_FIELDS: &[GatedFields] = &[
+    gated("DRADeviceCompatibilityGroups", &["spec/devices/consumesCounters/compatibilityGroups"]),
+    gated("DRAListTypeAttributes", &["spec/devices/attributes/*/bools|ints|strings|versions"]),
+    gated("DRANodeAllocatableResources", &["spec/devices/nodeAllocatableResources"]),
+    gated("DRAOptionalNodeOperations", &["spec/skipNodeOperations"]),
+    gated("DRAPartitionableDevicesType", &["spec/partitionTypeAttribute"]),
+];
 
 /// Sets a taint's missing `timeAdded` to `now`.
 pub fn stamp(new: &mut Value, _old: &Value, _subresource: &str, now: &str) {
@@ -73,7 +67,8 @@ pub fn warnings(slice: &Value) -> Vec<String> {
     vec![format!("spec.driver: driver names should be lowercase; {driver:?} contains uppercase characters")]
 }
 
-pub fn slice(slice: &Value, old: Option<&Value>, errors: &mut ErrorList) {
+pub fn slice(slice: &Value, write: WriteContext<'_>, errors: &mut ErrorList) {
+    let old = write.old;
     let path = Path::new("spec");
     let spec = &slice["spec"];
     csi_driver_name(text(spec, "driver"), &path.child("driver"), errors);
@@ -118,7 +113,7 @@ pub fn slice(slice: &Value, old: Option<&Value>, errors: &mut ErrorList) {
     let per_device = flag(spec, "perDeviceNodeSelection");
     set(devices, most, by_name, &path.child("devices"), errors, &mut |device, at, errors| {
         let before = old.and_then(|old| self::devices(old).iter().find(|old| old["name"] == device["name"]));
-        self::device(device, before, per_device, at, errors);
+        self::device(device, before, per_device, write.gates, at, errors);
     });
     let counters = items(spec, "sharedCounters");
     set(
@@ -194,7 +189,14 @@ fn counters(object: &Value, field: &str, path: &Path<'_>, errors: &mut ErrorList
     }
 }
 
-fn device(device: &Value, old: Option<&Value>, per_device: bool, path: &Path<'_>, errors: &mut ErrorList) {
+fn device(
+    device: &Value,
+    old: Option<&Value>,
+    per_device: bool,
+    gates: &Gates,
+    path: &Path<'_>,
+    errors: &mut ErrorList,
+) {
     name(device, "name", path, errors);
     let count = entries(device, "attributes").count() + entries(device, "capacity").count();
     if count > MAX_ATTRIBUTES {
@@ -209,16 +211,10 @@ fn device(device: &Value, old: Option<&Value>, per_device: bool, path: &Path<'_>
         errors.push(Error::invalid(path, count, why));
     }
     map(device, "attributes", QUALIFIED_MAX, path, errors, qualified_name, &mut attribute);
-    let shared = flag(device, "allowMultipleAllocations");
-    map(device, "capacity", QUALIFIED_MAX, path, errors, qualified_name, &mut |capacity, at, errors| {
-        let Some(policy) = present(capacity, "requestPolicy") else { return };
-        let at = at.child("requestPolicy");
-        if shared {
-            request_policy(capacity, policy, &at, errors);
-        } else {
-            errors.push(Error::forbidden(&at, "allowMultipleAllocations must be true"));
-        }
-    });
+    // A policy that predates a rule may stay.
+    if old.is_none_or(|old| old["capacity"] != device["capacity"]) {
+        super::capacity::capacities(device, gates, path, errors);
+    }
     if old.is_none_or(|old| !same(&old["taints"], &device["taints"])) {
         list(items(device, "taints"), MAX_TAINTS, &path.child("taints"), errors, &mut |one, at, errors| {
             taint(one, None, at, errors);
@@ -246,51 +242,16 @@ fn device(device: &Value, old: Option<&Value>, per_device: bool, path: &Path<'_>
         errors.push(Error::invalid(path, Value::Null, why));
     }
     binding_conditions(device, path, errors);
-    mappings(device, &path.child("nodeAllocatableResourceMappings"), errors);
-}
-
-/// Validates the mappings from a device's capacity to node resources.
-fn mappings(device: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    for (resource, mapping) in entries(device, "nodeAllocatableResourceMappings") {
-        let at = path.key(resource);
-        if resource.contains('/') && !resource.contains("kubernetes.io/") {
-            errors.push(Error::invalid(&at, resource.as_str(), "must be a node allocatable resource name"));
-        }
-        let (multiplier, key) = (present(mapping, "allocationMultiplier"), present(mapping, "capacityKey"));
-        if multiplier.is_none() && key.is_none() {
-            errors.push(Error::invalid(
-                &at,
-                "",
-                "at least one of allocationMultiplier or capacityKey must be set",
-            ));
-        }
-        if let Some(multiplier) = multiplier.and_then(|multiplier| Quantity::from_value(multiplier).ok())
-            && multiplier.sign() <= 0
-        {
-            let at = at.child("allocationMultiplier");
-            errors.push(Error::invalid(&at, multiplier.canonical(), "must be positive"));
-        }
-        let at = at.child("capacityKey");
-        match key.and_then(Value::as_str) {
-            None => {}
-            Some("") => errors.push(Error::invalid(&at, "", "capacityKey must not be an empty string")),
-            Some(key) if device["capacity"].get(key).is_none() => errors.push(Error::not_found(&at, key)),
-            Some(_) => {}
-        }
-    }
 }
 
 fn attribute(attribute: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    let mut given = ["bool", "int"].iter().filter(|field| present(attribute, field).is_some()).count();
     for field in ["string", "version"] {
         if let Some(value) = present(attribute, field) {
-            given += 1;
             attribute_value(value, field == "version", &path.child(field), errors);
         }
     }
     for field in LISTS {
         let Some(values) = present(attribute, field).and_then(Value::as_array) else { continue };
-        given += 1;
         let at = path.child(field);
         if values.is_empty() {
             errors.push(Error::invalid(&at, json!([]), "must not be empty if specified"));
@@ -301,10 +262,12 @@ fn attribute(attribute: &Value, path: &Path<'_>, errors: &mut ErrorList) {
             }
         }
     }
-    if given != 1 {
-        let reported_value = if given == 0 { json!("") } else { attribute.clone() };
-        errors.push(Error::invalid(path, reported_value, "exactly one value must be specified"));
-    }
+    union(
+        attribute,
+        &["int", "bool", "string", "version", "ints", "bools", "strings", "versions"],
+        path,
+        errors,
+    );
 }
 
 fn attribute_value(value: &Value, version: bool, path: &Path<'_>, errors: &mut ErrorList) {
@@ -334,121 +297,6 @@ fn is_semantic_version(text: &str) -> bool {
         && core.split('.').all(number)
         && before.is_none_or(|all| all.split('.').all(|one| part(one) && (!digits(one) || number(one))))
         && build.is_none_or(|all| all.split('.').all(part))
-}
-
-/// Validates the request policy of a shared capacity: a list of values, or a range with a step.
-fn request_policy(capacity: &Value, policy: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    let values = items(policy, "validValues");
-    let range = present(policy, "validRange");
-    if !values.is_empty() && range.is_some() {
-        let why = "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the \
-                   same time";
-        errors.push(Error::forbidden(path, why));
-        return;
-    }
-    let of = |value: &Value| Quantity::from_value(value).ok();
-    let (Some(most), default) = (of(&capacity["value"]), present(policy, "default").and_then(of)) else {
-        return;
-    };
-    let field = if range.is_some() { "validRange" } else { "validValues" };
-    if range.is_none() && values.is_empty() {
-        return;
-    }
-    let Some(default) = default else {
-        errors.push(Error::required(&path.child("default"), format!("required when {field} is defined")));
-        return;
-    };
-    match range {
-        Some(range) => valid_range(range, &most, &default, &path.child(field), errors),
-        None => {
-            let values: Vec<Quantity> = values.iter().filter_map(of).collect();
-            valid_values(&values, &most, &default, &path.child(field), errors);
-        }
-    }
-}
-
-fn valid_values(
-    values: &[Quantity],
-    most: &Quantity,
-    default: &Quantity,
-    path: &Path<'_>,
-    errors: &mut ErrorList,
-) {
-    for (index, pair) in values.windows(2).enumerate() {
-        if let [before, after] = pair
-            && before > after
-        {
-            let why = "values must be sorted in ascending order";
-            errors.push(Error::invalid(&path.index(index + 1), after.canonical(), why));
-        }
-    }
-    if values.len() > MAX_VALID_VALUES {
-        errors.push(Error::too_many(path, values.len(), MAX_VALID_VALUES));
-    } else {
-        for (index, value) in values.iter().enumerate().filter(|(_, value)| *value > most) {
-            let why = format!("option is larger than capacity value: {}", most.canonical());
-            errors.push(Error::invalid(&path.index(index), value.canonical(), why));
-        }
-        for (index, value) in values.iter().enumerate() {
-            if values.iter().take(index).any(|earlier| earlier.value() == value.value()) {
-                errors.push(Error::duplicate(&path.index(index), value.value().to_string()));
-            }
-        }
-    }
-    // A list that is too long is not searched, so the default counts as missing from it.
-    if values.len() > MAX_VALID_VALUES || !values.contains(default) {
-        let why = "default value is not valid according to the requestPolicy";
-        errors.push(Error::invalid(path, default.canonical(), why));
-    }
-}
-
-fn valid_range(range: &Value, most: &Quantity, default: &Quantity, path: &Path<'_>, errors: &mut ErrorList) {
-    let of = |field: &str| present(range, field).and_then(|value| Quantity::from_value(value).ok());
-    let Some(min) = of("min") else {
-        errors.push(Error::required(&path.child("min"), "required when validRange is defined"));
-        return;
-    };
-    let mut bad = |field: &str, value: &Quantity, why: String| {
-        errors.push(Error::invalid(&path.child(field), value.canonical(), why));
-    };
-    let shown = Quantity::canonical;
-    if min > *most {
-        bad("min", &min, format!("min is larger than capacity value: {}", shown(most)));
-    }
-    if *default < min {
-        bad("min", default, format!("default is less than min: {}", shown(&min)));
-    }
-    let max = of("max");
-    if let Some(max) = &max {
-        if min > *max {
-            bad("max", &min, format!("min is larger than max: {}", shown(max)));
-        }
-        if max > most {
-            bad("max", max, format!("max is larger than capacity value: {}", shown(most)));
-        }
-        if default > max {
-            bad("max", default, format!("default is more than max: {}", shown(max)));
-        }
-    }
-    let Some(step) = of("step") else { return };
-    let mut one = min.clone();
-    one.add(&step);
-    if one > *most {
-        bad(
-            "step",
-            &step,
-            format!("one step {} is larger than capacity value: {}", shown(&one), shown(most)),
-        );
-    }
-    for value in [Some(default), max.as_ref()].into_iter().flatten() {
-        // A zero step would divide by zero, so it counts as no step.
-        let off = value.value().wrapping_sub(min.value()).checked_rem(step.value());
-        if off.is_some_and(|off| off != 0) {
-            let why =
-                format!("value is not a multiple of a given step ({}) from ({})", shown(&step), shown(&min));
-            bad("step", value, why);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -88,7 +88,7 @@ pub fn update(new: &Value, old: &Value, errors: &mut ErrorList) {
     match (allocation, was) {
         (Some(now), Some(was)) => {
             if !same(now, was) {
-                errors.push(Error::invalid(&at, now.clone(), "field is immutable"));
+                errors.push(Error::invalid(&at, Value::Null, crate::declarative_validation::MODIFIED));
             }
         }
         (Some(now), None) => result(now, &requests, &at, errors),
@@ -102,6 +102,9 @@ fn result(allocation: &Value, requests: &RequestNames<'_>, path: &Path<'_>, erro
         requests.check(text(result, "request"), &at.child("request"), errors);
         device_names(result, at, errors);
         binding_conditions(result, at, errors);
+        for (index, toleration) in items(result, "tolerations").iter().enumerate() {
+            super::claim::toleration(toleration, &at.child("tolerations").index(index), errors);
+        }
         if let Some(share) = present(result, "shareID").and_then(Value::as_str) {
             uid(share, &at.child("shareID"), errors);
         }

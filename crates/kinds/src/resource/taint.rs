@@ -5,15 +5,9 @@ use tree::{Value, json};
 
 use super::parts::{name, pool_name, taint};
 use crate::check::{items, present, text};
-use crate::meta::{conditions, csi_driver_name, keep_for_status};
+use crate::meta::{conditions, csi_driver_name};
 
 const MAX_CONDITIONS: usize = 8;
-
-pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
-    if subresource == "status" {
-        keep_for_status(new, old);
-    }
-}
 
 /// Sets the taint's time to `now` if it is missing, or if the effect changed and the client did not set a new
 /// time.

@@ -7,74 +7,72 @@ use apimachinery::field::{Error, ErrorList, Path};
 use apimachinery::names;
 use tree::Value;
 
-use crate::check::{items, label, messages, present, subdomain, text};
-use crate::declarative_validation::{immutable, required, required_minimum, union};
+use super::HIGHEST_OF_USERS;
+use crate::check::{int, items, label, messages, present, subdomain, text};
+use crate::declarative_validation::{CLEARED, SET, immutable, required, required_minimum, union};
+use crate::gated_fields::gated;
 use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
 
 const SPEC: Path<'static> = Path::new("spec");
 const TEMPLATES: &str = "podGroupTemplates";
 const MAX_TEMPLATES: usize = 8;
-/// The fields of features that cannot be enabled here: topologies, a group's claims, and its preemption.
-const DISABLED: [&str; 5] =
-    ["schedulingConstraints", "resourceClaims", "disruptionMode", "priorityClassName", "priority"];
+/// The fields that groups and their templates share, and that cannot change.
+const IMMUTABLE: [&str; 6] = [
+    "schedulingConstraints",
+    "resourceClaims",
+    "disruptionMode",
+    "priorityClassName",
+    "priority",
+    "preemptionPolicy",
+];
 
 pub const WORKLOAD: Strategy = Strategy {
-    prepare_for_create: |new| prepare_templates(new, &Value::Null),
-    prepare_for_update: |new, old, _| prepare_templates(new, old),
+    allow_unconditional_update: false,
+    gated_fields: &[
+        gated("CompositePodGroup", &["spec/compositePodGroupTemplates"]),
+        gated("DRAWorkloadResourceClaims", &["spec/podGroupTemplates/resourceClaims"]),
+        gated("PodGroupPreemptionPolicy", &["spec/podGroupTemplates/preemptionPolicy"]),
+        gated("TopologyAwareWorkloadScheduling", &["spec/podGroupTemplates/schedulingConstraints"]),
+    ],
+    prepare_for_create: restore_null_constraints,
+    prepare_for_update: |new, _, _| restore_null_constraints(new),
     validate: |new, errors| workload(&new["spec"], errors),
-    validate_update: |new, old, _, errors| {
-        for field in ["controllerRef", TEMPLATES] {
-            immutable(&new["spec"][field], &old["spec"][field], &SPEC.child(field), errors);
-        }
-    },
+    validate_update: |new, old, _, errors| workload_update(&new["spec"], &old["spec"], errors),
     ..GENERIC
 };
 
 pub const POD_GROUP: Strategy = Strategy {
-    prepare_for_create: |new| {
-        drop_disabled(&mut new["spec"], &Value::Null);
-        // Upstream drops this field too, but restores its default whenever it reads the group.
-        new["spec"]["disruptionMode"] = "Pod".into();
-    },
-    prepare_for_update: prepare_group,
+    allow_unconditional_update: false,
+    gated_fields: &[
+        gated("CompositePodGroup", &["spec/parentCompositePodGroupName"]),
+        gated("DRAWorkloadResourceClaims", &["spec/resourceClaims", "status/resourceClaimStatuses"]),
+        gated("PodGroupPreemptionPolicy", &["spec/preemptionPolicy"]),
+        gated("TopologyAwareWorkloadScheduling", &["spec/schedulingConstraints"]),
+    ],
+    prepare_for_update: meta::keep_for_status_update,
     validate: |new, errors| group(&new["spec"], errors),
     validate_update: |new, old, subresource, errors| {
-        for field in ["podGroupTemplateRef", "schedulingPolicy"] {
+        if subresource == "status" {
+            return meta::conditions(
+                items(&new["status"], "conditions"),
+                &Path::new("status.conditions"),
+                errors,
+            );
+        }
+        for field in ["parentCompositePodGroupName", "workloadRef"] {
             immutable(&new["spec"][field], &old["spec"][field], &SPEC.child(field), errors);
         }
-        for field in DISABLED.into_iter().filter(|field| new["spec"][*field] != old["spec"][*field]) {
-            errors.push(Error::forbidden(&SPEC.child(field), ""));
-        }
-        if subresource == "status" {
-            meta::conditions(items(&new["status"], "conditions"), &Path::new("status.conditions"), errors);
-        }
+        shared_fields_update(&new["spec"], &old["spec"], &SPEC, errors);
     },
     ..GENERIC
 };
 
-fn drop_disabled(group: &mut Value, old: &Value) {
-    if let Some(fields) = group.as_object_mut() {
-        fields.retain(|field, _| !DISABLED.contains(&field.as_str()) || present(old, field).is_some());
-    }
-}
-
-fn prepare_templates(new: &mut Value, old: &Value) {
-    let templates = new["spec"].get_mut(TEMPLATES).and_then(Value::as_array_mut);
-    for (index, template) in templates.into_iter().flatten().enumerate() {
-        drop_disabled(template, &old["spec"][TEMPLATES][index]);
-        // In normal form the field is serialized even when unset.
+/// In normal form a template has this field even when it is unset.
+fn restore_null_constraints(workload: &mut Value) {
+    let templates = workload["spec"].get_mut(TEMPLATES).and_then(Value::as_array_mut);
+    for template in templates.into_iter().flatten() {
         template["schedulingConstraints"] = template["schedulingConstraints"].take();
-    }
-}
-
-fn prepare_group(new: &mut Value, old: &Value, subresource: &str) {
-    drop_disabled(&mut new["spec"], &old["spec"]);
-    if subresource == "status" {
-        meta::keep_for_status(new, old);
-    }
-    if let (Some(status), []) = (new["status"].as_object_mut(), items(&old["spec"], "resourceClaims")) {
-        status.remove("resourceClaimStatuses");
     }
 }
 
@@ -96,7 +94,13 @@ fn workload(spec: &Value, errors: &mut ErrorList) {
     }
     let (templates, path) = (items(spec, TEMPLATES), SPEC.child(TEMPLATES));
     match templates.len() {
-        0 => return errors.push(Error::required(&path, "")),
+        0 => {
+            return errors.push(Error::invalid(
+                &SPEC,
+                "",
+                "must specify one of: `podGroupTemplates`, `compositePodGroupTemplates`",
+            ));
+        }
         1..=MAX_TEMPLATES => {}
         count => return errors.push(Error::too_many(&path, count, MAX_TEMPLATES)),
     }
@@ -107,20 +111,78 @@ fn workload(spec: &Value, errors: &mut ErrorList) {
     }
     for (index, template) in templates.iter().enumerate() {
         required(template, "name", label, &path.index(index), errors);
-        policy(template, &path.index(index), errors);
+        shared_fields(template, &path.index(index), errors);
+    }
+    let differs = |one: &Value| {
+        ["priorityClassName", "priority"].iter().any(|field| one[*field] != templates[0][*field])
+    };
+    if templates.iter().any(differs) {
+        errors.push(Error::invalid(&SPEC, Value::Null, "detected multiple priority configurations"));
+    }
+}
+
+/// Only the size of a template's gang can change.
+fn workload_update(new: &Value, old: &Value, errors: &mut ErrorList) {
+    for field in ["controllerRef", "compositePodGroupTemplates"] {
+        immutable(&new[field], &old[field], &SPEC.child(field), errors);
+    }
+    let (templates, before, path) = (items(new, TEMPLATES), items(old, TEMPLATES), SPEC.child(TEMPLATES));
+    if templates.len() > MAX_TEMPLATES {
+        return errors.push(Error::too_many(&path, templates.len(), MAX_TEMPLATES));
+    }
+    let mut names = BTreeSet::new();
+    for (index, template) in templates.iter().enumerate() {
+        let at = path.index(index);
+        match before.iter().find(|old| old["name"] == template["name"]) {
+            _ if !names.insert(text(template, "name")) => {
+                errors.push(Error::duplicate(&at, template.clone()))
+            }
+            Some(old) => shared_fields_update(template, old, &at, errors),
+            None => errors.push(Error::forbidden(&at, "item may not be added")),
+        }
+    }
+    if before.iter().any(|old| !names.contains(text(old, "name"))) {
+        errors.push(Error::forbidden(&path, "item may not be removed"));
     }
 }
 
 fn group(spec: &Value, errors: &mut ErrorList) {
-    if let Some(template) = present(spec, "podGroupTemplateRef") {
-        let path = SPEC.child("podGroupTemplateRef");
-        union(template, &["workload"], &path, errors);
-        if let Some(workload) = present(template, "workload") {
-            required(workload, "workloadName", subdomain, &path.child("workload"), errors);
-            required(workload, "podGroupTemplateName", label, &path.child("workload"), errors);
-        }
+    if let Some(workload) = present(spec, "workloadRef") {
+        let path = SPEC.child("workloadRef");
+        required(workload, "workloadName", subdomain, &path, errors);
+        required(workload, "templateName", label, &path, errors);
     }
-    policy(spec, &SPEC, errors);
+    shared_fields(spec, &SPEC, errors);
+}
+
+/// Validates a group's spec, or a template.
+fn shared_fields(group: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+    policy(group, path, errors);
+    if let Some(mode) = present(group, "disruptionMode") {
+        union(mode, &["single", "all"], &path.child("disruptionMode"), errors);
+    }
+    if !text(group, "priorityClassName").is_empty() {
+        subdomain(text(group, "priorityClassName"), &path.child("priorityClassName"), errors);
+    }
+    if let Some(priority) = int(group, "priority").filter(|priority| *priority > HIGHEST_OF_USERS) {
+        let why = format!("must be less than or equal to {HIGHEST_OF_USERS}");
+        errors.push(Error::invalid(&path.child("priority"), priority, why));
+    }
+}
+
+fn shared_fields_update(new: &Value, old: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+    let (now, was, at) = (&new["schedulingPolicy"], &old["schedulingPolicy"], path.child("schedulingPolicy"));
+    if now["basic"] != was["basic"] {
+        errors.push(Error::invalid(&at.child("basic"), Value::Null, "field is immutable"));
+    }
+    match (present(now, "gang"), present(was, "gang")) {
+        (Some(_), None) => errors.push(Error::invalid(&at.child("gang"), Value::Null, SET)),
+        (None, Some(_)) => errors.push(Error::invalid(&at.child("gang"), Value::Null, CLEARED)),
+        _ => policy(new, path, errors),
+    }
+    for field in IMMUTABLE {
+        immutable(&new[field], &old[field], &path.child(field), errors);
+    }
 }
 
 fn policy(group: &Value, path: &Path<'_>, errors: &mut ErrorList) {
@@ -143,9 +205,13 @@ mod tests {
     fn workloads() {
         let one = json!({"name": "a", "schedulingPolicy": {"basic": {}}});
         let with = |templates: tree::Value| json!({"spec": {"podGroupTemplates": templates}});
-        let table = Table::new(GROUP, "v1alpha2", "Workload", with(json!([one])));
+        let table = Table::new(GROUP, "v1beta1", "Workload", with(json!([one])));
         table.create(&[
-            (with(json!([])), &["spec.podGroupTemplates: Required"]),
+            (with(json!([])), &["spec: Invalid"]),
+            (
+                with(json!([one, {"name": "b", "schedulingPolicy": {"basic": {}}, "priority": 1}])),
+                &["spec: Invalid"],
+            ),
             (with(json!([one, one])), &["spec.podGroupTemplates[1]: Duplicate"]),
             (with(vec![one.clone(); 9].into()), &["spec.podGroupTemplates: TooMany"]),
             (
@@ -161,10 +227,18 @@ mod tests {
             ),
         ]);
         table.update(&[
-            (with(json!([{"name": "a", "schedulingPolicy": {"basic": {}}, "priority": 1}])), &[]),
+            (
+                with(json!([{"name": "a", "schedulingPolicy": {"basic": {}}, "preemptionPolicy": "Never"}])),
+                &[],
+            ),
+            (
+                with(json!([{"name": "a", "schedulingPolicy": {"basic": {}}, "priority": 1}])),
+                &["spec.podGroupTemplates[0].priority: Invalid"],
+            ),
+            (with(json!([one, one])), &["spec.podGroupTemplates[1]: Duplicate"]),
             (
                 with(json!([{"name": "b", "schedulingPolicy": {"basic": {}}}])),
-                &["spec.podGroupTemplates: Invalid"],
+                &["spec.podGroupTemplates[0]: Forbidden", "spec.podGroupTemplates: Forbidden"],
             ),
         ]);
     }
@@ -172,12 +246,29 @@ mod tests {
     #[test]
     fn groups() {
         let policy = |policy: tree::Value| json!({"spec": {"schedulingPolicy": policy}});
-        let table = Table::new(GROUP, "v1alpha2", "PodGroup", policy(json!({"gang": {"minCount": 2}})));
+        let table = Table::new(GROUP, "v1beta1", "PodGroup", policy(json!({"gang": {"minCount": 2}})));
         table.create(&[
             (policy(json!({"basic": {}})), &["spec.schedulingPolicy: Invalid"]),
             (policy(json!({"gang": {"minCount": 0}})), &["spec.schedulingPolicy.gang.minCount: Required"]),
-            (json!({"spec": {"podGroupTemplateRef": {}}}), &["spec.podGroupTemplateRef: Invalid"]),
+            (
+                json!({"spec": {"workloadRef": {"workloadName": "w"}}}),
+                &["spec.workloadRef.templateName: Required"],
+            ),
+            (
+                json!({"spec": {"disruptionMode": {"single": {}, "all": {}}}}),
+                &["spec.disruptionMode: Invalid"],
+            ),
+            (json!({"spec": {"priority": 1_000_000_001}}), &["spec.priority: Invalid"]),
         ]);
-        table.update(&[(policy(json!({"gang": {"minCount": 3}})), &["spec.schedulingPolicy: Invalid"])]);
+        assert_eq!(table.object(&json!({}))["spec"]["disruptionMode"], json!({"single": {}}));
+        table.update(&[
+            (policy(json!({"gang": {"minCount": 3}})), &[]),
+            (policy(json!({"gang": {"minCount": -1}})), &["spec.schedulingPolicy.gang.minCount: Invalid"]),
+            (json!({"spec": {"disruptionMode": {"all": {}}}}), &["spec.disruptionMode: Invalid"]),
+            (
+                policy(json!({"gang": null, "basic": {}})),
+                &["spec.schedulingPolicy.basic: Invalid", "spec.schedulingPolicy.gang: Invalid"],
+            ),
+        ]);
     }
 }

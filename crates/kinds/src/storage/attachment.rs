@@ -6,9 +6,11 @@ use tree::{Text, Value};
 
 use crate::check::{entries, int, items, messages, present, subdomain, text};
 use crate::core::volume::access_modes;
-use crate::meta::{csi_driver_name, keep_for_status, secret_reference, unchanged};
+use crate::declarative_validation;
+use crate::meta::{csi_driver_name, keep_for_status, secret_reference};
 
 /// The maximum size in bytes of a driver's attachment metadata.
+const MESSAGE_BYTES: usize = 1024;
 const METADATA_BYTES: usize = 256 * 1024;
 
 pub fn prepare_for_update(new: &mut Value, old: &Value, subresource: &str) {
@@ -32,7 +34,7 @@ pub fn attachment(object: &Value, errors: &mut ErrorList) {
 
 pub fn attachment_update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
     attachment(new, errors);
-    unchanged(&new["spec"], &old["spec"], &Path::new("spec"), errors);
+    declarative_validation::immutable(&new["spec"], &old["spec"], &Path::new("spec"), errors);
 }
 
 fn source(source: &Value, path: &Path<'_>, errors: &mut ErrorList) {
@@ -111,9 +113,8 @@ fn status(status: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     for field in ["attachError", "detachError"] {
         let Some(error) = present(status, field) else { continue };
         let at = path.child(field);
-        if text(error, "message").len() > 1024 {
-            // Upstream's error gives the metadata limit here.
-            errors.push(Error::too_long(&at.child("message"), METADATA_BYTES));
+        if text(error, "message").len() > MESSAGE_BYTES {
+            errors.push(Error::too_long(&at.child("message"), MESSAGE_BYTES));
         }
         if let Some(code) = int(error, "errorCode").filter(|code| *code < 0) {
             let why = names::inclusive_range_error(0, i32::MAX.into());

@@ -7,7 +7,8 @@ use apimachinery::labels::validate_label_name;
 use tree::Value;
 
 use crate::check::{entries, items, qualified, text};
-use crate::meta::{deprecated_node_label, texts, unchanged};
+use crate::declarative_validation;
+use crate::meta::{deprecated_node_label, texts};
 
 /// The maximum total size in bytes of a class's parameters, and their maximum number.
 const PARAMETER_BYTES: usize = 256 * 1024;
@@ -32,7 +33,7 @@ pub fn storage_class(class: &Value, errors: &mut ErrorList) {
 pub fn storage_class_update(new: &Value, old: &Value, _subresource: &str, errors: &mut ErrorList) {
     storage_class(new, errors);
     for field in ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"] {
-        unchanged(&new[field], &old[field], &Path::new(field), errors);
+        declarative_validation::immutable(&new[field], &old[field], &Path::new(field), errors);
     }
 }
 

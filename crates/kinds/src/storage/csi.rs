@@ -2,26 +2,30 @@
 
 use std::collections::BTreeSet;
 
+use api::feature_gates::Gates;
 use apimachinery::field::{Error, ErrorList, Path};
 use tree::Value;
 
 use crate::check::{Lookup, entries, int, items, present, qualified, quantity, subdomain, text};
+use crate::gated_fields::{GatedFields, gated};
 use crate::meta::{
     self, csi_driver_name, deprecated_node_label, selector, selector_is_good, texts, unchanged,
 };
 
-/// Drops the fields of disabled features, unless the old object has them.
-pub fn prepare_driver(driver: &mut Value) {
-    if let Some(spec) = driver["spec"].as_object_mut() {
-        spec.remove("preventPodSchedulingIfMissing");
+const WAITS_FOR_DRIVER: &str = "preventPodSchedulingIfMissing";
+
+pub const DRIVER_FIELDS: &[GatedFields] =
+    &[gated("VolumeLimitScaling", &["spec/preventPodSchedulingIfMissing"])];
+pub const NODE_FIELDS: &[GatedFields] = &[gated("CSIVolumeHealth", &["status/storageHealth"])];
+
+pub fn default_driver(driver: &mut Value, gates: &Gates) {
+    if present(&driver["spec"], WAITS_FOR_DRIVER).is_none() && gates.enabled("VolumeLimitScaling") {
+        driver["spec"][WAITS_FOR_DRIVER] = false.into();
     }
 }
 
 /// Any change of the spec bumps the generation. A new driver has none.
 pub fn prepare_driver_update(new: &mut Value, old: &Value, _subresource: &str) {
-    if present(&old["spec"], "preventPodSchedulingIfMissing").is_none() {
-        prepare_driver(new);
-    }
     if new["spec"] != old["spec"] {
         crate::workload::next_generation(new, old);
     }
@@ -274,9 +278,9 @@ mod tests {
         let (old, mut new) = (table.object(&json!({})), table.object(&spec(json!({"podInfoOnMount": true}))));
         (strategy.prepare_for_update)(&mut new, &old, "");
         assert_eq!(new["metadata"]["generation"], 1);
-        let mut made = table.object(&spec(json!({"preventPodSchedulingIfMissing": true})));
-        (strategy.prepare_for_create)(&mut made);
-        assert_eq!(made["spec"].get("preventPodSchedulingIfMissing"), None);
+        assert_eq!(old["spec"]["preventPodSchedulingIfMissing"], false);
+        let without = table.with_gates("VolumeLimitScaling=false").object(&json!({}));
+        assert_eq!(without["spec"].get("preventPodSchedulingIfMissing"), None);
     }
 
     #[test]

@@ -29,15 +29,21 @@ pub fn strategy(kind: &str) -> Option<&'static Strategy> {
         ..CONDITIONAL
     };
     const CSI_DRIVER: Strategy = Strategy {
-        prepare_for_create: csi::prepare_driver,
+        gated_fields: csi::DRIVER_FIELDS,
+        default_gated: csi::default_driver,
         prepare_for_update: csi::prepare_driver_update,
         validate: csi::driver,
         validate_update: csi::driver_update,
         warnings: csi::driver_warnings,
         ..CONDITIONAL
     };
-    const CSI_NODE: Strategy =
-        Strategy { validate: csi::node, validate_update: csi::node_update, ..CONDITIONAL };
+    const CSI_NODE: Strategy = Strategy {
+        gated_fields: csi::NODE_FIELDS,
+        prepare_for_update: crate::meta::keep_for_status_update,
+        validate: csi::node,
+        validate_update: csi::node_update,
+        ..CONDITIONAL
+    };
     const CSI_STORAGE_CAPACITY: Strategy = Strategy {
         returns_deleted: false,
         validate: |object, errors| csi::capacity(object, false, errors),

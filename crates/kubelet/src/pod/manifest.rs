@@ -32,6 +32,7 @@ pub fn checked(mut pod: Value, node_name: &str) -> Result<Pod, String> {
         pod["metadata"]["namespace"] = json!("default");
     }
     kinds::defaults::apply(id, &mut pod);
+    kinds::core::pod::default_pod_level(&mut pod["spec"]);
 
     let (strategy, mut errors) = (kinds::strategy("", "Pod"), ErrorList::new());
     kinds::object_meta::validate(&pod["metadata"], true, strategy.name, &Path::new("metadata"), &mut errors);

@@ -9,12 +9,12 @@ use apimachinery::{
     codec::{normal_form, text, yaml},
     field::{self, ErrorList, Path},
 };
+use kinds::admissionregistration::STATIC_SUFFIX;
 use tree::Value;
 
 use crate::admission::{policy, webhook};
 use crate::meta;
 
-const STATIC_SUFFIX: &str = ".static.k8s.io";
 const GROUP: &str = "admissionregistration.k8s.io";
 const API_VERSION: &str = "admissionregistration.k8s.io/v1";
 

@@ -226,11 +226,11 @@ fn lease(node: &str, a: &Attributes<'_>) -> Result<(), String> {
 }
 
 fn csi_node(node: &str, a: &Attributes<'_>) -> Result<(), String> {
-    if !matches!(a.verb, "get" | "create" | "update" | "patch" | "delete") {
-        return no("can only get, create, update, patch, or delete a CSINode");
-    }
-    if !a.subresource.is_empty() {
-        return no("cannot authorize CSINode subresources");
+    match (a.subresource, a.verb) {
+        ("", "get" | "create" | "update" | "patch" | "delete") => {}
+        ("", _) => return no("can only get, create, update, patch, or delete a CSINode"),
+        ("status", _) => return no("CSINode status access requires CSIVolumeHealth feature"),
+        _ => return no("cannot authorize CSINode subresources"),
     }
     if a.verb != "create" && a.name != node {
         return no("can only access CSINode with the same name as the requesting node");

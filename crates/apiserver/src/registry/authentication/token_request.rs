@@ -68,6 +68,7 @@ pub async fn token_request(
         spec["expirationSeconds"] = DEFAULT_SECONDS.into();
     }
     let requested = spec["expirationSeconds"].as_i64().unwrap_or(0);
+    check_attestations(spec)?;
     check_seconds(requested)?;
     let seconds = issuer.longest_seconds.map_or(requested, |longest| requested.min(longest));
     if seconds < requested {
@@ -109,6 +110,25 @@ pub async fn token_request(
     object["kind"] = KIND.into();
     object["apiVersion"] = api_version.into();
     Ok(object)
+}
+
+/// Attestations are for tokens that are bound to a webhook configuration, which [`bound`] refuses.
+fn check_attestations(spec: &Value) -> Result<(), Status> {
+    if spec["attestations"].as_object().is_none_or(tree::Map::is_empty) || is_webhook(&spec["boundObjectRef"])
+    {
+        return Ok(());
+    }
+    let why = "attestations may only be specified with a webhook bound object reference";
+    let error = field::Error::invalid(&Path::new("spec.attestations"), spec["attestations"].clone(), why);
+    Err(Status::invalid(GROUP, KIND, "", &[error]))
+}
+
+fn is_webhook(reference: &Value) -> bool {
+    reference["apiVersion"] == "admissionregistration.k8s.io/v1"
+        && matches!(
+            reference["kind"].as_str(),
+            Some("ValidatingWebhookConfiguration" | "MutatingWebhookConfiguration")
+        )
 }
 
 fn check_seconds(seconds: i64) -> Result<(), Status> {
@@ -166,8 +186,13 @@ fn bound(scope: &Scope<'_>, reference: &Value) -> Result<BoundObject, Status> {
             (BoundObject::Secret(secret.clone()), secret.uid)
         }
         _ => {
+            let why = if is_webhook(reference) {
+                " (feature gate APIServerWebhookAuthenticationToken is disabled)"
+            } else {
+                ""
+            };
             return Err(Status::bad_request(format!(
-                "cannot bind token to object of type {group}/{version}, Kind={kind}"
+                "cannot bind token to object of type {group}/{version}, Kind={kind}{why}"
             )));
         }
     };

@@ -196,13 +196,16 @@ async fn spend(scope: &Scope<'_>, budget: &Value, pod: &str, dry_run: bool) -> R
     budget_scope.put(dry_run, &change).await
 }
 
-fn refused(budget: &str, message: &str, retry: u32) -> Status {
-    let cause = Cause {
+fn budget_cause(budget: &str, message: &str) -> Cause {
+    Cause {
         kind: "DisruptionBudget".into(),
         message: format!("The disruption budget {budget} {message}"),
         ..Cause::default()
-    };
-    Status::too_many_requests(REFUSAL, retry).with_cause(cause)
+    }
+}
+
+fn refused(budget: &str, message: &str, retry: u32) -> Status {
+    Status::too_many_requests(REFUSAL, retry).with_cause(budget_cause(budget, message))
 }
 
 fn still_processed(budget: &str) -> Status {
@@ -216,16 +219,23 @@ fn still_processed(budget: &str) -> Status {
 fn spent(budget: &Value, pod: &str, now: Timestamp) -> Result<Value, Status> {
     let (name, status) = (meta::name(budget), &budget["status"]);
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
-    let forbidden = |why: &str| Err(Status::forbidden("policy", "poddisruptionbudget", name, why));
+    let forbidden = |why: &str, detail: &str| {
+        let cause = budget_cause(name, &format!("does not allow evicting pods currently: {detail}"));
+        Err(Status::forbidden("policy", "poddisruptionbudget", name, why).with_cause(cause))
+    };
     if number("observedGeneration") < budget["metadata"]["generation"].as_i64().unwrap_or(0) {
         return Err(still_processed(name));
     }
     let allowed = number("disruptionsAllowed");
     if allowed < 0 {
-        return forbidden("pdb disruptions allowed is negative");
+        let why = "pdb disruptions allowed is negative";
+        return forbidden(why, why);
     }
     if status["disruptedPods"].as_object().is_some_and(|pods| pods.len() > MAX_DISRUPTED) {
-        return forbidden("DisruptedPods map too big - too many evictions not confirmed by PDB controller");
+        return forbidden(
+            "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
+            "too many pending evictions not confirmed by PDB controller",
+        );
     }
     if allowed == 0 {
         return Err(refused(name, &why_none(status), 0));

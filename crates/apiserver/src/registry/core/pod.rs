@@ -72,8 +72,13 @@ fn validate(binding: &Value) -> Vec<field::Error> {
     if !matches!(kind, "" | "Node") {
         errors.push(field::Error::not_supported(&path.child("kind"), kind, ["Node", "<empty>"]));
     }
-    if binding["target"]["name"].as_str().unwrap_or_default().is_empty() {
-        errors.push(field::Error::required(&path.child("name"), ""));
+    match binding["target"]["name"].as_str().unwrap_or_default() {
+        "" => errors.push(field::Error::required(&path.child("name"), "")),
+        name if errors.is_empty() => {
+            let problems = apimachinery::names::is_dns1123_subdomain(name).into_iter();
+            errors.extend(problems.map(|why| field::Error::invalid(&path.child("name"), name, why)));
+        }
+        _ => {}
     }
     errors
 }

@@ -11,12 +11,11 @@ use crate::proxy::{
 };
 use crate::state::ApiServer;
 
-/// The transport and address for `target`. `id` is the target as written in the path.
+/// The transport and address for `target`.
 pub async fn backend(
     server: &ApiServer,
     of: &Resource,
     own_namespace: &str,
-    id: &str,
     target: &Target<'_>,
 ) -> Result<(Backend, Address), Status> {
     let storage = &server.storage;
@@ -38,25 +37,22 @@ pub async fn backend(
             target.node(&host)?
         }
         "services" => {
-            let service = match target.port.parse::<u16>() {
-                Ok(_) => stored("services", own_namespace, target.name)?,
-                Err(_) => Value::Null,
+            // As upstream, only a port number needs the Service.
+            let service = match stored("services", own_namespace, target.name) {
+                Err(status) if status.is_not_found() && target.port.parse::<u16>().is_err() => Value::Null,
+                found => found?,
             };
-            let port = target.port_name(&service)?;
-            // As upstream, the error names the Service rather than the Endpoints.
-            let endpoints = stored("endpoints", own_namespace, target.name).map_err(|status| {
-                if status.is_not_found() { Status::not_found("", "services", target.name) } else { status }
-            })?;
+            let slices = storage.endpoint_slices(own_namespace, target.name);
             let mut random = [0; 8];
             server.entropy.fill(&mut random);
             let pod_has = |namespace: &str, name: &str, ip: &str| {
                 let pod = stored("pods", namespace, name).unwrap_or_default();
                 let addresses = pod["status"]["podIPs"].as_array().cloned().unwrap_or_default();
-                // Otherwise permission to write Endpoints in one namespace would give access to the pods of
+                // Otherwise permission to write EndpointSlices in one namespace would give access to the pods of
                 // all.
                 namespace == own_namespace && addresses.iter().any(|address| address["ip"] == ip)
             };
-            target.service(id, &port, &endpoints, usize::from_le_bytes(random), pod_has)?
+            target.service(&service, &slices, usize::from_le_bytes(random), pod_has)?
         }
         _ => target.pod(&stored("pods", own_namespace, target.name)?)?,
     };

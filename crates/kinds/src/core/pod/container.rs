@@ -217,7 +217,7 @@ fn common(container: &Value, pod: &Pod<'_>, path: &Path<'_>, errors: &mut ErrorL
     }
     resize_policy(container, pod, &path.child("resizePolicy"), errors);
     if let Some(context) = present(container, "securityContext") {
-        security::container(context, pod.host_users, &path.child("securityContext"), errors);
+        security::container(context, pod.host_users, pod.options, &path.child("securityContext"), errors);
     }
 }
 

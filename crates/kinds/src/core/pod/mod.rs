@@ -4,8 +4,8 @@
 pub(crate) mod affinity;
 mod annotations;
 pub mod container;
-pub(crate) mod disabled_fields;
 mod env;
+pub(crate) mod gated;
 mod mounts;
 mod options;
 mod overlaps;
@@ -24,6 +24,7 @@ use apimachinery::field::{ErrorList, Path};
 use apimachinery::quantity::Quantity;
 use tree::{List, Value, json};
 
+pub use self::resources::default_pod_level;
 use crate::check::items;
 use crate::meta;
 use crate::strategy::{GENERIC, Strategy};
@@ -32,6 +33,9 @@ pub const STRATEGY: Strategy = Strategy {
     generation: true,
     returns_deleted: true,
     pod_spec: Some("/spec"),
+    gated_fields: gated::STATUS_FIELDS,
+    default_gated: gated::default,
+    prepare_gated: gated::prepare,
     prepare_for_create,
     prepare_for_update,
     validate: validate::create,
@@ -71,8 +75,8 @@ pub fn visit<'a>(spec: &'a Value, path: &Path<'_>, mut each: impl FnMut(&'a Valu
 fn prepare_for_create(object: &mut Value) {
     let made = object["metadata"]["creationTimestamp"].clone();
     let mut status = json!({"phase": "Pending", "qosClass": qos_class(&object["spec"])});
-    let gated = object["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty());
-    if gated {
+    let is_gated = object["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty());
+    if is_gated {
         status["conditions"] = json!([{
             "type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
             "message": "Scheduling is blocked due to non-empty scheduling gates",
@@ -186,7 +190,7 @@ pub fn qos_class_of(pod: &Pod) -> &'static str {
 /// pod-level resources are set, they alone decide.
 pub fn qos_class(spec: &Value) -> &'static str {
     let level = &spec["resources"];
-    if level.get("requests").is_some() || level.get("limits").is_some() {
+    if resources::has_pod_level(level) {
         return class_of(std::iter::once(level));
     }
     let containers = ["containers", "initContainers"].into_iter();

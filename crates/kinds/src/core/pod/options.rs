@@ -1,5 +1,5 @@
 //! Validation options that let an updated pod or template keep values that predate a rule (upstream's
-//! `GetValidationOptionsFromPodSpecAndMeta`). Feature gates have their v1.36 defaults.
+//! `GetValidationOptionsFromPodSpecAndMeta`). The rules that depend on a feature gate are in [`super::gated`].
 
 use apimachinery::field::{ErrorList, Path};
 use tree::Value;
@@ -23,7 +23,9 @@ pub struct Options {
     pub spread_label_keys: bool,
     pub token_paths: bool,
     pub host_sysctls: bool,
-    pub selinux_change_policy: bool,
+    pub empty_image_references: bool,
+    /// `CAP_SYS_ADMIN` may be added without privilege escalation.
+    pub sys_admin: bool,
     pub comparison_operators: bool,
     /// `hostNetwork` may be combined with a user namespace.
     pub host_network_with_users: bool,
@@ -51,6 +53,12 @@ impl Options {
         let own_users = old.get("hostUsers").and_then(Value::as_bool) == Some(false);
         let mut devices = false;
         visit(old, &nowhere, |container, _| devices |= !items(container, "volumeDevices").is_empty());
+        let mut sys_admin = false;
+        visit(old, &nowhere, |container, _| {
+            let context = &container["securityContext"];
+            sys_admin |= !flag(context, "allowPrivilegeEscalation")
+                && meta::texts(&context["capabilities"], "add").any(|name| name == "CAP_SYS_ADMIN");
+        });
         let required = old.pointer("/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution");
         Options {
             is_pod,
@@ -69,7 +77,11 @@ impl Options {
             host_sysctls: items(context, "sysctls")
                 .iter()
                 .any(|sysctl| security::host_sysctl(text(sysctl, "name"), old).is_some()),
-            selinux_change_policy: present(context, "seLinuxChangePolicy").is_some(),
+            empty_image_references: items(old, "volumes")
+                .iter()
+                .filter_map(|volume| present(volume, "image"))
+                .any(|image| text(image, "reference").is_empty()),
+            sys_admin,
             comparison_operators: items(old, "tolerations")
                 .iter()
                 .any(|toleration| matches!(text(toleration, "operator"), "Lt" | "Gt")),

@@ -72,10 +72,6 @@ pub fn check(new: &Value, old: &Value, errors: &mut ErrorList) {
     if has_level(before) || has_level(after) {
         pod_level(after, before, &mut masked, &path, errors);
     }
-    if !items(&old["status"], "nodeAllocatableResourceClaimStatuses").is_empty() {
-        let why = "pods with node allocatable resource claims cannot be resized";
-        errors.push(Error::forbidden(&path, why));
-    }
     if !in_order(after, before, &path, errors) {
         return;
     }
@@ -186,14 +182,10 @@ fn mask(masked: &mut Value, before: &Value, path: &Path<'_>, errors: &mut ErrorL
         for (index, (own, was)) in containers.into_iter().flatten().zip(items(before, list)).enumerate() {
             let modified = own != was;
             let null = Value::Null;
-            let mut resources = keep_cpu_and_memory(
+            let resources = keep_cpu_and_memory(
                 own.get("resources").unwrap_or(&null),
                 was.get("resources").unwrap_or(&null),
             );
-            // Claims are removed only from the new version, so a container with claims cannot be resized.
-            if let Some(resources) = resources.as_object_mut() {
-                resources.remove("claims");
-            }
             if own.get("resources").is_some() {
                 own["resources"] = resources;
             }

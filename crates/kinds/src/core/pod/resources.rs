@@ -201,31 +201,62 @@ pub fn uses_indivisible(spec: &Value) -> bool {
     found
 }
 
-/// The defaults of pod-level requests and limits that follow from the containers.
+/// Whether a pod's `resources` name anything that pods support.
+pub fn has_pod_level(level: &Value) -> bool {
+    entries(level, "requests").chain(entries(level, "limits")).any(|(name, _)| is_pod_level(name))
+}
+
+/// The defaults of pod-level requests and limits that follow from the containers (upstream's
+/// `DefaultPodLevelResources`).
 pub fn default_pod_level(spec: &mut Value) {
-    let Some(level) = present(spec, "resources").cloned() else { return };
-    let empty = |list: &str| entries(&level, list).next().is_none();
-    if empty("limits") && empty("requests") {
-        return;
+    if has_pod_level(&spec["resources"]) {
+        default_huge_page_limits(spec);
+        default_requests(spec);
+        default_limits(spec);
     }
-    let aggregated = aggregate(spec, "limits");
-    let pages = aggregated
-        .into_iter()
-        .filter(|(name, _)| is_huge_page(name) && level["requests"].get(name).is_none());
-    fill(spec, "limits", pages);
-    let limits: Vec<(String, Value)> = entries(&spec["resources"], "limits")
-        .map(|(name, amount)| (name.to_string(), amount.clone()))
-        .collect();
-    if limits.is_empty() {
-        return;
+}
+
+/// The defaults without the gate PodLevelResourcesFixDefaulting: requests only for a pod with limits.
+pub fn default_pod_level_early(spec: &mut Value) {
+    if has_pod_level(&spec["resources"]) {
+        default_huge_page_limits(spec);
     }
-    let requested = aggregate(spec, "requests");
-    let requested =
-        requested.into_iter().filter(|(name, _)| is_pod_level(name) && is_overcommit_allowed(name));
-    fill(spec, "requests", requested);
-    let rest = limits.into_iter().filter(|(name, _)| is_pod_level(name));
-    let rest = rest.filter_map(|(name, amount)| Some((name, Quantity::from_value(&amount).ok()?)));
-    fill(spec, "requests", rest);
+    if entries(&spec["resources"], "limits").next().is_some() {
+        default_requests(spec);
+    }
+}
+
+fn pod_level_amounts(spec: &Value, list: &str) -> Vec<(String, Quantity)> {
+    let supported = entries(&spec["resources"], list).filter(|(name, _)| is_pod_level(name));
+    supported
+        .filter_map(|(name, amount)| Some((name.to_string(), Quantity::from_value(amount).ok()?)))
+        .collect()
+}
+
+fn default_huge_page_limits(spec: &mut Value) {
+    let requests = spec["resources"]["requests"].clone();
+    let limits = aggregate(spec, "limits").into_iter();
+    fill(spec, "limits", limits.filter(|(name, _)| is_huge_page(name) && requests.get(name).is_none()));
+}
+
+fn default_requests(spec: &mut Value) {
+    let requested = aggregate(spec, "requests").into_iter();
+    fill(spec, "requests", requested.filter(|(name, _)| is_pod_level(name) && is_overcommit_allowed(name)));
+    fill(spec, "requests", pod_level_amounts(spec, "limits").into_iter());
+}
+
+/// A requested resource that every container limits gets the containers' total, but at least the request.
+fn default_limits(spec: &mut Value) {
+    let mut requests = pod_level_amounts(spec, "requests");
+    visit(spec, &Path::NIL, |container, _| {
+        requests.retain(|(name, _)| container["resources"]["limits"].get(name).is_some());
+    });
+    let totals = aggregate(spec, "limits");
+    let limits = requests.into_iter().filter_map(|(name, request)| {
+        let total = totals.get(&name)?;
+        Some((name, if request > *total { request } else { total.clone() }))
+    });
+    fill(spec, "limits", limits);
 }
 
 fn fill(spec: &mut Value, list: &str, amounts: impl Iterator<Item = (String, Quantity)>) {
@@ -263,6 +294,12 @@ mod tests {
             assert_eq!(spec["resources"], expect);
         };
         check(json!({}), json!({"requests": {"cpu": "1"}}), json!({}));
+        // The limit is the containers', or the request if that is higher.
+        check(
+            json!({"requests": {"cpu": "2", "memory": "1Gi"}}),
+            json!({"limits": {"cpu": "1", "memory": "2Gi"}}),
+            json!({"requests": {"cpu": "2", "memory": "1Gi"}, "limits": {"cpu": "2", "memory": "2Gi"}}),
+        );
         check(
             json!({"limits": {"cpu": "4", "memory": "1Gi"}}),
             json!({"requests": {"cpu": "1"}}),

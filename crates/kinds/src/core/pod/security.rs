@@ -23,7 +23,13 @@ pub fn check_id(id: i64, path: &Path<'_>, errors: &mut ErrorList) {
 
 /// Validates a container's security context. `host_users` means that the pod has no user namespace of its
 /// own.
-pub fn container(context: &Value, host_users: bool, path: &Path<'_>, errors: &mut ErrorList) {
+pub fn container(
+    context: &Value,
+    host_users: bool,
+    options: Options,
+    path: &Path<'_>,
+    errors: &mut ErrorList,
+) {
     id(context, "runAsUser", path, errors);
     id(context, "runAsGroup", path, errors);
     let at = path.child("procMount");
@@ -38,7 +44,7 @@ pub fn container(context: &Value, host_users: bool, path: &Path<'_>, errors: &mu
             errors.push(Error::invalid(path, context.clone(), why));
         }
         let added = present(context, "capabilities").map(|set| items(set, "add")).unwrap_or_default();
-        for _ in added.iter().filter(|capability| *capability == "CAP_SYS_ADMIN") {
+        for _ in added.iter().filter(|capability| !options.sys_admin && *capability == "CAP_SYS_ADMIN") {
             let why = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
             errors.push(Error::invalid(path, context.clone(), why));
         }
@@ -122,10 +128,6 @@ pub fn pod(spec: &Value, options: Options, path: &Path<'_>, errors: &mut ErrorLi
     for (index, group) in items(context, "supplementalGroups").iter().enumerate() {
         check_id(group.as_i64().unwrap_or(0), &groups.index(index), errors);
     }
-    if flag(spec, "hostPID") && flag(spec, "shareProcessNamespace") {
-        let why = "ShareProcessNamespace and HostPID cannot both be enabled";
-        errors.push(Error::invalid(&path.child("shareProcessNamespace"), true, why));
-    }
     sysctls(spec, items(context, "sysctls"), options, &path.child("sysctls"), errors);
     let at = path.child("fsGroupChangePolicy");
     one_of_if_set(context.get("fsGroupChangePolicy"), &["Always", "OnRootMismatch"], &at, errors);
@@ -136,10 +138,15 @@ pub fn pod(spec: &Value, options: Options, path: &Path<'_>, errors: &mut ErrorLi
     }
     let at = path.child("supplementalGroupsPolicy");
     one_of_if_set(context.get("supplementalGroupsPolicy"), &["Merge", "Strict"], &at, errors);
-    // KEP-1710: SELinux labelling by mount option is off by default.
-    let policies: &[&str] =
-        if options.selinux_change_policy { &["MountOption", "Recursive"] } else { &["Recursive"] };
+    let policies = &["MountOption", "Recursive"];
     one_of_if_set(context.get("seLinuxChangePolicy"), policies, &path.child("seLinuxChangePolicy"), errors);
+}
+
+pub fn shared_processes(spec: &Value, path: &Path<'_>, errors: &mut ErrorList) {
+    if flag(spec, "hostPID") && flag(spec, "shareProcessNamespace") {
+        let why = "ShareProcessNamespace and HostPID cannot both be enabled";
+        errors.push(Error::invalid(&path.child("shareProcessNamespace"), true, why));
+    }
 }
 
 fn sysctls(spec: &Value, list: &[Value], options: Options, path: &Path<'_>, errors: &mut ErrorList) {

@@ -8,11 +8,11 @@ use apimachinery::quantity::Quantity;
 use tree::{List, Value, json};
 
 use super::{annotations, security, update};
-use crate::check::{Lookup, entries, immutable, int, items, label, present, qualified, subdomain, text};
-use crate::core::{node::observed, resources};
+use crate::check::{Lookup, immutable, int, items, label, present, qualified, subdomain, text};
+use crate::core::node::observed;
 use crate::meta;
 
-/// Keeps the QoS class and observed generations when a client that does not know them omits them.
+/// Keeps the QoS class, observed generations and claims when a client that does not know them omits them.
 pub fn prepare(new: &mut Value, old: &Value) {
     meta::keep(new, old, "ownerReferences");
     meta::keep(new, old, "deletionTimestamp");
@@ -40,7 +40,15 @@ pub fn prepare(new: &mut Value, old: &Value) {
             condition["observedGeneration"] = old.into();
         }
     }
-    super::disabled_fields::status(status, &old["status"]);
+    for field in
+        ["resourceClaimStatuses", "extendedResourceClaimStatus", "nodeAllocatableResourceClaimStatuses"]
+    {
+        if present(status, field).is_none()
+            && let Some(known) = present(&old["status"], field)
+        {
+            status[field] = known.clone();
+        }
+    }
 }
 
 /// Validates a status update.
@@ -79,7 +87,7 @@ pub fn check(new: &Value, old: &Value, errors: &mut ErrorList) {
     if let Some(status) = present(after, "extendedResourceClaimStatus") {
         extended_claim(status, &new["spec"], &path.child("extendedResourceClaimStatus"), errors);
     }
-    allocatable_claims(new, &path.child("nodeAllocatableResourceClaimStatuses"), errors);
+
     addresses(after, before, "podIPs", &path, errors);
     let hosts = items(after, "hostIPs");
     if let Some(first) = hosts.first().map(|first| text(first, "ip"))
@@ -94,7 +102,13 @@ pub fn check(new: &Value, old: &Value, errors: &mut ErrorList) {
         users(items(after, list), &new["spec"], &path.child(list), errors);
     }
     for (list, containers) in lists.into_iter().zip(["containers", "initContainers"]) {
-        health(items(after, list), items(&new["spec"], containers), &path.child(list), errors);
+        health(
+            items(after, list),
+            items(&new["spec"], containers),
+            &after["extendedResourceClaimStatus"],
+            &path.child(list),
+            errors,
+        );
     }
     let at = path.child(lists[2]);
     for (index, status) in items(after, lists[2]).iter().enumerate() {
@@ -233,41 +247,6 @@ fn extended_claim(status: &Value, spec: &Value, path: &Path<'_>, errors: &mut Er
     }
 }
 
-fn allocatable_claims(pod: &Value, path: &Path<'_>, errors: &mut ErrorList) {
-    let all =
-        items(&pod["spec"], "resourceClaims").iter().chain(items(&pod["status"], "resourceClaimStatuses"));
-    let known: BTreeSet<&str> = all.filter_map(|claim| claim["resourceClaimName"].as_str()).collect();
-    for (index, status) in items(&pod["status"], "nodeAllocatableResourceClaimStatuses").iter().enumerate() {
-        let at = path.index(index);
-        let name = text(status, "resourceClaimName");
-        if name.is_empty() {
-            errors.push(Error::required(&at.child("resourceClaimName"), "must not be empty"));
-        }
-        if !known.contains(name) {
-            let why = "no mapping found in pod reference";
-            errors.push(Error::invalid(&at.child("resourceClaimName"), name, why));
-        }
-        if items(status, "containers").is_empty() {
-            errors.push(Error::required(&at.child("containers"), "must not be empty"));
-        }
-        let at = at.child("resources");
-        if entries(status, "resources").next().is_none() {
-            errors.push(Error::required(&at, "must not be empty"));
-        }
-        for (name, amount) in entries(status, "resources") {
-            if !resources::is_native(name) {
-                let why = "must be a node allocatable resource name";
-                errors.push(Error::invalid(&at.key(name), name.as_str(), why));
-            }
-            if let Ok(amount) = Quantity::from_value(amount)
-                && amount.sign() < 0
-            {
-                errors.push(Error::invalid(&at.key(name), amount.canonical(), "must be non-negative"));
-            }
-        }
-    }
-}
-
 fn addresses(after: &Value, before: &Value, list: &str, path: &Path<'_>, errors: &mut ErrorList) {
     let at = path.child(list);
     let of =
@@ -297,9 +276,15 @@ fn users(list: &[Value], spec: &Value, path: &Path<'_>, errors: &mut ErrorList) 
         match os {
             "windows" => errors.push(Error::forbidden(&at, "cannot be set for a windows pod")),
             "linux" => {
-                for field in ["uid", "gid"] {
-                    security::check_id(int(linux, field).unwrap_or(0), &at.child(field), errors);
+                // An image may name any user ID.
+                if let Some(uid) = int(linux, "uid").filter(|uid| u32::try_from(*uid).is_err()) {
+                    errors.push(Error::invalid(
+                        &at.child("uid"),
+                        uid,
+                        format!("must be between 0 and {}, inclusive", u32::MAX),
+                    ));
                 }
+                security::check_id(int(linux, "gid").unwrap_or(0), &at.child("gid"), errors);
                 let groups = at.child("supplementalGroups");
                 for (index, group) in items(linux, "supplementalGroups").iter().enumerate() {
                     security::check_id(group.as_i64().unwrap_or(0), &groups.index(index), errors);
@@ -311,10 +296,12 @@ fn users(list: &[Value], spec: &Value, path: &Path<'_>, errors: &mut ErrorList) 
 }
 
 /// Validates the health of containers' devices (KEP-4680).
-fn health(list: &[Value], containers: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
+fn health(list: &[Value], containers: &[Value], extended: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     const STATES: [&str; 3] = ["Healthy", "Unhealthy", "Unknown"];
     const MAX_MESSAGE_BYTES: usize = 1024;
     let containers = Lookup::by("name", containers);
+    let extended_requests = extended_requests(extended, &containers);
+    let prefix = format!("claim:{}/", text(extended, "resourceClaimName"));
     for (index, status) in list.iter().enumerate() {
         let at = path.index(index);
         let list = at.child("allocatedResourcesStatus");
@@ -324,7 +311,8 @@ fn health(list: &[Value], containers: &[Value], path: &Path<'_>, errors: &mut Er
             let name = text(resource, "name");
             if let Some(container) = container {
                 let (found, why) = asked_for(container, name);
-                if !found {
+                let is_extended = |request| extended_requests.contains(&(text(status, "name"), request));
+                if !found && !name.strip_prefix(&prefix).is_some_and(is_extended) {
                     errors.push(Error::invalid(&at.child("name"), name, why));
                 }
             }
@@ -354,6 +342,18 @@ fn health(list: &[Value], containers: &[Value], path: &Path<'_>, errors: &mut Er
     }
 }
 
+/// The requests of the claim for extended resources that containers use, as `(container, request)`.
+fn extended_requests<'a>(claim: &'a Value, containers: &Lookup<'_>) -> BTreeSet<(&'a str, &'a str)> {
+    let is_used = |mapping: &&Value| {
+        containers.get(text(mapping, "containerName")).is_some_and(|container| {
+            let amount = &container["resources"]["requests"][text(mapping, "resourceName")];
+            !amount.is_null() && Quantity::from_value(amount).is_ok_and(|amount| !amount.is_zero())
+        })
+    };
+    let mappings = items(claim, "requestMappings").iter().filter(is_used);
+    mappings.map(|mapping| (text(mapping, "containerName"), text(mapping, "requestName"))).collect()
+}
+
 fn asked_for(container: &Value, name: &str) -> (bool, &'static str) {
     let resources = &container["resources"];
     match name.strip_prefix("claim:") {
@@ -362,8 +362,8 @@ fn asked_for(container: &Value, name: &str) -> (bool, &'static str) {
                 "" => text(own, "name") == claim,
                 request => format!("{}/{request}", text(own, "name")) == claim,
             });
-            let why = "must match one of the container's resource claims in a format 'claim:<claimName>/<request>' \
-                       or 'claim:<claimName>' if request is empty";
+            let why = "must match one of the container's resource claims as 'claim:<claimName>/<requestName>' when \
+                       container.resources.claims[*].request is set or 'claim:<claimName>' when it is empty";
             (is_requested, why)
         }
         None => {

@@ -390,10 +390,10 @@ fn security_contexts() {
             &["spec.securityContext.sysctls[0].name: Invalid"]),
         (host(json!({"sysctls": [{"name": "net.ipv4.x", "value": "1"}, {"name": "kernel.sem", "value": "1"}]}), "hostIPC"),
             &["spec.securityContext.sysctls[1].name: Invalid"]),
-        (pod(json!({"fsGroupChangePolicy": "x", "supplementalGroupsPolicy": "y", "seLinuxChangePolicy": "MountOption"})), &[
+        (pod(json!({"fsGroupChangePolicy": "x", "supplementalGroupsPolicy": "y", "seLinuxChangePolicy": "z"})), &[
             "spec.securityContext.fsGroupChangePolicy: NotSupported", "spec.securityContext.supplementalGroupsPolicy: NotSupported",
             "spec.securityContext.seLinuxChangePolicy: NotSupported"]),
-        (spec(json!({"hostPID": true, "shareProcessNamespace": true})), &["spec.securityContext.shareProcessNamespace: Invalid"]),
+        (spec(json!({"hostPID": true, "shareProcessNamespace": true})), &["spec.shareProcessNamespace: Invalid"]),
         (spec(json!({"hostUsers": false, "hostNetwork": true, "hostPID": true, "hostIPC": true})), &["spec.hostNetwork: Forbidden", "spec.HostPID: Forbidden", "spec.HostIPC: Forbidden"]),
         (spec(json!({"os": {"name": "plan9"}})), &["spec.os: NotSupported"]),
         (spec(json!({"os": {"name": ""}})), &["spec.os.name: Required"]),
@@ -652,7 +652,6 @@ fn old_pods_keep_what_they_have() {
             json!({"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "k", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector}]}),
         ),
         spec(json!({"hostNetwork": true, "securityContext": {"sysctls": [{"name": "net.x", "value": "1"}]}})),
-        spec(json!({"securityContext": {"seLinuxChangePolicy": "MountOption"}})),
         spec(json!({"tolerations": [{"key": "k", "operator": "Lt", "value": "5"}]})),
         spec(json!({"hostUsers": false, "hostNetwork": true})),
         spec(
@@ -723,7 +722,8 @@ fn resize() {
         (
             level("2"),
             with(burst("1"), json!({"resources": {"requests": {"memory": "1Gi"}}})),
-            &["spec.resources.requests: Forbidden"],
+            // The omitted CPU request gets its default.
+            &[],
         ),
         (
             with(
@@ -734,7 +734,7 @@ fn resize() {
                 asks(json!({"requests": {"cpu": "2"}, "claims": [{"name": "g"}]})),
                 json!({"resourceClaims": [{"name": "g", "resourceClaimName": "x"}]}),
             ),
-            &["spec: Forbidden"],
+            &[],
         ),
     ];
     for (old, new, expect) in rows {
@@ -1047,7 +1047,8 @@ fn templates() {
         (of(json!({"ephemeralContainers": [{"name": "e", "image": "i"}]})), &["template.spec.ephemeralContainers: Forbidden"]),
         // Templates may have values that pods may not.
         (of(json!({"containers": [{"name": "c", "image": " i "}]})), &[]),
-        (of(json!({"volumes": [{"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "a"}}]}}, {"name": "w", "image": {}}]})), &[]),
+        (of(json!({"volumes": [{"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "a"}}]}}]})), &[]),
+        (of(json!({"volumes": [{"name": "w", "image": {}}]})), &["template.spec.volumes[0].image.reference: Required"]),
         (of(json!({"hostNetwork": true, "containers": [{"name": "c", "image": "i", "ports": [{"containerPort": 1}]}]})), &[]),
     ]);
     let lenient = of(
@@ -1125,4 +1126,44 @@ fn a_template_is_judged_alike_whatever_has_passed() {
             assert_eq!(errors.is_empty(), is_good, "{new} after {old}: {:?}", aggregate(&errors));
         }
     }
+}
+
+#[test]
+fn labelling_by_mount_option_follows_its_gate() {
+    let policy = |policy: &str| spec(json!({"securityContext": {"seLinuxChangePolicy": policy}}));
+    const REFUSED: &[&str] = &["spec.securityContext.seLinuxChangePolicy: NotSupported"];
+    table().create(&[(policy("MountOption"), &[]), (policy("Other"), REFUSED)]);
+    let off = table().with_gates("SELinuxMount=false");
+    off.create(&[(policy("MountOption"), REFUSED), (policy("Recursive"), &[])]);
+    off.change(&policy("MountOption"), &policy("MountOption"), "", &[]);
+}
+
+#[test]
+fn an_update_may_keep_what_a_new_pod_may_not_have() {
+    let sys_admin = json!({"allowPrivilegeEscalation": false, "capabilities": {"add": ["CAP_SYS_ADMIN"]}});
+    for (pod, error) in [
+        (container(json!({"securityContext": sys_admin})), "spec.containers[0].securityContext: Invalid"),
+        (spec(json!({"volumes": [{"name": "v", "image": {}}]})), "spec.volumes[0].image.reference: Required"),
+    ] {
+        table().change(&pod, &pod, "", &[]);
+        table().create(&[(pod, &[error])]);
+    }
+}
+
+#[test]
+fn status_reports_any_user_and_the_devices_of_extended_resources() {
+    let pod = |uid: i64, resource: &str| {
+        let mut pod = container(json!({"resources": {"limits": {"a.b/gpu": "1"}}}));
+        let mapping = json!({"containerName": "c", "resourceName": "a.b/gpu", "requestName": "r"});
+        pod["status"] = json!({"extendedResourceClaimStatus": {"resourceClaimName": "e", "requestMappings": [mapping]},
+            "containerStatuses": [{"name": "c", "user": {"linux": {"uid": uid, "gid": 0}}, "allocatedResourcesStatus": [{"name": resource}]}]});
+        pod
+    };
+    let check = |new: Value, expect: &[&str]| table().change(&pod(0, "a.b/gpu"), &new, "status", expect);
+    check(pod(u32::MAX.into(), "claim:e/r"), &[]);
+    check(pod(1 << 32, "claim:e/r"), &["status.containerStatuses[0].user.linux.uid: Invalid"]);
+    check(
+        pod(0, "claim:e/other"),
+        &["status.containerStatuses[0].allocatedResourcesStatus[0].name: Invalid"],
+    );
 }

@@ -133,6 +133,7 @@ fn spec(spec: &Value, metadata: Option<&Value>, options: Options, path: &Path<'_
         &path.child("nodeSelector"),
     ));
     security::pod(spec, options, &path.child("securityContext"), errors);
+    security::shared_processes(spec, path, errors);
     if let Some(value) = present(spec, "affinity") {
         affinity::affinity(value, options, &path.child("affinity"), errors);
     }
@@ -353,7 +354,7 @@ pub fn pod_tolerations(list: &[Value], options: Options, path: &Path<'_>, errors
                 errors.push(Error::invalid(&operator_path, value, why));
             }
             "Exists" => {}
-            // Comparison (KEP-5471) is off in v1.36.
+            // Comparison (KEP-5471) is off.
             "Lt" | "Gt" if !options.comparison_operators => {
                 let known = ["Equal", "Exists", "Lt", "Gt"];
                 errors.push(Error::not_supported(&operator_path, operator, known));

@@ -144,7 +144,7 @@ fn one(kind: &str, source: &Value, options: Options, path: &Path<'_>, errors: &m
             Some(template) => claim::template(template, &path.child("volumeClaimTemplate"), errors),
         },
         "image" => {
-            if options.is_pod && text(source, "reference").is_empty() {
+            if !options.empty_image_references && text(source, "reference").is_empty() {
                 errors.push(Error::required(&path.child("reference"), ""));
             }
             let policies = ["Always", "IfNotPresent", "Never"];

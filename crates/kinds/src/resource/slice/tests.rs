@@ -186,27 +186,39 @@ fn shared_capacity() {
         (range(json!({})), &[]),
         (capacity(json!({"validRange": {"min": "1Gi"}})), &[&at(".default: Required")]),
         (range(json!({"min": null})), &[&at(".validRange.min: Required")]),
-        (range(json!({"min": "11Gi"})), &[&at(".validRange.min: Invalid"), &at(".validRange.min: Invalid")]),
+        (
+            range(json!({"min": "11Gi"})),
+            &[&at(".validRange.min: Invalid"), &at(".validRange.default: Invalid")],
+        ),
         (range(json!({"max": "11Gi"})), &[&at(".validRange.max: Invalid")]),
-        (range(json!({"max": "1Gi"})), &[&at(".validRange.max: Invalid")]),
+        (range(json!({"max": "1Gi"})), &[&at(".validRange.default: Invalid")]),
         (range(json!({"step": "1Gi", "max": "4Gi"})), &[]),
         (range(json!({"step": "2Gi"})), &[&at(".validRange.step: Invalid")]),
-        (range(json!({"step": "0"})), &[]),
+        (range(json!({"step": "0"})), &[&at(".validRange.step: Invalid")]),
     ]);
     let single = device(json!({"capacity": {"m": {"value": "1", "requestPolicy": {}}}}));
     table.create(&[(single, &[&at(": Forbidden")])]);
 }
 
 #[test]
-fn features_that_are_off() {
-    let table = table();
-    let patch = device(
-        json!({"attributes": {"a": {"ints": [1]}}, "nodeAllocatableResourceMappings": {"cpu": {"capacityKey": "x"}}}),
-    );
-    let (mut made, old) = (table.object(&patch), table.object(&patch));
-    super::prepare(&mut made, &Value::Null);
-    assert_eq!(made["spec"]["devices"], json!([{"name": "d", "attributes": {"a": {}}}]));
-    let mut kept = table.object(&patch);
-    super::prepare(&mut kept, &old);
-    assert_eq!(kept, old);
+fn fractional_ranges_follow_their_gate() {
+    let with = |policy: Value| {
+        device(
+            json!({"allowMultipleAllocations": true, "capacity": {"m": {"value": "10", "requestPolicy": policy}}}),
+        )
+    };
+    let range =
+        |default: &str| with(json!({"default": default, "validRange": {"min": "100m", "step": "200m"}}));
+    let values = with(json!({"default": "100m", "validValues": ["100m", "200m"]}));
+    let at = |end: &str| format!("spec.devices[0].capacity[m].requestPolicy.{end}");
+    table().create(&[
+        (range("500m"), &[]),
+        (range("400m"), &[&at("validRange.step: Invalid")]),
+        (range("500001u"), &[&at("validRange.default: Invalid")]),
+        (values.clone(), &[]),
+    ]);
+    let rounded = table().with_gates("DRAFractionalCapacityRange=false");
+    rounded.create(&[(range("400m"), &[]), (values, &[&at("validValues[1]: Duplicate")])]);
+    // A policy that is already stored may stay.
+    table().change(&range("400m"), &range("400m"), "", &[]);
 }
