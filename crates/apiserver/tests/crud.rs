@@ -308,7 +308,7 @@ async fn owners_are_checked_and_deduplicated() {
     let fault = w.post(MAPS, object).await.fault();
     assert_eq!((fault.0, fault.1.as_str()), (422, "Invalid"));
     assert!(
-        fault.2.contains("metadata.ownerReferences.name: Invalid value: \"\": must not be empty"),
+        fault.2.contains("metadata.ownerReferences[0].name: Required value: must not be empty"),
         "{}",
         fault.2
     );

@@ -32,12 +32,13 @@ pub fn conditions(list: &[Value], path: &Path<'_>, errors: &mut ErrorList) {
         let (kind, status, reason) =
             (text(condition, "type"), text(condition, "status"), text(condition, "reason"));
         if !seen.insert(kind) {
-            errors.push(Error::duplicate(&at.child("type"), kind));
+            errors.push(Error::duplicate(&at, kind));
         }
-        errors.extend(validate_label_name(kind, &at.child("type")));
-        if !STATUSES.contains(&status) {
-            errors.push(Error::not_supported(&at.child("status"), status, STATUSES));
+        match kind {
+            "" => errors.push(Error::required(&at.child("type"), "is required")),
+            _ => errors.extend(validate_label_name(kind, &at.child("type"))),
         }
+        crate::check::one_of(status, &STATUSES, &at.child("status"), errors);
         if let Some(observed) = int(condition, "observedGeneration").filter(|observed| *observed < 0) {
             let why = "must be greater than or equal to zero";
             errors.push(Error::invalid(&at.child("observedGeneration"), observed, why));
@@ -307,6 +308,6 @@ mod tests {
         check(json!({"message": "a".repeat(32 * 1024 + 1)}), &["c[0].message: TooLong"]);
         let mut errors = ErrorList::new();
         conditions(&[good.clone(), good], &Path::new("c"), &mut errors);
-        assert_eq!(shown(&errors), ["c[1].type: Duplicate"]);
+        assert_eq!(shown(&errors), ["c[1]: Duplicate"]);
     }
 }

@@ -96,24 +96,24 @@ fn annotations(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
 fn owners(metadata: &Value, path: &Path<'_>, errors: &mut ErrorList) {
     let Some(all) = metadata["ownerReferences"].as_array() else { return };
     let mut controller: Option<String> = None;
-    for owner in all {
+    for (index, owner) in all.iter().enumerate() {
         if errors.is_full() {
             return;
         }
         let text = |key: &str| owner[key].as_str().unwrap_or_default();
-        let version = gvk::split(text("apiVersion")).unwrap_or_default().1;
-        if version.is_empty() {
-            let field = path.child("apiVersion");
-            errors.push(Error::invalid(&field, text("apiVersion"), "version must not be empty"));
+        let (at, api_version) = (path.index(index), text("apiVersion"));
+        if !api_version.is_empty() && gvk::split(api_version).unwrap_or_default().1.is_empty() {
+            let why = "must be <group>/<version> or <version>";
+            errors.push(Error::invalid(&at.child("apiVersion"), api_version, why));
         }
-        for key in ["kind", "name", "uid"] {
+        for key in ["apiVersion", "kind", "name", "uid"] {
             if text(key).is_empty() {
-                errors.push(Error::invalid(&path.child(key), "", "must not be empty"));
+                errors.push(Error::required(&at.child(key), "must not be empty"));
             }
         }
         if text("apiVersion") == "v1" && text("kind") == "Event" {
             let why = "/v1, Kind=Event is disallowed from being an owner";
-            errors.push(Error::invalid(path, owner.clone(), why));
+            errors.push(Error::invalid(&at, owner.clone(), why));
         }
         if owner["controller"] == true {
             let this = format!("{}/{}", text("kind"), text("name"));

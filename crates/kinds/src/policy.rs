@@ -99,7 +99,7 @@ mod tests {
         status(
             json!({"conditions": [condition, condition, {"type": "B", "status": "?", "reason": ""}]}),
             &[
-                "status.conditions[1].type: Duplicate",
+                "status.conditions[1]: Duplicate",
                 "status.conditions[2].status: NotSupported",
                 "status.conditions[2].lastTransitionTime: Required",
                 "status.conditions[2].reason: Required",

@@ -98,7 +98,7 @@ mod tests {
         check(
             json!({"name": "a", "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p"}]}),
             false,
-            &[r#"metadata.ownerReferences.uid: Invalid value: "": must not be empty"#],
+            &[r#"metadata.ownerReferences[0].uid: Required value: must not be empty"#],
         );
     }
 

@@ -84,9 +84,8 @@ fn validating_policies() {
         &[
             "status.typeChecking.expressionWarnings[0].warning: Required",
             "status.typeChecking.expressionWarnings[0].fieldRef: Required",
-            "status.conditions[0].type: Invalid",
-            "status.conditions[0].type: Invalid",
-            "status.conditions[0].status: NotSupported",
+            "status.conditions[0].type: Required",
+"status.conditions[0].status: Required",
             "status.conditions[0].lastTransitionTime: Required",
             "status.conditions[0].reason: Required",
         ],
