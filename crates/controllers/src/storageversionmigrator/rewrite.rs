@@ -156,19 +156,27 @@ async fn rewrite(resource: &Dynamic, object: PartialObject, checkpoint: u128) ->
         return Ok(());
     }
     let patch = Patch::Merge(json!({"metadata": {"resourceVersion": object.resource_version()}}));
-    // A 404 that names nothing is about the API version, not about the object.
-    let is_deleted = |error: &client::Error| {
-        let details = error.status().and_then(|status| status.details.as_ref());
-        error.is_not_found() && details.is_some_and(|details| !details.name.is_empty())
-    };
+    // Admission can respond with 404 or 409 too, as for a missing namespace. Then the object is still the old one.
+    let own = Some((resource.gvr().resource.as_str(), object.name()));
     match resource.patch_metadata(object.namespace(), object.name(), &patch).await {
         // The write that came first has stored the object anew.
-        Err(error) if error.is_conflict() || is_deleted(&error) => Ok(()),
+        Err(error) if (error.is_conflict() || error.is_not_found()) && subject(&error) == own => Ok(()),
         result => result.map(drop).doing(|| format!("rewriting {}", client::key_of(&object))),
     }
 }
 
+/// The resource and the name of the object that an error is about.
+fn subject(error: &client::Error) -> Option<(&str, &str)> {
+    let details = error.status()?.details.as_ref().filter(|details| !details.name.is_empty())?;
+    Some((&details.kind, &details.name))
+}
+
 /// Anything but the refusal of one object, as by a webhook or by validation.
 fn is_transient(error: &client::Error) -> bool {
-    matches!(error, client::Error::Transport(_)) || matches!(error.code(), 401 | 404 | 429 | 500..)
+    match error.code() {
+        // One that names nothing is about the API version.
+        404 => subject(error).is_none(),
+        401 | 429 | 500.. => true,
+        _ => error.is_conflict() || matches!(error, client::Error::Transport(_)),
+    }
 }

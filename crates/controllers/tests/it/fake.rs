@@ -92,7 +92,7 @@ struct ServerState {
     /// Paths whose requests are applied but return an error.
     spoiled: Vec<String>,
     /// Paths whose requests are not applied, with the response's code.
-    rejected: BTreeMap<String, u16>,
+    rejected: BTreeMap<String, Failure>,
     /// The next request with a continue token gets a 410.
     expires_token: bool,
     /// The most objects in one response, by plural.
@@ -105,6 +105,7 @@ struct ServerState {
     asking: (usize, usize),
 }
 
+#[derive(Clone)]
 struct Failure(u16, &'static str, String);
 
 type ApiResult = Result<Value, Failure>;
@@ -180,9 +181,15 @@ impl FakeServer {
     pub fn reject(&self, path: &str, code: Option<u16>) {
         let rejected = &mut self.inner.lock().unwrap().rejected;
         match code {
-            Some(code) => rejected.insert(path.into(), code),
+            Some(code) => rejected.insert(path.into(), Failure(code, "", "rejected".into())),
             None => rejected.remove(path),
         };
+    }
+
+    /// Like [`FakeServer::reject`], with a status that is about another object, as admission gives it.
+    pub fn reject_for(&self, path: &str, (code, reason): (u16, &'static str), plural: &str, name: &str) {
+        let failure = Failure(code, reason, format!("{plural} {name:?}"));
+        self.inner.lock().unwrap().rejected.insert(path.into(), failure);
     }
 
     pub fn expire_continue_token(&self) {
@@ -339,7 +346,7 @@ impl ServerState {
         for field in ["uid", "resourceVersion"] {
             let expected = &patch["metadata"][field];
             if !expected.is_null() && *expected != object["metadata"][field] {
-                return Err(Failure(409, "Conflict", format!("{field} differs")));
+                return Err(Failure(409, "Conflict", format!("{} {:?}: {field} differs", key.0, key.2)));
             }
         }
         merge(&mut object, patch, strategic);
@@ -376,8 +383,8 @@ impl ServerState {
         let path = request.uri().path();
         let query = request.uri().query().unwrap_or_default();
         self.load += u64::from(!query.contains("watch=true"));
-        if let Some(code) = self.rejected.get(path) {
-            return Err(Failure(*code, "", "rejected".into()));
+        if let Some(failure) = self.rejected.get(path) {
+            return Err(failure.clone());
         }
         let parameter =
             |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
@@ -617,11 +624,12 @@ impl Transport for FakeServer {
                     (200, StreamBody::new(stream).boxed_unsync())
                 }
                 Err(Failure(code, reason, message)) => {
-                    // A failure that is about an object quotes its name.
+                    // A failure that is about an object begins with its resource, and quotes its name.
+                    let kind = message.split_once(" \"").map(|(plural, _)| plural);
                     let name = message.split('"').nth(1).unwrap_or_default().to_owned();
                     let causes = (code == 403).then(|| json!([{"reason": "NamespaceTerminating"}]));
                     let status = json!({"kind": "Status", "code": code, "reason": reason, "message": message,
-                        "details": {"name": name, "causes": causes.unwrap_or(json!([]))}});
+                        "details": {"kind": kind.unwrap_or_default(), "name": name, "causes": causes.unwrap_or(json!([]))}});
                     (code, client::full_body(status.to_string()))
                 }
             };

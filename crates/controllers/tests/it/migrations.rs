@@ -131,6 +131,23 @@ async fn a_404_that_names_no_object_is_not_a_deletion() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_error_about_another_object_does_not_count_as_a_rewrite() {
+    for (status, plural, condition) in
+        [((404, "NotFound"), "namespaces", "Failed"), ((409, "Conflict"), "resourcequotas", "Running")]
+    {
+        let fake = cluster();
+        fake.reject_for(MIDDLE, status, plural, "w300");
+        migrate(&fake, "m", "widgets");
+        let world = start(&fake).await;
+        sleep(Duration::from_secs(30)).await;
+        let message = state(&world, "m", condition);
+        assert!(message.starts_with("True") && message.contains(plural), "{plural}: {message}");
+        assert_eq!(crd_state(&world).0, json!(["v1beta1", "v1"]));
+        world.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_refused_object_fails_the_migration_and_keeps_the_stored_versions() {
     let fake = cluster();
     fake.reject(MIDDLE, Some(422));
