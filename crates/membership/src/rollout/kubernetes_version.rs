@@ -2,7 +2,7 @@
 //! since an older server drops the fields that it does not know from each object that it writes.
 //!
 //! A server chooses when it starts. If its choice would later be another, it begins a rollout without changes, in
-//! which the servers that are behind restart in turn.
+//! which the servers that are behind restart in turn. If that is aborted or fails, it does not begin another.
 //!
 //! **Invariant.** Once a server has served a version, the store says so, and no server chooses an older one.
 
@@ -15,7 +15,7 @@ use machine::data_dir::trial::Trial;
 use machine::problems::{Problem, Problems};
 use machine::{Directory, Role, Settings};
 
-use super::model::{Change, Phase, View};
+use super::model::{Change, Phase, State, View};
 use super::records::Records;
 
 const SUBJECT: &str = "the Kubernetes version";
@@ -39,6 +39,13 @@ fn hold(view: &View, own_name: &str) -> Option<Hold> {
     let older = others.filter(|it| it.report.as_ref().and_then(|it| it.kubernetes) < Some(Release::BINARY));
     let names = Vec::from_iter(older.map(|machine| machine.name.clone()));
     (!names.is_empty()).then_some(Hold::OlderServers(names))
+}
+
+/// The ID and the failure of the latest rollout, if it is a move that was undone.
+fn undone_move(state: State) -> Option<(String, String)> {
+    let rollout =
+        state.rollout.filter(|it| it.phase == Phase::Undone && it.change == Change::Settings([].into()))?;
+    Some((rollout.id, rollout.failure.unwrap_or_default()))
 }
 
 #[derive(Clone)]
@@ -88,8 +95,10 @@ impl VersionChoice {
         F: Future<Output = Result<()>>,
     {
         let problems = Problems::of(&self.directory);
+        // A move that ended before this start may have been one to an older version.
+        let earlier_move = self.records.state().ok().and_then(|(state, _)| undone_move(state));
         loop {
-            match self.step(served, &problems, restart_in_turn()).await {
+            match self.step(served, earlier_move.as_ref(), &problems, restart_in_turn()).await {
                 Ok(()) if served == self.pinned.unwrap_or(Release::BINARY) => return problems.clear(SUBJECT),
                 Ok(()) => {}
                 // Other parts report an election, a full disk, or a server that is down.
@@ -102,11 +111,24 @@ impl VersionChoice {
     async fn step(
         &self,
         served: Release,
+        earlier_move: Option<&(String, String)>,
         problems: &Problems,
         restart_in_turn: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         self.records.raise_kubernetes_version(served).await?;
         if served == self.pinned.unwrap_or(Release::BINARY) {
+            return Ok(());
+        }
+        if let Some((_, failure)) = undone_move(self.records.state()?.0).filter(|it| Some(it) != earlier_move)
+        {
+            problems.report(&Problem::warning(
+                SUBJECT,
+                format!(
+                    "this server serves {served}, since the move to {} was undone: {failure}",
+                    Release::BINARY
+                ),
+                format!("corten restart{}", self.directory.as_flag()),
+            ));
             return Ok(());
         }
         let hold = self.hold()?;
@@ -125,7 +147,7 @@ impl VersionChoice {
 
 #[cfg(test)]
 mod tests {
-    use super::super::model::{Machine, Report, Rollout, State};
+    use super::super::model::{Machine, Report, Rollout};
     use super::super::plan::tests::upgrade;
     use super::*;
 
@@ -165,12 +187,47 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_aborted_move_is_reported_and_not_begun_again() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (directory, settings) = (Directory::new(temporary.path()).unwrap(), machine::settings::example());
+        directory.create().unwrap();
+        directory.save(&settings).unwrap();
+        let opened =
+            components::datastore::open(&directory.store(), &components::world::World::real()).unwrap();
+        let records = Records::new(&opened.store, &settings);
+        let (choice, problems) =
+            (VersionChoice::new(&directory, &settings, records.clone()), Problems::of(&directory));
+        let begins_move = async |earlier_move| {
+            let mut has_begun = false;
+            let begin = async {
+                has_begun = true;
+                Ok(())
+            };
+            choice.step(Release::OLDEST, earlier_move, &problems, begin).await.unwrap();
+            has_begun
+        };
+        assert!(begins_move(None).await);
+
+        let (change, failure) = (Change::Settings([].into()), Some("it was aborted".to_owned()));
+        let aborted = Rollout { change, failure, phase: Phase::Undone, ..upgrade() };
+        records.change(|state| Ok(State { rollout: Some(aborted.clone()), ..state })).await.unwrap();
+        assert!(!begins_move(None).await);
+        let reported = String::from_iter(problems.list().iter().map(Problem::to_string));
+        assert!(reported.contains("was undone: it was aborted"), "{reported}");
+
+        let before_the_start = undone_move(records.state().unwrap().0);
+        assert!(begins_move(before_the_start.as_ref()).await);
+        assert!(problems.list().is_empty());
+    }
+
+    #[tokio::test]
     async fn a_trial_holds_the_version_back_until_it_has_been_served_once() {
         use machine::data_dir::trial::Stage;
 
         let temporary = tempfile::tempdir().unwrap();
         let (directory, mut settings) =
             (Directory::new(temporary.path()).unwrap(), machine::settings::example());
+        directory.create().unwrap();
         directory.save(&settings).unwrap();
         let opened =
             components::datastore::open(&directory.store(), &components::world::World::real()).unwrap();
@@ -180,8 +237,8 @@ mod tests {
 
         let program =
             serde_json::json!({"path": "a", "version": "2", "installedPath": "b", "installedVersion": "1"});
-        let trial =
-            Trial { program: serde_json::from_value(program).unwrap(), ..Trial::new("1f", Stage::Trying, 1) };
+        let mut trial = Trial::new("1f", Stage::Trying, 1);
+        trial.program = serde_json::from_value(program).unwrap();
         trial.write(&directory).unwrap();
         assert_eq!(choose(&settings).unwrap(), Release::OLDEST);
         for served in [Release::BINARY, Release::OLDEST] {
