@@ -118,6 +118,8 @@ pub enum NodePortAddresses {
     Primary,
     /// The addresses within these CIDRs.
     Within(Vec<IpNet>),
+    /// The node IPs, and the addresses within these CIDRs.
+    PrimaryAnd(Vec<IpNet>),
 }
 
 impl Config {

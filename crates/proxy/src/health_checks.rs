@@ -2,6 +2,7 @@
 //! of a Service. Pure.
 
 use super::{Config, Node, NodePortAddresses, ServicePort};
+use linux::netlink::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -62,16 +63,22 @@ fn addresses(config: &Config, node: &Node, machine: &[IpAddr], ipv4: bool) -> Ve
     } else {
         (config.ipv6, IpAddr::V6(Ipv6Addr::UNSPECIFIED))
     };
+    let within = |ranges: &[IpNet]| {
+        Vec::from_iter(machine.iter().copied().filter(|address| ranges.iter().any(|r| r.contains(address))))
+            .into_iter()
+    };
     let mut addresses = match &config.node_ports {
         NodePortAddresses::All => vec![all],
         NodePortAddresses::Primary => node.addresses.clone(),
-        NodePortAddresses::Within(ranges)
+        NodePortAddresses::Within(ranges) | NodePortAddresses::PrimaryAnd(ranges)
             if ranges.iter().any(|r| r.prefix_len() == 0 && r.contains(&all)) =>
         {
             vec![all]
         }
-        NodePortAddresses::Within(ranges) => {
-            machine.iter().copied().filter(|address| ranges.iter().any(|r| r.contains(address))).collect()
+        NodePortAddresses::Within(ranges) => within(ranges).collect(),
+        NodePortAddresses::PrimaryAnd(ranges) => {
+            let others = within(ranges).filter(|address| !node.addresses.contains(address));
+            node.addresses.iter().copied().chain(others).collect()
         }
     };
     addresses.retain(|address| served && address.is_ipv4() == ipv4);
@@ -142,6 +149,11 @@ mod tests {
         assert_eq!(planned(NodePortAddresses::Primary, true), ["192.0.2.2:31000 web 2"]);
         assert_eq!(planned(within("198.51.100.0/24"), true), ["198.51.100.2:31000 web 2"]);
         assert_eq!(planned(within("0.0.0.0/0"), true), ["0.0.0.0:31000 web 2"]);
+        let both = |range: &str| NodePortAddresses::PrimaryAnd(vec![range.parse().unwrap()]);
+        assert_eq!(
+            planned(both("198.51.100.0/24"), true),
+            ["192.0.2.2:31000 web 2", "198.51.100.2:31000 web 2"]
+        );
         assert!(planned(within("203.0.113.0/24"), true).is_empty());
     }
 }

@@ -430,7 +430,7 @@ impl Proxy {
         let state = &self.handle.state;
         let has_check = |port: &ServicePort| port.health_check_port != 0;
         let mut machine: Vec<IpAddr> = Vec::new();
-        if matches!(self.config.node_ports, NodePortAddresses::Within(_))
+        if matches!(self.config.node_ports, NodePortAddresses::Within(_) | NodePortAddresses::PrimaryAnd(_))
             && (change.is_some() || dataplane.services.ports().any(has_check))
         {
             machine = own_addresses().await?;

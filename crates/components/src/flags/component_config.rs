@@ -37,12 +37,6 @@ pub fn decode_with<T: DeserializeOwned>(
     if version != Some(api_version.into()) || is != Some(kind.into()) {
         bail!("the file is not a {kind} of {api_version}");
     }
-    if kind == "KubeProxyConfiguration"
-        && let Some(gates) = object.remove("featureGates").filter(|gates| !gates.is_null())
-    {
-        let gates = tree::from_value(gates).context("featureGates: give true or false for each name")?;
-        super::feature_gates::from_file(&gates).context("featureGates")?;
-    }
     for field in unsupported {
         if let Some(given) = object.remove(*field)
             && is_set(&given)

@@ -4,15 +4,16 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use api::feature_gates::Gates;
 use proxy::{Conntrack, Mode};
 use serde::Deserialize;
 use tree::Value;
 
 use super::modes::{IpvsSection, ModeFlags, RulesSection, parse_mode};
 use crate::flags::component_config::{ClientConnection, decode, is_set};
-use crate::flags::duration;
 use crate::flags::logging_config::LoggingConfig;
 use crate::flags::warnings::warn;
+use crate::flags::{duration, feature_gates};
 use crate::text::read;
 
 /// Upstream's fields that are not supported.
@@ -39,11 +40,13 @@ pub struct ProxySettings {
     pub of_mode: ModeFlags,
     pub conntrack: Conntrack,
     pub oom_score_adj: Option<i32>,
+    pub gates: Gates,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct File {
+    feature_gates: Option<Value>,
     client_connection: ClientConnection,
     hostname_override: String,
     bind_address: String,
@@ -118,6 +121,9 @@ fn conntrack(file: ConntrackFile) -> Result<Conntrack> {
 
 fn parse(text: &str, directory: &Path, mode: Option<Mode>) -> Result<ProxySettings> {
     let file: File = decode(text, "kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", UNSUPPORTED)?;
+    let gates = file.feature_gates.map(tree::from_value).transpose();
+    let gates = gates.context("featureGates: give true or false for each name")?.unwrap_or_default();
+    let gates = feature_gates::from_file(&gates).context("featureGates")?;
     let (iptables, nftables) = (file.iptables.unwrap_or_default(), file.nftables.unwrap_or_default());
     if nftables.localhost_node_ports.is_some() {
         bail!("nftables has no field localhostNodePorts");
@@ -162,6 +168,7 @@ fn parse(text: &str, directory: &Path, mode: Option<Mode>) -> Result<ProxySettin
         of_mode: ModeFlags::of_file(in_use, rules, ipvs)?,
         conntrack: conntrack(file.conntrack.unwrap_or_default()).context("conntrack")?,
         oom_score_adj: file.oom_score_adj,
+        gates,
     })
 }
 

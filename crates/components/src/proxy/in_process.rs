@@ -124,7 +124,7 @@ mod tests {
             "nodeport-addresses=primary",
             "healthz-bind-address=127.0.0.1:7",
             "metrics-bind-address=127.0.0.1:7",
-            "feature-gates=HPAScaleToZero=true",
+            "feature-gates=ListFromCacheSnapshot=false",
             "proxy-mode=nftables",
             "ipvs-scheduler=lc",
             "ipvs-exclude-cidrs=10.0.0.0/8",

@@ -6,11 +6,12 @@ pub mod health_check_ports;
 pub mod in_process;
 mod modes;
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::SharedInformers;
 use component_base::endpoints;
@@ -41,8 +42,8 @@ pub struct Flags {
     /// The pod CIDRs of the cluster
     #[arg(long, value_name = "RANGES", value_delimiter = ',', action = clap::ArgAction::Set)]
     cluster_cidr: Option<Vec<String>>,
-    /// Serve node ports on the local addresses in these CIDRs; primary means the node IPs [default: primary in
-    /// the mode nftables, and otherwise all]
+    /// Serve node ports on the local addresses in these CIDRs; the list may also have primary (the node IPs),
+    /// localhost and all [default: primary in the mode nftables, and otherwise all]
     #[arg(long, value_name = "RANGES", value_delimiter = ',')]
     nodeport_addresses: Option<Vec<String>>,
     /// nftables, iptables, ipvs or userspace [default: nftables, or iptables where the kernel lacks that]
@@ -72,11 +73,32 @@ pub struct Flags {
 
 /// An empty list means the node IPs, as in upstream's nftables mode: other interfaces may be public.
 fn node_ports(given: &[String]) -> Result<NodePortAddresses> {
-    if given.iter().all(|text| text == "primary") {
-        return Ok(NodePortAddresses::Primary);
+    const FIELD: &str = "--nodeport-addresses, or nodePortAddresses";
+    let (mut keywords, mut cidrs) = (BTreeSet::new(), Vec::new());
+    for text in given.iter().map(String::as_str) {
+        match text {
+            "primary" | "localhost" | "all" => {
+                ensure!(keywords.insert(text), "{FIELD}: {text} is there twice")
+            }
+            _ => cidrs.push(text.parse::<IpNet>().ok().with_context(|| {
+                format!(
+                    "{FIELD}: {text:?} must be a valid CIDR or one of the keywords primary, localhost and all"
+                )
+            })?),
+        }
     }
-    let ranges = given.iter().map(|range| range.parse::<IpNet>()).collect::<Result<Vec<_>, _>>();
-    Ok(NodePortAddresses::Within(ranges.context("--nodeport-addresses, or nodePortAddresses")?))
+    if keywords.contains("localhost") {
+        cidrs.extend(["127.0.0.0/8".parse::<IpNet>()?, "::1/128".parse()?]);
+    }
+    Ok(if keywords.contains("all") {
+        NodePortAddresses::All
+    } else if cidrs.is_empty() {
+        NodePortAddresses::Primary
+    } else if keywords.contains("primary") {
+        NodePortAddresses::PrimaryAnd(cidrs)
+    } else {
+        NodePortAddresses::Within(cidrs)
+    })
 }
 
 impl Flags {
@@ -87,14 +109,19 @@ impl Flags {
 
     /// The file's settings, overridden by the flags.
     fn over(self, mut file: ProxySettings) -> Result<ProxySettings> {
-        self.features.gates()?;
+        let (gates, mode) = (self.features.apply(file.gates.clone())?, self.proxy_mode.or(file.mode));
+        ensure!(
+            mode != Some(Mode::Ipvs) || gates.enabled("KubeProxyIPVS"),
+            "the mode ipvs needs the feature gate KubeProxyIPVS; turn it on, or use the mode nftables"
+        );
         file.conntrack.max_per_core = self.conntrack_max_per_core.or(file.conntrack.max_per_core);
         Ok(ProxySettings {
             kubeconfig: self.kubeconfig.or(file.kubeconfig),
             hostname_override: self.hostname_override.or(file.hostname_override),
             cluster_cidrs: self.cluster_cidr.or(file.cluster_cidrs),
             node_port_addresses: self.nodeport_addresses.or(file.node_port_addresses),
-            mode: self.proxy_mode.or(file.mode),
+            mode,
+            gates,
             of_mode: self.of_mode.over(file.of_mode),
             masquerade_all: self.masquerade_all.or(file.masquerade_all),
             healthz: self.healthz_bind_address.or(file.healthz),
@@ -136,7 +163,7 @@ fn standalone_config(settings: &ProxySettings) -> Result<Config> {
     config.loopback_node_ports &= match &config.node_ports {
         NodePortAddresses::All => true,
         NodePortAddresses::Primary => false,
-        NodePortAddresses::Within(cidrs) => {
+        NodePortAddresses::Within(cidrs) | NodePortAddresses::PrimaryAnd(cidrs) => {
             cidrs.iter().any(|cidr| cidr.contains(&IpAddr::from([127, 0, 0, 1])))
         }
     };
@@ -150,6 +177,12 @@ pub fn run(flags: Flags) -> Result<ExitCode> {
         let config = standalone_config(&settings)?;
         if cleanup {
             return proxy::cleanup(&config).await.context("removing the rules");
+        }
+        if config.mode == Mode::Ipvs {
+            tracing::warn!(
+                "the mode ipvs is deprecated: Kubernetes turns it off by default in v1.40, and removes it in v1.43; \
+                 use nftables"
+            );
         }
         let kubeconfig =
             settings.kubeconfig.context("--kubeconfig or clientConnection.kubeconfig is required")?;
@@ -243,6 +276,19 @@ mod tests {
         check("mode: iptables\niptables: {localhostNodePorts: false}", "", Ok(|c| !c.loopback_node_ports));
         check("mode: iptables\nnodePortAddresses: [10.0.0.0/8]", "", Ok(|c| !c.loopback_node_ports));
         check("clusterCIDR: 10.0.0.0/8,fd00::/56", "", Ok(|c| c.cluster_cidrs.len() == 2));
+        check("mode: iptables\nnodePortAddresses: [primary, localhost]", "", Ok(|c| c.loopback_node_ports));
+        let without_ipvs = "featureGates: {KubeProxyIPVS: false}";
+        check(without_ipvs, "--proxy-mode=ipvs", Err("needs the feature gate KubeProxyIPVS"));
+        check(
+            "mode: ipvs",
+            "--feature-gates=KubeProxyIPVS=false",
+            Err("needs the feature gate KubeProxyIPVS"),
+        );
+        check(
+            without_ipvs,
+            "--proxy-mode=ipvs --feature-gates=KubeProxyIPVS=true",
+            Ok(|c| c.mode == Mode::Ipvs),
+        );
         check("mode: kernelspace", "", Err("give nftables, iptables, ipvs or userspace"));
         check("mode: ipvs\nipvs: {scheduler: fast}", "", Err("is not one of rr, wrr"));
         check("mode: ipvs\nipvs: {strictArp: true}", "", Err("strictArp"));
@@ -258,6 +304,11 @@ mod tests {
         check(&[], Some(NodePortAddresses::Primary));
         check(&["primary"], Some(NodePortAddresses::Primary));
         check(&["10.0.0.0/8"], Some(NodePortAddresses::Within(vec!["10.0.0.0/8".parse().unwrap()])));
-        check(&["primary", "10.0.0.0/8"], None);
+        let cidrs = |text: &str| text.split(' ').map(|cidr| cidr.parse().unwrap()).collect();
+        check(&["primary", "10.0.0.0/8"], Some(NodePortAddresses::PrimaryAnd(cidrs("10.0.0.0/8"))));
+        check(&["localhost"], Some(NodePortAddresses::Within(cidrs("127.0.0.0/8 ::1/128"))));
+        check(&["localhost", "all"], Some(NodePortAddresses::All));
+        check(&["all", "all"], None);
+        check(&["all", "local"], None);
     }
 }

@@ -100,11 +100,18 @@ impl<'a> Scope<'a> {
             false => IpNet::new_assert(Ipv6Addr::LOCALHOST.into(), 128),
         };
         let except = (!self.has_loopback_node_ports()).then_some(loopback);
+        let primary = self.node.addresses.iter().copied().map(IpNet::from);
         let mut cidrs: Vec<IpNet> = match &self.config.node_ports {
             NodePortAddresses::All => return Some(NodePortScope { within: None, except }),
-            NodePortAddresses::Primary => self.node.addresses.iter().copied().map(IpNet::from).collect(),
+            NodePortAddresses::Primary => primary.collect(),
             NodePortAddresses::Within(cidrs) => cidrs.clone(),
+            NodePortAddresses::PrimaryAnd(cidrs) => {
+                let outside = primary.filter(|address| !cidrs.iter().any(|cidr| cidr.contains(address)));
+                outside.chain(cidrs.iter().copied()).collect()
+            }
         };
+        // The keyword `localhost` names it, also where it cannot be served.
+        cidrs.retain(|cidr| *cidr != loopback);
         cidrs.extend(except.is_none().then_some(loopback));
         let cidrs = self.select(&cidrs);
         (!cidrs.is_empty()).then_some(NodePortScope { within: Some(cidrs), except })

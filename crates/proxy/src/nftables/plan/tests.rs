@@ -477,6 +477,15 @@ fn node_port_addresses() {
             "fib daddr type local ip daddr { 192.0.2.2/32 } ip daddr != 127.0.0.0/8",
         ),
         (within, false, "fib daddr type local ip daddr { 192.0.2.0/24 } ip daddr != 127.0.0.0/8"),
+        (
+            NodePortAddresses::PrimaryAnd(vec![
+                "10.0.0.0/8".parse().unwrap(),
+                "127.0.0.0/8".parse().unwrap(),
+            ]),
+            true,
+            "fib daddr type local ip daddr { 192.0.2.2/32, 10.0.0.0/8, 127.0.0.0/8 }",
+        ),
+        (NodePortAddresses::Within(vec!["127.0.0.0/8".parse().unwrap()]), false, ""),
         (NodePortAddresses::Within(vec![]), false, ""),
     ] {
         assert_eq!(find(&Config { node_ports, loopback_node_ports, ..config() }), want);
