@@ -142,6 +142,10 @@ impl File {
                 }
                 (KUBELET_VERSION, "KubeletConfiguration") => file.kubelet = fields,
                 (PROXY_VERSION, "KubeProxyConfiguration") => file.proxy = fields,
+                ("kubeadm.k8s.io/v1beta3", _) => bail!(
+                    "{kind} of {version} is not supported: convert the file with `kubeadm config migrate` of \
+                     upstream's v1.36"
+                ),
                 _ => bail!(
                     "{kind} of {version} is not supported: give InitConfiguration and ClusterConfiguration of \
                      {API_VERSION}, KubeletConfiguration or KubeProxyConfiguration"

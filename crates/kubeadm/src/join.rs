@@ -37,6 +37,7 @@ pub async fn run(flags: Join, host: &Host) -> Result<()> {
         token: Some(Secret::Inline(token.bearer().into_bytes())),
         ..Access::default()
     })?;
+    objects::wait_for_configuration(&client).await?;
     let cluster = objects::read_cluster(&client, host, flags.control_plane).await?;
     ensure!(
         !flags.control_plane || !cluster.control_plane_endpoint.is_empty(),

@@ -154,6 +154,16 @@ pub async fn read_entry(client: &Client, name: &str, key: &str) -> Result<String
         .with_context(reading)
 }
 
+/// Waits until the server responds to a request for the cluster's configuration, be it with a refusal. A load
+/// balancer may still send requests to a server that is down.
+pub async fn wait_for_configuration(client: &Client) -> Result<()> {
+    wait_for("the API server", async || match client.get::<ConfigMap>(SYSTEM, "kubeadm-config").await {
+        Err(error) if matches!(error.code(), 0 | 429 | 500..) => Err(error.into()),
+        _ => Ok(()),
+    })
+    .await
+}
+
 /// A worker needs only the images' names, so it also joins a cluster with settings that are not supported.
 pub async fn read_cluster(client: &Client, host: &Host, is_control_plane: bool) -> Result<Cluster> {
     let text = read_entry(client, "kubeadm-config", "ClusterConfiguration").await?;
@@ -253,6 +263,9 @@ async fn create_proxy(
     proxy: Map<String, Value>,
     label: Option<&str>,
 ) -> Result<()> {
+    if proxy.get("mode").is_some_and(|mode| mode == "ipvs") {
+        eprintln!("warning: Kubernetes has deprecated the proxy mode ipvs; use nftables");
+    }
     let mut config = json!({
         "apiVersion": PROXY_VERSION, "kind": "KubeProxyConfiguration", "mode": "nftables", "clusterCIDR": pod_cidrs,
     });

@@ -1,11 +1,11 @@
 //! The checks before `init` and `join` change anything.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
 use anyhow::{Result, ensure};
 
 use crate::certificates::KUBECONFIGS;
-use crate::config::{Cluster, Node};
+use crate::config::{Cluster, Component, Node};
 use crate::host::{Host, KUBELET_CONFIG, KUBELET_FLAGS, kubeconfig_path};
 use crate::{kubelet, manifests};
 
@@ -15,10 +15,11 @@ pub type Failure = (String, String);
 /// `control_plane` is the cluster's configuration if this machine is to run a control plane.
 pub fn check(host: &Host, node: &Node, control_plane: Option<&Cluster>, ignored: &[String]) -> Result<()> {
     let mut failures = leftovers(host, control_plane);
-    let mut ports = vec![10250];
-    ports.extend(control_plane.iter().flat_map(|_| [node.port, 10257, 10259, 2379, 2380]));
-    for port in ports {
-        if let Err(error) = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)) {
+    for (address, port) in listeners(node, control_plane) {
+        // A missing address has a check of its own.
+        if let Err(error) = TcpListener::bind((address, port))
+            && (address != node.address || error.kind() != std::io::ErrorKind::AddrNotAvailable)
+        {
             failures.push((
                 format!("Port-{port}"),
                 format!("port {port}: {error}; stop the program that uses it"),
@@ -40,6 +41,27 @@ pub fn check(host: &Host, node: &Node, control_plane: Option<&Cluster>, ignored:
         failures.push(("Service-Kubelet".to_owned(), message));
     }
     judge(failures, ignored)
+}
+
+/// The addresses and ports that must be free. Another program may have the same port on another address, as a
+/// load balancer in front of the API server does.
+fn listeners(node: &Node, control_plane: Option<&Cluster>) -> Vec<(IpAddr, u16)> {
+    const ALL: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+    let mut listeners = vec![(ALL, 10250)];
+    let Some(cluster) = control_plane else { return listeners };
+    let address = |component: &Component| {
+        let given = component.extra_args.iter().rfind(|argument| argument.name == "bind-address");
+        given.and_then(|argument| argument.value.parse().ok()).unwrap_or(ALL)
+    };
+    listeners.extend([
+        (address(&cluster.api_server), node.port),
+        (address(&cluster.controller_manager), 10257),
+        (address(&cluster.scheduler), 10259),
+        (node.address, 2379),
+        (Ipv4Addr::LOCALHOST.into(), 2379),
+        (node.address, 2380),
+    ]);
+    listeners
 }
 
 /// Warns of the failures that are `ignored`, and fails if there are others.
@@ -79,4 +101,24 @@ fn leftovers(host: &Host, control_plane: Option<&Cluster>) -> Vec<Failure> {
         failures.push((name("DirAvailable", data), format!("{data} is not empty: move its contents away")));
     }
     failures
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Argument;
+
+    #[test]
+    fn ports_are_checked_on_the_addresses_that_are_bound() {
+        let (mut cluster, node) = crate::config::tests::sample();
+        cluster
+            .api_server
+            .extra_args
+            .push(Argument { name: "bind-address".into(), value: "192.0.2.1".into() });
+        let all =
+            listeners(&node, Some(&cluster)).into_iter().map(|(address, port)| format!("{address}:{port}"));
+        let expect = "0.0.0.0:10250 192.0.2.1:6443 0.0.0.0:10257 0.0.0.0:10259 192.0.2.1:2379 127.0.0.1:2379 192.0.2.1:2380";
+        assert_eq!(Vec::from_iter(all).join(" "), expect);
+        assert_eq!(listeners(&node, None).len(), 1);
+    }
 }
