@@ -41,31 +41,29 @@ pub fn limits_of_containers(spec: &PodSpec) -> Amounts {
     amounts
 }
 
-/// [`requests`] and [`limits`] during a resize (KEP-1287). Each container counts with the maximum of its
-/// desired, allocated and actual resources. The desired resources are ignored if the resize is infeasible.
+/// [`requests`] and [`limits`] during a resize (KEP-1287): the maximum of the pod's desired, allocated and actual
+/// resources, each summed over the containers. The desired resources are ignored if the resize is infeasible.
 pub fn with_status(pod: &Pod) -> (Amounts, Amounts) {
+    type Reported = fn(&ContainerStatus) -> Option<&BTreeMap<String, Text>>;
+    type Desired = fn(&ResourceRequirements) -> Option<&BTreeMap<String, Text>>;
     let Some(spec) = &pod.spec else { return Default::default() };
-    let (resized, is_infeasible) = (resized(pod, spec), is_infeasible(pod));
-    let requests = effective(spec, |container| {
-        let requested = given(container, |r| r.requests.as_ref());
-        let Some((status, has)) = resized.get(container.name.as_str()) else { return requested };
-        let mut most = has.requests.as_ref().map(parsed).unwrap_or_default();
-        raise(&mut most, &status.allocated_resources.as_ref().map(parsed).unwrap_or_default());
-        if !is_infeasible {
-            raise(&mut most, &requested);
+    let (statuses, is_infeasible) = (container_statuses(pod), is_infeasible(pod));
+    let largest = |desired: Desired, reports: &[Reported]| {
+        let desired =
+            |container: &Container| if is_infeasible { Amounts::new() } else { given(container, desired) };
+        let mut most = effective(spec, desired);
+        for report in reports {
+            let reported = |container: &Container| report(statuses.get(container.name.as_str())?).map(parsed);
+            raise(&mut most, &effective(spec, |it| reported(it).unwrap_or_else(|| desired(it))));
         }
         most
-    });
-    let limits = effective(spec, |container| {
-        let requested = given(container, |r| r.limits.as_ref());
-        let Some((_, has)) = resized.get(container.name.as_str()) else { return requested };
-        let mut most = has.limits.as_ref().map(parsed).unwrap_or_default();
-        if !is_infeasible {
-            raise(&mut most, &requested);
-        }
-        most
-    });
-    let (mut requests, mut limits) = (requests, limits);
+    };
+    let allocated: Reported = |status| status.allocated_resources.as_ref();
+    let actual: Reported = |status| {
+        status.resources.as_ref().and_then(|it| it.requests.as_ref()).or(status.allocated_resources.as_ref())
+    };
+    let mut requests = largest(|it| it.requests.as_ref(), &[allocated, actual]);
+    let mut limits = largest(|it| it.limits.as_ref(), &[|status| status.resources.as_ref()?.limits.as_ref()]);
     requests.extend(of_pod_level(spec, |resources| resources.requests.as_ref()));
     limits.extend(of_pod_level(spec, |resources| resources.limits.as_ref()));
     add(&mut requests, &spec.overhead.as_ref().map(parsed).unwrap_or_default());
@@ -91,21 +89,12 @@ pub fn requests_with_status(pod: &Pod) -> Amounts {
     requests
 }
 
-/// The statuses of long-running containers that report their actual resources, by name.
-fn resized<'a>(
-    pod: &'a Pod,
-    spec: &PodSpec,
-) -> BTreeMap<&'a str, (&'a ContainerStatus, &'a ResourceRequirements)> {
+fn container_statuses(pod: &Pod) -> BTreeMap<&str, &ContainerStatus> {
     let all = pod
         .status
         .iter()
         .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses));
-    let mut reported: BTreeMap<_, _> =
-        all.flatten().filter_map(|own| Some((own.name.as_str(), (own, own.resources.as_ref()?)))).collect();
-    for ended in spec.init_containers.iter().flatten().filter(|init| !is_sidecar(init)) {
-        reported.remove(ended.name.as_str());
-    }
-    reported
+    all.flatten().map(|status| (status.name.as_str(), status)).collect()
 }
 
 fn is_infeasible(pod: &Pod) -> bool {
@@ -280,5 +269,20 @@ mod tests {
         for (reason, expect) in [("Deferred", "1100m"), ("Infeasible", "800m")] {
             assert_eq!(with_status(&pod(reason)).0["cpu"].canonical(), expect, "{reason}");
         }
+    }
+
+    #[test]
+    fn what_moves_between_containers_counts_once() {
+        let cpu = |amount: &str| json!({"requests": {"cpu": amount}, "limits": {"cpu": amount}});
+        let status = |name: &str, amount: &str| {
+            json!({"name": name, "image": "", "imageID": "", "ready": true, "restartCount": 0,
+                "allocatedResources": {"cpu": amount}, "resources": cpu(amount)})
+        };
+        let pod = json!({
+            "spec": {"containers": [{"name": "a", "resources": cpu("3")}, {"name": "b", "resources": cpu("1")}]},
+            "status": {"containerStatuses": [status("a", "1"), status("b", "3")]},
+        });
+        let (requests, limits) = with_status(&tree::from_value(pod).unwrap());
+        assert_eq!([requests["cpu"].canonical(), limits["cpu"].canonical()], ["4", "4"]);
     }
 }
