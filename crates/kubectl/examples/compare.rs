@@ -25,6 +25,11 @@ fn main() -> ExitCode {
         files.iter().for_each(|file| comparison.run_file(file, &mut report));
     }
     report.differences.iter().for_each(|difference| println!("{difference}"));
-    println!("{} compared, {} differ", report.compared, report.differences.len());
+    println!(
+        "{} compared, {} differ, {} left out",
+        report.compared,
+        report.differences.len(),
+        report.left_out
+    );
     if report.differences.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

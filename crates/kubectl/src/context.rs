@@ -115,8 +115,13 @@ impl Context {
     /// The resource for an argument such as `po`, `deployments.apps`, `deployments.v1.apps` or `Pod`.
     pub fn resource(&self, argument: &str) -> Result<Rc<Resource>> {
         self.find_resource(|discovery| discovery.by_argument(argument))?.ok_or_else(|| {
-            let name = argument.split('.').next().unwrap_or_default();
-            crate::error!("the server doesn't have a resource type {}", go_compat::quote(name))
+            let (name, group) = argument.split_once('.').unwrap_or((argument, ""));
+            let place = if group.is_empty() {
+                String::new()
+            } else {
+                format!(" in group {}", go_compat::quote(group))
+            };
+            crate::error!("the server doesn't have a resource type {}{place}", go_compat::quote(name))
         })
     }
 

@@ -31,6 +31,7 @@ pub const GLOBAL: &[Flag] = &[
     Flag::string("password", "The password for basic authentication"),
     Flag::string("profile", "").default("none").unsupported("it controls Go's profiler"),
     Flag::string("profile-output", "").default("profile.pprof").unsupported("it controls Go's profiler"),
+    Flag::string("proxy-url", "The HTTP, HTTPS or SOCKS5 proxy for requests to the server"),
     Flag::string("request-timeout", "How long one request may take, such as 30s; 0 for no limit")
         .default("0"),
     Flag::string("server", "The API server's URL").short('s'),

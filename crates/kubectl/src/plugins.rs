@@ -44,7 +44,18 @@ pub fn exec_if_named(root: &'static Command, words: &[String]) -> Result<()> {
     }
     let Some((program, count)) = find(words, shortest) else { return Ok(()) };
     output::flush();
-    failure(os_message(&std::process::Command::new(program).args(&words[count..]).exec()))
+    let mut plugin = std::process::Command::new(program);
+    plugin.args(&words[count..]).env_remove("KUBECTL_PATH");
+    let own_name = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    plugin.envs(kubectl_path(&own_name).map(|path| ("KUBECTL_PATH", path)));
+    failure(os_message(&plugin.exec()))
+}
+
+/// The program that a plugin should run as kubectl. Links are not resolved, since this program is kubectl only
+/// under that name. For `corten kubectl`, it is the one on `PATH`.
+fn kubectl_path(own_name: &Path) -> Option<PathBuf> {
+    let name = own_name.to_str().filter(|_| own_name.ends_with("kubectl")).unwrap_or("kubectl");
+    std::path::absolute(paths::find_program(name)?).ok()
 }
 
 /// The files that are named like plugins, in the order of `PATH`. `unreadable` gets the directories that fail.
@@ -120,5 +131,14 @@ mod tests {
     fn dashes_in_a_command_are_underscores_in_the_file_name() {
         assert_eq!(file_suffix(&words("view-secret all")), "view_secret-all");
         assert_eq!(command_words(Path::new("/bin/kubectl-view_secret-all")), words("view-secret all"));
+    }
+
+    #[test]
+    fn a_plugin_gets_the_link_and_not_its_target() {
+        let directory = tempfile::tempdir().unwrap();
+        let (link, program) = (directory.path().join("kubectl"), std::env::current_exe().unwrap());
+        std::os::unix::fs::symlink(&program, &link).unwrap();
+        assert_eq!(kubectl_path(&link), Some(link));
+        assert_ne!(kubectl_path(&program), Some(program));
     }
 }

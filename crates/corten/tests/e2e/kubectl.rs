@@ -12,7 +12,7 @@ use crate::cluster::{CORTEN, Cluster, run, step};
 
 const ATTEMPTS: usize = 3;
 
-/// `cargo xtask test` finds upstream's kubectl of our version. Older ones differ in many lines.
+/// `cargo xtask test` finds upstream's kubectl of our version or the one before. Older ones differ in many lines.
 #[test]
 fn command_lines_give_the_same_results_as_upstreams() {
     let Some(upstream) = std::env::var_os("CORTEN_UPSTREAM_KUBECTL") else {
@@ -41,9 +41,16 @@ fn command_lines_give_the_same_results_as_upstreams() {
             println!("{}", report.differences.join("\n"));
         }
         total.compared += report.compared;
+        total.left_out += report.left_out;
         total.differences.extend(report.differences);
     }
     println!("{} lines compared", total.compared);
+    if total.left_out > 0 {
+        prerequisites::skip_unsupported(&format!(
+            "upstream's kubectl of our version, for {} lines",
+            total.left_out
+        ));
+    }
     assert!(total.differences.is_empty(), "{}", total.differences.join("\n"));
     assert!(total.compared >= min_lines, "only {} lines were compared", total.compared);
 }

@@ -50,7 +50,7 @@ pub static COMMAND: Command = Command {
 
 fn run(context: &Context, args: &Args) -> Result<()> {
     let has_files = !args.list("filename").is_empty();
-    if args.dash_at.is_none() && args.positional.len() > usize::from(!has_files) {
+    if args.dash_at.map_or(args.positional.len() > usize::from(!has_files), |names| names > 1) {
         return Err(args.usage_error(
             "exec [POD] [COMMAND] is not supported anymore. Use exec [POD] -- [COMMAND] instead",
         ));

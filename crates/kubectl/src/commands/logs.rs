@@ -113,7 +113,7 @@ pub(super) fn print_container_log(context: &Context, pod: &Value, container: &st
     context.block_on(log.print(context.api()?, false))
 }
 
-fn log_request(pod: &Value, container: &str) -> Result<Request> {
+pub(super) fn log_request(pod: &Value, container: &str) -> Result<Request> {
     let request = Request::object(Method::GET, &pods::resource(), pod.namespace(), pod.name(), "log")?;
     Ok(request.query("container", container))
 }

@@ -71,7 +71,7 @@ fn overrides(flags: &Args) -> Overrides {
         let values = names.iter().map(|name| (*name, flags.string(name)));
         values.filter(|(_, value)| !value.is_empty()).collect()
     };
-    let mut cluster = given(&["server", "tls-server-name", "certificate-authority"]);
+    let mut cluster = given(&["server", "tls-server-name", "certificate-authority", "proxy-url"]);
     for name in
         ["insecure-skip-tls-verify", "disable-compression"].into_iter().filter(|name| flags.bool(name))
     {
@@ -133,6 +133,7 @@ fn override_service_account(mut access: Access, overrides: &Overrides) -> Result
     if let Some(file) = overrides.cluster["certificate-authority"].as_str() {
         access.certificate_authority = Some(Secret::File(file.into()));
     }
+    text(&overrides.cluster, "proxy-url").clone_into(&mut access.proxy_url);
     access.impersonation = credentials::impersonation(&overrides.user)?;
     Ok(access)
 }

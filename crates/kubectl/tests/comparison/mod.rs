@@ -13,6 +13,7 @@
 //! | `~ ` | Standard error may differ. `=~ ` combines this with `=`. |
 //! | `! ` | Setup: both sides run it with upstream's kubectl, and it must succeed. |
 //! | `? ` | Compares the objects of these types in the namespace. Every file ends with this for the common types. |
+//! | `1.37 ` | Precedes one of the above. The line is left out if upstream's kubectl is older than this version. |
 //!
 //! Times, ages, UIDs, resource versions and cluster IPs are masked.
 
@@ -31,6 +32,11 @@ const COMMON_TYPES: &str = "pods,services,configmaps,secrets,serviceaccounts,rep
 static MASKS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
     [
         (r"\bcmp[ab]-", "cmp?-"),
+        // These depend on how upstream's was built: the code of the proxy's redirects, and a source file's path.
+        (r"(?m)^30[17] http", "30x http"),
+        (r"k8s\.io/kubectl/(pkg/scheme/)", "$1"),
+        // How kubectl v1.36 describes a probe.
+        (r"#(success|failure)=", "${1}Threshold="),
         (r"(?m)^([IWE])\d{4} \d\d:\d\d:\d\d\.\d+ +\d+ \S+\]", "$1 LOG]"),
         (r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)", "TIME"),
         (r"\w{3}, \d\d \w{3} \d{4} \d\d:\d\d:\d\d [+-]\d{4}", "TIME"),
@@ -54,6 +60,8 @@ pub struct Comparison {
 pub struct Report {
     /// The number of command lines that were compared.
     pub compared: usize,
+    /// The number of lines that need a newer kubectl of upstream.
+    pub left_out: usize,
     pub differences: Vec<String>,
 }
 
@@ -90,6 +98,12 @@ fn commands(text: &str) -> Vec<(usize, String)> {
 }
 
 impl Comparison {
+    fn upstream_minor(&self) -> u32 {
+        let output = Command::new(&self.upstream).args(["version", "--client"]).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        text.split('.').nth(1).and_then(|minor| minor.parse().ok()).unwrap_or_else(|| panic!("{text}"))
+    }
+
     pub fn run_file(&self, file: &Path, report: &mut Report) {
         let root = tempfile::Builder::new().prefix("").rand_bytes(5).tempdir().unwrap();
         let unique = root.path().file_name().unwrap().to_string_lossy().to_lowercase();
@@ -119,7 +133,14 @@ impl Comparison {
         let mut commands = commands(&std::fs::read_to_string(file).unwrap());
         commands.push((0, format!("? {COMMON_TYPES}")));
         let mut sides_are_alike = true;
+        let upstream_minor = self.upstream_minor();
         for (number, line) in &commands {
+            let marked = line.strip_prefix("1.").and_then(|rest| rest.split_once(' '));
+            let (minor, line) = marked.map_or((0, &**line), |(minor, line)| (minor.parse().unwrap(), line));
+            if minor > upstream_minor {
+                report.left_out += 1;
+                continue;
+            }
             let (mode, command) = (line.split_once(' '))
                 .filter(|(mode, _)| ["=", "~", "=~", "!", "?"].contains(mode))
                 .unwrap_or(("", line));

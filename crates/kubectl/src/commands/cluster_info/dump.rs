@@ -1,5 +1,8 @@
 //! `kubectl cluster-info dump`.
 
+use std::fs::{DirBuilder, File};
+use std::io::Write as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Component, Path};
 
 use http::Method;
@@ -109,6 +112,24 @@ fn write(directory: Option<&str>, file: &str, content: &[u8]) -> Result<()> {
     }
     let path = Path::new(directory).join(file);
     let parent = path.parent().unwrap_or(&path);
-    std::fs::create_dir_all(parent).map_err(|error| path_error("mkdir", parent, &error))?;
-    std::fs::write(&path, content).map_err(|error| path_error("open", &path, &error))
+    // Logs may hold secrets.
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(parent)
+        .map_err(|error| path_error("mkdir", parent, &error))?;
+    let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+    opened.and_then(|mut file| file.write_all(content)).map_err(|error| path_error("open", &path, &error))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_the_user_can_read_a_dump() {
+        use std::os::unix::fs::MetadataExt as _;
+        let directory = tempfile::tempdir().unwrap();
+        super::write(directory.path().to_str(), "n/logs.txt", b"secret").unwrap();
+        let mode = |name| directory.path().join(name).metadata().unwrap().mode() & 0o777;
+        assert_eq!(["n", "n/logs.txt"].map(mode), [0o700, 0o600]);
+    }
 }

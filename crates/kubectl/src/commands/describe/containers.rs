@@ -132,7 +132,7 @@ fn probe(out: &Description, probe: &Value) -> String {
             probe,
             " delay={initialDelaySeconds|0}s timeout={timeoutSeconds|0}s period={periodSeconds|0}s",
         )
-        + &out.filled(probe, " #success={successThreshold|0} #failure={failureThreshold|0}")
+        + &out.filled(probe, " successThreshold={successThreshold|0} failureThreshold={failureThreshold|0}")
 }
 
 fn environment(out: &mut Description, pod: &Value, container: &Value) {

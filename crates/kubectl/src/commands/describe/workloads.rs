@@ -111,6 +111,8 @@ pub fn stateful_set(out: &mut Description, set: &Value, pods: &[Value]) {
             SELECTOR,
             LABELS,
             ANNOTATIONS,
+            "Service Name:\t{spec.serviceName?}",
+            "Pod Management Policy:\t{spec.podManagementPolicy?}",
             "Replicas:\t{spec.replicas|0} desired | {status.replicas|0} total",
             "Update Strategy:\t{spec.updateStrategy.type}",
         ],
@@ -119,6 +121,10 @@ pub fn stateful_set(out: &mut Description, set: &Value, pods: &[Value]) {
         &spec["updateStrategy"]["rollingUpdate"],
         &["  Partition:\t{partition?}", "  MaxUnavailable:\t{maxUnavailable?}"],
     );
+    if let Some(policy) = spec.get("persistentVolumeClaimRetentionPolicy") {
+        out.push("Persistent Volume Claim Retention Policy:");
+        out.lines(policy, &["  WhenDeleted:\t{whenDeleted}", "  WhenScaled:\t{whenScaled}"]);
+    }
     pods_status(out, set, pods);
     pod::template(out, &spec["template"]);
     let claims = spec["volumeClaimTemplates"].items();
@@ -277,5 +283,20 @@ mod tests {
         assert_eq!(completed_indexes(""), "<none>");
         assert_eq!(completed_indexes(&format!("{sixteen}20-30")), format!("{sixteen}20-30"));
         assert_eq!(completed_indexes(&format!("{sixteen}20-30,40")), format!("{sixteen}20-30,..."));
+    }
+
+    #[test]
+    fn a_stateful_set_shows_its_policies() {
+        let retention = json!({"whenDeleted": "Delete", "whenScaled": "Retain"});
+        let spec = json!({"serviceName": "db", "podManagementPolicy": "Parallel",
+            "persistentVolumeClaimRetentionPolicy": retention});
+        let text = |spec: Value| written(|out| stateful_set(out, &json!({"spec": spec}), &[]));
+        let words = text(spec).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(words.contains("Service Name: db Pod Management Policy: Parallel Replicas:"), "{words}");
+        assert!(
+            words.contains("Retention Policy: WhenDeleted: Delete WhenScaled: Retain Pods Status:"),
+            "{words}"
+        );
+        assert!(!text(json!({"serviceName": ""})).contains("Service Name"));
     }
 }

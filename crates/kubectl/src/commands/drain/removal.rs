@@ -61,13 +61,12 @@ impl PodRemover<'_> {
         for pod in pods {
             match self.api.fetch(pod_request(Method::DELETE, pod, "")?.json(&self.delete_options())).await {
                 Err(error) if !error.is_not_found() => return Err(error),
-                _ if log::enabled(2) => self.report(pod, "deletion started"),
+                _ if log::enabled(2) && self.dry_run == DryRun::None => self.report(pod, "deletion started"),
                 _ => {}
             }
         }
         if self.dry_run == DryRun::Server {
             // Nothing was deleted, so a wait would never end.
-            pods.iter().for_each(|pod| self.report(pod, "deleted"));
             return Ok(());
         }
         self.wait_until_gone(pods.iter().collect(), ("deleted", "deletion failed"), Instant::now()).await

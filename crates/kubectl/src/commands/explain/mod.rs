@@ -22,6 +22,7 @@ pub static COMMAND: Command = Command {
     ],
     flags: &[&[
         Flag::bool("recursive", "List the fields of all levels, without descriptions").short('R'),
+        Flag::int("max-depth", "With --recursive, list only so many levels; 0 for all"),
         Flag::string("api-version", "Explain this GROUP/VERSION of the type"),
         Flag::string("output", "The format: plaintext").short('o').default("plaintext"),
     ]],
@@ -36,6 +37,13 @@ fn run(context: &Context, args: &Args) -> Result<()> {
         ),
         [argument] => argument.strip_suffix('.').unwrap_or(argument),
         _ => fail!("We accept only this format: explain RESOURCE"),
+    };
+    let levels = match (args.bool("recursive"), usize::try_from(args.int("max-depth"))) {
+        (_, Err(_)) => fail!("--max-depth must be non-negative"),
+        (false, Ok(0)) => None,
+        (false, Ok(_)) => fail!("--max-depth requires --recursive"),
+        (true, Ok(0)) => Some(usize::MAX),
+        (true, Ok(levels)) => Some(levels),
     };
     if argument.contains(['[', '*']) || argument.contains("..") {
         fail!("invalid jsonpath syntax, first node must be field node");
@@ -69,7 +77,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
         .ok_or_else(|| {
             error!("GVK {} not found in OpenAPI schema", apimachinery::patch::strategic_merge::go_print(kind))
         })?;
-    let text = render::explain(&document, schema, &path, args.bool("recursive"))
+    let text = render::explain(&document, schema, &path, levels)
         .ok_or_else(|| error!("field \"{}\" does not exist", path.last().unwrap_or(&"")))?;
     out!("{}\n", escape_terminal(&text));
     Ok(())

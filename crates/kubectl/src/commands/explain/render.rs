@@ -12,8 +12,8 @@ const SHORT_ENUM: usize = 4;
 /// Bounds the walk through items, values and `allOf`, which references can make circular.
 const MAX_WRAPPERS: usize = 32;
 
-/// `None` if the path names no field.
-pub fn explain(document: &Value, root: &Value, path: &[&str], recursive: bool) -> Option<String> {
+/// Lists so many `levels` of fields, or else one level with descriptions. `None` if the path names no field.
+pub fn explain(document: &Value, root: &Value, path: &[&str], levels: Option<usize>) -> Option<String> {
     let schemas = Schemas { document };
     let (mut text, mut schema) = (String::new(), root);
     for name in path {
@@ -34,7 +34,7 @@ pub fn explain(document: &Value, root: &Value, path: &[&str], recursive: bool) -
     );
     text += &external_docs(schemas.resolve(schema), 0, 76);
     let mut fields = String::new();
-    schemas.list_fields(schema, recursive, &mut Vec::new(), &mut fields);
+    schemas.list_fields(schema, levels, &mut Vec::new(), &mut fields);
     if !fields.is_empty() {
         let _ = write!(text, "FIELDS:\n{fields}");
     }
@@ -72,7 +72,7 @@ impl<'a> Schemas<'a> {
     fn list_fields(
         &self,
         schema: &'a Value,
-        recursive: bool,
+        levels: Option<usize>,
         ancestors: &mut Vec<&'a Value>,
         text: &mut String,
     ) {
@@ -96,9 +96,11 @@ impl<'a> Schemas<'a> {
                 if !values.is_empty() {
                     let _ = writeln!(text, "{:indent$}enum: {}", "", values.join(", "));
                 }
-                if recursive {
+                if let Some(limit) = levels {
                     ancestors.push(layer);
-                    self.list_fields(field, recursive, ancestors, text);
+                    if ancestors.len() < limit {
+                        self.list_fields(field, levels, ancestors, text);
+                    }
                     ancestors.pop();
                 } else {
                     let description = field["description"].as_str().filter(|text| !text.is_empty());
@@ -183,16 +185,27 @@ mod tests {
     fn circular_schemas_end() {
         let node = json!({"$ref": "#/node"});
         let document = json!({"node": {"properties": {"next": node, "list": {"$ref": "#/list"}}}, "list": {"items": {"$ref": "#/list"}}});
-        let text = explain(&document, &document["node"], &[], true).unwrap();
+        let text = explain(&document, &document["node"], &[], Some(usize::MAX)).unwrap();
         assert!(
             text.ends_with("FIELDS:\n  list\t<list>\n  next\t<node>\n    list\t<list>\n    next\t<node>\n"),
             "{text}"
         );
-        assert_eq!(explain(&document, &document["node"], &["list", "nope"], false), None);
+        assert_eq!(explain(&document, &document["node"], &["list", "nope"], None), None);
     }
 
     #[test]
     fn text_is_wrapped_between_words() {
         assert_eq!(block("aa bb  cc\n- dddddddd e\n", 5, 1), " aa bb\n cc\n -\n dddddddd\n e\n ");
+    }
+
+    #[test]
+    fn the_depth_can_be_limited() {
+        let within = |name: &str, inner: Value| json!({"properties": {name: inner}});
+        let root = within("a", within("b", within("c", json!({"type": "string"}))));
+        let fields = |levels| {
+            explain(&root, &root, &[], Some(levels)).unwrap().split_once("FIELDS:\n").unwrap().1.to_owned()
+        };
+        assert_eq!(fields(1), "  a\t<Object>\n");
+        assert_eq!(fields(2), "  a\t<Object>\n    b\t<Object>\n");
     }
 }

@@ -107,6 +107,9 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     if args.bool("show-labels") && !matches!(output, "" | "wide") {
         fail!("--show-labels option cannot be used with {output} printer");
     }
+    if output.starts_with("custom-columns") && !args.list("label-columns").is_empty() {
+        fail!("--label-columns option cannot be used with {output} printer");
+    }
     let is_table = output == "wide" || (output.is_empty() && args.string("template").is_empty());
     let table_options = is_table.then(|| TableOptions::from_flags(args));
     match table_options {

@@ -45,7 +45,19 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>> {
     }
 }
 
-/// The first document, in the current version.
+/// The text before the document that is in effect, that document, and the text after it. The others may be for
+/// other versions of kubectl. If none is valid, it is the first.
+fn split(bytes: &[u8]) -> (Vec<u8>, &[u8], Vec<u8>) {
+    let mut documents = preferences::split_documents(bytes);
+    documents.retain(|document| !settings::parse(document).is_ok_and(|value| value == json!({})));
+    let valid = documents.iter().position(|document| preferences::decode(document).preferences.is_some());
+    match documents.split_at(valid.unwrap_or(0)) {
+        (before, [document, after @ ..]) => (before.concat(), document, after.concat()),
+        _ => Default::default(),
+    }
+}
+
+/// A document, in the current version.
 fn parse(bytes: &[u8], unknown: UnknownFields) -> Result<Value> {
     let document =
         settings::parse(bytes).and_then(|given| PREFERENCE.conform(&preferences::upgrade(given), unknown));
@@ -58,10 +70,11 @@ fn parse(bytes: &[u8], unknown: UnknownFields) -> Result<Value> {
     Ok(document)
 }
 
-/// Writes a document, followed by the text of the file's other documents.
-fn save(path: &Path, document: &Value, others: &[u8]) -> Result<()> {
+/// Writes a document between the text of the file's other documents.
+fn save(path: &Path, document: &Value, [before, after]: [&[u8]; 2]) -> Result<()> {
     let text = yaml::to_string(&PREFERENCE.conform(document, UnknownFields::Keep)?);
-    rewrite::replace(path, &[text.as_bytes(), others].concat(), 0o644)?;
+    let separator = if before.is_empty() { "" } else { "---\n" };
+    rewrite::replace(path, &[before, separator.as_bytes(), text.as_bytes(), after].concat(), 0o644)?;
     outln!("Updated {}", path.display());
     Ok(())
 }
@@ -74,7 +87,7 @@ fn view(context: &Context, args: &Args) -> Result<()> {
         }
         return offer_default(&path);
     };
-    let mut document = parse(&bytes, UnknownFields::Drop)?;
+    let mut document = parse(split(&bytes).1, UnknownFields::Drop)?;
     for section in ["aliases", "defaults"] {
         document[section] = settings::items(&document, section).into();
     }
@@ -91,5 +104,25 @@ fn offer_default(path: &Path) -> Result<()> {
     }
     let enabled = |command: &str, flag: &str| json!({"command": command, "options": [{"name": flag, "default": "true"}]});
     let defaults = Value::from([enabled("apply", "server-side"), enabled("delete", "interactive")]);
-    save(path, &json!({"apiVersion": VERSION, "kind": "Preference", "defaults": defaults}), b"")
+    save(path, &json!({"apiVersion": VERSION, "kind": "Preference", "defaults": defaults}), [b"", b""])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_document_in_effect_is_the_one_to_show_and_change() {
+        let (newer, valid) = (
+            "apiVersion: v9",
+            format!("\n---\naliases: null\napiVersion: {VERSION}\ndefaults: null\nkind: Preference"),
+        );
+        let text = format!("{newer}{valid}\n---\nlast: 1\n");
+        let (before, document, after) = split(text.as_bytes());
+        assert_eq!(parse(document, UnknownFields::Keep).unwrap()["apiVersion"], VERSION);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        save(file.path(), &parse(document, UnknownFields::Keep).unwrap(), [&before, &after]).unwrap();
+        assert_eq!(std::fs::read_to_string(file.path()).unwrap(), text);
+        assert_eq!(split(b"# nothing\n").1, b"");
+    }
 }

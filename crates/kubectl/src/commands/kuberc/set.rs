@@ -5,8 +5,8 @@ use tree::{Value, json};
 
 use crate::cli::{Args, Command, Flag};
 use crate::kuberc::preferences;
+use crate::settings::items;
 use crate::settings::schema::UnknownFields;
-use crate::settings::{self, items};
 use crate::{Context, Error, Result, error, fail};
 
 pub static COMMAND: Command = Command {
@@ -47,7 +47,8 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     let path = super::location(context)?.path;
     validate(args)?;
     let bytes = super::read(&path)?.unwrap_or_default();
-    let mut document = super::parse(&bytes, UnknownFields::Keep)?;
+    let (before, document, after) = super::split(&bytes);
+    let mut document = super::parse(document, UnknownFields::Keep)?;
     let options =
         args.list("option").iter().map(|option| parse_option(option)).collect::<Result<Vec<_>>>()?;
     let mut entry = json!({"command": args.string("command"), "options": Value::from(options)});
@@ -77,13 +78,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     let checked = preferences::PREFERENCE.conform(&document, UnknownFields::Drop)?;
     preferences::validate(&checked)?;
     preferences::plugin_policy(&checked)?;
-    super::save(&path, &document, &later_documents(&bytes))
-}
-
-/// The text after the first document, which may be for other versions of kubectl.
-fn later_documents(bytes: &[u8]) -> Vec<u8> {
-    let is_empty = |document: &&[u8]| settings::parse(document).is_ok_and(|value| value == json!({}));
-    preferences::split_documents(bytes).into_iter().skip_while(is_empty).skip(1).flatten().copied().collect()
+    super::save(&path, &document, [&before, &after])
 }
 
 fn validate(args: &Args) -> Result<()> {
@@ -181,7 +176,7 @@ mod tests {
     #[test]
     fn other_documents_are_kept() {
         for (file, expect) in [("a: 1\n", ""), ("# c\n---\na: 1\n---\nb: 2\n", "---\nb: 2\n")] {
-            assert_eq!(later_documents(file.as_bytes()), expect.as_bytes());
+            assert_eq!(super::super::split(file.as_bytes()).2, expect.as_bytes());
         }
     }
 }

@@ -116,6 +116,11 @@ fn filter(args: &Args) -> Result<Option<Filter>> {
         }
         return Ok(None);
     }
+    if args.string("reject-paths").is_empty() || args.string("reject-methods").is_empty() {
+        log::warning(
+            "Request filter has been relaxed, your proxy may be vulnerable to attacks, please be cautious",
+        );
+    }
     // 255 is the exit code of a fatal log message upstream.
     let compile = |flag| {
         routes::compile(args.string(flag)).map_err(|why| Error::Exit { code: 255, message: why.report() })
@@ -216,7 +221,7 @@ impl Proxy {
         let path = match self.prefixes.route(uri.path()) {
             Route::Api(path) => path,
             Route::Static(path) => return static_files::serve(&self.files, path, &request.into_parts().0),
-            Route::Redirect(path) => return redirect(StatusCode::MOVED_PERMANENTLY, &path, uri.query()),
+            Route::Redirect(path) => return redirect(StatusCode::TEMPORARY_REDIRECT, &path, uri.query()),
             Route::NotFound => return text_error(StatusCode::NOT_FOUND, "404 page not found"),
         };
         if let Some(filter) = &self.filter {

@@ -8,32 +8,32 @@ use tree::Value;
 use crate::cli::Args;
 use crate::commands::attach::attach;
 use crate::commands::exec::is_completed;
-use crate::commands::logs::print_container_log;
+use crate::commands::logs::{log_request, print_container_log};
 use crate::object::ValueExt as _;
-use crate::{Context, Error, Result, errln, error, fail, pods};
+use crate::{Context, Error, Result, errln, error, fail, output, pods};
 
 pub fn run(context: &Context, args: &Args, created: &Value, timeout: Duration) -> Result<()> {
     let pod = wait_for(context, created, timeout, |pod| is_completed(pod) || is_ready(pod))?;
-    let print_log = || {
-        print_container_log(context, &pod, &pods::find_or_default_container(&pod, "", args.bool("quiet"))?)
-    };
+    let container = || pods::find_or_default_container(&pod, "", args.bool("quiet"));
     if is_completed(&pod) {
-        print_log()?;
+        print_container_log(context, &pod, &container()?)?;
     } else {
+        let read_log = || context.api()?.bytes(log_request(&pod, &container()?)?);
         // Attaching shows only what is written from then on.
-        if let Err(why) = print_log() {
-            errln!("warning: couldn't fetch pre-attach logs: {why}");
-        }
+        let shown = read_log().inspect_err(|why| errln!("warning: couldn't fetch pre-attach logs: {why}"));
+        let shown = shown.unwrap_or_default();
+        output::write(&shown);
+        output::flush();
         if let Err(why) = attach(context, args, &pod, "") {
             errln!("warning: couldn't attach to pod/{}, falling back to streaming logs: {why}", pod.name());
-            print_log()?;
+            let log = read_log()?;
+            output::write(log.strip_prefix(&*shown).unwrap_or(&log));
         }
     }
-    let has_ended: fn(&Value) -> bool = match args.string("restart") {
+    let has_ended: fn(&Value) -> bool = match super::pod::restart_policy(args) {
         _ if args.bool("leave-stdin-open") => return Ok(()),
         "Never" => is_completed,
         "OnFailure" => has_succeeded,
-        "" if args.bool("stdin") => has_succeeded,
         _ => return Ok(()),
     };
     outcome(&wait_for(context, created, timeout, has_ended)?)

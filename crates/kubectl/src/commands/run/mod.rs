@@ -48,7 +48,9 @@ const DELETE_FLAGS: &[Flag] = &[
     Flag::int("grace-period", NO_EFFECT).default("-1"),
     Flag::duration("timeout", "No effect, as in upstream's kubectl; see --pod-running-timeout"),
     Flag::bool("wait", NO_EFFECT),
-    Flag::list("filename", "").short('f').unsupported(NO_FILES),
+    Flag::list("filename", "")
+        .short('f')
+        .deprecated("it is ignored by kubectl run and will be removed in a future release"),
     Flag::string("kustomize", "").short('k').unsupported(NO_FILES),
     Flag::bool("recursive", "").short('R').unsupported(NO_FILES),
 ];
@@ -86,17 +88,17 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     let printer = Printer::from_flags(args, options.dry_run)?;
     let propagation = Deletion::from_flags(args, options.dry_run)?.policy;
     let Some((name, words)) = args.positional.split_first() else {
-        return Err(args.usage_error("NAME is required for run"));
+        fail!("NAME is required for run");
     };
     let timeout = exec::pod_running_timeout(args)?;
     let attaches = args.bool(if args.is_set("attach") { "attach" } else { "stdin" });
     validate(args, attaches, options.dry_run)?;
     let pod =
         create(context, args, "pods", overrides::apply(args, pod::build(args, name, words)?)?, &options)?;
-    let service = args.bool("expose").then(|| expose(context, args, name, &options, &printer)).transpose();
+    let service = args.bool("expose").then(|| expose(context, args, name, &options)).transpose();
     if !attaches {
         printer.print_typed(&pod, "created")?;
-        return service.map(drop);
+        return service?.map_or(Ok(()), |service| printer.print_typed(&service, "created"));
     }
     let service = service.unwrap_or_else(|why| {
         errln!("warning: couldn't create service/{name}: {why}");
@@ -114,7 +116,7 @@ fn validate(args: &Args, attaches: bool, dry_run: DryRun) -> Result<()> {
     match args.string("image") {
         "" => fail!("--image is required"),
         image if !crate::image::is_reference(image) => {
-            fail!("Invalid image name {}: invalid reference format", quote(image))
+            fail!("invalid image name {}: invalid reference format", quote(image))
         }
         _ => {}
     }
@@ -123,18 +125,20 @@ fn validate(args: &Args, attaches: bool, dry_run: DryRun) -> Result<()> {
         "-i/--stdin is required for containers with -t/--tty=true"
     } else if args.bool("expose") && args.string("port").is_empty() {
         "--port must be set when exposing a service"
+    } else if !args.string("port").is_empty() && args.string("port").parse::<i64>().is_err() {
+        "--port must be a number"
     } else if !matches!(restart, "" | "Always" | "OnFailure" | "Never") {
-        &format!("invalid restart policy: {restart}")
+        &format!("invalid restart policy: {restart}, valid values are: Always, OnFailure, Never")
     } else if args.bool("rm") && !attaches {
         "--rm should only be used for attached containers"
     } else if attaches && dry_run != DryRun::None {
         "--dry-run=[server|client] can't be used with attached containers options (--attach, --stdin, or --tty)"
     } else if !matches!(pull_policy, "" | "Always" | "IfNotPresent" | "Never") {
-        &format!("invalid image pull policy: {pull_policy}")
+        &format!("invalid image pull policy: {pull_policy}, valid values are: Always, IfNotPresent, Never")
     } else {
         return Ok(());
     };
-    Err(args.usage_error(problem))
+    fail!("{problem}")
 }
 
 fn create(
@@ -156,23 +160,12 @@ fn create(
     context.api()?.create(&Resource::builtin("v1", plural), namespace, &object, options)
 }
 
-fn expose(
-    context: &Context,
-    args: &Args,
-    name: &str,
-    options: &WriteOptions,
-    printer: &Printer,
-) -> Result<Value> {
+fn expose(context: &Context, args: &Args, name: &str, options: &WriteOptions) -> Result<Value> {
     let selector = pod::labels(args, name)?;
     let labels = if args.string("labels").is_empty() { Map::new() } else { selector.clone() };
     let ports = pod::port(args)?.into_iter().collect();
     let service = ServiceOptions { name, labels, selector, ports, ..ServiceOptions::default() }.build()?;
-    let service = create(context, args, "services", service, options)?;
-    printer.print_typed(&service, "created")?;
-    if args.string("output") == "yaml" {
-        outln!("---");
-    }
-    Ok(service)
+    create(context, args, "services", service, options)
 }
 
 /// A failure leaves the exit code alone, which is the container's.

@@ -1,7 +1,6 @@
 //! The pod that the flags of `run` describe.
 
 use apimachinery::names::is_env_var_name;
-use go_compat::quote;
 use tree::{Map, Value, json};
 
 use crate::cli::Args;
@@ -20,8 +19,15 @@ pub fn labels(args: &Args, name: &str) -> Result<Map> {
 pub fn port(args: &Args) -> Result<Option<i32>> {
     match args.string("port") {
         "" => Ok(None),
-        list if list.contains(',') => fail!("strconv.Atoi: parsing {}: invalid syntax", quote(list)),
         port => Ok(parse_ports(port)?.pop()),
+    }
+}
+
+pub fn restart_policy(args: &Args) -> &str {
+    match args.string("restart") {
+        "" if args.bool("stdin") => "OnFailure",
+        "" => "Always",
+        policy => policy,
     }
 }
 
@@ -73,13 +79,12 @@ pub fn build(args: &Args, name: &str, words: &[String]) -> Result<Value> {
     if args.bool("privileged") {
         *container.at(&["securityContext", "privileged"]) = true.into();
     }
-    let restart_policy = Some(args.string("restart")).filter(|policy| !policy.is_empty()).unwrap_or("Always");
     // The round trip drops the fields that are empty.
     crate::typed::normalize(&json!({
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {"name": name, "labels": Value::from(labels), "annotations": Value::from(annotations)},
-        "spec": {"containers": [container], "dnsPolicy": "ClusterFirst", "restartPolicy": restart_policy},
+        "spec": {"containers": [container], "dnsPolicy": "ClusterFirst", "restartPolicy": restart_policy(args)},
     }))
 }
 

@@ -36,8 +36,12 @@ pub static COMMAND: Command = Command {
 fn run(context: &Context, args: &Args) -> Result<()> {
     let updater = Updater::new(context, args, "resource requirements updated")?;
     let items = typed_items(&updater.query(&args.positional)?)?;
-    let limits = parse_resource_list(args.string("limits"))?;
-    let requests = parse_resource_list(args.string("requests"))?;
+    // Upstream spells this one error differently here and in `create quota`.
+    let parse = |flag| {
+        parse_resource_list(args.string(flag))
+            .map_err(|why| error!("{}", why.to_string().replacen("Invalid", "invalid", 1)))
+    };
+    let (limits, requests) = (parse("limits")?, parse("requests")?);
     if limits.is_empty() && requests.is_empty() {
         fail!("you must specify an update to requests or limits (in the form of --requests/--limits)");
     }

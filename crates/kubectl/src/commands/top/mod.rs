@@ -23,7 +23,7 @@ pub static COMMAND: Command = Command {
     ..Command::new("top", "Print the CPU and memory usage of nodes or pods")
 };
 
-const METRICS_VERSION: &str = "metrics.k8s.io/v1beta1";
+const METRICS_VERSIONS: [&str; 2] = ["metrics.k8s.io/v1", "metrics.k8s.io/v1beta1"];
 
 const SHARED_FLAGS: &[Flag] = &[
     flags::SELECTOR,
@@ -81,12 +81,15 @@ impl<'a> Options<'a> {
     }
 
     fn read_metrics(&self, context: &Context, plural: &str, namespace: &str) -> Result<Vec<Value>> {
-        if !context.fresh_discovery()?.group_versions.iter().any(|version| version == METRICS_VERSION) {
-            fail!("Metrics API not available");
-        }
-        let resource =
-            Resource { namespaced: plural == "pods", ..Resource::builtin(METRICS_VERSION, plural) };
-        self.read(context, &resource, namespace)
+        let discovery = context.fresh_discovery()?;
+        let Some(version) = metrics_version(&discovery.group_versions) else {
+            fail!("Metrics API not available")
+        };
+        let resource = Resource { namespaced: plural == "pods", ..Resource::builtin(version, plural) };
+        // The metrics API knows no fields of a pod but its name and namespace.
+        let label_selector = self.list_options.label_selector.clone();
+        let list_options = ListOptions { label_selector, field_selector: String::new(), chunk_size: 0 };
+        Options { list_options, ..*self }.read(context, &resource, namespace)
     }
 
     /// Sorts by `--sort-by`, highest first, or without it by `names`.
@@ -102,6 +105,11 @@ impl<'a> Options<'a> {
             resource => items.sort_by_cached_key(|item| Reverse(usage(item, resource).value())),
         }
     }
+}
+
+/// The version that the server prefers, of those that are known.
+fn metrics_version(served: &[String]) -> Option<&str> {
+    served.iter().map(String::as_str).find(|version| METRICS_VERSIONS.contains(version))
 }
 
 /// The usage of a node or a container.
@@ -125,4 +133,19 @@ fn print_rows(rows: &[Vec<String>]) {
     let mut writer = TableWriter::default();
     rows.iter().for_each(|cells| writer.write_line(&escape_terminal(&(cells.join("\t") + "\t"))));
     writer.flush();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn either_version_of_the_metrics_api_serves() {
+        for (served, expect) in
+            [("v1 v1beta1", Some("v1")), ("v2 v1beta1", Some("v1beta1")), ("v1alpha1", None)]
+        {
+            let served = Vec::from_iter(served.split(' ').map(|version| format!("metrics.k8s.io/{version}")));
+            assert_eq!(metrics_version(&served).and_then(|found| found.rsplit('/').next()), expect);
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! `kubectl top pod`.
 
+use std::collections::BTreeSet;
+
 use apimachinery::quantity::Quantity;
 use apimachinery::time::timestamp;
 use jiff::{SignedDuration, Timestamp};
@@ -46,12 +48,15 @@ struct Layout {
 fn run(context: &Context, args: &Args) -> Result<()> {
     let options = Options::from_flags(args, "pod", "selector")?;
     let (namespace, all_namespaces) = (context.namespace()?, args.bool("all-namespaces"));
-    let metrics = options.read_metrics(context, "pods", if all_namespaces { "" } else { namespace })?;
+    let (scope, pods) = (if all_namespaces { "" } else { namespace }, Resource::builtin("v1", "pods"));
+    let mut metrics = options.read_metrics(context, "pods", scope)?;
+    if !metrics.is_empty() && !options.list_options.field_selector.is_empty() {
+        let pods = options.read(context, &pods, scope)?;
+        let selected = BTreeSet::from_iter(pods.iter().map(|pod| (pod.namespace(), pod.name())));
+        metrics.retain(|pod| selected.contains(&(pod.namespace(), pod.name())));
+    }
     if metrics.is_empty() {
-        check_no_pods(
-            &options.read(context, &Resource::builtin("v1", "pods"), namespace)?,
-            Timestamp::now(),
-        )?;
+        check_no_pods(&options.read(context, &pods, namespace)?, Timestamp::now())?;
         match all_namespaces {
             true => errln!("No resources found"),
             false => errln!("No resources found in {namespace} namespace."),
