@@ -9,7 +9,7 @@ use crate::{Error, Image};
 pub const LOCAL_REPOSITORY: &str = "corten.local";
 /// Where upstream's kubeadm looks by default, and the tag that it asks of etcd.
 pub const UPSTREAM_REPOSITORY: &str = "registry.k8s.io";
-pub const ETCD_TAG: &str = "3.6.8-0";
+pub const ETCD_TAG: &str = "3.7.0-0";
 /// The pause images of containerd 2 and of kubeadm.
 pub const PAUSE_IMAGES: [&str; 3] =
     ["registry.k8s.io/pause:3.10", "registry.k8s.io/pause:3.10.1", "registry.k8s.io/pause:3.10.2"];
