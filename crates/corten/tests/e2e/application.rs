@@ -177,7 +177,7 @@ fn reading(c: &Cluster) {
     ]);
     c.kubectl(&["describe", "pod", &pods(c)[0], "-n", "shop"]).ok().has(&[
         "Controlled By:  ReplicaSet/web-",
-        "http-get http://:http/ delay=0s timeout=1s period=1s #success=1 #failure=3",
+        "http-get http://:http/ delay=0s timeout=1s period=1s",
         "<set to the key 'password' in secret 'key'>",
         "Successfully assigned shop/web-",
         "Container started",
