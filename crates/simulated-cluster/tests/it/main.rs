@@ -3,6 +3,7 @@
 mod certificates;
 mod clock;
 mod fixture;
+mod gangs;
 mod migrations;
 mod nodes;
 mod pods;
