@@ -482,7 +482,7 @@ fn configuration(
     reloads: fn(&Metrics) -> &Reloads,
     apply: impl Fn(&ApiServer, &str) -> Result<()> + Send + 'static,
 ) -> FileReloader {
-    reloads(&server.metrics).begin(&read(file).unwrap_or_default());
+    reloads(&server.metrics).begin(read(file).unwrap_or_default());
     let server = server.clone();
     FileReloader::new(vec![file.into()], move |texts| {
         let text = texts.concat();

@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn nothing_is_ignored_in_silence() {
         assert!(TABLE.is_sorted_by_key(|(flag, _)| *flag));
-        let table: [(&[&str], Result<usize, &str>); 12] = [
+        let table: [(&[&str], Result<usize, &str>); 9] = [
             (&[], Ok(0)),
             (&["--profiling=false", "--storage-backend", "etcd3", "--watch-cache"], Ok(0)),
             (&["--watch-cache-sizes=pods#100", "--kubelet-timeout", "5s"], Ok(2)),
