@@ -49,6 +49,8 @@ const PRIORITIES: &str = "\
     admissionregistration.k8s.io v1beta1 16700 12
     admissionregistration.k8s.io v1alpha1 16700 9
     scheduling.k8s.io v1 16600 15
+    scheduling.k8s.io v1beta1 16600 9
+    scheduling.k8s.io v1alpha3 16600 3
     scheduling.k8s.io v1alpha2 16600 2
     coordination.k8s.io v1 16500 15
     coordination.k8s.io v1beta1 16500 13
@@ -67,7 +69,9 @@ const PRIORITIES: &str = "\
     flowcontrol.apiserver.k8s.io v1beta2 16100 15
     flowcontrol.apiserver.k8s.io v1beta1 16100 12
     internal.apiserver.k8s.io v1alpha1 16000 9
+    storagemigration.k8s.io v1 15800 15
     storagemigration.k8s.io v1beta1 15800 9
+    lifecycle.k8s.io v1alpha1 15700 1
 ";
 
 /// By group and version.
