@@ -14,7 +14,7 @@ use crate::run::root;
 const RESULTS: &str = "docs/conformance.tsv";
 const PAGE: &str = "docs/conformance.md";
 const OWN: &str = "docs/own-tests.tsv";
-const LIST: &str = "upstream/1.36/conformance.txt";
+const LIST: &str = "upstream/1.37/conformance.txt";
 
 /// The first line of the table of totals, by which it is found in the page.
 const TOTALS_HEADER: &str = "| SIG | tests | passed | failed | not run |\n";

@@ -35,8 +35,6 @@ pub const CHANGEABLE: &[&str] = &[
     "ManifestBasedAdmissionControlConfig",
     "MaxUnavailableStatefulSet",
     "MemoryQoS",
-    "NativeHistograms",
-    "NodeControllerLeaseCircuitBreaker",
     "PersistentVolumeClaimUnusedSinceTime",
     "PodCertificateRequest",
     "PodLevelResourcesFixDefaulting",
@@ -59,9 +57,13 @@ const WATCH_CACHE: &str = "the store itself is the watch cache";
 const IGNORED: &[(&str, &str)] = &[
     ("ConcurrentWatchObjectDecode", WATCH_CACHE),
     ("DetectCacheInconsistency", WATCH_CACHE),
+    ("EtcdRangeStream", "etcd is always listed in pages"),
     ("ListFromCacheSnapshot", WATCH_CACHE),
     // Talos turns it on.
     ("LocalStorageCapacityIsolationFSQuotaMonitoring", "volumes are measured without quotas"),
+    ("NFTablesNetlink", "the proxy has its own way to read its rules"),
+    ("NativeHistograms", "histograms have only classic buckets"),
+    ("NodeControllerLeaseCircuitBreaker", "a node's Lease is always read again before the node is marked"),
     ("SizeBasedListCostEstimate", WATCH_CACHE),
 ];
 
@@ -266,6 +268,28 @@ mod tests {
         }
         assert!(compared > 200);
         assert!(!gates.enabled("HPAGeneration") && Gates::default().enabled("HPAGeneration"));
+    }
+
+    #[test]
+    fn the_manual_lists_the_gates_that_can_be_set() {
+        let page =
+            std::fs::read_to_string(upstream::root().join("docs/compatibility/feature-gates.md")).unwrap();
+        let section = page.split("\n## ").find(|it| it.starts_with("Gates that you can change")).unwrap();
+        let mut listed = Vec::from_iter(section.split('`').filter(|word| exists(word)));
+        let mut settable = [CHANGEABLE, &Vec::from_iter(IGNORED.iter().map(|(name, _)| *name))].concat();
+        for names in [&mut listed, &mut settable] {
+            names.sort_unstable();
+            names.dedup();
+        }
+        assert_eq!(listed, settable);
+    }
+
+    #[test]
+    fn the_gates_of_kueues_and_kinds_tests_are_accepted() {
+        let gates = "DynamicResourceAllocation=true,DRAExtendedResource=true,DRAPartitionableDevices=true,\
+                     DRAConsumableCapacity=true,DRADeviceTaintRules=true,JobManagedBy=true,MutatingAdmissionPolicy=true,\
+                     GenericWorkload=true,WorkloadWithJob=true,KubeletInUserNamespace=true,ConcurrentWatchObjectDecode=false";
+        assert!(Gates::parse(gates).unwrap().enabled("WorkloadWithJob"));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Parses and validates the IP addresses and CIDRs in objects: the forms that are accepted, those allowed in
 //! new objects, and the errors and warnings for the rest (upstream's
-//! `apimachinery/pkg/util/validation/ip.go`, with `StrictIPCIDRValidation` on, as in v1.36).
+//! `apimachinery/pkg/util/validation/ip.go`, with `StrictIPCIDRValidation` on).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

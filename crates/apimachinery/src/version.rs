@@ -7,12 +7,6 @@ macro_rules! minor {
     };
 }
 
-macro_rules! minor_before {
-    () => {
-        "36"
-    };
-}
-
 macro_rules! upstream {
     () => {
         concat!("v1.", minor!(), ".0")
@@ -20,10 +14,7 @@ macro_rules! upstream {
 }
 
 pub const MINOR: &str = minor!();
-/// The oldest release that a peer control plane may run (KEP-4330).
-pub const MIN_COMPATIBILITY: &str = concat!("1.", minor_before!());
-pub const MIN_COMPATIBILITY_MINOR: &str = minor_before!();
-/// Major and minor: upstream's emulated version.
+/// Major and minor.
 pub const RELEASE: &str = concat!("1.", minor!());
 /// The upstream release whose behaviour Corten follows.
 pub const UPSTREAM: &str = upstream!();
@@ -42,16 +33,12 @@ pub struct Release {
 
 impl Release {
     /// The release of this program.
-    pub const BINARY: Self = Self::of(minor!());
+    pub const BINARY: Self = match u16::from_str_radix(MINOR, 10) {
+        Ok(minor) => Self { minor },
+        Err(_) => panic!("a minor version is a number"),
+    };
     /// The oldest release that it can emulate.
-    pub const OLDEST: Self = Self::of(minor_before!());
-
-    const fn of(minor: &str) -> Self {
-        match u16::from_str_radix(minor, 10) {
-            Ok(minor) => Self { minor },
-            Err(_) => panic!("a minor version is a number"),
-        }
-    }
+    pub const OLDEST: Self = Self::BINARY.previous();
 
     /// Takes `1.36`, and whole versions such as `v1.36.2+corten0.3.0`.
     pub fn parse(text: &str) -> Option<Self> {
@@ -69,7 +56,7 @@ impl Release {
             .ok_or_else(|| format!("{text:?} is not supported: give {} or {}", Self::OLDEST, Self::BINARY))
     }
 
-    pub fn previous(self) -> Self {
+    pub const fn previous(self) -> Self {
         Self { minor: self.minor.saturating_sub(1) }
     }
 }
@@ -107,7 +94,6 @@ mod tests {
             assert_eq!(Release::parse(text), None, "{text}");
         }
         assert_eq!(Release::parse_supported(UPSTREAM), Ok(Release::BINARY));
-        assert_eq!(Release::BINARY.previous(), Release::OLDEST);
         assert!(Release::parse_supported("1.20").unwrap_err().ends_with(&format!("or {RELEASE}")));
     }
 }

@@ -245,8 +245,8 @@ async fn alive_in_the_grace_period_though_the_start_is_unfinished() {
 async fn what_the_server_says_of_itself() {
     let world = cluster(true).await;
     let version = world.get("/version").await.ok();
-    assert_eq!((&version["major"], &version["minor"]), (&json!("1"), &json!("36")));
-    assert!(version["gitVersion"].as_str().unwrap().starts_with("v1.36.2+corten"), "{version}");
+    assert_eq!((&version["major"], &version["minor"]), (&json!("1"), &json!("37")));
+    assert!(version["gitVersion"].as_str().unwrap().starts_with("v1.37.0+corten"), "{version}");
     let api = world.get("/api").await.ok();
     assert_eq!(api["serverAddressByClientCIDRs"][0]["serverAddress"], "192.0.2.7:6443");
     for path in ["/apis", "/apis/apps", "/apis/apps/v1", "/api/v1", "/"] {

@@ -97,7 +97,7 @@ async fn versions_that_are_off() {
     assert_eq!(world.get("/apis/certificates.k8s.io/v1beta1").await.code, 404);
 
     let mut config = config(true);
-    config.gates = Gates::parse("ClusterTrustBundle=true").unwrap();
+    config.gates = Gates::parse("PodCertificateRequest=false").unwrap();
     config.served =
         ServedResources::parse("certificates.k8s.io/v1beta1,resource.k8s.io/v1beta1", &config.gates).unwrap();
     let world = World::with(config);

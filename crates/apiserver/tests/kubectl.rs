@@ -106,7 +106,7 @@ async fn kubectl() {
         let k = Kubectl { program, server: &server, home: home.path() };
         let root = "root-token";
         let none = "";
-        k.check(root, &["version"], none, 0, &["Server Version: ", "v1.36.2+corten"]).await;
+        k.check(root, &["version"], none, 0, &["Server Version: ", "v1.37.0+corten"]).await;
         let (code, resources) = k.run(root, &["api-resources", "-o", "wide"], none).await;
         assert_eq!(code, 0, "{resources}");
         assert!(!resources.to_lowercase().contains("error"), "{resources}");

@@ -616,7 +616,7 @@ async fn json_is_laid_out_as_upstreams() {
         assert!(world.get(&format!("{path}?pretty=true")).await.text.ends_with("\n}"), "{path}");
     }
     let version = world.send("GET", "/version", &[("user-agent", "kubectl/v1.36")], Vec::new()).await.text;
-    assert!(version.starts_with("{\n  \"major\": \"1\",\n  \"minor\": \"36\",\n"), "{version}");
+    assert!(version.starts_with("{\n  \"major\": \"1\",\n  \"minor\": \"37\",\n"), "{version}");
     assert!(world.get("/").await.text.starts_with("{\n  \"paths\": [\n"));
     let missing = world.get(&format!("{maps}/%3Cb%3E")).await.text;
     assert!(

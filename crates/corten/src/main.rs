@@ -402,7 +402,7 @@ mod tests {
         for name in ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"] {
             let message =
                 super::Cli::command().try_get_matches_from(["corten", name, "--version"]).unwrap_err();
-            assert!(message.to_string().starts_with("Kubernetes v1.36."), "{message}");
+            assert!(message.to_string().starts_with("Kubernetes v1.37."), "{message}");
         }
     }
 }

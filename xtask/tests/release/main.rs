@@ -21,7 +21,7 @@ int main(int count, char **words) {
 #ifdef NEW_GLIBC
     arc4random();
 #endif
-    puts(count > 1 && !strcmp(words[1], "kubelet") ? "Kubernetes v1.36.2" : "corten " VERSION);
+    puts(count > 1 && !strcmp(words[1], "kubelet") ? "Kubernetes v1.37.0" : "corten " VERSION);
 }
 "#;
 

@@ -306,7 +306,8 @@ mod tests {
         let egress = "apiVersion: apiserver.k8s.io/v1beta1\nkind: EgressSelectorConfiguration\negressSelections:\n\
             - {name: cluster, connection: {proxyProtocol: HTTPConnect, transport: {uds: {udsName: /none}}}}\n";
         let mut samples = words(
-            "runtime-config=api/alpha=true feature-gates=HPAScaleToZero=true tls-min-version=VersionTLS13 \
+            "runtime-config=api/alpha=true feature-gates=HPAScaleToZero=false tls-min-version=VersionTLS13 \
+             emulated-version=1.36 min-compatibility-version=1.35 \
              tls-cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 strict-transport-security-directives=max-age=7 \
              coordinated-leadership-renew-deadline=9s coordinated-leadership-retry-period=1s \
              cors-allowed-origins=//a.test$ \

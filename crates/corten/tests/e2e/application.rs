@@ -208,7 +208,7 @@ fn discovering(c: &Cluster) {
     assert!(all.out.lines().count() > 60, "{all}");
     c.kubectl(&["api-versions"]).ok().has(&["apps/v1", "batch/v1", "storage.k8s.io/v1"]);
     step("version, cluster-info");
-    c.kubectl(&["version"]).ok().has(&["Server Version: v1.36"]);
+    c.kubectl(&["version"]).ok().has(&["Server Version: v1.37"]);
     c.kubectl(&["cluster-info"]).ok().has(&["Kubernetes control plane", "CortenDNS", "is running at"]);
 }
 

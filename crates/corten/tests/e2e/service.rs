@@ -124,7 +124,7 @@ fn a_service_is_installed_configured_restarted_and_removed() {
     }
     machine.corten("snapshot save").ok();
     machine.corten("status").ok().has(&[
-        "Kubernetes v1.36",
+        "Kubernetes v1.37",
         UNIT,
         "store       healthy",
         "snapshots/snapshot-",
@@ -207,7 +207,7 @@ fn a_service_is_installed_before_its_server_is_up() {
 #[test]
 fn version_completions_and_man_pages() {
     let corten = |args: &[&str]| run(Command::new(CORTEN).args(args), "").ok();
-    corten(&["version"]).has(&[env!("CARGO_PKG_VERSION"), "Kubernetes v1.36."]);
+    corten(&["version"]).has(&[env!("CARGO_PKG_VERSION"), "Kubernetes v1.37."]);
     assert_eq!(corten(&["version", "-o", "json"]).json()["corten"], env!("CARGO_PKG_VERSION"));
     let complete =
         "\nCOMP_WORDS=(corten up --tls); COMP_CWORD=2; _corten corten --tls up; echo ${COMPREPLY[*]}";

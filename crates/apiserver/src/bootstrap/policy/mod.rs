@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn the_policy_is_read_whole() {
-        let objects = objects(&Gates::default());
+        let mut objects = parse(&[CLUSTER, CONTROLLERS, BINDINGS], &Gates::default());
+        objects.extend(Vec::from_iter(objects.iter().filter_map(bind_controller)));
         let count = |kind: &str| objects.iter().filter(|o| o["kind"] == kind).count();
         let lines = [CLUSTER, CONTROLLERS, BINDINGS].map(str::lines).into_iter().flatten();
         let begins = lines.filter(|l| l.starts_with("role ") || l.starts_with("binding ")).count();
