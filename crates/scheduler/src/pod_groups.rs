@@ -28,7 +28,8 @@ pub(crate) struct GroupSpec {
     pub uid: String,
     /// 0 for the basic policy.
     pub min_count: usize,
-    pub priority: i32,
+    /// `None` in a group that v1.36 stored. It has the priority of its members.
+    pub priority: Option<i32>,
     /// The disruption mode `all`: preemption takes all of its pods or none.
     pub disrupted_together: bool,
 }
@@ -40,7 +41,7 @@ impl GroupSpec {
         GroupSpec {
             uid: group.metadata.uid.clone().unwrap_or_default(),
             min_count: min_count.try_into().unwrap_or(0),
-            priority: spec.priority.unwrap_or(0),
+            priority: spec.priority,
             disrupted_together: spec.disruption_mode.as_ref().is_some_and(|mode| mode.all.is_some()),
         }
     }
@@ -86,12 +87,13 @@ impl GroupState {
     /// Checks that the members agree with each other and with the group (upstream's `validatePodGroup`).
     pub fn validate(&self) -> Result<(), String> {
         let (Some(spec), Some(first)) = (&self.spec, self.shared_fields.keys().next()) else { return Ok(()) };
+        let priority = spec.priority.unwrap_or(first.priority);
         let difference = |pod: &SharedFields| {
             if pod.scheduler_name != first.scheduler_name {
                 let (one, other) = (&pod.scheduler_name, &first.scheduler_name);
                 Some(format!(".spec.schedulerName set, got: {one:?} and {other:?}"))
-            } else if pod.priority != spec.priority {
-                let (one, other) = (pod.priority, spec.priority);
+            } else if pod.priority != priority {
+                let (one, other) = (pod.priority, priority);
                 Some(format!("priority as the pod group's priority, got {one} and {other}"))
             } else {
                 let (one, other) = (&pod.preemption_policy, &first.preemption_policy);

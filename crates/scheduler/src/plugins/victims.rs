@@ -55,7 +55,8 @@ pub(crate) fn below<'a>(
                 victim.is_group = true;
                 victim.others.extend(group.placed.iter().filter(|uid| **uid != pod.uid).filter_map(placed));
             }
-            victim.priority = victim.pods().map(|pod| pod.template.priority).fold(spec.priority, i32::max);
+            victim.priority =
+                victim.pods().map(|pod| pod.template.priority).fold(spec.priority.unwrap_or(own), i32::max);
         }
         if victim.priority < priority {
             victims.push(victim);

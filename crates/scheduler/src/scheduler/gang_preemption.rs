@@ -66,7 +66,7 @@ impl SchedulerState {
         if first.template.preemption_policy.as_deref() == Some("Never") {
             return GangPreemption::with_message("not eligible due to preemptionPolicy=Never.");
         }
-        let (priority, cluster) = (gang.spec.priority, &mut core.cluster);
+        let (priority, cluster) = (gang.spec.priority.unwrap_or(first.template.priority), &mut core.cluster);
         let mut nominated = gang.pods.iter().filter_map(|pod| cluster.find(&pod.nominated_node_name));
         if gang.pods.len() >= gang.missing && nominated.any(|node| has_terminating_victim(node, priority)) {
             let nominations =

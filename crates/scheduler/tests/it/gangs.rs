@@ -218,6 +218,17 @@ async fn a_gang_is_not_bound_while_a_refusal_is_on_the_way() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_group_of_the_older_release_has_the_priority_of_its_members() {
+    let (api, _stop) = cluster(3);
+    let mut old = group("g", 3, 0);
+    old["spec"]["priority"] = json!(null);
+    api.put("podgroups", old);
+    add_members(&api, &G, 7);
+    pass(1).await;
+    assert_eq!(bound(&api, &G), 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn members_must_have_the_priority_of_their_group() {
     for min_count in [0, 2] {
         let (api, _stop) = cluster(3);
