@@ -16,10 +16,6 @@ pub struct FeatureGateFlags {
 }
 
 impl FeatureGateFlags {
-    pub fn gates(&self) -> Result<Gates> {
-        self.apply(Gates::default())
-    }
-
     /// The flag takes precedence over `gates`, which may come from a file.
     pub fn apply(&self, gates: Gates) -> Result<Gates> {
         change(gates, &self.feature_gates.join(",")).context("--feature-gates")
