@@ -10,8 +10,10 @@ use std::any::TypeId;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use apimachinery::version::Release;
 use clap::{Arg, Args, Command, FromArgMatches as _};
 
+use crate::flags::emulation::parse_emulated_version;
 use crate::flags::go_compat::{with_go_booleans, without_empty_flags};
 use crate::flags::parsed::WithParsedFlags;
 use crate::flags::warnings::{self, warn};
@@ -86,6 +88,11 @@ pub fn split(argument: &str) -> (String, Option<&str>) {
 /// The value of the last argument that sets `flag`.
 pub fn last_value<'a>(arguments: &'a [String], flag: &str) -> Option<&'a str> {
     arguments.iter().map(|argument| split(argument)).rfind(|(name, _)| name == flag)?.1
+}
+
+/// The version that the arguments name. The component's own parser reports an invalid one.
+pub fn emulated_version(arguments: &[String]) -> Option<Release> {
+    parse_emulated_version(last_value(arguments, "emulated-version")?).ok()
 }
 
 impl Component {

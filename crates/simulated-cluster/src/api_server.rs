@@ -26,7 +26,7 @@ const CLUSTER_DOMAIN: &str = "cluster.local";
 
 pub fn control_plane(config: &Config, record: &Record) -> Result<ControlPlane> {
     let mut control_plane = ControlPlane::new(
-        components::flags::emulation::in_arguments(&config.api_server_args).unwrap_or(Release::BINARY),
+        components::component_args::emulated_version(&config.api_server_args).unwrap_or(Release::BINARY),
         &record.pod_cidr,
         config.nodes.len(),
         &config.controller_args,

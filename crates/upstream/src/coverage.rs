@@ -16,12 +16,12 @@ fn first_word(line: &str) -> &str {
     line.split(' ').next().unwrap_or(line)
 }
 
-/// The line of each field of a stable type, by `<type>.<field>`.
+/// The line of each field of a stable type that is no list, by `<type>.<field>`.
 fn stable_fields(facts: &Facts) -> BTreeMap<String, &str> {
     let mut fields = BTreeMap::new();
     for (header, lines) in blocks(facts.text(Subject::Types)) {
         let Some(name) = header.strip_prefix("type io.k8s.").map(first_word) else { continue };
-        if !name.contains("alpha") && !name.contains("beta") {
+        if !name.contains("alpha") && !name.contains("beta") && !name.ends_with("List") {
             let named = lines.into_iter().filter(|line| *line != "meta" && !line.starts_with("inline "));
             fields.extend(named.map(|line| (format!("{name}.{}", first_word(line)), line)));
         }

@@ -29,7 +29,7 @@ pub fn all(schema: &Schema, type_of: impl Fn((&str, &str, &str)) -> Option<TypeI
     for (name, expected) in facts.digests("json") {
         let (group, version, kind) = kind_of(name).with_context(|| format!("{name} names no kind"))?;
         let Some(ty) = type_of((group, version, kind)) else { continue };
-        let mut object = message(schema, ty);
+        let mut object = message(schema, ty, &[]);
         if schema[ty].fields.iter().any(is_type_meta) {
             object["apiVersion"] = format!("{group}/{version}").trim_start_matches('/').into();
             object["kind"] = kind.into();
@@ -58,14 +58,17 @@ fn is_type_meta(field: &Field) -> bool {
     field.tag == 0
 }
 
-fn message(schema: &Schema, ty: TypeId) -> Value {
-    let fields = schema[ty].fields.iter().filter(|field| !is_type_meta(field));
+/// `outer` are the types that contain this one. Upstream leaves out a list of any of them.
+fn message(schema: &Schema, ty: TypeId, outer: &[TypeId]) -> Value {
+    let outer = [outer, &[ty]].concat();
+    let recurs = |field: &Field| matches!(&field.shape, Shape::List(list) if matches!(&list.element, Shape::Message(it) if outer.contains(it)));
+    let fields = schema[ty].fields.iter().filter(|field| !is_type_meta(field) && !recurs(field));
     fields
-        .map(|field| (field.name.to_string(), value(schema, &field.shape, &field.name, field.tag)))
+        .map(|field| (field.name.to_string(), value(schema, &field.shape, &field.name, field.tag, &outer)))
         .collect()
 }
 
-fn value(schema: &Schema, shape: &Shape, name: &str, tag: u16) -> Value {
+fn value(schema: &Schema, shape: &Shape, name: &str, tag: u16, outer: &[TypeId]) -> Value {
     let date = format!("{}-01-01T01:01:01", 2000 + tag);
     match shape {
         Shape::String | Shape::IntOrString => format!("{name}Value").into(),
@@ -80,11 +83,11 @@ fn value(schema: &Schema, shape: &Shape, name: &str, tag: u16) -> Value {
         Shape::RawExtension => json!({
             "apiVersion": "example.com/v1", "kind": "CustomType", "spec": {"replicas": 1}, "status": {"available": 1},
         }),
-        Shape::Message(ty) => message(schema, *ty),
-        Shape::List(list) => json!([value(schema, &list.element, name, tag)]),
+        Shape::Message(ty) => message(schema, *ty, outer),
+        Shape::List(list) => json!([value(schema, &list.element, name, tag, outer)]),
         // Upstream cannot set a time that is the value of a map.
         Shape::Map(map) if map.value == Shape::Time => json!({ format!("{name}Key"): null }),
-        Shape::Map(map) => json!({ format!("{name}Key"): value(schema, &map.value, name, tag) }),
+        Shape::Map(map) => json!({ format!("{name}Key"): value(schema, &map.value, name, tag, outer) }),
         // Only FieldsV1 occurs: upstream has no test object of a CRD.
         Shape::FieldsV1
         | Shape::Json

@@ -112,7 +112,7 @@ mod tests {
     fn no_flag_is_ignored() {
         assert_no_flag_is_ignored::<Flags>(
             &COMPONENT,
-            &["feature-gates=HPAScaleToZero=false", "bind-address=0.0.0.0"],
+            &["feature-gates=HPAScaleToZero=false", "emulated-version=1.36", "bind-address=0.0.0.0"],
             |arguments| {
                 let mut options = options();
                 options.arguments = arguments;

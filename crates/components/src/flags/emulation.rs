@@ -6,7 +6,6 @@ use apimachinery::version::Release;
 use clap::Args;
 
 use super::feature_gates::FeatureGateFlags;
-use crate::component_args::last_value;
 
 #[derive(Args, Clone, Debug)]
 pub struct EmulationFlags {
@@ -31,11 +30,6 @@ fn parse_release(text: &str) -> Result<Release, &'static str> {
 /// Parses `1.36`, `v1.36` or `kube=1.36`.
 pub fn parse_emulated_version(text: &str) -> Result<Release, String> {
     Release::parse_supported(without_component(text))
-}
-
-/// The version that a component's `FLAG=VALUE` arguments name. The component's own parser reports an invalid one.
-pub fn in_arguments(arguments: &[String]) -> Option<Release> {
-    parse_emulated_version(last_value(arguments, "emulated-version")?).ok()
 }
 
 impl EmulationFlags {

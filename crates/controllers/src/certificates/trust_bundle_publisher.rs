@@ -71,18 +71,18 @@ fn bundle_name(root_ca: &str) -> String {
 impl Controller {
     async fn sync(&self) -> Result<()> {
         let root_ca = self.context.config.root_ca.get();
-        let wanted = bundle_name(&root_ca);
+        let desired = bundle_name(&root_ca);
         // The new one comes first, so that the signer always has a bundle.
-        match self.publish(&wanted, &root_ca).await {
+        match self.publish(&desired, &root_ca).await {
             Err(error) if error.is_invalid() => {
                 tracing::warn!(error = %error.chain(), "the root CA cannot be published as a ClusterTrustBundle");
                 return Ok(());
             }
             Err(error) if error.is_already_exists() => {}
-            result => result.doing(|| format!("publishing ClusterTrustBundle {wanted}"))?,
+            result => result.doing(|| format!("publishing ClusterTrustBundle {desired}"))?,
         }
         let mut done = Ok(());
-        for old in self.bundles.list().into_iter().filter(|bundle| name(&**bundle) != wanted) {
+        for old in self.bundles.list().into_iter().filter(|bundle| name(&**bundle) != desired) {
             match self.context.client.delete::<Bundle>("", name(&*old), &DeleteOptions::default()).await {
                 Err(error) if error.is_not_found() => {}
                 result => {
@@ -93,16 +93,18 @@ impl Controller {
         done
     }
 
-    async fn publish(&self, wanted: &str, root_ca: &str) -> client::Result<()> {
+    async fn publish(&self, desired: &str, root_ca: &str) -> client::Result<()> {
         let bundles = self.context.client.dynamic(&Bundle::gvr());
         let object = |metadata: tree::Value| {
             json!({"apiVersion": <Bundle as api::Resource>::API_VERSION, "kind": <Bundle as api::Resource>::KIND,
                 "metadata": metadata, "spec": {"signerName": SIGNER, "trustBundle": root_ca}})
         };
-        match self.bundles.get("", wanted) {
+        match self.bundles.get("", desired) {
             Some(current) if current.spec.trust_bundle == root_ca => Ok(()),
-            Some(current) => bundles.update("", wanted, &object(json!(current.metadata)), "").await.map(drop),
-            None => bundles.create("", &object(json!({"name": wanted}))).await.map(drop),
+            Some(current) => {
+                bundles.update("", desired, &object(json!(current.metadata)), "").await.map(drop)
+            }
+            None => bundles.create("", &object(json!({"name": desired}))).await.map(drop),
         }
     }
 }

@@ -51,7 +51,7 @@ impl Rule {
         self.spec.device_selector.as_ref().is_some_and(|selector| {
             [(&selector.driver, driver), (&selector.pool, pool), (&selector.device, device)]
                 .iter()
-                .all(|(wanted, name)| wanted.as_deref().is_none_or(|wanted| wanted == *name))
+                .all(|(desired, name)| desired.as_deref().is_none_or(|desired| desired == *name))
         })
     }
 }

@@ -70,12 +70,12 @@ impl Controller {
             return Ok(());
         }
         let now = self.context.now();
-        let wanted = condition(&rule, self.count(&rule), now.clone());
-        if before.is_some_and(|before| wanted == Condition { last_transition_time: now, ..before.clone() }) {
+        let desired = condition(&rule, self.count(&rule), now.clone());
+        if before.is_some_and(|before| desired == Condition { last_transition_time: now, ..before.clone() }) {
             return Ok(());
         }
         let object = json!({"apiVersion": Rule::API_VERSION, "kind": Rule::KIND,
-            "metadata": {"name": name(&*rule), "uid": uid(&*rule)}, "status": {"conditions": [wanted]}});
+            "metadata": {"name": name(&*rule), "uid": uid(&*rule)}, "status": {"conditions": [desired]}});
         let patch = Patch::Apply { object, field_manager: NAME.into(), force: true };
         match self.client.patch_without_response::<Rule>("", name(&*rule), &patch, "status").await {
             Err(error) if error.is_not_found() => Ok(()),

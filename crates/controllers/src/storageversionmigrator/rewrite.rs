@@ -69,17 +69,17 @@ impl Controller {
     }
 
     async fn resolve(&self, migration: &Migration, cursor: &mut Cursor) -> Result<Step> {
-        let (client, wanted) = (&self.context.client, &migration.spec.resource);
+        let (client, desired) = (&self.context.client, &migration.spec.resource);
         let discovery = client.discover_all().await.doing(|| "discovering the resource".into())?;
         let crd = crd::get(client, &migration.resource()).await?;
         // Through any other version, the objects would be converted twice, and pruned by its schema too.
         let stored = crd.as_ref().and_then(crd::storage_version);
         let is_wanted =
-            |it: &&ApiResource| it.gvr.group == wanted.group && it.gvr.resource == wanted.resource;
+            |it: &&ApiResource| it.gvr.group == desired.group && it.gvr.resource == desired.resource;
         let versions = discovery.resources.iter().filter(is_wanted);
         let Some(found) = versions.max_by_key(|it| (Some(&*it.gvr.version) == stored, it.preferred)) else {
             let is_own =
-                |version: &&String| version.rsplit_once('/').map_or("", |(group, _)| group) == wanted.group;
+                |version: &&String| version.rsplit_once('/').map_or("", |(group, _)| group) == desired.group;
             if let Some(version) = discovery.failed.keys().find(is_own) {
                 return Err(Error::NotYet(format!("the discovery of {version} failed")));
             }

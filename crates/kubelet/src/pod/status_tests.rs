@@ -139,8 +139,8 @@ fn a_pod_says_why_it_cannot_start_containers() {
             (pod("Never", &[], &["a"]), PodRuntimeState { sandboxes, containers: Vec::new() });
         let all =
             crate::pod::conditions::conditions(&pod, &PodStatus::default(), &observed, &[], "Pending", &[]);
-        let said = (all[0].status.as_str(), all[0].reason.as_deref(), all[0].message.as_deref());
-        assert_eq!(said, ("False", Some("PodSandboxNotReady"), Some(expect)));
+        let reported = (all[0].status.as_str(), all[0].reason.as_deref(), all[0].message.as_deref());
+        assert_eq!(reported, ("False", Some("PodSandboxNotReady"), Some(expect)));
     }
 }
 

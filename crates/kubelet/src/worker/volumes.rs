@@ -73,8 +73,8 @@ impl Worker {
             let name = &volume.name;
             let is_made = self.volumes.contains_key(name);
             let made = if let Some(request) = csi::Request::of(pod, volume, self.claims.get(name)) {
-                let wanted = csi::want(&self.context, request, name).await;
-                wanted.map(|request| of_drivers.push((volume, request))).map(|()| None)
+                let requested = csi::want(&self.context, request, name).await;
+                requested.map(|request| of_drivers.push((volume, request))).map(|()| None)
             } else if volumes::volume_type(volume).is_some_and(volumes::VolumeType::is_files) {
                 self.projections(pod, volume).await.and_then(|projections| {
                     let resolved = payload::ResolvedSources {

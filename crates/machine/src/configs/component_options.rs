@@ -2,15 +2,14 @@
 
 use apimachinery::version::Release;
 use clap::ValueEnum as _;
-use components::flags::emulation;
-use components::{apiserver, controller_manager, kubelet, proxy, scheduler};
+use components::{apiserver, component_args, controller_manager, kubelet, proxy, scheduler};
 
 use crate::settings::Settings;
 use crate::settings::options::Feature;
 
 /// The version of Kubernetes that the user has chosen. The controllers and the scheduler follow the API server.
 pub fn emulated_version(settings: &Settings) -> Option<Release> {
-    emulation::in_arguments(&settings.control_plane.kube_apiserver_arg)
+    component_args::emulated_version(&settings.control_plane.kube_apiserver_arg)
         .or(settings.control_plane.emulated_version)
 }
 
