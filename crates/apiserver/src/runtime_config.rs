@@ -19,11 +19,12 @@ const GATED: [(&str, &str, &str); 8] = [
     ("storagemigration.k8s.io", "storageversionmigrations", "StorageVersionMigrator"),
 ];
 
-/// Features for which the server itself needs a resource, as `(feature, group, version, plural)`. Without the
-/// resource, upstream's server starts but never becomes ready.
-const NEEDED: [(&str, &str, &str, &str); 2] = [
+/// Features that need a resource, as `(feature, group, version, plural)`. Without the resource, upstream's
+/// server starts, but never becomes ready or runs no Job.
+const NEEDED: [(&str, &str, &str, &str); 3] = [
     ("CoordinatedLeaderElection", "coordination.k8s.io", "v1beta1", "leasecandidates"),
     ("StorageVersionAPI", "internal.apiserver.k8s.io", "v1alpha1", "storageversions"),
+    ("WorkloadWithJob", "scheduling.k8s.io", "v1beta1", "podgroups"),
 ];
 
 /// Versions that upstream knows but that have no resources, by group. Flags from older releases still name
@@ -79,6 +80,8 @@ pub enum Error {
     Nothing,
     #[error("feature gate {0} needs a resource that is disabled: add {1}=true")]
     Needed(&'static str, String),
+    #[error("feature gate {0} needs a resource that the emulated version {1} does not have")]
+    Emulated(&'static str, Release),
 }
 
 /// The set of served resources, stored as overrides of the defaults. There are usually none.
@@ -146,8 +149,12 @@ impl ServedResources {
             }
         }
         for (gate, group, version, plural) in NEEDED {
-            if gates.enabled(gate) && !api::resource(group, version, plural).is_some_and(|r| served.has(r)) {
-                return Err(Error::Needed(gate, format!("{group}/{version}/{plural}")));
+            let resource = api::resource(group, version, plural);
+            if gates.enabled(gate) && !resource.is_some_and(|resource| served.has(resource)) {
+                return Err(match resource.and_then(|resource| resource.lifecycle.introduced) {
+                    Some(since) if since > served.release => Error::Emulated(gate, served.release),
+                    _ => Error::Needed(gate, format!("{group}/{version}/{plural}")),
+                });
             }
         }
         Ok(served)
@@ -222,6 +229,19 @@ impl<'a> Rule<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn jobs_get_pod_groups_only_where_those_are_served() {
+        let parse = |text, release| {
+            let gates =
+                Gates::emulating(release).changed_by("GenericWorkload=true,WorkloadWithJob=true").unwrap();
+            ServedResources::parse(text, &gates).err()
+        };
+        let (version, gate) = ("scheduling.k8s.io/v1beta1", "WorkloadWithJob");
+        assert_eq!(parse(version, Release::BINARY), None);
+        assert_eq!(parse("", Release::BINARY), Some(Error::Needed(gate, format!("{version}/podgroups"))));
+        assert_eq!(parse(version, Release::OLDEST), Some(Error::Emulated(gate, Release::OLDEST)));
+    }
 
     #[test]
     fn runtime_config() {

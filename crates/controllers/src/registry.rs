@@ -382,12 +382,20 @@ pub(crate) fn choose(selection: &[String]) -> Result<Vec<&'static Entry>, Config
     Ok(ALL.iter().filter(runs).collect())
 }
 
+impl Config {
+    /// The release that can be emulated does not have this version of PodGroups.
+    pub(crate) fn has_pod_groups(&self) -> bool {
+        self.gates.enabled("GenericWorkload")
+            && self.gates.release() == apimachinery::version::Release::BINARY
+    }
+}
+
 impl Entry {
     /// Whether the controller's own flag or feature gate, if any, enables it. Otherwise it does not start and
     /// gets no service account.
     pub(crate) fn is_enabled(&self, config: &Config) -> bool {
         match self.name {
-            POD_GROUP_PROTECTION => config.gates.enabled("GenericWorkload"),
+            POD_GROUP_PROTECTION => config.has_pod_groups(),
             "garbage-collector-controller" => config.enable_garbage_collector,
             "storageversion-garbage-collector-controller" => config.gates.enabled("StorageVersionAPI"),
             MIGRATOR => config.gates.enabled("StorageVersionMigrator"),

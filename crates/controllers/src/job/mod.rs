@@ -43,7 +43,7 @@ pub(crate) fn start(context: &Context) {
     let pods = context.informers.get::<Pod>();
     owners::index(pods.store());
     let recorder = context.recorder("job-controller");
-    let has_groups = context.config.gates.enabled("WorkloadWithJob");
+    let has_groups = context.config.gates.enabled("WorkloadWithJob") && context.config.has_pod_groups();
     let controller = Arc::new(Controller {
         pod_groups: has_groups.then(|| pod_group::PodGroups::new(context, &recorder)),
         context: context.clone(),

@@ -67,6 +67,9 @@ struct Status {
     /// Whether that program is not installed yet, because an upgrade is under way.
     is_on_trial: bool,
     kubernetes_version: Option<String>,
+    /// The version that the API server emulates, if it is not its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    emulated_version: Option<String>,
     server: Option<String>,
     kubeconfig: Option<PathBuf>,
     log: Option<String>,
@@ -215,6 +218,8 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
     let client = Client::new(std::sync::Arc::new(HttpTransport::new(access)?), "corten-status");
     let version: tree::Value = client.get_path("/version").await.context("requesting the version")?;
     status.kubernetes_version = version["gitVersion"].as_str().map(str::to_owned);
+    let emulated = version["emulationMinor"].as_str().filter(|minor| version["minor"] != *minor);
+    status.emulated_version = emulated.map(|minor| format!("1.{minor}"));
     if !joined {
         let health = client.raw(http::Request::get("/readyz/etcd").body(Default::default())?).await;
         let message = match health {
@@ -309,6 +314,7 @@ fn print_running(status: &Status, which: &str) {
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let mut version = format!("corten {}", status.version.as_deref().unwrap_or("of unknown version"));
     version.extend(status.kubernetes_version.iter().map(|kubernetes| format!(", Kubernetes {kubernetes}")));
+    version.extend(status.emulated_version.iter().map(|emulated| format!(", emulating {emulated}")));
     if status.version.as_deref() != Some(env!("CARGO_PKG_VERSION")) && !status.is_on_trial {
         version.push_str(&format!("; corten restart{which} runs {}", env!("CARGO_PKG_VERSION")));
     }

@@ -169,6 +169,7 @@ fn a_cluster_keeps_the_version_that_is_set() {
         .fails()
         .has(&["NotFound"]);
     assert!(!keeps_new_fields(a));
+    a.corten(&["status"], &[]).has(&[&format!("emulating {}", Release::OLDEST)]);
     // The controllers and the scheduler follow, and do not wait for resources that are not served.
     a.kubectl(&["apply", "-f", "-"], &JOB.replace("NAME", "old").replace("hostname: w", "hostname: a")).ok();
     let succeeded = ["get", "job", "old", "-o", "jsonpath={.status.succeeded}"];

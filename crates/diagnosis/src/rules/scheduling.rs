@@ -33,7 +33,19 @@ pub fn examine(view: &View, pod: &Value) -> Vec<Problem> {
         return problems;
     }
     let scheduler = pod.text("spec.schedulerName");
+    let group = pod.text("spec.schedulingGroup.podGroupName");
     let Some(condition) = pod.condition("PodScheduled", "False") else {
+        if !group.is_empty() {
+            let problem = Problem::new(
+                Cause::Unschedulable,
+                pod,
+                finding,
+                format!("the pod waits for its PodGroup {group}"),
+            );
+            return vec![
+                problem.fix("check that the PodGroup exists, and has at least minCount pods").settling(age),
+            ];
+        }
         let summary = format!("the scheduler {scheduler} has not handled the pod");
         let problem = Problem::new(Cause::Unschedulable, pod, finding, summary);
         return vec![problem.fix("check that this scheduler runs").settling(age)];
@@ -45,6 +57,11 @@ pub fn examine(view: &View, pod: &Value) -> Vec<Problem> {
     let mut problem =
         Problem::new(Cause::Unschedulable, pod, finding, format!("no node can take the pod: {reasons}"))
             .fix("change what the pod asks for, or add a node that offers it");
+    if !group.is_empty() {
+        return vec![
+            problem.fix(format!("make space for all pods of the PodGroup {group}, or lower its minCount")),
+        ];
+    }
     // The advisor knows the default profile only, and no devices.
     if scheduler == "default-scheduler" && pod.items("spec.resourceClaims").is_empty() {
         problem.follow_up = Some(FollowUp::Advice(pod.clone()));

@@ -353,3 +353,20 @@ fn an_ingress_may_name_the_target_port() {
         "spec": {"defaultBackend": {"service": {"name": "web", "port": {"name": "http"}}}}});
     check(&Recorded::broken().with(ingress).why("shop ingress/i"), &[], &[]);
 }
+
+#[test]
+fn a_member_of_a_pod_group_gets_no_advice_for_itself_alone() {
+    let unfit =
+        json!([{"type": "PodScheduled", "status": "False", "message": "minCount (4) cannot be satisfied"}]);
+    for (conditions, expected) in
+        [(json!([]), "waits for its PodGroup g"), (unfit, "all pods of the PodGroup g")]
+    {
+        let pod = json!({"apiVersion": "v1", "kind": "Pod",
+            "metadata": {"name": "member", "namespace": "shop", "creationTimestamp": "2020-01-01T00:00:00Z"},
+            "spec": {"schedulerName": "default-scheduler", "schedulingGroup": {"podGroupName": "g"},
+                "containers": [{"name": "a"}]},
+            "status": {"phase": "Pending", "conditions": conditions}});
+        let report = format!("{:?}", Recorded::broken().with(pod).why("shop pod/member"));
+        assert!(report.contains(expected) && !report.contains("fits on"), "{report}");
+    }
+}

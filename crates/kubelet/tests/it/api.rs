@@ -416,7 +416,10 @@ fn merge(object: &mut Value, patch: &Value) {
                 object[key] = Value::Array(list);
             }
             (Value::Object(_), _)
-                if matches!(key.as_str(), "metadata" | "status" | "labels" | "allocatable") =>
+                if matches!(
+                    key.as_str(),
+                    "metadata" | "status" | "labels" | "annotations" | "allocatable"
+                ) =>
             {
                 if object[key].is_null() {
                     object[key] = json!({});

@@ -59,8 +59,10 @@ impl Registration for Driver {
 
     async fn notify_registration_status(
         &self,
-        _: Request<RegistrationStatus>,
+        status: Request<RegistrationStatus>,
     ) -> Reply<RegistrationStatusResponse> {
+        // A test that fails prints this.
+        eprintln!("{:?}", status.get_ref());
         Ok(Response::new(Default::default()))
     }
 }
