@@ -97,11 +97,9 @@ fn parse_report(xml: &str) -> Result<BTreeMap<String, TestResult>> {
         });
         let seconds = case.attribute("time").unwrap_or("0").parse().context("a test's time")?;
         let outcome = TestResult { passed: failure.is_none(), seconds, why: why.unwrap_or_default() };
-        // Ginkgo adds the labels after the name.
-        let name = match name.find(" [Conformance]") {
-            Some(at) => &name[..at + " [Conformance]".len()],
-            None => name,
-        };
+        // Ginkgo may add the list of labels after the name.
+        let name =
+            name.rsplit_once(" [").filter(|(_, last)| last.contains(", ")).map_or(name, |(name, _)| name);
         ran.insert(name.to_owned(), outcome);
     }
     Ok(ran)
@@ -167,7 +165,7 @@ mod tests {
 
     const REPORT: &str = r#"<testsuites><testsuite>
         <testcase name="[It] [sig-a] one [Conformance] [sig-a, Conformance]" time="1.25"></testcase>
-        <testcase name="[It] [sig-a] two [Conformance] [sig-a, Conformance]" time="2">
+        <testcase name="[It] [sig-a] two [Conformance]" time="2">
             <failure message="&#xA;timed out | twice&#xA;more"></failure></testcase>
         <testcase name="[It] [sig-b] three [Conformance] [sig-b]" time="0"><skipped/></testcase>
         <testcase name="[SynchronizedBeforeSuite]" time="0"></testcase>
