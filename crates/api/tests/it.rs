@@ -35,12 +35,12 @@ fn without_type(mut value: Value) -> Value {
 
 #[test]
 fn every_vector_comes_back_in_every_encoding() {
-    assert_eq!(load().len(), 133, "vectors whose kind the program has");
+    assert_eq!(load().len(), 131, "vectors whose kind the program has");
     let others = upstream::tables::types(Facts::read(upstream::SERVED).unwrap().text(Subject::OtherTypes));
     let (schema, kinds) = types::parse([api::table_texts()[0], &others].concat().leak()).unwrap();
     let type_of = |named: (&str, &str, &str)| Some(kinds.iter().find(|(kind, _)| *kind == named)?.1);
     let vectors = vectors::all(&schema, type_of).unwrap();
-    assert_eq!(vectors.len(), 185);
+    assert_eq!(vectors.len(), 193);
     let schema = &schema;
     let mut faults = Vec::new();
     for v in &vectors {
