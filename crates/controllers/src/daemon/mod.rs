@@ -113,9 +113,14 @@ struct Controller {
 
 impl Controller {
     /// Unlike upstream, also for a new revision of its own: that has a stale number if the informer was behind.
+    /// That sync is delayed, because clients that create a duplicate expect to find it, as a conformance test does.
     fn revision_changed(&self, event: &Event<ControllerRevision>) {
+        let is_new = matches!(event, Event::Added(new) if owners::controller_of(&new.metadata).is_some());
         for ds in owners::affected(event, &self.sets) {
-            self.queue.add(key_of(&*ds));
+            match is_new {
+                true => self.queue.add_after(key_of(&*ds), Duration::from_secs(1)),
+                false => self.queue.add(key_of(&*ds)),
+            }
         }
     }
 

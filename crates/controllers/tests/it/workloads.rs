@@ -269,6 +269,28 @@ async fn what_names_an_owner_from_another_namespace_is_not_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_duplicate_revision_of_a_daemon_set_is_merged_but_not_at_once() {
+    let world = World::quiet().await;
+    world.fake.put(
+        "daemonsets",
+        json!({"metadata": {"name": "w", "namespace": "n"}, "spec": {"revisionHistoryLimit": 10,
+            "selector": {"matchLabels": {"app": "w"}}, "template": template("one"),
+            "updateStrategy": {"type": "OnDelete"}}}),
+    );
+    world.settle().await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let mut copy = world.fake.list("controllerrevisions").remove(0);
+    (copy["metadata"]["name"], copy["metadata"]["uid"], copy["revision"]) =
+        ("copy".into(), "copy".into(), 2.into());
+    world.fake.put("controllerrevisions", copy);
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(world.names("controllerrevisions").len(), 2);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(world.names("controllerrevisions"), ["copy"]);
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_daemon_set_keeps_conditions_that_its_informer_has_not_seen() {
     let world = World::quiet().await;
     world.fake.put(
