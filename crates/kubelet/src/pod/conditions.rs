@@ -29,10 +29,17 @@ pub fn conditions(
 ) -> Vec<PodCondition> {
     let (reason, problem) =
         plan::sandbox_problem(pod, observed).map_or(("", ""), |it| ("PodSandboxNotReady", it));
+    let mut sandbox = condition("PodReadyToStartContainers", problem.is_empty(), reason, problem.into());
+    // The status of a pod that has terminated does not change when its sandbox is removed.
+    let earlier =
+        old.conditions.iter().flatten().find(|it| it.type_ == sandbox.type_ && it.status == sandbox.status);
+    if let Some(earlier) = earlier.filter(|_| matches!(phase, "Succeeded" | "Failed")) {
+        (sandbox.reason, sandbox.message) = (earlier.reason.clone(), earlier.message.clone());
+    }
     let containers_ready = containers_ready(pod, statuses, phase);
     let ready = ready(pod, &containers_ready, others);
     let mut all = vec![
-        condition("PodReadyToStartContainers", problem.is_empty(), reason, problem.into()),
+        sandbox,
         initialized(pod, old, statuses, phase),
         ready,
         containers_ready,
