@@ -273,13 +273,12 @@ fn every_step_survives_a_failure_and_a_killed_kubelet() {
     c.until_field(
         "default",
         "pvc/a",
-        "{.status.conditions[*].type}",
+        "{.status.conditions[?(@.type!='Unused')].type}",
         "FileSystemResizePending NodeResizeError",
     );
     let call = survive(&disks, Method::Expand, "p", "VolumeResizeFailed");
     assert_eq!(json!(call.values), json!({"bytes": "2147483648", "secret": "expand"}));
-    let status =
-        "{.status.capacity.storage}{.status.conditions[*].type}{.status.allocatedResourceStatuses.storage}";
+    let status = "{.status.capacity.storage}{.status.conditions[?(@.type!='Unused')].type}{.status.allocatedResourceStatuses.storage}";
     c.until_field("default", "pvc/a", status, "2Gi");
     assert_eq!(c.field("default", "pod/p", "{.status.containerStatuses[0].restartCount}").ok().out, "0");
     // Not earlier: a volume that a restarted kubelet finds only staged may be unstaged before its pod is known.

@@ -125,7 +125,7 @@ function Containers({ object: { spec, status } }) {
 function Conditions({ conditions }) {
   /** @param {Json} condition */
   const tone = ({ type, status }) => {
-    const isBadIfTrue = /Pressure|Unavailable|Fail|Degraded|Stalled|Disruption/.test(type);
+    const isBadIfTrue = /Pressure|Unavailable|Fail|Degraded|Stalled|Disruption|Unused/.test(type);
     return status === (isBadIfTrue ? "False" : "True") ? "good" : "warn";
   };
   return (
