@@ -383,10 +383,10 @@ pub(crate) fn choose(selection: &[String]) -> Result<Vec<&'static Entry>, Config
 }
 
 impl Config {
-    /// The release that can be emulated does not have this version of PodGroups.
+    /// This version of PodGroups is served from v1.37 on.
     pub(crate) fn has_pod_groups(&self) -> bool {
         self.gates.enabled("GenericWorkload")
-            && self.gates.release() == apimachinery::version::Release::BINARY
+            && self.gates.release() >= apimachinery::version::Release { minor: 37 }
     }
 }
 

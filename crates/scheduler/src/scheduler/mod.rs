@@ -177,8 +177,8 @@ impl Scheduler {
             Informer::compact(client, nodes, ListParams::default(), |_: &mut Node| {}, entropy.clone());
 
         let backoff = Backoff::new(config.pod_initial_backoff, config.pod_max_backoff);
-        // The release that can be emulated does not have this version of PodGroups.
-        let groups = || GroupSupport::new(&handle.informers, config.gates.release() == Release::BINARY);
+        // This version of PodGroups is served from v1.37 on.
+        let groups = || GroupSupport::new(&handle.informers, config.gates.release() >= Release { minor: 37 });
         let groups = config.gates.enabled("GenericWorkload").then(groups);
         let mut cluster = Cluster::default();
         cluster.pod_groups.enabled = groups.is_some();
