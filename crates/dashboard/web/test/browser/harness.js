@@ -1,14 +1,15 @@
 // Starts `corten dashboard` and a headless Chromium. The caller provides a running cluster, in CORTEN_DATA_DIR.
 
+import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { setTimeout } from "node:timers/promises";
 import { chromium } from "playwright-core";
 
-const { CORTEN, CHROMIUM } = process.env;
+const { CORTEN, CHROMIUM, CORTEN_WEB_FROM_DISK } = process.env;
 /** It only ends a test that hangs. */
-const TIMEOUT_MS = 90_000;
+const TIMEOUT_MS = 1000 * (process.env.CORTEN_TEST_TIMEOUT ?? 90);
 
 export function corten(args, input) {
   return execFileSync(CORTEN, args, { input, encoding: "utf8", stdio: "pipe" }).trim();
@@ -51,6 +52,12 @@ export async function openPage(link, options = {}) {
     ...options,
   });
   context.setDefaultTimeout(TIMEOUT_MS);
+  if (CORTEN_WEB_FROM_DISK) {
+    // So that a change of the page can be tested without a build.
+    const source = /\/(src\/[\w/-]+\.(js|css))$/;
+    const path = (route) => `${import.meta.dirname}/../../${route.request().url().match(source)[1]}`;
+    await context.route(source, (route) => route.fulfill({ path: path(route) }));
+  }
   const page = await context.newPage();
   const { origin } = new URL(link);
   page.on("pageerror", (error) => faults.push(error.stack));
@@ -73,9 +80,20 @@ export function userOf(page) {
   const button = (name, scope = page) => scope.getByRole("button", { name, exact: true });
   return {
     button,
-    visit: (path) => page.goto(`${new URL(page.url()).origin}/#/${path}`),
+    visit: (path) => page.goto(new URL(`#/${path}`, page.url()).href),
     sees: (text, within = "body") => page.locator(within).getByText(text).filter({ visible: true }).first().waitFor(),
     follows: (name) => page.getByRole("link", { name, exact: true }).last().click(),
+    /** Names a part of a test. If it fails, the page's text is printed. */
+    async step(name, run) {
+      console.log(`--- ${name}`);
+      try {
+        await run();
+        assert.deepEqual(faults, []);
+      } catch (error) {
+        console.log(faults, await page.locator("body").innerText());
+        throw error;
+      }
+    },
     async confirms(verb) {
       await button(verb, page.getByRole("dialog")).click();
       await page.getByRole("dialog").waitFor({ state: "detached" });

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { request } from "node:http";
-import { browser, corten, eventually, faults, kubectl, openPage, startDashboard, userOf } from "./harness.js";
+import { browser, corten, eventually, kubectl, openPage, startDashboard, userOf } from "./harness.js";
 import { MARKED_OBJECTS, MARKED_WIDGET, MARKUP, SHOP, TWO_CONTAINERS } from "./manifests.js";
 
 const field = (object, path) => kubectl(`get ${object} -o jsonpath={${path}}`);
@@ -12,20 +12,9 @@ const MODE = ".spec.template.spec.containers[0].env[0].value";
 
 const dashboard = await startDashboard("--port=0");
 const page = await openPage(dashboard.link);
-const { button, visit, sees, follows, confirms } = userOf(page);
+const { button, visit, sees, follows, confirms, step } = userOf(page);
 const untilRows = (count) =>
   eventually(async () => assert.equal(await page.locator("tbody a:not(.soft)").count(), count));
-
-async function step(name, run) {
-  console.log(`--- ${name}`);
-  try {
-    await run();
-    assert.deepEqual(faults, []);
-  } catch (error) {
-    console.log(faults, await page.locator("body").innerText());
-    throw error;
-  }
-}
 
 async function editYaml(from, to) {
   const editor = page.getByLabel("YAML", { exact: true });

@@ -1,0 +1,1 @@
+//! Other browsers and clusters, small screens, the keyboard and the dark theme.

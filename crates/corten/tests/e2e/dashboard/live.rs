@@ -1,0 +1,1 @@
+//! Pages follow the cluster, and keep what the user reads or types.

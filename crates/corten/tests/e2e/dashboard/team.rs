@@ -1,0 +1,1 @@
+//! Sign-in for a team, and proxies in front.

@@ -1,0 +1,1 @@
+//! Reverting one change, and bringing back a namespace.

@@ -1,0 +1,1 @@
+//! The charts of the last 24 hours.
