@@ -56,6 +56,7 @@ pub fn check_api_path(path_and_query: &str) -> Result<()> {
     }
     let resource_path = match &segments[..] {
         ["", "version"] | ["", "openapi", "v3", ..] => return Ok(()),
+        ["", "corten", "v1", "usage"] | ["", "corten", "v1", "cluster", ..] => return Ok(()),
         ["", "api", _, rest @ ..] | ["", "apis", _, _, rest @ ..] => rest,
         _ => return refused(),
     };
@@ -113,6 +114,8 @@ mod tests {
             ("/api/v1/watch/namespaces/a/pods/b/proxy", false),
             ("/api/v1/nodes//proxy", false),
             ("/openapi/v3/../../api/v1/nodes/a/proxy", false),
+            ("/corten/v1/cluster/backups", true),
+            ("/corten/v1/tunnel", false),
             ("/logs/syslog", false),
             ("https://example.com/api/v1/pods", false),
             ("", false),
