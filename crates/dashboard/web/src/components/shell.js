@@ -90,7 +90,7 @@ export function Shell({ children }) {
   return html`<div class="shell ${isMenuOpen ? "menu-open" : ""}">
     <button class="skip" onClick=${() => main.current?.focus()}>Skip to the content</button>
     <aside>
-      <a class="brand" href=${link([])}><img src="/src/logo.svg" alt="" />
+      <a class="brand" href=${link([])}><img src="src/logo.svg" alt="" />
         <span><strong>Corten</strong><small>${server.replace(/^\w+:\/\//, "")}</small></span></a>
       <${Navigation} />
       <footer>

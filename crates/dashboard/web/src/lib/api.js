@@ -4,7 +4,10 @@ import { Store } from "./store.js";
 
 /** @typedef {Record<string, any>} Json */
 
-const STORAGE_KEY = "corten.session";
+/** The dashboard's address, with a slash at its end. A proxy may publish it under a path. */
+export const ROOT = new URL("../..", import.meta.url);
+/** Dashboards under different paths of one host share the storage. */
+const STORAGE_KEY = `corten.session${ROOT.pathname.slice(0, -1)}`;
 const PROBE_INTERVAL_MS = 1500;
 
 export const sessionKey = new Store(localStorage.getItem(STORAGE_KEY) ?? "");
@@ -64,7 +67,7 @@ async function send(path, options) {
   };
   let response, text;
   try {
-    response = await fetch(path, { method, headers, body: JSON.stringify(body), signal });
+    response = await fetch(ROOT + path.slice(1), { method, headers, body: JSON.stringify(body), signal });
     text = await response.text();
   } catch (error) {
     if (signal?.aborted) throw error;
@@ -143,7 +146,7 @@ async function probeUntilBack() {
  * @param {string[]} [protocols]
  */
 export function openSocket(path, protocols = ["stream"]) {
-  const socket = new WebSocket(location.origin.replace(/^http/, "ws") + path, [
+  const socket = new WebSocket(ROOT.href.replace(/^http/, "ws") + path.slice(1), [
     ...protocols,
     `session.${sessionKey.value}`,
   ]);

@@ -38,7 +38,7 @@ export function Terminal({ object, inUse }) {
     inUse.pod = pod;
     const containers = containerNames(pod);
     const container = parameter("container") || (defaultContainer([pod]) ?? containers[0]);
-    const source = `/src/terminal.html?${new URLSearchParams({ namespace: pod.metadata.namespace, pod: name, container })}`;
+    const source = `src/terminal.html?${new URLSearchParams({ namespace: pod.metadata.namespace, pod: name, container })}`;
     return html`<div class="toolbar">
         <${Select} label="Pod" value=${name} options=${running.map(({ metadata }) => metadata.name)} set=${choose} />
         <${Select} label="Container" value=${container} options=${containers}

@@ -30,7 +30,7 @@ export function SignInPage({ linkError }) {
   const method = useLoad(() => request("/ui/sign-in"), []);
   return html`<main class="centered">
     <div class="card sign-in">
-      <img src="/src/logo.svg" alt="" />
+      <img src="src/logo.svg" alt="" />
       <h1>Corten dashboard</h1>
       ${loaded(method, ({ withToken }) =>
         withToken
