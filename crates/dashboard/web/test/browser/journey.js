@@ -484,7 +484,7 @@ await step("a closed dashboard watches nothing, and a stopped one signs the page
   await eventually(() => assert.equal(watches(), "1"));
   await page.goto(`${dashboard.origin}/src/logo.svg`);
   await eventually(() => assert.equal(watches(), "0"));
-  await visit("pods");
+  await page.goto(`${dashboard.origin}/#/pods`);
   await sees("marked");
   await dashboard.stop();
   await sees("corten dashboard does not respond");
