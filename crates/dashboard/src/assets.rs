@@ -1,5 +1,6 @@
 //! The embedded pages, scripts and styles, and the pages' Content-Security-Policy.
 
+use std::borrow::Cow;
 use std::io::Write as _;
 
 use base64::Engine as _;
@@ -18,6 +19,18 @@ const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
 const INDEX: &str = "/src/index.html";
 
+/// A page's first script. It is put into the page, because a request for it could fail like those that it watches.
+const RECOVERY: &str = include_str!("../web/src/recovery.js");
+const RECOVERY_ELEMENT: &str = "<script data-recovery></script>";
+
+fn with_recovery<'a>(path: &str, text: &'a str) -> Cow<'a, str> {
+    if path.ends_with(".html") {
+        text.replace(RECOVERY_ELEMENT, &format!("<script>{RECOVERY}</script>")).into()
+    } else {
+        text.into()
+    }
+}
+
 fn sha256(text: &str) -> String {
     STANDARD.encode(digest(&SHA256, text.as_bytes()))
 }
@@ -27,14 +40,15 @@ fn policy(path: &str, page: &str) -> String {
     let import_map =
         page.split_once("<script type=\"importmap\">").and_then(|(_, rest)| rest.split_once("</script>"));
     let import_map = import_map.map(|(text, _)| format!(" 'sha256-{}'", sha256(text))).unwrap_or_default();
+    let recovery = sha256(RECOVERY);
     let own = match path {
         INDEX => "style-src 'self'; frame-src 'self'; frame-ancestors 'none'",
         // xterm.js writes style elements, which is why the terminal is a frame of its own.
         _ => "style-src 'self' 'unsafe-inline'; frame-ancestors 'self'",
     };
     format!(
-        "default-src 'none'; script-src 'self'{import_map}; connect-src 'self'; img-src 'self'; base-uri 'none'; \
-         form-action 'none'; require-trusted-types-for 'script'; {own}"
+        "default-src 'none'; script-src 'self'{import_map} 'sha256-{recovery}'; connect-src 'self'; \
+         img-src 'self'; base-uri 'none'; form-action 'none'; require-trusted-types-for 'script'; {own}"
     )
 }
 
@@ -46,6 +60,7 @@ fn gzip(text: &str) -> Option<Vec<u8>> {
 pub fn respond(path: &str, headers: &HeaderMap) -> Option<Response> {
     let path = if path == "/" { INDEX } else { path };
     let (_, text) = FILES.iter().find(|(name, _)| *name == path)?;
+    let text = &with_recovery(path, text);
     let content_type = match path.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("js" | "mjs") => "text/javascript; charset=utf-8",
@@ -67,7 +82,7 @@ pub fn respond(path: &str, headers: &HeaderMap) -> Option<Response> {
     } else if request::header(headers, header::ACCEPT_ENCODING).contains("gzip") {
         response.header(header::CONTENT_ENCODING, "gzip").body(full_body(gzip(text)?))
     } else {
-        response.body(full_body(*text))
+        response.body(full_body(text.to_string()))
     };
     response.ok()
 }
