@@ -25,11 +25,15 @@ export function Toast() {
   return html`<div role="status">${text && html`<div class="toast"><${Icon} name="check" />${text}</div>`}</div>`;
 }
 
+/** @type {EventTarget | null} A button that is disabled while it works is no longer the active element. */
+let lastFocused = null;
+addEventListener("focusin", ({ target }) => (lastFocused = target));
+
 /** @param {{label: string, variant?: string, close: () => void, children?: Children}} props */
 export function Dialog({ label, variant = "", close, children }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
   useLayoutEffect(() => {
-    const [element, opener] = [dialog.current, document.activeElement];
+    const [element, opener] = [dialog.current, lastFocused];
     element?.showModal();
     // Typing replaces a suggested value.
     if (document.activeElement instanceof HTMLInputElement) document.activeElement.select();

@@ -8,7 +8,7 @@ import { useMayCreate } from "../lib/permissions.js";
 import { findResource, resources, titleOf } from "../lib/resources.js";
 import { link, route } from "../lib/router.js";
 import { cluster, defaultNamespace } from "../lib/session.js";
-import { Toast } from "./dialog.js";
+import { Dialog, Toast } from "./dialog.js";
 import { Icon } from "./icon.js";
 import { NamespacePicker } from "./namespace-picker.js";
 import { Palette } from "./palette.js";
@@ -71,6 +71,24 @@ function Navigation() {
   </nav>`;
 }
 
+/** @param {{followed?: () => void}} props `followed` runs after a click on a link */
+function Sidebar({ followed }) {
+  const { user, server } = useStore(cluster);
+  const clicked = (/** @type {{target: Element}} */ { target }) => target.closest("a") && followed?.();
+  return html`<aside class="sidebar" onClick=${clicked}>
+    <a class="brand" href=${link([])}><img src="src/logo.svg" alt="" />
+      <span><strong>Corten</strong><small>${server.replace(/^\w+:\/\//, "")}</small></span></a>
+    <${Navigation} />
+    <footer>
+      <span class="user" title=${user}>${user}</span>
+      <button class="quiet" aria-label="Switch between light and dark" title="Light or dark" onClick=${switchTheme}>
+        <${Icon} name="theme" /></button>
+      <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${() => signOut().catch(() => {})}>
+        <${Icon} name="exit" /></button>
+    </footer>
+  </aside>`;
+}
+
 /** @param {{children: import("../lib/html.js").Children}} props */
 export function Shell({ children }) {
   const [isMenuOpen, setMenuOpen] = useState(false);
@@ -78,36 +96,24 @@ export function Shell({ children }) {
   const main = useRef(/** @type {HTMLElement | null} */ (null));
   const page = useStore(route).segments.slice(0, 3).join("/");
   const problem = useStore(outage);
-  const { user, server } = cluster.value;
+  const closeMenu = () => setMenuOpen(false);
   const mayCreate = useMayCreate(defaultNamespace());
   useShortcut("g", () => setPaletteOpen(true));
   useShortcut("/", () => main.current?.querySelector(/** @type {"input"} */ ("input[type=search]"))?.focus());
   useEffect(() => {
-    setMenuOpen(false);
+    closeMenu();
     main.current?.scrollTo({ top: 0 });
     if (!main.current?.contains(document.activeElement)) main.current?.focus();
   }, [page]);
-  return html`<div class="shell ${isMenuOpen ? "menu-open" : ""}">
+  return html`<div class="shell">
     <button class="skip" onClick=${() => main.current?.focus()}>Skip to the content</button>
-    <aside>
-      <a class="brand" href=${link([])}><img src="src/logo.svg" alt="" />
-        <span><strong>Corten</strong><small>${server.replace(/^\w+:\/\//, "")}</small></span></a>
-      <${Navigation} />
-      <footer>
-        <span class="user" title=${user}>${user}</span>
-        <button class="quiet" aria-label="Switch between light and dark" title="Light or dark" onClick=${switchTheme}>
-          <${Icon} name="theme" /></button>
-        <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${() => signOut().catch(() => {})}>
-          <${Icon} name="exit" /></button>
-      </footer>
-    </aside>
-    <div class="scrim" onClick=${() => setMenuOpen(false)} />
+    <${Sidebar} />
     <header class="top-bar">
-      <button class="quiet menu" aria-label="Menu" aria-expanded=${isMenuOpen}
-        onClick=${() => setMenuOpen(!isMenuOpen)}><${Icon} name="menu" /></button>
+      <button class="quiet menu" aria-label="Menu" aria-haspopup="dialog"
+        onClick=${() => setMenuOpen(true)}><${Icon} name="menu" /></button>
       <${NamespacePicker} />
-      <button class="go-to" aria-label="Go to" onClick=${() => setPaletteOpen(true)}>
-        <${Icon} name="search" /><span>Go to…</span><kbd>g</kbd></button>
+      <button class="go-to" aria-label="Go to" aria-keyshortcuts="g" onClick=${() => setPaletteOpen(true)}>
+        <${Icon} name="search" /><span>Go to…</span></button>
       ${
         mayCreate &&
         html`<a class="button primary" aria-label="Create" href=${link(["-", "create"])}>
@@ -122,6 +128,7 @@ export function Shell({ children }) {
     </div>`
     }
     <main ref=${main} tabindex="-1">${children}</main>
+    ${isMenuOpen && html`<${Dialog} label="Menu" variant="drawer" close=${closeMenu}><${Sidebar} followed=${closeMenu} /><//>`}
     ${isPaletteOpen && html`<${Palette} close=${() => setPaletteOpen(false)} />`}
     <${Toast} />
   </div>`;

@@ -22,7 +22,7 @@ export function FieldDocs({ text, line }) {
   const hint = error
     ? `There is no documentation: ${error.message}`
     : "Put the cursor on a field to read its documentation.";
-  return html`<aside class="field-docs" aria-label="Field documentation">
+  return html`<aside class="field-docs" tabindex="0" aria-label="Field documentation">
     ${
       !docs
         ? html`<p class="muted">${hint}</p>`

@@ -65,7 +65,7 @@ function Details({ target, object: { metadata, spec, involvedObject }, rows }) {
     [
       "Annotations",
       annotations.map(
-        ([key, value]) => html`<div class="annotation"><span class="muted">${key}:</span> ${value}</div>`,
+        ([key, value]) => html`<div class="annotation" tabindex="0"><span class="muted">${key}:</span> ${value}</div>`,
       ),
     ],
   ]} /><//>`;
@@ -87,7 +87,7 @@ function Container({ container, status, isInit }) {
     }${state && html`<${Status} text=${state} />`}</h3>
     <${Facts} facts=${[
       ["Image", html`<code>${container.image}</code>`],
-      ["Command", command && html`<code class="annotation">${command}</code>`],
+      ["Command", command && html`<code class="annotation" tabindex="0">${command}</code>`],
       [
         "Ports",
         container.ports?.map((/** @type {Json} */ port) => `${port.containerPort}/${port.protocol}`).join(", "),
