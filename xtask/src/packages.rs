@@ -150,6 +150,9 @@ pub const NODE: &[Package] =
 pub const BROWSER: &[Package] =
     &[package("chromium-headless-shell", &["chromium-headless-shell"], "runs the dashboard's tests")];
 
+/// For `cargo xtask test --full`.
+pub const FIREFOX: &[Package] = &[package("firefox-esr", &["firefox-esr"], "repeats the dashboard's tests")];
+
 pub const SHELLCHECK: &[Package] = &[package("shellcheck", &["shellcheck"], "checks the shell scripts")];
 
 /// For plain HTTP requests, as a user sends them.

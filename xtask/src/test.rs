@@ -84,6 +84,7 @@ fn run_tests(args: &[String], skip_list: &Path) -> Result<()> {
             packages::TEST_CLUSTERS,
             packages::CURL,
             packages::BROWSER,
+            if full.is_empty() { &[] } else { packages::FIREFOX },
         ])
     })?;
     step("npm packages", web::install_tools)?;

@@ -1,4 +1,5 @@
-// Starts `corten dashboard` and a headless Chromium. The caller provides a running cluster, in CORTEN_DATA_DIR.
+// Starts `corten dashboard` and a headless browser: the program in FIREFOX if that is set, or else the one in CHROMIUM.
+// The caller provides a running cluster, in CORTEN_DATA_DIR.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -6,13 +7,14 @@ import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { setTimeout } from "node:timers/promises";
 import { chromium } from "playwright-core";
+import { launchFirefox } from "./firefox.js";
 
-const { CORTEN, CHROMIUM, CORTEN_WEB_FROM_DISK } = process.env;
+const { CORTEN, CHROMIUM, FIREFOX, CORTEN_WEB_FROM_DISK } = process.env;
 /** It only ends a test that hangs. */
-const TIMEOUT_MS = 1000 * (process.env.CORTEN_TEST_TIMEOUT ?? 90);
+export const TIMEOUT_MS = 1000 * (process.env.CORTEN_TEST_TIMEOUT ?? 90);
 
 export function corten(args, input) {
-  return execFileSync(CORTEN, args, { input, encoding: "utf8", stdio: "pipe" }).trim();
+  return execFileSync(CORTEN, args, { input, encoding: "utf8", stdio: "pipe", maxBuffer: Infinity }).trim();
 }
 
 export function kubectl(words, input) {
@@ -37,15 +39,19 @@ export async function startDashboard(...flags) {
   dashboards.push(child);
   const [link] = await Promise.race([once(createInterface(child.stdout), "line"), once(child, "exit")]);
   const stop = () => child.kill() && once(child, "exit");
-  return { link, origin: new URL(link).origin, stop };
+  return { link, origin: new URL(link).origin, stop, child };
 }
 
-export const browser = await chromium.launch({ executablePath: CHROMIUM });
+export const browser = await (FIREFOX ? launchFirefox(FIREFOX) : chromium.launch({ executablePath: CHROMIUM }));
+
+/** Firefox reports a WebSocket that fails, or is closed early, as if it were a script error. */
+const SOCKET_NOTICE = /^(Firefox can’t establish a connection to the server at|The connection to) wss?:/;
 
 /** Script errors, violations of the Content-Security-Policy, alerts, and requests to other origins. */
 export const faults = [];
 
-export async function openPage(link, options = {}) {
+/** `options` are those of a browser context. `prepare` gets the page before it loads. */
+export async function openPage(link, { prepare, ...options } = {}) {
   const context = await browser.newContext({
     viewport: { width: 1360, height: 860 },
     ignoreHTTPSErrors: true,
@@ -60,7 +66,7 @@ export async function openPage(link, options = {}) {
   }
   const page = await context.newPage();
   const { origin } = new URL(link);
-  page.on("pageerror", (error) => faults.push(error.stack));
+  page.on("pageerror", (error) => SOCKET_NOTICE.test(error.message) || faults.push(`${error.message}\n${error.stack}`));
   page.on("dialog", (dialog) => faults.push(`a dialog: ${dialog.message()}`) && dialog.dismiss());
   page.on(
     "console",
@@ -71,6 +77,7 @@ export async function openPage(link, options = {}) {
     (request) => request.url().startsWith(`${origin}/`) || faults.push(`a request to ${request.url()}`),
   );
   page.on("requestfailed", (request) => console.log(`    ${request.failure().errorText}: ${request.url()}`));
+  await prepare?.(page);
   await page.goto(link);
   return page;
 }

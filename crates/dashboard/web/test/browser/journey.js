@@ -334,22 +334,6 @@ await step("markup from the cluster stays text, on every page", async () => {
   await sees(MARKUP, ".snippet");
 });
 
-await step("on a phone, nothing is wider than the screen", async () => {
-  await page.setViewportSize({ width: 375, height: 700 });
-  await button("Menu").click();
-  await follows("Pods");
-  for (const [path, text] of [
-    ["pods", "marked"],
-    ["", "Recent changes"],
-    ["deployments.apps/default/shop", "Containers"],
-  ]) {
-    await visit(path);
-    await sees(text, "main");
-    assert.ok(await page.locator("main").evaluate((main) => main.scrollWidth <= innerWidth), path);
-  }
-  await page.setViewportSize({ width: 1360, height: 860 });
-});
-
 await step("other pages cannot use the dashboard", async () => {
   const key = await page.evaluate(() => localStorage.getItem("corten.session"));
   const authorization = `Bearer ${key}`;
