@@ -13,6 +13,7 @@ mod forward;
 mod guard;
 mod manifests;
 mod request;
+mod resources;
 mod response;
 mod routes;
 mod sessions;

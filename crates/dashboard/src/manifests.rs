@@ -1,10 +1,13 @@
 //! Shows, edits and creates objects as YAML. This is not left to the page, where large integers would lose digits.
 
+use std::collections::HashMap;
+
 use apimachinery::codec::yaml;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::ApiResource;
 use http::Method;
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use tree::{Value, json};
 
@@ -85,10 +88,22 @@ fn undecodable_values(object: &Value, earlier: &Value) -> Vec<String> {
     warnings
 }
 
+/// The object comes with its YAML, so that the page has both when the object is deleted.
 pub async fn show(api: &Api, path: &str) -> Result<Response> {
     let (object, _) = api.call(Method::GET, path, &Value::Null).await?;
-    let [whole, editable] = [without_managed_fields(&object), editable(&object)].map(|v| yaml::to_string(&v));
-    Ok(json(&json!({ "whole": whole, "editable": editable })))
+    let object = without_managed_fields(&object);
+    let [whole, editable] = [&object, &editable(&object)].map(yaml::to_string);
+    Ok(json(&json!({ "object": object, "whole": whole, "editable": editable })))
+}
+
+#[derive(Deserialize)]
+pub struct Comparison {
+    before: Value,
+    after: Value,
+}
+
+pub fn diff(Comparison { before, after }: &Comparison) -> Response {
+    json(&history::diff(before, after))
 }
 
 #[derive(Deserialize)]
@@ -146,11 +161,17 @@ pub struct Create {
     /// For objects that name none.
     namespace: String,
     dry_run: bool,
+    /// The names of the objects that earlier attempts have created, by their documents' fingerprints.
+    #[serde(default)]
+    created: HashMap<String, String>,
 }
 
 #[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
 struct Outcome {
     object: Value,
+    fingerprint: String,
+    was_created_earlier: bool,
     warnings: Vec<String>,
     error: Option<String>,
 }
@@ -175,27 +196,62 @@ fn collection_path(resources: &[ApiResource], object: &Value, default_namespace:
     Ok(format!("{path}/{}", resource.gvr.resource))
 }
 
+/// Identifies a document across attempts, wherever it is in the text and however it is formatted.
+#[derive(Default)]
+struct Fingerprints {
+    /// Equal documents with a `generateName` are different objects.
+    occurrences: HashMap<String, usize>,
+}
+
+impl Fingerprints {
+    fn next(&mut self, collection: &str, object: &Value) -> String {
+        let hash =
+            STANDARD.encode(digest(&SHA256, format!("{collection} {}", yaml::to_string(object)).as_bytes()));
+        let count = self.occurrences.entry(hash.clone()).or_default();
+        *count += 1;
+        format!("{hash} {count}")
+    }
+}
+
 /// Creates the objects in order. As with kubectl, one that fails does not stop the others.
 pub async fn create(api: &Api, create: Create) -> Result<Response> {
     let objects = parse(&create.text)?;
     let resources = api.client.discover().await?;
-    let mut outcomes = Vec::new();
+    let (mut outcomes, mut fingerprints) = (Vec::new(), Fingerprints::default());
     for object in objects {
-        let created = match collection_path(&resources, &object, &create.namespace) {
-            Ok(path) => api.call(Method::POST, &write_path(&path, create.dry_run), &object).await,
-            Err(error) => Err(error),
+        let outcome = async {
+            let path = collection_path(&resources, &object, &create.namespace)?;
+            create_one(api, &create, &path, &object, fingerprints.next(&path, &object)).await
         };
-        outcomes.push(match created {
-            Ok((created, mut warnings)) => {
-                warnings.extend(undecodable_values(&created, &Value::Null));
-                Outcome { object: reference(&created), warnings, error: None }
-            }
-            Err(error) => {
-                Outcome { object: reference(&object), error: Some(error.message), ..Outcome::default() }
-            }
-        });
+        outcomes.push(outcome.await.unwrap_or_else(|error| Outcome {
+            object: reference(&object),
+            error: Some(error.message),
+            ..Outcome::default()
+        }));
     }
     Ok(json(&outcomes))
+}
+
+async fn create_one(
+    api: &Api,
+    create: &Create,
+    collection: &str,
+    object: &Value,
+    fingerprint: String,
+) -> Result<Outcome> {
+    if let Some(name) = create.created.get(&fingerprint) {
+        // A user who may create an object need not be allowed to read it.
+        let found = api.call(Method::GET, &format!("{collection}/{}", escape(name)), &Value::Null).await;
+        if !found.as_ref().is_err_and(|error| error.code == 404) {
+            let mut object = reference(found.as_ref().map_or(object, |(found, _)| found));
+            object["name"] = json!(name.as_str());
+            return Ok(Outcome { object, fingerprint, was_created_earlier: true, ..Outcome::default() });
+        }
+    }
+    let (created, mut warnings) =
+        api.call(Method::POST, &write_path(collection, create.dry_run), object).await?;
+    warnings.extend(undecodable_values(&created, &Value::Null));
+    Ok(Outcome { object: reference(&created), fingerprint, warnings, ..Outcome::default() })
 }
 
 fn reference(object: &Value) -> Value {

@@ -59,7 +59,8 @@ async fn route_signed_in(dashboard: &Dashboard, session: Arc<Session>, request: 
             session.sign_out();
             Ok(json(&json!({})))
         }
-        ("GET", "/ui/resources") => resources(&api).await,
+        ("GET", "/ui/resources") => crate::resources::list(&api).await,
+        ("GET", "/ui/resources/tag") => crate::resources::tag(&api, &parameter(&request, "known")).await,
         ("GET", "/ui/table") => {
             let source = table::Source {
                 path: parameter(&request, "path"),
@@ -72,6 +73,7 @@ async fn route_signed_in(dashboard: &Dashboard, session: Arc<Session>, request: 
             socket::accept(session, request, |sender| forward::log(api, path, sender))
         }
         ("GET", "/ui/yaml") => manifests::show(&api, &parameter(&request, "path")).await,
+        ("POST", "/ui/diff") => Ok(manifests::diff(&read_json(request, MAX_BODY).await?)),
         ("POST", "/ui/edit") => manifests::edit(&api, read_json(request, MAX_BODY).await?).await,
         ("POST", "/ui/create") => manifests::create(&api, read_json(request, MAX_BODY).await?).await,
         ("POST", "/ui/why") => diagnostics::why(dashboard, &api, read_json(request, MAX_BODY).await?).await,
@@ -109,17 +111,4 @@ async fn sign_in(dashboard: &Dashboard, form: SignIn) -> Result<Response> {
         Err(error) if error.code != 401 => Err(error),
         _ => Err(rejected()),
     }
-}
-
-/// The preferred version of each resource that can be listed.
-async fn resources(api: &Api) -> Result<Response> {
-    let all = api.client.discover().await?;
-    let listable = all.iter().filter(|resource| resource.preferred && resource.can("list")).map(|resource| {
-        json!({
-            "group": resource.gvr.group, "version": resource.gvr.version, "plural": resource.gvr.resource,
-            "kind": resource.kind, "namespaced": resource.namespaced,
-            "verbs": resource.verbs, "subresources": resource.subresources,
-        })
-    });
-    Ok(json(&listable.collect::<Vec<_>>()))
 }

@@ -19,6 +19,8 @@ const FIRST_PAGE: usize = 250;
 const LATER_PAGES: usize = 2500;
 /// Changes are collected for this long, so that the page draws a few times a second at most.
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// The server authorizes a watch only at its start, so a role that is taken away shows after this long.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// For resources that cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -71,6 +73,10 @@ struct Table {
 }
 
 impl Table {
+    fn columns_text(&self) -> String {
+        self.column_definitions.as_ref().map(ToString::to_string).unwrap_or_default()
+    }
+
     fn take_rows(&mut self) -> Vec<Row> {
         let is_object = !self.metadata.name.is_empty();
         let single = is_object.then(|| Object { metadata: std::mem::take(&mut self.metadata) });
@@ -93,6 +99,7 @@ struct Update {
 pub async fn stream(api: Api, source: Source, sender: Sender) -> Result<()> {
     loop {
         match list_and_watch(&api, &source, &sender).await {
+            Ok(()) if source.can_watch => {}
             Ok(()) => sleep(POLL_INTERVAL).await,
             Err(error) if error.code == 410 => sleep(BATCH_INTERVAL).await,
             Err(error) => return Err(error),
@@ -100,29 +107,43 @@ pub async fn stream(api: Api, source: Source, sender: Sender) -> Result<()> {
     }
 }
 
+/// Returns when the rows must be listed again.
 async fn list_and_watch(api: &Api, source: &Source, sender: &Sender) -> Result<()> {
-    let mut version = list(api, source, sender).await?;
+    let (mut version, columns) = list(api, source, sender).await?;
     if !source.can_watch {
         return Ok(());
     }
     loop {
+        let started = Instant::now();
         watch(api, source, &mut version, sender).await?;
+        let has_ended_early = started.elapsed() < WATCH_TIMEOUT;
         sleep(BATCH_INTERVAL).await;
+        // A change of a CRD ends the watches of its objects.
+        if has_ended_early && page(api, source, "limit=1").await?.columns_text() != columns {
+            return Ok(());
+        }
     }
 }
 
-/// Returns the list's resourceVersion.
-async fn list(api: &Api, source: &Source, sender: &Sender) -> Result<String> {
+async fn page(api: &Api, source: &Source, query: &str) -> Result<Table> {
+    let response = api.open(Method::GET, &source.with_query(query), ACCEPT, Bytes::new()).await?;
+    decode(&collect(response.into_body()).await?)
+}
+
+/// Returns the list's resourceVersion and the text of its columns.
+async fn list(api: &Api, source: &Source, sender: &Sender) -> Result<(String, String)> {
     let mut query = format!("limit={FIRST_PAGE}");
-    let mut begins_list = true;
+    let (mut begins_list, mut columns_text) = (true, String::new());
     loop {
-        let response = api.open(Method::GET, &source.with_query(&query), ACCEPT, Bytes::new()).await?;
-        let mut table: Table = decode(&collect(response.into_body()).await?)?;
+        let mut table = page(api, source, &query).await?;
+        if begins_list {
+            columns_text = table.columns_text();
+        }
         let ends_list = table.metadata.continue_token.is_empty();
         let (rows, columns) = (table.take_rows(), table.column_definitions);
         sender.json(Update { begins_list, ends_list, columns, rows }).await;
         if ends_list {
-            return Ok(table.metadata.resource_version);
+            return Ok((table.metadata.resource_version, columns_text));
         }
         let token = escape(&table.metadata.continue_token);
         query = format!("limit={LATER_PAGES}&continue={token}");
@@ -132,8 +153,10 @@ async fn list(api: &Api, source: &Source, sender: &Sender) -> Result<String> {
 
 /// Returns when the server ends the watch.
 async fn watch(api: &Api, source: &Source, version: &mut String, sender: &Sender) -> Result<()> {
-    let escaped = escape(version);
-    let path = source.with_query(&format!("watch=true&allowWatchBookmarks=true&resourceVersion={escaped}"));
+    let (escaped, seconds) = (escape(version), WATCH_TIMEOUT.as_secs());
+    let query =
+        format!("watch=true&allowWatchBookmarks=true&timeoutSeconds={seconds}&resourceVersion={escaped}");
+    let path = source.with_query(&query);
     let mut body = api.open(Method::GET, &path, ACCEPT, Bytes::new()).await?.into_body();
     let mut buffer = Vec::new();
     loop {
