@@ -5,13 +5,15 @@ import { useEffect } from "preact/hooks";
 import { Shell } from "./components/shell.js";
 import { Empty, Failure, Loading } from "./components/states.js";
 import { discardPage, isDiscarded, request, sessionKey, signIn, signOut } from "./lib/api.js";
-import { useLoad, useStore } from "./lib/hooks.js";
+import { findHome, useHomeUpdates } from "./lib/home-namespace.js";
+import { useLast, useLoad, useStore } from "./lib/hooks.js";
 import { html } from "./lib/html.js";
 import { isAllowed } from "./lib/permissions.js";
-import { findResource, loadResources, resources } from "./lib/resources.js";
+import { findResource, loadResources, resources, useResourceUpdates } from "./lib/resources.js";
 import { route, setParameters } from "./lib/router.js";
-import { cluster } from "./lib/session.js";
+import { cluster, needsNamespace } from "./lib/session.js";
 import { ChangesPage } from "./pages/changes.js";
+import { ChooseNamespacePage } from "./pages/choose-namespace.js";
 import { CreatePage } from "./pages/create.js";
 import { ListPage } from "./pages/list.js";
 import { ObjectPage } from "./pages/object.js";
@@ -34,7 +36,7 @@ async function loadCluster() {
   firstUser ||= session.user;
   // Another tab can replace the session.
   if (session.user && session.user !== firstUser) return discardPage();
-  cluster.set({ ...session, hasHistory, seesAll });
+  cluster.set({ ...session, hasHistory, ...(await findHome(session, seesAll)) });
 }
 
 /** @param {{id: string}} props */
@@ -46,11 +48,15 @@ function UnknownResource({ id }) {
 
 function Page() {
   useStore(resources);
+  useResourceUpdates();
+  useHomeUpdates();
   const [id, scope, name, tab] = useStore(route).segments;
+  // An object's page outlives its CRD.
+  const resource = useLast(findResource(id), [id, scope, name ?? findResource(id)?.id].join("/"));
+  if (needsNamespace() && (!id || (resource?.namespaced && !name))) return html`<${ChooseNamespacePage} />`;
   if (!id) return html`<${OverviewPage} />`;
   if (id === "-" && scope === "create") return html`<${CreatePage} />`;
   if (id === "-" && scope === "changes" && cluster.value.hasHistory) return html`<${ChangesPage} />`;
-  const resource = findResource(id);
   if (!resource) return html`<${UnknownResource} id=${id === "-" ? scope : id} />`;
   if (!name) return html`<${ListPage} key=${id} resource=${resource} />`;
   const target = { resource, namespace: resource.namespaced ? scope : "", name };

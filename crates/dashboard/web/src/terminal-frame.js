@@ -25,7 +25,8 @@ terminal.loadAddon(fit);
 terminal.open(document.body);
 // The shell gets Tab, so Shift+Tab is the keyboard's way out.
 terminal.attachCustomKeyEventHandler((event) => !(event.key === "Tab" && event.shiftKey));
-new ResizeObserver(() => fit.fit()).observe(document.body);
+// Behind another tab, the frame has no size.
+new ResizeObserver(() => document.body.clientHeight && fit.fit()).observe(document.body);
 
 const path = `/k8s/api/v1/namespaces/${namespace}/pods/${pod}/exec?${query}`;
 const socket = openSocket(path, ["v5.channel.k8s.io", "v4.channel.k8s.io"]);

@@ -42,8 +42,12 @@ export function Dialog({ label, variant = "", close, children }) {
       if (opener instanceof HTMLElement) opener.focus();
     };
   }, []);
-  const closeOnBackdrop = (/** @type {Event} */ event) => event.target === dialog.current && close();
-  return html`<dialog ref=${dialog} class=${variant} aria-label=${label} onCancel=${close}
+  // A slip of the mouse must not discard what was typed into a form.
+  const hasInput = useRef(false);
+  const typed = (/** @type {{target: HTMLInputElement}} */ event) => (hasInput.current ||= Boolean(event.target.form));
+  const closeOnBackdrop = (/** @type {Event} */ event) =>
+    event.target === dialog.current && !hasInput.current && close();
+  return html`<dialog ref=${dialog} class=${variant} aria-label=${label} onCancel=${close} onInput=${typed}
     onMouseDown=${closeOnBackdrop}>
     ${children}
   </dialog>`;

@@ -8,15 +8,30 @@ import { link } from "../lib/router.js";
 import { Dialog } from "./dialog.js";
 import { Icon } from "./icon.js";
 
+/**
+ * Lower is better; Infinity is no match. A name that kubectl takes comes before a part of one.
+ * @param {import("../lib/resources.js").Resource} resource
+ * @param {string} typed
+ */
+function rankOf({ id, kind, plural, shortNames }, typed) {
+  if (!typed) return 0;
+  if ([plural, kind.toLowerCase(), ...shortNames].includes(typed)) return id.length;
+  const position = Math.max(id.indexOf(typed), kind.toLowerCase().startsWith(typed) ? 0 : -1);
+  return position < 0 ? Infinity : (position + 1) * 1000 + id.length;
+}
+
 /** @param {{close: () => void}} props */
 export function Palette({ close }) {
   useLoad(loadResources, []);
-  const [{ search, position }, setState] = useState({ search: "", position: 0 });
+  const [{ search, chosen }, setState] = useState({ search: "", chosen: "" });
   // The words after the first one search the list: "pods web".
   const [typed, ...words] = search.trim().toLowerCase().split(/\s+/);
-  const rank = (/** @type {string} */ id) => (typed ? id.indexOf(typed) * 1000 + id.length : 0);
-  const matches = useStore(resources).filter((resource) => resource.id.includes(typed));
-  matches.sort((a, b) => rank(a.id) - rank(b.id) || a.id.localeCompare(b.id));
+  const matches = useStore(resources).filter((resource) => rankOf(resource, typed) < Infinity);
+  matches.sort((a, b) => rankOf(a, typed) - rankOf(b, typed) || a.id.localeCompare(b.id));
+  const position = Math.max(
+    0,
+    matches.findIndex(({ id }) => id === chosen),
+  );
   const linkAt = (/** @type {number} */ index) => link([matches[index].id], { q: words.join(" ") });
   useEffect(() => document.getElementById(`kind-${position}`)?.scrollIntoView({ block: "nearest" }), [position]);
 
@@ -25,7 +40,7 @@ export function Palette({ close }) {
     const step = { ArrowDown: 1, ArrowUp: -1, Enter: 0 }[event.key];
     if (step === undefined || !matches.length) return;
     event.preventDefault();
-    setState({ search, position: (position + step + matches.length) % matches.length });
+    setState({ search, chosen: matches[(position + step + matches.length) % matches.length].id });
     if (step === 0) {
       location.hash = linkAt(position);
       close();
@@ -38,7 +53,7 @@ export function Palette({ close }) {
         <input role="combobox" aria-label="Kind" aria-expanded="true" aria-controls="kinds"
           aria-activedescendant="kind-${position}"
           placeholder="A kind, and a search: pods web" value=${search} onKeyDown=${pressed}
-          onInput=${withValue((search) => setState({ search, position: 0 }))} />
+          onInput=${withValue((search) => setState({ search, chosen: "" }))} />
       </label>
       <div class="choices" id="kinds" role="listbox" aria-label="Kinds">
         ${matches.map(
@@ -46,7 +61,8 @@ export function Palette({ close }) {
             resource,
             index,
           ) => html`<a id="kind-${index}" role="option" tabindex="-1" aria-selected=${index === position}
-          href=${linkAt(index)} onClick=${close}>${titleOf(resource)}<span class="muted">${resource.group}</span></a>`,
+          href=${linkAt(index)} onClick=${close}>${titleOf(resource)}
+          <span class="muted">${[...resource.shortNames, resource.group].join(" ")}</span></a>`,
         )}
         ${!matches.length && html`<p class="footnote">No kind matches.</p>`}
       </div>

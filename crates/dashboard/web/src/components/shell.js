@@ -2,6 +2,7 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { outage, signOut } from "../lib/api.js";
+import { unsavedDrafts } from "../lib/drafts.js";
 import { useShortcut, useStore } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { useMayCreate } from "../lib/permissions.js";
@@ -49,6 +50,7 @@ function resourceLink(resource) {
 
 function Navigation() {
   const all = useStore(resources);
+  const drafts = useStore(unsavedDrafts).map((draft) => html`<${NavigationLink} ...${draft} />`);
   const groups = [...new Set(all.map((resource) => resource.group))].sort();
   // Kubernetes' own groups have no dot, or end in .k8s.io.
   const custom = groups.filter((group) => group.includes(".") && !group.endsWith(".k8s.io"));
@@ -60,6 +62,7 @@ function Navigation() {
   return html`<nav aria-label="Main">
     <${NavigationLink} segments=${[]} label="Overview" icon="overview" />
     ${cluster.value.hasHistory && html`<${NavigationLink} segments=${["-", "changes"]} label="Changes" icon="clock" />`}
+    ${drafts.length > 0 && html`<h2>Unsaved drafts</h2>${drafts}`}
     ${Object.entries(SECTIONS).map(
       ([title, ids]) => html`<h2>${title}</h2>${ids.split(" ").map(findResource).map(resourceLink)}`,
     )}

@@ -34,15 +34,24 @@ export function Failure({ error }) {
   return html`<${Empty} icon="alert" tone="bad" title="This could not be loaded">${error.message}<//>`;
 }
 
+/** @param {{error?: ApiError}} props why the data that is shown could not be refreshed; an outage has its banner */
+export function StaleNotice({ error }) {
+  return (
+    error &&
+    error.reason !== "Unreachable" &&
+    html`<${Notice}>This may be incomplete or out of date: ${error.message}<//>`
+  );
+}
+
 /**
- * Shows the result of `useLoad`. Old data stays during an outage.
+ * Shows the result of `useLoad`. Old data stays if a refresh fails.
  * @template T
  * @param {{data?: T, error?: ApiError}} result
  * @param {(data: T) => Children} show
  */
 export function loaded({ data, error }, show) {
-  if (error && (data === undefined || error.reason !== "Unreachable")) return html`<${Failure} error=${error} />`;
-  return data === undefined ? html`<${Loading} />` : show(data);
+  if (data === undefined) return error ? html`<${Failure} error=${error} />` : html`<${Loading} />`;
+  return html`<${StaleNotice} error=${error} />${show(data)}`;
 }
 
 /** @param {{tone?: string, children?: Children}} props */

@@ -1,9 +1,10 @@
 // A table that draws only the rows in view, so that its cost does not grow with the cluster.
 
-import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useMemo, useRef } from "preact/hooks";
 import { age, parseAge } from "../lib/format.js";
-import { useTick } from "../lib/hooks.js";
+import { useRedraw, useTick } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
+import { rowShift } from "../lib/places.js";
 import { findResource, objectLink } from "../lib/resources.js";
 import { cellTime } from "../lib/rows.js";
 import { Icon } from "./icon.js";
@@ -13,6 +14,7 @@ import { Status } from "./widgets.js";
 /** @typedef {import("../lib/rows.js").Column} Column */
 /** @typedef {import("../lib/resources.js").Resource} Resource */
 /** @typedef {{name: string, description?: string, text: (row: Row) => string, show: (row: Row) => unknown}} Field */
+/** @typedef {{top: number, left: number, anchors: import("../lib/places.js").Anchor[]}} Place where the user has scrolled */
 
 /** As in the style sheet. */
 const ROW_HEIGHT = 40;
@@ -94,13 +96,33 @@ function moveFocus(event) {
 }
 
 /**
+ * Keeps the rows in view where they are, while others come and go above them. At the top, new rows appear.
+ * @param {Row[]} rows
+ * @param {Place} place
+ */
+function usePlace(rows, place) {
+  const ref = useRef(/** @type {HTMLElement | null} */ (null));
+  const redraw = useRedraw();
+  const drawn = useRef(place);
+  const element = drawn.current === place && ref.current;
+  drawn.current = place;
+  if (element) Object.assign(place, { top: element.scrollTop, left: element.scrollLeft });
+  const shift = place.top > 0 ? rowShift(place.anchors, rows) : 0;
+  place.top = Math.max(0, place.top + shift * ROW_HEIGHT);
+  const top = Math.floor(place.top / ROW_HEIGHT);
+  place.anchors = rows.slice(top, top + EXTRA_ROWS).map(({ key, version }, at) => ({ key, version, index: top + at }));
+  useLayoutEffect(() => void ((shift || !element) && ref.current?.scrollTo({ top: place.top, left: place.left })));
+  return { top, viewport: { ref, onScroll: redraw } };
+}
+
+/**
  * @param {{resource: Resource, label: string, columns: Column[], rows: Row[], wide?: boolean, showsNamespace?: boolean,
- *   sort: string, descending: boolean, setSort: (sort: string, descending: boolean) => void}} props
+ *   sort: string, descending: boolean, setSort: (sort: string, descending: boolean) => void, place?: Place}} props
  */
 export function Table(props) {
   const { resource, label, columns, rows, wide = false, showsNamespace = false, sort, descending, setSort } = props;
-  const viewport = useRef(/** @type {HTMLElement | null} */ (null));
-  const [top, setTop] = useState(0);
+  const ownPlace = useMemo(() => ({ top: 0, left: 0, anchors: [] }), [sort, descending]);
+  const { top, viewport } = usePlace(rows, props.place ?? ownPlace);
   useTick(1000);
   const fields = useMemo(() => fieldsOf(resource, columns, { wide, showsNamespace }), [columns, wide, showsNamespace]);
   const count = Math.ceil(innerHeight / ROW_HEIGHT) + 2 * EXTRA_ROWS;
@@ -113,12 +135,10 @@ export function Table(props) {
     widths[index] = Math.min(64, Math.max(widths[index], ...sample.map((row) => field.text(row).length + 1)));
   });
   const pixels = widths.map((characters) => Math.round(characters * 7.2) + 30);
-  useLayoutEffect(() => viewport.current?.scrollTo({ top: 0 }), [sort, descending]);
 
   const spacer = (/** @type {number} */ count) =>
     count > 0 && html`<tr aria-hidden="true" style=${{ height: `${count * ROW_HEIGHT}px` }} />`;
-  const scrolled = () => setTop(Math.floor((viewport.current?.scrollTop ?? 0) / ROW_HEIGHT));
-  return html`<div class="table-viewport" ref=${viewport} onScroll=${scrolled}>
+  return html`<div class="table-viewport" ...${viewport}>
     <table class="rows" aria-label=${label} aria-rowcount=${rows.length + 1}
       style=${{ minWidth: `${pixels.reduce((sum, width) => sum + width)}px` }}>
       <thead><tr>

@@ -55,11 +55,14 @@ export function Toggle({ label, checked, set }) {
   return html`<button type="button" aria-pressed=${checked} onClick=${() => set(!checked)}>${label}</button>`;
 }
 
-/** @param {{label: string, value: string, options: string[], all?: string, set: (value: string) => void}} props */
-export function Select({ label, value, options, all, set }) {
+/**
+ * @param {{label: string, value: string, options: string[], all?: string, titleOf?: (option: string) => string,
+ *   set: (value: string) => void}} props
+ */
+export function Select({ label, value, options, all, titleOf = String, set }) {
   return html`<select aria-label=${label} value=${value} onChange=${withValue(set)}>
     ${all && html`<option value="">${all}</option>`}
-    ${options.map((option) => html`<option value=${option}>${option}</option>`)}
+    ${options.map((option) => html`<option key=${option} value=${option}>${titleOf(option)}</option>`)}
   </select>`;
 }
 

@@ -2,13 +2,11 @@
 
 import { useLayoutEffect, useMemo } from "preact/hooks";
 import { ApiError, kubernetes, noteFailure, openSocket } from "./api.js";
-import { useRedraw } from "./hooks.js";
+import { polls, useRedraw } from "./hooks.js";
 import { collectionPath } from "./resources.js";
 import { Rows } from "./rows.js";
 
 const RETRY_MS = 2000;
-/** For errors that rarely go away by themselves, such as Forbidden. */
-const SLOW_RETRY_MS = 15000;
 
 /** @typedef {{rows: Rows, pending: Set<string>, errors: Map<string, ApiError>}} LiveTable */
 
@@ -23,7 +21,10 @@ function follow(table, path, canWatch, changed) {
   /** @type {WebSocket} */
   let socket;
   let timer = 0;
+  /** After an error that only a change of the cluster ends, such as Forbidden. */
+  let waitsForPoll = false;
   const connect = () => {
+    waitsForPoll = false;
     /** @type {ApiError | undefined} */
     let error;
     socket = openSocket(`/ui/table?${new URLSearchParams({ path, watch: String(canWatch) })}`);
@@ -43,11 +44,14 @@ function follow(table, path, canWatch, changed) {
     socket.onclose = () => {
       // A socket does not say why it failed. A request reports a lost session or connection.
       if (!error) kubernetes("/version").catch(() => {});
-      timer = setTimeout(connect, error && error.code < 500 ? SLOW_RETRY_MS : RETRY_MS);
+      waitsForPoll = Boolean(error && error.code < 500);
+      if (!waitsForPoll) timer = setTimeout(connect, RETRY_MS);
     };
   };
   connect();
+  const unsubscribe = polls.subscribe(() => waitsForPoll && connect());
   return () => {
+    unsubscribe();
     clearTimeout(timer);
     socket.onclose = socket.onmessage = null;
     socket.close();

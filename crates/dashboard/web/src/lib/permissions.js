@@ -1,7 +1,7 @@
-// Asks the cluster what the user may do, so that denied actions are not offered.
+// Asks the cluster what the user may do, so that denied actions are not offered. Roles change, so it keeps asking.
 
 import { kubernetes } from "./api.js";
-import { useLoad } from "./hooks.js";
+import { useLoad, usePoll } from "./hooks.js";
 
 /**
  * @typedef {{verb: string, resource: string, group?: string, subresource?: string, namespace?: string, name?:
@@ -37,7 +37,18 @@ export function useAllowed(...needs) {
     const supported = needs.filter((need) => need !== false);
     return supported.length === needs.length && (await Promise.all(supported.map(isAllowed))).every(Boolean);
   };
-  return useLoad(load, [JSON.stringify(needs)]).data;
+  return useLoad(load, [JSON.stringify(needs)], { refresh: usePoll() }).data;
+}
+
+/**
+ * What the user may do in a namespace. A webhook authorizer makes the list incomplete.
+ * @param {string} namespace
+ * @returns {Promise<{rules: {verbs: string[], resources?: string[], resourceNames?: string[]}[], incomplete: boolean}>}
+ */
+export async function rulesIn(namespace) {
+  const body = { apiVersion: "authorization.k8s.io/v1", kind: "SelfSubjectRulesReview", spec: { namespace } };
+  const { status } = await kubernetes("/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", { body });
+  return { rules: status.resourceRules ?? [], incomplete: status.incomplete };
 }
 
 /**
@@ -46,15 +57,10 @@ export function useAllowed(...needs) {
  */
 export function useMayCreate(namespace) {
   const load = async () => {
-    const body = { apiVersion: "authorization.k8s.io/v1", kind: "SelfSubjectRulesReview", spec: { namespace } };
-    const { status } = await kubernetes("/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", { body });
-    /** @type {{verbs: string[], resources?: string[]}[]} */
-    const rules = status.resourceRules ?? [];
+    const { rules, incomplete } = await rulesIn(namespace);
     const creating = rules.filter(({ verbs }) => verbs.includes("create") || verbs.includes("*"));
-    // Every user may create the reviews. A webhook authorizer makes the list incomplete.
-    return (
-      status.incomplete || creating.some((rule) => rule.resources?.some((name) => !name.startsWith("selfsubject")))
-    );
+    // Every user may create the reviews.
+    return incomplete || creating.some((rule) => rule.resources?.some((name) => !name.startsWith("selfsubject")));
   };
-  return useLoad(load, [namespace]).data;
+  return useLoad(load, [], { refresh: `${namespace} ${usePoll()}` }).data;
 }

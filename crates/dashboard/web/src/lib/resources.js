@@ -1,6 +1,7 @@
 // The cluster's resources from discovery, and the API paths and links of their objects.
 
 import { request } from "./api.js";
+import { useLoad, usePoll } from "./hooks.js";
 import { link } from "./router.js";
 import { Store } from "./store.js";
 
@@ -14,6 +15,7 @@ import { Store } from "./store.js";
  * @property {boolean} namespaced
  * @property {string[]} verbs
  * @property {string[]} subresources
+ * @property {string[]} shortNames
  */
 /** @typedef {{resource: Resource, namespace: string, name: string}} Target */
 /** @typedef {{apiVersion?: string, kind: string, namespace?: string, name: string}} Reference */
@@ -22,8 +24,23 @@ export const resources = new Store(/** @type {Resource[]} */ ([]));
 
 export async function loadResources() {
   /** @type {Resource[]} */
-  const all = await request("/ui/resources");
-  resources.set(all.map((one) => ({ ...one, id: one.group ? `${one.plural}.${one.group}` : one.plural })));
+  const sent = await request("/ui/resources");
+  const all = sent.map((one) => ({ ...one, id: one.group ? `${one.plural}.${one.group}` : one.plural }));
+  if (JSON.stringify(all) !== JSON.stringify(resources.value)) resources.set(all);
+}
+
+let knownTag = "";
+
+/** Follows the CRDs that are added, changed and removed. */
+export function useResourceUpdates() {
+  const poll = usePoll();
+  const update = async () => {
+    if (!poll) return;
+    const tag = await request(`/ui/resources/tag?${new URLSearchParams({ known: knownTag })}`);
+    if (!tag || tag !== knownTag) await loadResources();
+    knownTag = tag;
+  };
+  useLoad(update, [], { refresh: poll });
 }
 
 /** @param {string} id */
@@ -74,7 +91,8 @@ export function objectPath({ resource, namespace, name }) {
 /**
  * @param {Target} target
  * @param {string} [tab]
+ * @param {Record<string, string>} [parameters]
  */
-export function objectLink({ resource, namespace, name }, tab) {
-  return link([resource.id, namespace || "-", name, ...(tab ? [tab] : [])]);
+export function objectLink({ resource, namespace, name }, tab, parameters) {
+  return link([resource.id, namespace || "-", name, ...(tab ? [tab] : [])], parameters);
 }

@@ -3,8 +3,23 @@
 import { route } from "./router.js";
 import { Store } from "./store.js";
 
-/** `namespace` is the kubeconfig's, and `seesAll` says whether the user may list pods in all namespaces. */
-export const cluster = new Store({ user: "", server: "", namespace: "default", hasHistory: false, seesAll: true });
+/**
+ * `seesAll` says whether the user may list pods in all namespaces. `namespace` is the one to start in otherwise, and
+ * `hasHome` says whether the user has rights there.
+ */
+export const cluster = new Store({
+  user: "",
+  server: "",
+  namespace: "default",
+  hasHistory: false,
+  seesAll: true,
+  hasHome: true,
+});
+
+/** Whether the user must name a namespace before its objects can be listed. */
+export function needsNamespace() {
+  return !cluster.value.hasHome && !route.value.parameters.get("ns");
+}
 
 /** @returns {string[]} the selected namespaces; none means all */
 export function selectedNamespaces() {

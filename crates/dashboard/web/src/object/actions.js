@@ -116,7 +116,7 @@ function Delete({ target: { resource, namespace, name }, object, close }) {
 function Action({ label, dialog, needs, ...props }) {
   const [isOpen, setOpen] = useState(false);
   return (
-    useAllowed(...needs) &&
+    (useAllowed(...needs) || isOpen) &&
     html`<button class=${dialog === Delete ? "danger" : ""} onClick=${() => setOpen(true)}>${label}</button>
     ${isOpen && html`<${dialog} ...${props} close=${() => setOpen(false)} />`}`
   );

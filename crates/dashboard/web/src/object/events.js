@@ -9,6 +9,7 @@ import { useLiveTable } from "../lib/live-table.js";
 import { isEventOf } from "../lib/objects.js";
 import { findResource } from "../lib/resources.js";
 import { fieldSelector } from "../lib/selectors.js";
+import { useKept, useMemory } from "./page-state.js";
 
 /** @typedef {import("../lib/api.js").Json} Json */
 
@@ -37,12 +38,17 @@ function eventItem(event) {
 /** @param {{target: import("../lib/resources.js").Target, object: Json}} props */
 export function Events({ target: { resource, namespace, name }, object }) {
   const query = { fieldSelector: fieldSelector({ "involvedObject.kind": resource.kind, "involvedObject.name": name }) };
-  const { rows } = useLiveTable(findResource("events"), [namespace], query);
+  const { rows, errors } = useLiveTable(findResource("events"), [namespace], query);
   const scope = namespace && `namespaces/${encodeURIComponent(namespace)}/`;
   const path = `/api/v1/${scope}events?${new URLSearchParams(query)}`;
-  /** @type {() => Promise<Json[]>} */
-  const load = async () => (await kubernetes(path)).items;
-  return html`<div class="card">${loaded(useLoad(load, [], { refresh: rows.version }), (all) => {
+  // Events expire, and go with their namespace. Those that the user has seen stay.
+  const seen = useKept("events", () => /** @type {Map<string, Json>} */ (new Map()));
+  const load = async () => {
+    for (const event of (await kubernetes(path)).items) seen.set(event.metadata.uid, event);
+    return [...seen.values()];
+  };
+  const refresh = `${rows.version} ${errors.length}`;
+  return html`<div class="card">${loaded(useLoad(load, [], { refresh, memory: useMemory("event list") }), (all) => {
     const events = all.filter((event) => isEventOf(event, object));
     if (!events.length)
       return html`<${Empty} icon="clock" title="No events">The cluster keeps events for about an hour.<//>`;

@@ -2,23 +2,28 @@
 
 import { Empty, loaded } from "../components/states.js";
 import { kubernetes } from "../lib/api.js";
-import { useLoad, useTick } from "../lib/hooks.js";
+import { counted } from "../lib/format.js";
+import { useLoad, usePoll, useRedraw, useScrollMemory } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { collectionPath, findResource, objectLink, objectPath, targetOf, titleOf } from "../lib/resources.js";
 import { fieldSelector, podSelector } from "../lib/selectors.js";
+import { useIsDeleted, useKept, useMemory } from "./page-state.js";
 import { relate } from "./relations.js";
 
 /** @typedef {import("../lib/api.js").Json} Json */
 /** @typedef {import("../lib/resources.js").Target} Target */
 /** @typedef {import("./relations.js").GraphNode} GraphNode */
+/** @typedef {Awaited<ReturnType<typeof loadGraph>>} LoadedGraph */
 
 const NEIGHBOURS = `pods replicasets.apps deployments.apps statefulsets.apps daemonsets.apps jobs.batch cronjobs.batch
   services ingresses.networking.k8s.io httproutes.gateway.networking.k8s.io persistentvolumeclaims
   horizontalpodautoscalers.autoscaling`.split(/\s+/);
 const LIST_LIMIT = 500;
-const MAX_PER_COLUMN = 10;
+const FIRST_PER_COLUMN = 10;
+const MORE_PER_COLUMN = 50;
 const METADATA_ONLY = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io,application/json";
-const BOX = { width: 172, height: 56, across: 210, down: 72 };
+/** In pixels. The rows are as high as the longest name needs, and the edges are stretched to fit. */
+const BOX = { width: 172, across: 210 };
 
 /**
  * @param {Target} target
@@ -56,12 +61,13 @@ async function loadNeighbours({ resource, namespace, name }, object) {
  * The graph with the nodes that are drawn. `absences` has a note for those that are named, but were not found.
  * @param {Target} target
  * @param {Json} object
+ * @param {number} perColumn
  */
-async function loadGraph(target, object) {
+async function loadGraph(target, object, perColumn) {
   const { objects, incomplete } = await loadNeighbours(target, object);
   const graph = relate(object, objects, (reference) => targetOf(reference)?.resource.namespaced ?? true);
   const shown = graph.columns.map((column) =>
-    column.filter((node, index) => index < MAX_PER_COLUMN || node.id === graph.focus),
+    column.filter((node, index) => index < perColumn || node.id === graph.focus),
   );
   const unlisted = shown.flat().filter((node) => !node.object);
   const notes = await Promise.all(unlisted.map(absenceOf));
@@ -81,14 +87,6 @@ async function absenceOf(node) {
   );
 }
 
-/**
- * Pods differ at the end of their names, so the middle goes.
- * @param {string} name
- */
-function shortened(name) {
-  return name.length > 21 ? `${name.slice(0, 13)}…${name.slice(-6)}` : name;
-}
-
 /** @param {GraphNode} node */
 function healthOf({ kind, object }) {
   const { spec, status } = object ?? {};
@@ -102,60 +100,77 @@ function healthOf({ kind, object }) {
   return isWorkload ? ((status.readyReplicas ?? 0) >= spec.replicas ? "good" : "warn") : "";
 }
 
-/** @param {{graph: Awaited<ReturnType<typeof loadGraph>>, namespace: string}} props */
-function Drawing({ graph: { columns, shown, edges, focus, absences }, namespace }) {
+/** @param {{graph: LoadedGraph, namespace: string}} props */
+function Drawing({ graph: { shown, edges, focus, absences }, namespace }) {
+  const isDeleted = useIsDeleted();
   const rows = Math.max(...shown.map((column) => column.length));
+  // `y` is a node's middle, in half rows.
   const places = shown.flatMap((column, across) =>
-    column.map((node, down) => ({ node, x: across * BOX.across, y: (down + (rows - column.length) / 2) * BOX.down })),
+    column.map((node, down) => ({ node, across, x: across * BOX.across, y: 2 * down + rows - column.length + 1 })),
   );
   const byId = new Map(places.map((place) => [place.node.id, place]));
   const curves = edges.map((edge) => {
     const [from, to] = edge.map((id) => byId.get(id));
     if (!from || !to) return null;
-    const [x, y, toY, bend] = [
-      from.x + BOX.width,
-      from.y + BOX.height / 2,
-      to.y + BOX.height / 2,
-      BOX.across - BOX.width,
-    ];
+    const [x, y, toY, bend] = [from.x + BOX.width, from.y, to.y, BOX.across - BOX.width];
     // An edge that skips a column runs straight, and bends only in the last gap.
     const d = `M${x} ${y} H${Math.max(x, to.x - bend)} C${to.x - bend / 2} ${y} ${to.x - bend / 2} ${toY} ${to.x} ${toY}`;
     return html`<path d=${d} class=${from.node.kind === "Service" ? "selects" : ""} />`;
   });
-  const size = {
-    width: `${(columns.length - 1) * BOX.across + BOX.width}px`,
-    height: `${(rows - 1) * BOX.down + BOX.height}px`,
-  };
-  const hidden = columns.flat().length - places.length;
-  return html`<div class="graph-viewport"><div class="graph" style=${size}>
-      <svg aria-hidden="true">${curves}</svg>
-      ${places.map(({ node, x, y }) => {
+  const width = (shown.length - 1) * BOX.across + BOX.width;
+  const grid = { width: `${width}px`, gridAutoColumns: `${BOX.width}px`, columnGap: `${BOX.across - BOX.width}px` };
+  const namesakes = Map.groupBy(shown.flat(), ({ kind, namespace, name }) => `${kind}/${namespace}/${name}`);
+  const needsGroup = new Set([...namesakes.values()].filter((nodes) => nodes.length > 1).flat());
+  return html`<div class="graph-viewport" ...${useScrollMemory(useMemory("graph place"))}>
+    <div class="graph" style=${grid}>
+      <svg aria-hidden="true" viewBox="0 0 ${width} ${2 * rows}" preserveAspectRatio="none">${curves}</svg>
+      ${places.map(({ node, across, y }) => {
         const target = targetOf(node);
-        const absence = absences.get(node.id) ?? "";
-        const caption = [absence, node.kind, node.namespace !== namespace && node.namespace && `in ${node.namespace}`];
+        const absence = isDeleted && node.id === focus ? "missing" : (absences.get(node.id) ?? "");
+        const caption = [
+          absence,
+          node.kind,
+          needsGroup.has(node) && `of ${node.apiVersion}`,
+          node.namespace !== namespace && node.namespace && `in ${node.namespace}`,
+        ];
         const tone = absence === "missing" ? "bad" : healthOf(node);
-        const style = { left: `${x}px`, top: `${y}px`, width: `${BOX.width}px`, height: `${BOX.height}px` };
-        return html`<a key=${node.id} class="graph-node ${tone} ${absence}" style=${style} title=${node.name}
+        return html`<a key=${node.id} class="graph-node ${tone} ${absence}"
+          style=${{ gridArea: `${y} / ${across + 1} / span 2` }}
           aria-current=${node.id === focus ? "true" : undefined} href=${target && objectLink(target)}>
-          <span class="kind">${caption.filter(Boolean).join(" ")}</span> <span>${shortened(node.name)}</span>
+          <span class="kind">${caption.filter(Boolean).join(" ")}</span> <span>${node.name}</span>
         </a>`;
       })}
-    </div></div>
-    ${hidden > 0 && html`<p class="footnote">${hidden} more objects are not drawn.</p>`}`;
+    </div>
+  </div>`;
 }
 
 /** @param {{target: Target, object: Json}} props */
 export function Graph({ target, object }) {
-  const result = useLoad(() => loadGraph(target, object), [], {
-    refresh: `${object.metadata.resourceVersion} ${useTick(10_000)}`,
-  });
-  return html`<div class="card">${loaded(result, (graph) => {
+  const isDeleted = useIsDeleted();
+  const redraw = useRedraw();
+  const kept = useKept("graph", () => ({
+    perColumn: FIRST_PER_COLUMN,
+    last: /** @type {LoadedGraph | undefined} */ (undefined),
+  }));
+  const load = async () => {
+    if (isDeleted && kept.last) return kept.last;
+    return (kept.last = await loadGraph(target, object, kept.perColumn));
+  };
+  const refresh = `${object.metadata.resourceVersion} ${kept.perColumn} ${usePoll()}`;
+  const showMore = () => ((kept.perColumn += MORE_PER_COLUMN), redraw());
+  return html`<div class="card">${loaded(useLoad(load, [], { refresh, memory: useMemory("graph load") }), (graph) => {
     const { incomplete } = graph;
+    const hidden = graph.columns.flat().length - graph.shown.flat().length;
     return html`${
       graph.edges.length
         ? html`<${Drawing} graph=${graph} namespace=${target.namespace} />`
         : html`<${Empty} title="No related objects">Nothing owns, selects or uses this object.<//>`
     }
+      ${
+        hidden > 0 &&
+        html`<p class="footnote">Not drawn: ${counted(hidden, "more object")}.${" "}
+        ${!isDeleted && html`<button onClick=${showMore}>Draw more</button>`}</p>`
+      }
       ${
         incomplete.length > 0 &&
         html`<p class="footnote">

@@ -1,41 +1,19 @@
-// Reads the logs of several containers into one buffer, in the order of time.
+// Reads the logs of several containers into one buffer.
 
 import { useLayoutEffect, useMemo } from "preact/hooks";
 import { ApiError, noteFailure, openSocket } from "../lib/api.js";
 import { useRedraw } from "../lib/hooks.js";
+import { keyOf } from "./log-buffer.js";
 import { parseLogLine } from "./log-line.js";
 
-/** @typedef {{namespace: string, pod: string, container: string}} Source */
-/** @typedef {import("./log-line.js").LogLine & {id: number, source: Source}} Entry */
+/** @typedef {import("./log-buffer.js").Source} Source */
+/** @typedef {import("./log-buffer.js").LogBuffer} LogBuffer */
+/** @typedef {{stop: () => void, failure: string}} Reader */
 
-export const MAX_LINES = 5000;
 const TAIL_LINES = 1000;
 const MAX_LINE_LENGTH = 65536;
 const DRAW_INTERVAL_MS = 100;
 const MAX_RETRY_MS = 15000;
-
-class LogBuffer {
-  /** @type {Entry[]} */
-  entries = [];
-  /**
-   * By pod and container: the last error, or an empty text once the log has been read.
-   * @type {Map<string, string>}
-   */
-  outcomes = new Map();
-  #nextId = 0;
-
-  /**
-   * @param {Source} source
-   * @param {import("./log-line.js").LogLine[]} lines
-   */
-  add(source, lines) {
-    for (const line of lines.slice(-MAX_LINES)) this.entries.push({ ...line, source, id: this.#nextId++ });
-    this.entries.sort((a, b) => (a.time < b.time ? -1 : Number(a.time > b.time)));
-    this.entries.splice(0, this.entries.length - MAX_LINES);
-  }
-}
-
-const keyOf = (/** @type {Source} */ source) => `${source.pod}/${source.container}`;
 
 /**
  * Reads one log. While following, it resumes after the container restarts or the connection breaks.
@@ -43,12 +21,19 @@ const keyOf = (/** @type {Source} */ source) => `${source.pod}/${source.containe
  * @param {boolean} previous
  * @param {LogBuffer} buffer
  * @param {() => void} changed
- * @returns {() => void} stops reading
+ * @returns {Reader}
  */
 function read(source, previous, buffer, changed) {
   /** @type {WebSocket} */
   let socket;
   let [timer, retryMs, lastTime] = [0, 1000, ""];
+  const isKnown = buffer.snapshot(source);
+  const stop = () => {
+    clearTimeout(timer);
+    socket.onclose = socket.onmessage = null;
+    socket.close();
+  };
+  const reader = { stop, failure: "" };
   const connect = () => {
     const query = new URLSearchParams({
       container: source.container,
@@ -65,8 +50,11 @@ function read(source, previous, buffer, changed) {
       const lines = raw.map(parseLogLine).filter((line) => !resumesAfter || line.time > resumesAfter);
       for (const line of lines) lastTime = line.time ||= lastTime;
       if (lines.length) retryMs = 1000;
-      buffer.add(source, lines);
-      buffer.outcomes.set(keyOf(source), failure);
+      buffer.add(
+        source,
+        lines.filter((line) => !isKnown(line)),
+      );
+      reader.failure = failure;
       changed();
     };
     socket = openSocket(`/ui/log?${new URLSearchParams({ path })}`);
@@ -87,32 +75,26 @@ function read(source, previous, buffer, changed) {
     };
   };
   connect();
-  return () => {
-    clearTimeout(timer);
-    socket.onclose = socket.onmessage = null;
-    socket.close();
-  };
+  return reader;
 }
 
 /**
- * Sources can come and go, as pods do in a rollout; the lines start anew only when `selection` or `previous` changes.
+ * Fills the buffer. Sources can come and go, as pods do in a rollout.
+ * @param {LogBuffer} buffer
  * @param {Source[]} sources
- * @param {string} selection
  * @param {boolean} previous
- * @returns {{entries: Entry[], errors: string[]}}
+ * @param {string} selection when it changes, the logs are read again for the lines that the buffer has dropped
+ * @returns {string[]} errors
  */
-export function useLogs(sources, selection, previous) {
+export function useLogs(buffer, sources, previous, selection) {
   const redraw = useRedraw();
-  const { buffer, readers } = useMemo(
-    () => ({ buffer: new LogBuffer(), readers: /** @type {Map<string, () => void>} */ (new Map()) }),
-    [selection, previous],
-  );
+  const readers = useMemo(() => /** @type {Map<string, Reader>} */ (new Map()), [buffer, selection]);
   const keys = sources.map(keyOf);
-  useLayoutEffect(() => () => readers.forEach((stop) => stop()), [readers]);
+  useLayoutEffect(() => () => readers.forEach(({ stop }) => stop()), [readers]);
   useLayoutEffect(() => {
     let timer = 0;
     const changed = () => (timer ||= setTimeout(() => ((timer = 0), redraw()), DRAW_INTERVAL_MS));
-    for (const [key, stop] of readers) {
+    for (const [key, { stop }] of readers) {
       if (keys.includes(key)) continue;
       stop();
       readers.delete(key);
@@ -121,8 +103,5 @@ export function useLogs(sources, selection, previous) {
       if (!readers.has(keyOf(source))) readers.set(keyOf(source), read(source, previous, buffer, changed));
     }
   }, [readers, keys.join()]);
-  return {
-    entries: buffer.entries,
-    errors: [...new Set(keys.map((key) => buffer.outcomes.get(key) ?? ""))].filter(Boolean),
-  };
+  return [...new Set(keys.map((key) => readers.get(key)?.failure ?? ""))].filter(Boolean);
 }

@@ -5,13 +5,14 @@ import { useLoad } from "../lib/hooks.js";
 import { useLiveTable } from "../lib/live-table.js";
 import { collectionPath, findResource } from "../lib/resources.js";
 import { podSelector } from "../lib/selectors.js";
+import { useIsDeleted, useMemory } from "./page-state.js";
 
 /** @typedef {import("../lib/api.js").Json} Json */
 
 const MAX_PODS = 200;
 
 /**
- * The object itself if it is a pod, and otherwise the pods that it selects.
+ * The object itself if it is a pod that exists, and otherwise the pods that it selects.
  * @param {Json} object
  * @returns {{data?: Json[], error?: import("../lib/api.js").ApiError}}
  */
@@ -22,6 +23,11 @@ export function usePods(object) {
   const { rows } = useLiveTable(pods, [namespace], { labelSelector });
   const load = async () =>
     pods && (await kubernetes(collectionPath(pods, namespace, { labelSelector, limit: String(MAX_PODS) }))).items;
-  const selected = useLoad(load, [labelSelector], { refresh: rows.version, pauseMs: 1000 });
-  return pods ? selected : { data: [object] };
+  const selected = useLoad(load, [], {
+    refresh: `${labelSelector} ${rows.version}`,
+    pauseMs: 1000,
+    memory: useMemory("pods"),
+  });
+  const isDeleted = useIsDeleted();
+  return pods ? selected : { data: isDeleted || object.kind !== "Pod" ? [] : [object] };
 }

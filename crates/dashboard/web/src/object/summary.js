@@ -1,5 +1,6 @@
 // The Summary tab: what is wrong, the main facts, pods, containers and conditions.
 
+import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 import { Problems } from "../components/problems.js";
 import { Usage } from "../components/usage.js";
@@ -13,10 +14,12 @@ import { findResource } from "../lib/resources.js";
 import { link } from "../lib/router.js";
 import { fieldSelector, podSelector } from "../lib/selectors.js";
 import { Results } from "../pages/list.js";
+import { useIsDeleted, useMemory } from "./page-state.js";
 
 /** @typedef {import("../lib/api.js").Json} Json */
 /** @typedef {import("../lib/resources.js").Target} Target */
 /** @typedef {{target: Target, object: Json}} Props */
+/** @typedef {[column: string, text: string][]} Cells the object's row, as kubectl prints it */
 
 /** It repeats the whole object, and for a Secret the values. */
 const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
@@ -24,23 +27,24 @@ const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
 /** @param {{facts: [string, unknown][]}} props empty facts are left out */
 function Facts({ facts }) {
   const known = facts.filter(([, value]) => value && value !== "<none>" && !(Array.isArray(value) && !value.length));
-  return html`<dl class="facts">${known.map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
+  return html`<dl class="facts">${known.map(([name, value]) => html`<${Fragment} key=${name}><dt>${name}</dt><dd>${value}</dd><//>`)}</dl>`;
 }
 
 /** @param {Props} props */
 function Diagnosis({ target, object }) {
-  const refresh = `${object.metadata.resourceVersion} ${useTick(5000)}`;
+  const tick = useTick(5000);
+  const refresh = useIsDeleted() || `${object.metadata.resourceVersion} ${tick}`;
   const { data } = useLoad((signal) => request("/ui/why", { body: { target }, signal }), [], {
     refresh,
     pauseMs: 1500,
+    memory: useMemory("diagnosis"),
   });
   return data?.problems.length > 0 && html`<${Card} title="What is wrong"><${Problems} report=${data} /><//>`;
 }
 
-/** @param {Props & {rows: import("../lib/rows.js").Rows}} props */
-function Details({ target, object: { metadata, spec, involvedObject }, rows }) {
+/** @param {Props & {cells: Cells}} props */
+function Details({ target, object: { metadata, spec, involvedObject }, cells }) {
   const repeated = ["Name", "Age", "Created At", "Containers", "Images", "Node"];
-  const columns = rows.list.length ? rows.columns.filter(({ name }) => !repeated.includes(name)) : [];
   const linkTo = (/** @type {Json} */ reference) =>
     html`<${ObjectLink} reference=${{ namespace: target.namespace, ...reference }} />`;
   const labels = Object.entries(metadata.labels ?? {}).map((pair) => pair.join("="));
@@ -48,7 +52,7 @@ function Details({ target, object: { metadata, spec, involvedObject }, rows }) {
   /** @type {Json[]} */
   const taints = (target.resource.id === "nodes" && spec.taints) || [];
   return html`<${Card} title="Details"><${Facts} facts=${[
-    ...columns.map(({ name }) => [name, rows.cell(rows.list[0], name)]),
+    ...cells.filter(([name]) => !repeated.includes(name)),
     ["Node", target.resource.id === "pods" && spec.nodeName && linkTo({ kind: "Node", name: spec.nodeName })],
     ["About", target.resource.id === "events" && linkTo(involvedObject)],
     ["Owner", metadata.ownerReferences?.map(linkTo)],
@@ -60,12 +64,15 @@ function Details({ target, object: { metadata, spec, involvedObject }, rows }) {
     ["Finalizers", metadata.finalizers?.join(", ")],
     [
       "Labels",
-      labels.map((label) => html`<a class="chip" href=${link([target.resource.id], { labels: label })}>${label}</a>`),
+      labels.map(
+        (label) =>
+          html`<a key=${label} class="chip" href=${link([target.resource.id], { labels: label })}>${label}</a>`,
+      ),
     ],
     [
       "Annotations",
       annotations.map(
-        ([key, value]) => html`<div class="annotation" tabindex="0"><span class="muted">${key}:</span> ${value}</div>`,
+        ([key, value]) => html`<div key=${key} class="annotation" tabindex="0"><span class="muted">${key}:</span> ${value}</div>`,
       ),
     ],
   ]} /><//>`;
@@ -114,7 +121,7 @@ function Containers({ object: { spec, status } }) {
     main.length > 0 &&
     html`<${Card} title="Containers">
     ${[...init, ...main].map(
-      (container) => html`<${Container} container=${container} isInit=${init.includes(container)}
+      (container) => html`<${Container} key=${container.name} container=${container} isInit=${init.includes(container)}
       status=${statuses.find(({ name }) => name === container.name)} />`,
     )}
   <//>`
@@ -135,7 +142,7 @@ function Conditions({ conditions }) {
     ${conditions
       .filter((condition) => condition?.type)
       .map(
-        (condition) => html`<li>
+        (condition) => html`<li key=${condition.type}>
       <div><${Status} tone=${tone(condition)} text=${`${condition.type}: ${condition.status}`} />
         <p class="muted">${condition.message ?? condition.reason}</p></div>
       <span class="muted when"><${Age} time=${condition.lastTransitionTime} suffix=" ago" /></span>
@@ -199,8 +206,8 @@ function ObjectUsage({ target: { resource, namespace, name }, object }) {
   return html`<${Card} title="Usage"><${Usage} paths=${[path]} capacity=${capacity} /><//>`;
 }
 
-/** @param {Props & {rows: import("../lib/rows.js").Rows}} props */
-export function Summary({ rows, ...props }) {
+/** @param {Props & {cells: Cells}} props */
+export function Summary({ cells, ...props }) {
   const isNode = props.target.resource.id === "nodes";
   const pods = html`<${Pods} ...${props} />`;
   return html`<div class="stack">
@@ -208,7 +215,7 @@ export function Summary({ rows, ...props }) {
     ${!isNode && pods}
     <div class="columns even">
       <div class="stack">
-        <${Details} ...${props} rows=${rows} /><${Conditions} conditions=${props.object.status?.conditions} /></div>
+        <${Details} ...${props} cells=${cells} /><${Conditions} conditions=${props.object.status?.conditions} /></div>
       <div class="stack">
         <${Containers} object=${props.object} /><${ObjectUsage} ...${props} /><${Data} ...${props} /></div>
     </div>

@@ -1,22 +1,22 @@
 // The Terminal tab. xterm.js runs in a frame, which loads only here and has its own Content-Security-Policy.
 
-import { useState } from "preact/hooks";
-import { Empty, loaded } from "../components/states.js";
+import { useRef, useState } from "preact/hooks";
+import { Empty, Notice, loaded } from "../components/states.js";
 import { Select } from "../components/widgets.js";
-import { useStore } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { containerNames, defaultContainer } from "../lib/objects.js";
-import { parameter, route, setParameters } from "../lib/router.js";
+import { setParameters } from "../lib/router.js";
 import { usePods } from "./pods.js";
 
 /** @typedef {import("../lib/api.js").Json} Json */
 
 /**
- * @param {{object: Json, inUse: {pod?: Json}}} props `inUse` remembers the pod, so that only the user's choice puts
- *   another in its place, even one with the same name
+ * @param {{object: Json, parameters: Record<string, string>}} props the shell lives on behind other tabs, whose
+ *   parameters are not its own
  */
-export function Terminal({ object, inUse }) {
-  useStore(route);
+export function Terminal({ object, parameters }) {
+  // Only the user's choice puts another pod in its place, even one with the same name.
+  const inUse = useRef(/** @type {{pod?: Json}} */ ({})).current;
   const [attempt, setAttempt] = useState(0);
   const choose = (/** @type {string} */ pod) => {
     inUse.pod = undefined;
@@ -25,27 +25,30 @@ export function Terminal({ object, inUse }) {
   return html`<div class="card fill">${loaded(usePods(object), (pods) => {
     const running = pods.filter((pod) => pod.status.phase === "Running");
     const [first] = [...running.filter(({ metadata }) => !metadata.deletionTimestamp), ...running];
-    const name = parameter("pod") || (inUse.pod ?? first)?.metadata.name;
+    const name = parameters.pod || (inUse.pod ?? first)?.metadata.name;
     if (!name) return html`<${Empty} title="No running pod">A terminal needs a container that is running.<//>`;
     const uid = inUse.pod?.metadata.name === name && inUse.pod?.metadata.uid;
-    const pod = pods.find(({ metadata }) => (uid ? metadata.uid === uid : metadata.name === name));
-    if (!pod || !running.includes(pod)) {
-      return html`<${Empty} title="Pod ${name} ${pod ? "is not running" : "is gone"}">${
-        first &&
-        html`<button onClick=${() => choose(first.metadata.name)}>Open a terminal in ${first.metadata.name}</button>`
-      }<//>`;
-    }
+    const current = pods.find(({ metadata }) => (uid ? metadata.uid === uid : metadata.name === name));
+    const isRunning = current && running.includes(current);
+    const ending = `Pod ${name} ${current ? "is not running" : "is gone"}`;
+    const other =
+      first &&
+      html`<button onClick=${() => choose(first.metadata.name)}>Open a terminal in ${first.metadata.name}</button>`;
+    // The output of a shell that has ended stays.
+    const pod = isRunning ? current : uid && inUse.pod;
+    if (!pod) return html`<${Empty} title=${ending}>${other}<//>`;
     inUse.pod = pod;
     const containers = containerNames(pod);
-    const container = parameter("container") || (defaultContainer([pod]) ?? containers[0]);
+    const container = parameters.container || (defaultContainer([pod]) ?? containers[0]);
     const source = `src/terminal.html?${new URLSearchParams({ namespace: pod.metadata.namespace, pod: name, container })}`;
-    return html`<div class="toolbar">
+    const toolbar = html`<div class="toolbar">
         <${Select} label="Pod" value=${name} options=${running.map(({ metadata }) => metadata.name)} set=${choose} />
         <${Select} label="Container" value=${container} options=${containers}
           set=${(/** @type {string} */ container) => setParameters({ container })} />
         <button onClick=${() => setAttempt(attempt + 1)}>Reconnect</button>
         <span class="spacer" /><span class="muted">Shift+Tab leaves the terminal</span>
-      </div>
+      </div>`;
+    return html`${isRunning ? toolbar : html`<${Notice}>${ending}. ${other}<//>`}
       ${
         containers.includes(container)
           ? html`<iframe class="terminal" title="Terminal" key=${`${source} ${pod.metadata.uid} ${attempt}`} src=${source} />`

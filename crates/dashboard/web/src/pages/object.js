@@ -1,75 +1,131 @@
 // An object's page: the header with its actions, and the tabs.
 
 import { useMemo } from "preact/hooks";
-import { Empty, ErrorBoundary, Failure, Loading } from "../components/states.js";
+import { Empty, ErrorBoundary, Failure, Loading, Notice, StaleNotice } from "../components/states.js";
 import { Timeline } from "../components/timeline.js";
 import { Status } from "../components/widgets.js";
-import { kubernetes } from "../lib/api.js";
-import { useLoad, useTick, useTitle } from "../lib/hooks.js";
+import { request } from "../lib/api.js";
+import { useLast, useLoad, useStore, useTick, useTitle } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { useLiveTable } from "../lib/live-table.js";
 import { useAllowed } from "../lib/permissions.js";
 import { objectLink, objectPath, titleOf } from "../lib/resources.js";
-import { link } from "../lib/router.js";
+import { link, route } from "../lib/router.js";
 import { fieldSelector, podSelector } from "../lib/selectors.js";
 import { cluster } from "../lib/session.js";
 import { Actions } from "../object/actions.js";
 import { Events } from "../object/events.js";
 import { Graph } from "../object/graph.js";
 import { Logs } from "../object/logs.js";
+import { PageState } from "../object/page-state.js";
 import { Summary } from "../object/summary.js";
 import { Terminal } from "../object/terminal.js";
-import { Yaml } from "../object/yaml.js";
+import { Yaml, hasDraft } from "../object/yaml.js";
 
 /** @typedef {import("../lib/resources.js").Target} Target */
+
+/**
+ * The object and its YAML, or their last state if the object is deleted or cannot be read any more.
+ * @param {Target} target
+ */
+function useObject(target) {
+  // The object's row says when to read it again, and has the status as kubectl prints it.
+  const { rows, errors } = useLiveTable(target.resource, [target.namespace], {
+    fieldSelector: fieldSelector({ "metadata.name": target.name }),
+  });
+  const tick = useTick(3000);
+  const refresh = errors.length ? `tick ${tick}` : rows.version;
+  const { data, error } = useLoad(() => request(`/ui/yaml?${new URLSearchParams({ path: objectPath(target) })}`), [], {
+    refresh,
+  });
+  const [row] = rows.list;
+  const cells = useLast(row && rows.columns.map(({ name }, index) => [name, row.cells[index]])) ?? [];
+  return { object: data?.object, yaml: data, cells, error, changes: `${refresh} ${tick}` };
+}
+
+/**
+ * Each tab's parameters, such as a search, as they were when it was last shown.
+ * @param {string} tab
+ */
+function useTabParameters(tab) {
+  const byTab = useMemo(() => /** @type {Map<string, Record<string, string>>} */ (new Map()), []);
+  const { segments, parameters } = useStore(route);
+  if ((segments[3] ?? "summary") === tab)
+    byTab.set(tab, Object.fromEntries([...parameters].filter(([name]) => name !== "ns")));
+  return byTab;
+}
+
+/**
+ * A tab that is open stays when its permission is taken away.
+ * @param {boolean} isOpen
+ * @param {Parameters<typeof useAllowed>[0]} need
+ */
+function useTabAccess(isOpen, need) {
+  const isAllowed = useAllowed(need);
+  const wasAllowed = useLast(isAllowed, String(isOpen));
+  return isOpen && wasAllowed ? true : isAllowed;
+}
 
 /** @param {{target: Target, tab: string}} props */
 export function ObjectPage({ target, tab }) {
   const { resource, namespace, name } = target;
   useTitle(`${name} · ${resource.kind}`);
-  // The object's row says when to read it again, and has the status as kubectl prints it.
-  const { rows, errors } = useLiveTable(resource, [namespace], {
-    fieldSelector: fieldSelector({ "metadata.name": name }),
-  });
-  const tick = useTick(3000);
-  const refresh = errors.length ? `tick ${tick}` : rows.version;
-  const { data, error } = useLoad(() => kubernetes(objectPath(target)), [], { refresh });
-  const object = error && error.reason !== "Unreachable" ? undefined : data;
+  const { object, yaml, cells, error, changes } = useObject(target);
+  // During an outage, a deleted object stays deleted.
+  const isDeleted = useLast(error?.code === 404, error ? "failing" : "") && Boolean(object);
+  const kept = useMemo(() => new Map(), []);
+  const pageState = useMemo(() => ({ isDeleted, kept }), [isDeleted]);
+  const firstUid = useMemo(() => object?.metadata.uid, [Boolean(object)]);
+  const parameters = useTabParameters(tab);
 
   const isPod = resource.id === "pods";
   const onPods = { resource: "pods", namespace, name: isPod ? name : "" };
   const hasPods = isPod || Boolean(object && podSelector(object));
-  const mayReadLogs = useAllowed(hasPods && { ...onPods, verb: "get", subresource: "log" });
-  const mayExec = useAllowed(hasPods && { ...onPods, verb: "create", subresource: "exec" });
+  const mayReadLogs = useTabAccess(tab === "logs", hasPods && { ...onPods, verb: "get", subresource: "log" });
+  const mayExec = useTabAccess(tab === "terminal", hasPods && { ...onPods, verb: "create", subresource: "exec" });
   const props = { target, object };
-  // It is kept here, because the tab's content goes away while a pod is replaced.
-  const inUse = useMemo(() => ({}), [tab]);
+  const terminal =
+    object &&
+    mayExec &&
+    parameters.has("terminal") &&
+    html`<${Terminal} ...${props} parameters=${parameters.get("terminal")} />`;
   /** @type {[id: string, title: string, content: unknown][]} */
   const tabs = [
-    ["summary", "Summary", object && html`<${Summary} ...${props} rows=${rows} />`],
+    ["summary", "Summary", object && html`<${Summary} ...${props} cells=${cells} />`],
     ["related", "Related", object && html`<${Graph} ...${props} />`],
     ["events", "Events", object && html`<${Events} ...${props} />`],
     [
       "history",
       "History",
-      cluster.value.hasHistory &&
-        html`<div class="card"><${Timeline} target=${target} refresh=${`${refresh} ${tick}`} /></div>`,
+      cluster.value.hasHistory && html`<div class="card"><${Timeline} target=${target} refresh=${changes} /></div>`,
     ],
-    ["yaml", "YAML", object && html`<${Yaml} ...${props} />`],
+    ["yaml", "YAML", (object || (error && hasDraft(target))) && html`<${Yaml} target=${target} yaml=${yaml} />`],
     ["logs", "Logs", object && mayReadLogs && html`<${Logs} ...${props} />`],
-    ["terminal", "Terminal", object && mayExec && html`<${Terminal} ...${props} inUse=${inUse} />`],
+    // Its content is below, so that the shell survives a visit to another tab.
+    ["terminal", "Terminal", object && mayExec],
   ];
   const content = tabs.find(([id]) => id === tab)?.[2];
-  const status = object?.metadata.deletionTimestamp ? "Terminating" : rows.list[0] && rows.cell(rows.list[0], "Status");
+  const printedStatus = cells.find(([column]) => column === "Status")?.[1];
+  const status = isDeleted ? "Deleted" : object?.metadata.deletionTimestamp ? "Terminating" : printedStatus;
+  const historyLink = cluster.value.hasHistory && html`<a href=${objectLink(target, "history")}>its history</a>`;
 
+  const notice = () => {
+    if (isDeleted)
+      return html`<${Notice}><strong>${resource.kind} ${name} has been deleted.</strong> This is its last state${
+        historyLink && html`; see also ${historyLink}`
+      }.<//>`;
+    if (object && error) return html`<${StaleNotice} error=${error} />`;
+    return (
+      object?.metadata.uid !== firstUid &&
+      html`<${Notice}>The ${resource.kind} that you opened was deleted. This is a new one with its name.<//>`
+    );
+  };
   const missing = () => {
-    if (error?.code === 404) {
-      const hint =
-        cluster.value.hasHistory &&
-        html`If it was deleted, <a href=${objectLink(target, "history")}>its history</a> may bring it back.`;
+    if (error?.code === 404 && !object) {
+      const hint = historyLink && html`If it was deleted, ${historyLink} may bring it back.`;
       return html`<${Empty} title="${resource.kind} ${name} does not exist">${hint}<//>`;
     }
-    if (error) return html`<${Failure} error=${error} />`;
+    if (error && !object) return html`<${Failure} error=${error} />`;
     if (!object || mayReadLogs === undefined || mayExec === undefined) return html`<${Loading} />`;
     return html`<${Empty} icon="lock" title="This tab is not available">
       The object has no such tab, or you lack the permission.<//>`;
@@ -85,16 +141,20 @@ export function ObjectPage({ target, tab }) {
           status && html`<span class="pill"><${Status} text=${status} /></span>`
         }</div>
       </div>
-      ${object && html`<${Actions} ...${props} />`}
+      ${object && !isDeleted && html`<${Actions} ...${props} />`}
     </header>
+    ${notice()}
     <nav class="tabs" aria-label="Tabs">
       ${tabs.map(
         ([id, title, content]) =>
           content &&
-          html`<a key=${id} href=${objectLink(target, id)}
+          html`<a key=${id} href=${objectLink(target, id, parameters.get(id))}
         aria-current=${id === tab ? "page" : undefined}>${title}</a>`,
       )}
     </nav>
-    <${ErrorBoundary} key=${tab}>${content || html`<div class="card">${missing()}</div>`}<//>
+    <${PageState.Provider} value=${pageState}>
+      <${ErrorBoundary} key=${tab}>${content || html`<div class="card">${missing()}</div>`}<//>
+      <div class="lasting-tab" hidden=${tab !== "terminal"}><${ErrorBoundary}>${terminal}<//></div>
+    <//>
   </div>`;
 }

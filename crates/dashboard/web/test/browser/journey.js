@@ -67,7 +67,7 @@ await step("a terminal whose pod is deleted says so, and opens no other by itsel
   const pod = await page.getByLabel("Pod", { exact: true }).inputValue();
   kubectl(`delete pod ${pod}`);
   await sees(`Pod ${pod} is gone`);
-  assert.equal(await page.locator("iframe").count(), 0);
+  await page.frameLocator("iframe").getByText("42healthy").waitFor();
   await page.getByRole("button", { name: "Open a terminal in shop-" }).click();
   await page.frameLocator("iframe").getByText("/ #").first().waitFor();
 });
@@ -242,6 +242,7 @@ await step("Create follows the top bar, and puts failures and warnings first", a
   assert.match(notices.slice(1, 4).join(), /^Secret Invalid: .*plain in picked,data.key is read as base64/);
   assert.equal(notices.length, 12);
   assert.equal(kubectl("get secrets --namespace=picked -o name").split("\n").length, 9);
+  await page.getByLabel("YAML", { exact: true }).clear();
 });
 
 await step("a Secret warns of plain text under data, and that nothing can be undone", async () => {
