@@ -53,14 +53,15 @@ test("pods' labels in a log differ", () => {
 test("a busy container displaces no line of the selected one", () => {
   const buffer = new LogBuffer();
   buffer.add(source("gone"), [lineAt(1), lineAt(3)]);
+  assert.equal(buffer.snapshot(source("gone")).resumesAfter, lineAt(3).time);
   buffer.select("busy", "");
   const many = Array.from({ length: MAX_LINES + 1 }, (_, index) => lineAt(10 + index));
   buffer.add(source("busy"), many);
   assert.equal(buffer.entries.length, MAX_LINES);
   buffer.select("gone", "app");
   assert.equal(buffer.entries.length, 2);
-  assert.deepEqual([0, 1, 3, 4].map(lineAt).map(buffer.snapshot(source("gone"))), [false, true, true, false]);
-  assert.equal(buffer.snapshot(source("other"))(lineAt(1)), false);
+  assert.deepEqual([0, 1, 3, 4].map(lineAt).map(buffer.snapshot(source("gone")).isKnown), [false, true, true, false]);
+  assert.equal(buffer.snapshot(source("other")).isKnown(lineAt(1)), false);
 });
 
 test("a selection stays on its text", () => {

@@ -45,7 +45,9 @@ function NavigationLink({ segments, label, icon }) {
 
 /** @param {Resource | undefined} resource */
 function resourceLink(resource) {
-  return resource && html`<${NavigationLink} segments=${[resource.id]} label=${titleOf(resource)} />`;
+  return (
+    resource && html`<${NavigationLink} key=${resource.id} segments=${[resource.id]} label=${titleOf(resource)} />`
+  );
 }
 
 function Navigation() {

@@ -4,13 +4,15 @@ import { kubernetes } from "./api.js";
 import { useLoad, usePoll } from "./hooks.js";
 import { isAllowed, rulesIn } from "./permissions.js";
 import { resources } from "./resources.js";
-import { cluster } from "./session.js";
+import { cluster, needsNamespace } from "./session.js";
 
 /** @typedef {{user: string, namespace: string}} Session */
 
 /** Each costs two requests. In a larger cluster, the user is asked. */
 const MAX_CANDIDATES = 100;
 const BATCH = 5;
+/** While the user is being asked, the search is repeated at one in this many polls. */
+const POLLS_PER_SEARCH = 3;
 const Access = { NONE: 0, SOME: 1, PODS: 2 };
 
 const storageKey = (/** @type {string} */ user) => `corten.namespace.${user}`;
@@ -83,7 +85,7 @@ export function useHomeUpdates() {
     const known = cluster.value;
     if (!poll || !known.server) return;
     const seesAll = await isAllowed({ verb: "list", resource: "pods" });
-    if (seesAll === known.seesAll && known.hasHome) return;
+    if (seesAll === known.seesAll && (!needsNamespace() || poll % POLLS_PER_SEARCH)) return;
     const home = await findHome(known, seesAll);
     if (cluster.value === known) cluster.set({ ...known, ...home });
   };

@@ -5,13 +5,10 @@
 /** @typedef {LogLine & {id: number, source: Source}} Entry */
 
 export const MAX_LINES = 5000;
+/** A log starts with this many of its last lines. */
+export const TAIL_LINES = 1000;
 
 export const keyOf = (/** @type {Source} */ source) => `${source.pod}/${source.container}`;
-
-/** @param {Entry[]} entries */
-function newest(entries) {
-  return entries.sort((a, b) => (a.time < b.time ? -1 : Number(a.time > b.time))).slice(-MAX_LINES);
-}
 
 export class LogBuffer {
   /**
@@ -25,6 +22,13 @@ export class LogBuffer {
    */
   #unselected = [];
   #nextId = 0;
+  #hasDropped = false;
+
+  /** @param {Entry[]} entries */
+  #newest(entries) {
+    this.#hasDropped ||= entries.length > MAX_LINES;
+    return entries.sort((a, b) => (a.time < b.time ? -1 : Number(a.time > b.time))).slice(-MAX_LINES);
+  }
 
   /**
    * @param {string} pod all if empty
@@ -34,7 +38,7 @@ export class LogBuffer {
     const { yes = [], no = [] } = Object.groupBy([...this.entries, ...this.#unselected], ({ source }) =>
       [source.pod, ""].includes(pod) && [source.container, ""].includes(container) ? "yes" : "no",
     );
-    [this.entries, this.#unselected] = [newest(yes), newest(no)];
+    [this.entries, this.#unselected] = [this.#newest(yes), this.#newest(no)];
   }
 
   /**
@@ -43,18 +47,19 @@ export class LogBuffer {
    */
   add(source, lines) {
     const added = lines.slice(-MAX_LINES).map((line) => ({ ...line, source, id: this.#nextId++ }));
-    if (added.length) this.entries = newest([...this.entries, ...added]);
+    if (added.length) this.entries = this.#newest([...this.entries, ...added]);
   }
 
   /**
-   * Tells the lines that are here already, for reading a log again.
+   * How to read a log again: after a time, or from its tail if that time is empty, and without the known lines.
    * @param {Source} source
-   * @returns {(line: LogLine) => boolean}
+   * @returns {{resumesAfter: string, isKnown: (line: LogLine) => boolean}}
    */
   snapshot(source) {
     const times = this.entries.filter((entry) => keyOf(entry.source) === keyOf(source)).map(({ time }) => time);
     const [first, last] = [times[0], times[times.length - 1]];
-    return ({ time }) => time >= first && time <= last;
+    const lacksLines = this.#hasDropped && times.length < TAIL_LINES;
+    return { resumesAfter: lacksLines ? "" : (last ?? ""), isKnown: ({ time }) => time >= first && time <= last };
   }
 
   /** The names of the pods that have lines here. */

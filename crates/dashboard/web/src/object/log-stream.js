@@ -3,14 +3,13 @@
 import { useLayoutEffect, useMemo } from "preact/hooks";
 import { ApiError, noteFailure, openSocket } from "../lib/api.js";
 import { useRedraw } from "../lib/hooks.js";
-import { keyOf } from "./log-buffer.js";
+import { MAX_LINES, TAIL_LINES, keyOf } from "./log-buffer.js";
 import { parseLogLine } from "./log-line.js";
 
 /** @typedef {import("./log-buffer.js").Source} Source */
 /** @typedef {import("./log-buffer.js").LogBuffer} LogBuffer */
 /** @typedef {{stop: () => void, failure: string}} Reader */
 
-const TAIL_LINES = 1000;
 const MAX_LINE_LENGTH = 65536;
 const DRAW_INTERVAL_MS = 100;
 const MAX_RETRY_MS = 15000;
@@ -26,8 +25,8 @@ const MAX_RETRY_MS = 15000;
 function read(source, previous, buffer, changed) {
   /** @type {WebSocket} */
   let socket;
-  let [timer, retryMs, lastTime] = [0, 1000, ""];
-  const isKnown = buffer.snapshot(source);
+  const { resumesAfter, isKnown } = buffer.snapshot(source);
+  let [timer, retryMs, lastTime] = [0, 1000, resumesAfter];
   const stop = () => {
     clearTimeout(timer);
     socket.onclose = socket.onmessage = null;
@@ -38,7 +37,8 @@ function read(source, previous, buffer, changed) {
     const query = new URLSearchParams({
       container: source.container,
       timestamps: "true",
-      tailLines: String(TAIL_LINES),
+      // If more lines than the buffer holds were missed, the older ones go, and so no gap remains.
+      tailLines: String(lastTime ? MAX_LINES : TAIL_LINES),
     });
     query.set(previous ? "previous" : "follow", "true");
     if (lastTime) query.set("sinceTime", `${lastTime.slice(0, 19)}Z`);

@@ -72,7 +72,8 @@ function Details({ target, object: { metadata, spec, involvedObject }, cells }) 
     [
       "Annotations",
       annotations.map(
-        ([key, value]) => html`<div key=${key} class="annotation" tabindex="0"><span class="muted">${key}:</span> ${value}</div>`,
+        ([key, value]) =>
+          html`<div key=${key} class="annotation" tabindex="0"><span class="muted">${key}:</span> ${value}</div>`,
       ),
     ],
   ]} /><//>`;
