@@ -10,11 +10,13 @@ use std::fmt;
 use anyhow::{Context, Result, bail};
 use api::core::v1::Namespace;
 use api::meta::v1::{DeleteOptions, Preconditions};
-use apimachinery::clock::Entropy;
 use apiserver::authentication::records::{self, REMOVED_NODE, USER};
 use apiserver::authentication::user_token::{self, MAX_NAME_BYTES};
 use apiserver::authorization::rbac::GROUP;
 use client::{Client, Dynamic, Gvr, ListParams, Patch};
+use components::world::World;
+use machine::certificates::API_SERVER_NAME;
+use machine::{Directory, Settings, admin_kubeconfig};
 use serde::Serialize;
 use tree::{Value, json};
 
@@ -103,30 +105,44 @@ pub async fn list(client: &Client) -> Result<Vec<User>> {
     Ok(users.collect())
 }
 
-/// Returns the user's token, which is stored nowhere. Without a namespace, the role is for the whole cluster.
+pub struct NewUser<'a> {
+    pub name: &'a str,
+    pub role: &'a str,
+    /// `None` gives the role in the whole cluster.
+    pub namespace: Option<&'a str>,
+}
+
+/// Returns the user's kubeconfig, whose token is stored nowhere. `creator` writes the record and the binding, so RBAC
+/// refuses a user that it could not impersonate, and a role that it could not bind.
 pub async fn add(
-    client: &Client,
-    entropy: &dyn Entropy,
-    name: &str,
-    role: &str,
-    namespace: Option<&str>,
+    directory: &Directory,
+    settings: &Settings,
+    (client, creator): (&Client, &Client),
+    NewUser { name, role, namespace }: NewUser<'_>,
 ) -> Result<String> {
+    let ca = components::text::read(&directory.authority())?;
     check_name(client, name).await?;
     let role_kind = role_kind(client, role, namespace).await?;
-    let (token, record) = user_token::generate(name, entropy);
+    let (token, record) = user_token::generate(name, &*World::real().entropy);
+    let (cluster, server) =
+        (admin_kubeconfig::name(directory, settings), format!("https://{}", settings.public_endpoint()));
+    let kubeconfig =
+        kubeadm::kubeconfig::with_token(&cluster, &server, API_SERVER_NAME, &ca, name, &token, namespace)?;
     let (records, record_name) = (rbac(client, records::RESOURCE), USER.role_name(name));
-    let record = records.create("", &record).await.with_context(|| format!("creating the user {name}"))?;
+    let record = rbac(creator, records::RESOURCE).create("", &record).await;
+    let record = record.with_context(|| format!("creating the user {name}"))?;
     let owner = json!({"apiVersion": record["apiVersion"], "kind": record["kind"], "name": record_name,
         "uid": record["metadata"]["uid"]});
     let binding = json!({"metadata": {"name": record_name, "ownerReferences": [owner]},
         "roleRef": {"apiGroup": GROUP, "kind": role_kind, "name": role},
         "subjects": [{"apiGroup": GROUP, "kind": "User", "name": name}]});
-    if let Err(error) = bindings_in(client, namespace).create(namespace.unwrap_or_default(), &binding).await {
+    if let Err(error) = bindings_in(creator, namespace).create(namespace.unwrap_or_default(), &binding).await
+    {
         // If this fails too, the user has no role, and its token has not been shown.
         let _ = records.delete("", &record_name, &DeleteOptions::default()).await;
         return Err(error).with_context(|| format!("giving {name} the role {role}"));
     }
-    Ok(token)
+    Ok(kubeconfig)
 }
 
 async fn check_name(client: &Client, name: &str) -> Result<()> {

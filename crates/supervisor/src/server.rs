@@ -29,7 +29,7 @@ use membership::replication::admission::Admission;
 use membership::replication::encryption_config::{self, SharedConfig};
 use membership::replication::stand_in;
 use membership::rollout::{self, kubernetes_version::VersionChoice, records::Records};
-use membership::{chosen_token, joined_nodes};
+use membership::{administration, chosen_token, joined_nodes};
 use tasks::{Finished, Tasks};
 
 use crate::node_link::NodeLink;
@@ -149,6 +149,7 @@ pub async fn start_api_server(
                 Some(chosen_token::gate::handler(directory, tokens, nodes, admission.clone()));
             config.rollout_handler =
                 Some(rollout::endpoint::handler(directory, records.clone(), tasks.shutdown().clone()));
+            config.cluster_handler = Some(administration::handler(directory, &opened.store, world, tasks));
             config.node_tunnels = true;
             config.node_feed = Some(route_feed);
             config.scraper_check = Some(crate::scrapers::handler(for_scrapers.clone()));

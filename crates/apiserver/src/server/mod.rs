@@ -5,6 +5,7 @@
 
 mod chaos_endpoint;
 mod client_connection;
+mod cluster_endpoint;
 mod heartbeat_router;
 mod in_process;
 mod listener;
@@ -46,6 +47,7 @@ use crate::storage::Storage;
 use crate::{admission, audit, authentication, authorization};
 
 pub use self::listener::{serve, serve_all};
+pub use crate::state::cluster_handler::{ClusterHandler, ClusterRequest};
 pub use crate::state::{ApiServer, JoinHandler, RolloutHandler};
 
 /// The server's configuration. [`Config::new`] has upstream's defaults.
@@ -125,6 +127,8 @@ pub struct Config {
     pub whole: bool,
     /// Serves `corten config set` and `corten upgrade`.
     pub rollout_handler: Option<RolloutHandler>,
+    /// Serves the paths below [`ClusterHandler::PREFIX`].
+    pub cluster_handler: Option<ClusterHandler>,
     /// Admits further servers to a cluster of `corten up`.
     pub join_handler: Option<JoinHandler>,
     /// Serves the Ingress's routes to workers.
@@ -189,6 +193,7 @@ impl Config {
             egress: Egress::default(),
             whole: false,
             rollout_handler: None,
+            cluster_handler: None,
             join_handler: None,
             node_feed: None,
             scraper_check: None,
@@ -311,6 +316,7 @@ impl ApiServer {
                 whole: config.whole,
                 checks_tasks: config.tasks.is_some(),
                 rollout_handler: config.rollout_handler,
+                cluster_handler: config.cluster_handler,
                 join_handler: config.join_handler,
                 node_feed: config.node_feed,
                 scraper_check: config.scraper_check,

@@ -11,7 +11,8 @@ use tracing::Instrument as _;
 use tree::Value;
 
 use super::{
-    chaos_endpoint, metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metrics, rollout_endpoint,
+    chaos_endpoint, cluster_endpoint, metrics_endpoint, rapid_reset::UnauthenticatedClient, request_metrics,
+    rollout_endpoint,
 };
 use crate::aggregator::stand_in;
 use crate::authentication::revocation::{REVOKED, RevocationSignal};
@@ -82,7 +83,8 @@ impl ApiServer {
         }
         let query = Query::parse(request.uri().query());
         let output = negotiation::for_error(request.headers(), &query);
-        let mut response = match RequestInfo::new(request.method(), request.uri(), &query) {
+        let info = RequestInfo::new(request.method(), request.uri(), &query);
+        let mut response = match info.map(|info| cluster_endpoint::classify(self, info)) {
             Ok(info) if let Some(late) = self.ending.refusal(&peer, &info) => limit_unauthenticated(late),
             Ok(info)
                 if info.path == RolloutHandler::PATH
@@ -183,6 +185,7 @@ impl ApiServer {
         let trail = self.auditor.as_ref().and_then(|auditor| {
             let (audit_id, user) = (audit_id.to_str().unwrap_or_default(), sender.as_deref().ok());
             let is_opaque = info.path.starts_with("/openapi/")
+                || cluster_endpoint::handler(self, info).is_some()
                 || self.aggregator.remote_service(self.storage.store(), &info.path).is_some();
             auditor.begin(&audit::Arrival { audit_id, info, address, user, is_opaque }, &request, &self.clock)
         });
@@ -329,6 +332,9 @@ impl ApiServer {
         // resolve to.
         if info.path.starts_with("//") || info.path.starts_with("/apis//") {
             return Ok(response::not_found());
+        }
+        if let Some(handler) = cluster_endpoint::handler(self, info) {
+            return boxed_future(|| cluster_endpoint::serve(self, handler, user, info, query, request)).await;
         }
         let store = self.storage.store();
         // Look it up again: the lookup for audit came before queuing, and before the store caught up.

@@ -6,6 +6,7 @@
 
 mod access;
 pub mod chaos;
+pub(crate) mod cluster_handler;
 pub(crate) mod conversion_webhook;
 pub(crate) mod identity;
 pub(crate) mod kubelet_stats;
@@ -152,6 +153,7 @@ pub struct Settings {
     /// Whether `/healthz` has the check `tasks`.
     pub checks_tasks: bool,
     pub rollout_handler: Option<RolloutHandler>,
+    pub cluster_handler: Option<cluster_handler::ClusterHandler>,
     pub join_handler: Option<JoinHandler>,
     pub node_feed: Option<crate::proxy::node_feed::NodeFeed>,
     pub scraper_check: Option<crate::proxy::scraper_check::ScraperCheck>,

@@ -13,7 +13,6 @@ use components::environment::own_program;
 use machine::Directory;
 use machine::preflight::require_root;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use machine::resolve::up_flags;
 use machine::service::Service;
 use membership::backups;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -69,9 +68,21 @@ pub enum Command {
         /// Restore only this namespace and its volumes, into the running cluster; what exists stays as it is
         #[arg(short, long, value_name = "NAMESPACE")]
         namespace: Option<String>,
+        /// With --namespace, restore only the objects of this built-in kind, or this KIND/NAME
+        #[arg(long, hide = true, requires = "namespace")]
+        only: Vec<String>,
         /// How long a worker has to connect before its volumes are restored on this machine
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = components::flags::positive_duration)]
         node_timeout: Duration,
+        #[command(flatten)]
+        flags: RepositoryFlags,
+    },
+    /// Print the first of these backups that has a namespace, with that namespace's volumes, as JSON
+    #[command(hide = true)]
+    Find {
+        #[arg(long)]
+        namespace: String,
+        ids: Vec<String>,
         #[command(flatten)]
         flags: RepositoryFlags,
     },
@@ -101,16 +112,9 @@ pub struct RepositoryFlags {
 impl RepositoryFlags {
     /// The repository's location, and the password file of the settings.
     fn resolve(&self) -> Result<(String, Option<PathBuf>)> {
-        let directory = self.which.directory()?;
-        // The configuration file counts without a restart, and on a machine without a cluster.
-        let configured =
-            up_flags::Flags::parse(&["--data-dir".into(), directory.root.clone().into()])?.control_plane;
-        let saved = directory.settings()?.map(|settings| settings.control_plane).unwrap_or_default();
-        let location = self.repository.clone().or(configured.backup_repository).or(saved.backup_repository);
-        let location = location
-            .filter(|text| !text.is_empty())
-            .context("give --repository, or set backup-repository")?;
-        Ok((location, configured.backup_password_file.or(saved.backup_password_file)))
+        let (configured, password_file) = backups::configured_repository(&self.which.directory()?)?;
+        let location = self.repository.clone().or(configured).filter(|text| !text.is_empty());
+        Ok((location.context("give --repository, or set backup-repository")?, password_file))
     }
 
     pub(super) fn open(&self, may_create: bool) -> Result<Repository> {
@@ -193,12 +197,13 @@ pub fn run(command: Command) -> Result<ExitCode> {
             verify(&flags.open(false)?)?;
             backup_upkeep::record_verified(&flags.which.directory()?, &flags.resolve()?.0);
         }
-        Command::Restore { id, namespace: Some(namespace), flags, .. } => {
-            return restore_namespace(flags, id.as_deref(), &namespace);
+        Command::Restore { id, namespace: Some(namespace), only, flags, .. } => {
+            return restore_namespace(flags, id.as_deref(), &namespace, &only);
         }
         Command::Restore { id, node_timeout, flags, .. } => {
             return restore(&flags, id.as_deref(), node_timeout);
         }
+        Command::Find { namespace, ids, flags } => find(&flags, &ids, &namespace)?,
         Command::Agent(which) => backups::serve_stream(&which.directory()?, guard_command)?,
         Command::Guard => backup::pause::run_guard()?,
     }
@@ -282,6 +287,19 @@ fn ls(repository: &Repository, output: Output) -> Result<()> {
     Ok(())
 }
 
+fn find(flags: &RepositoryFlags, ids: &[String], namespace: &str) -> Result<()> {
+    let found = backups::find_namespace(&flags.which.directory()?, &flags.open(false)?, ids, namespace)?;
+    let found = found.map(|(id, manifest)| {
+        let volumes = manifest.volumes.iter().filter_map(|volume| {
+            let claim = volume.claim.as_ref()?.strip_prefix(namespace)?.strip_prefix('/')?;
+            Some(json!({"claim": claim, "name": volume.name, "partial": volume.is_partial}))
+        });
+        json!({"id": id, "volumes": Vec::from_iter(volumes)})
+    });
+    println!("{}", found.unwrap_or_default());
+    Ok(())
+}
+
 fn verify(repository: &Repository) -> Result<()> {
     repository.verify()?;
     let backups = repository.list()?.backups;
@@ -334,13 +352,18 @@ fn restore(flags: &RepositoryFlags, id: Option<&str>, node_timeout: Duration) ->
     Ok(exit_code(&[manifest.problems, problems].concat()))
 }
 
-fn restore_namespace(mut flags: RepositoryFlags, id: Option<&str>, namespace: &str) -> Result<ExitCode> {
+fn restore_namespace(
+    mut flags: RepositoryFlags,
+    id: Option<&str>,
+    namespace: &str,
+    only: &[String],
+) -> Result<ExitCode> {
     require_root("corten backup restore")?;
     flags.which = flags.which.or_service()?;
     let cluster = backups::Cluster::connect(&flags.which.directory()?, guard_command)?;
     let (backup, reader, manifest) = choose(&flags.open(false)?, id)?;
     println!("restoring namespace {namespace} from backup {} of {:.0}", backup.short_id(), backup.time);
-    let report = backups::restore_namespace(&cluster, &reader, (&backup, &manifest), namespace)?;
+    let report = backups::restore_namespace(&cluster, &reader, (&backup, &manifest), namespace, only)?;
     report.existing.iter().for_each(|object| println!("{object} exists, and stays as it is"));
     println!("restored {} objects in namespace {namespace}", report.created);
     Ok(exit_code(&report.problems))

@@ -13,6 +13,7 @@ use machine::resolve::data_dir_flag::DataDirFlag;
 use membership::rollout::awaited;
 use membership::rollout::endpoint::{self, Command as Request, Refusal};
 use membership::rollout::model::{Change, Machine, Phase, Rollout, View};
+use membership::rollout::progress::{heading, step};
 
 use super::local_server::Server;
 
@@ -152,7 +153,9 @@ impl Session {
             let rollout =
                 rollout.context("it has ended, and another rollout has begun; see corten status")?;
             let machines = view.machines.iter().filter(|machine| machine.takes_part_in(rollout));
-            let steps = machines.filter_map(|machine| Some((machine.name.clone(), step(machine, rollout)?)));
+            let steps = machines.filter_map(|machine| {
+                Some((machine.name.clone(), format!("{}: {}", machine.name, step(machine, rollout)?)))
+            });
             for (subject, line) in heading(rollout).map(|line| (String::new(), line)).into_iter().chain(steps)
             {
                 if printed.get(&subject) != Some(&line) {
@@ -179,36 +182,6 @@ impl Session {
             view = self.view()?;
         }
     }
-}
-
-/// What the cluster does in this phase.
-pub fn heading(rollout: &Rollout) -> Option<String> {
-    let change = &rollout.change;
-    match rollout.phase {
-        Phase::Prepare => Some(format!("checking {change}")),
-        Phase::Try => Some(format!("trying {change}, one machine at a time")),
-        Phase::Commit => Some(format!("every machine is healthy: installing {change}")),
-        Phase::GoBack => Some(format!("undoing {change}")),
-        Phase::Done | Phase::Undone => None,
-    }
-}
-
-fn step(machine: &Machine, rollout: &Rollout) -> Option<String> {
-    let name = &machine.name;
-    if let Some(reason) = machine.report.as_ref()?.waiting.as_ref() {
-        return Some(format!("{name}: waiting: {reason}"));
-    }
-    let word = match (machine.progress(rollout)?.stage, &rollout.change) {
-        (Stage::Prepared, _) if rollout.phase != Phase::Prepare => return None,
-        (Stage::Prepared, _) => "checked",
-        (Stage::Unchanged, _) => "needs no restart",
-        (Stage::Trying, _) => "restarting",
-        (Stage::Healthy, _) | (Stage::Committed, Change::Settings(_)) => "healthy",
-        (Stage::Committed, Change::Upgrade(_)) => "installed",
-        (Stage::Failed, _) => "failed",
-        (Stage::Undone, _) => "has gone back",
-    };
-    Some(format!("{name}: {word}"))
 }
 
 fn conclude(rollout: &Rollout, machines: &[Machine], goal: Phase) -> Result<ExitCode> {

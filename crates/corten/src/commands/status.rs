@@ -20,13 +20,14 @@ use machine::resolve::data_dir_flag::DataDirFlag;
 use machine::service::Service;
 use machine::{Directory, Role, Settings, check, snapshots};
 use membership::backup_record::{self, BackupRecord};
+use membership::machine_comparison::{MachineComparison, NodeStatus, node_status};
 use membership::replication::survey::{self, Server};
+use membership::rollout::endpoint::{self, Command};
 use membership::saved_state;
 use serde::Serialize;
 use traffic::Serving;
 
-use super::machine_comparison::MachineComparison;
-use super::{Output, logs};
+use super::{Output, logs, machine_comparison};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -100,14 +101,6 @@ struct StoreStatus {
 struct Snapshot {
     file: PathBuf,
     time: jiff::Timestamp,
-}
-
-#[derive(Serialize)]
-struct NodeStatus {
-    name: String,
-    ready: bool,
-    message: String,
-    pressures: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -236,8 +229,8 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
     status.problems.extend(membership::address_conflicts::problems(directory, settings, &client).await?);
     if !joined {
         // It fails if the running server is older than this program, which the version's row says.
-        status.comparison =
-            MachineComparison::observe(&client, directory, &nodes.items).await.unwrap_or_default();
+        let view = endpoint::send(&client, directory, Command::View).await.unwrap_or_default();
+        status.comparison = MachineComparison::of(&view, &nodes.items);
     }
     let pods = client.list::<Pod>("", &own("spec.nodeName")).await.context("listing pods")?.items;
     let runs = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
@@ -251,20 +244,6 @@ async fn ask(directory: &Directory, settings: &Settings, status: &mut Status) ->
         status.problems.extend(addons::helm::problems(&client).await.context("listing HelmCharts")?);
     }
     Ok(())
-}
-
-fn node_status(node: &Node) -> NodeStatus {
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-    let ready = conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready");
-    NodeStatus {
-        name: node.metadata.name.clone().unwrap_or_default(),
-        ready: ready.is_some_and(|ready| ready.status == "True"),
-        message: match ready {
-            Some(ready) => ready.message.clone().unwrap_or_default(),
-            None => "its kubelet has not reported yet".to_owned(),
-        },
-        pressures: check::pressures(node),
-    }
 }
 
 fn last_snapshot(directory: &Directory, settings: &Settings) -> Option<Snapshot> {
@@ -337,7 +316,9 @@ fn print_running(status: &Status, which: &str) {
     }
     row("backup", status.backups.as_ref().and_then(backup_record::summary));
     status.servers.iter().for_each(|server| row("server", Some(server.to_string())));
-    status.comparison.rows(which).into_iter().for_each(|(name, text)| row(name, Some(text)));
+    machine_comparison::rows(&status.comparison, which)
+        .into_iter()
+        .for_each(|(name, text)| row(name, Some(text)));
     for node in &status.nodes {
         let state = if node.ready { "Ready".to_owned() } else { format!("not ready: {}", node.message) };
         row("node", Some(format!("{}: {state}", node.name)));

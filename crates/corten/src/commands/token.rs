@@ -1,6 +1,5 @@
 //! `corten token`: the tokens with which other machines join.
 
-use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -8,11 +7,10 @@ use anyhow::{Context, Result, bail};
 use api::core::v1::Secret;
 use clap::{Args, Subcommand};
 use client::ListParams;
-use components::world::World;
-use kubeadm::token::{self, JoinToken, KUBEADM_GROUP, NAMESPACE, NODE_GROUP, SECRET_TYPE};
-use machine::configs::membership::JoinedNodesConfig;
+use kubeadm::token::{self, NAMESPACE, SECRET_TYPE};
 use machine::resolve::data_dir_flag::DataDirFlag;
-use membership::{cluster_info, server_tokens};
+use membership::join_tokens::{self, JoinCommand, Joiner};
+use membership::server_tokens;
 use serde::Serialize;
 
 use super::Output;
@@ -82,44 +80,22 @@ pub fn run(command: Command) -> Result<ExitCode> {
 
 async fn create(server: &Server, flags: &CreateFlags) -> Result<()> {
     let Server { directory, settings, client } = server;
-    if flags.kubeadm && !settings.anonymous_auth {
-        bail!(
-            "kubeadm reads cluster-info anonymously, which --anonymous-auth=false forbids; use corten join"
-        );
-    }
-    let World { clock, entropy } = World::real();
-    let token = JoinToken::generate(&components::text::read(&directory.authority())?, &*entropy)?;
-    if flags.control_plane || flags.witness {
-        let description = flags.description.as_deref().unwrap_or_default();
-        let until = server_tokens::create(directory, settings, &token, flags.ttl, description)
-            .await?
-            .expires
-            .strftime("%F %T UTC");
-        eprintln!("token {} admits one machine until {until}; run this as root there:", token.id);
-        // Not the virtual IP, which is gone while the first server restarts.
-        let address = SocketAddr::new(settings.advertise_address, settings.secure_port);
-        let role = if flags.witness { "--witness" } else { "--control-plane" };
-        println!("corten join https://{address} --token {} {role}", token.reveal());
-        return Ok(());
-    }
-    let ttl = flags.ttl.unwrap_or(Duration::from_secs(24 * 3600));
-    let expires = (!ttl.is_zero()).then(|| clock.now().checked_add(ttl)).transpose()?;
-    // The server may have started only just now, or long enough ago for the CA to have been renewed.
-    cluster_info::publish(directory, &JoinedNodesConfig::of(settings), client).await?;
-    // The group tells the server that the node needs a kube-proxy pod.
-    let group = if flags.kubeadm { KUBEADM_GROUP } else { NODE_GROUP };
-    let secret = token.to_secret(group, expires, flags.description.as_deref().unwrap_or_default());
-    client.create(&secret).await.context("creating the token's Secret")?;
-
+    let joiner = match flags {
+        CreateFlags { witness: true, .. } => Joiner::Witness,
+        CreateFlags { control_plane: true, .. } => Joiner::Server,
+        CreateFlags { kubeadm: true, .. } => Joiner::Kubeadm,
+        _ => Joiner::Worker,
+    };
+    let description = flags.description.as_deref().unwrap_or_default();
+    let JoinCommand { id, expires, command } =
+        join_tokens::create(directory, settings, client, joiner, flags.ttl, description).await?;
     let until = expires.map_or("it is deleted".to_owned(), |at| at.strftime("%F %T UTC").to_string());
-    eprintln!("token {} is valid until {until}; run this as root on each new machine:", token.id);
-    let address = settings.public_endpoint();
-    if flags.kubeadm {
-        let (bearer, hash) = (token.bearer(), &token.ca_hash);
-        println!("kubeadm join {address} --token {bearer} --discovery-token-ca-cert-hash {hash}");
+    if joiner.is_member() {
+        eprintln!("token {id} admits one machine until {until}; run this as root there:");
     } else {
-        println!("corten join https://{address} --token {}", token.reveal());
+        eprintln!("token {id} is valid until {until}; run this as root on each new machine:");
     }
+    println!("{command}");
     Ok(())
 }
 

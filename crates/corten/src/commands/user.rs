@@ -5,11 +5,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
-use components::world::World;
-use machine::admin_kubeconfig;
-use machine::certificates::API_SERVER_NAME;
 use machine::resolve::data_dir_flag::DataDirFlag;
-use membership::users::{self, Binding};
+use membership::users::{self, Binding, NewUser};
 
 use super::local_server::{Server, block_on};
 use super::{Output, print_table};
@@ -71,12 +68,8 @@ pub fn run(command: Command) -> Result<ExitCode> {
 async fn add(flags: &AddFlags) -> Result<()> {
     let Server { directory, settings, client } = Server::connect(&flags.which, "user")?;
     let (name, namespace) = (&flags.name, flags.namespace.as_deref());
-    let ca = components::text::read(&directory.authority())?;
-    let token = users::add(&client, &*World::real().entropy, name, &flags.role, namespace).await?;
-    let cluster = admin_kubeconfig::name(&directory, &settings);
-    let server = format!("https://{}", settings.public_endpoint());
-    let kubeconfig =
-        kubeadm::kubeconfig::with_token(&cluster, &server, API_SERVER_NAME, &ca, name, &token, namespace)?;
+    let new = NewUser { name, role: &flags.role, namespace };
+    let kubeconfig = users::add(&directory, &settings, (&client, &client), new).await?;
     let mut output = std::io::stdout();
     if let Err(error) = output.write_all(kubeconfig.as_bytes()).and_then(|()| output.flush()) {
         // That was the only copy of the token, and the user's name would be taken.

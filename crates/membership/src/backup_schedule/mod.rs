@@ -3,12 +3,10 @@
 
 mod plan;
 
-use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use client::{Client, LeaderConfig, LeaderElector};
-use components::environment::own_program;
 use components::world::World;
 use diagnosis::backup_record::{NAMESPACE, ScheduleState};
 use jiff::Timestamp;
@@ -18,6 +16,7 @@ use machine::problems::{Problem, Problems};
 use machine::snapshots::schedule::{self, Job};
 use tokio_util::sync::CancellationToken;
 
+use crate::backup_command::{self, RepositoryAccess};
 use crate::backup_record::{self, Attempt, BackupRecord, Outcome};
 
 const LEASE: &str = "corten-backup";
@@ -25,8 +24,6 @@ const LEASE: &str = "corten-backup";
 const LEASE_SECONDS: [u64; 3] = [60, 45, 5];
 /// How long the prune waits for the backups of other clusters in the same repository.
 const LOCK_TIMEOUT: &str = "--lock-timeout=30m";
-/// The exit code of `corten backup create` for a partial backup.
-const PARTIAL: i32 = 3;
 /// How often a server looks for its password file while a backup is due.
 const PASSWORD_INTERVAL: Duration = Duration::from_secs(10);
 const SUBJECT: &str = "scheduled backups";
@@ -186,24 +183,13 @@ impl BackupJob {
 
     /// The process is killed if the future is dropped. Its guard then thaws the pods.
     async fn run_command(&self, arguments: &[&str]) -> Result<()> {
-        let mut command = tokio::process::Command::new(own_program());
-        command.arg("backup").args(arguments).arg("--data-dir").arg(&self.directory.root);
-        command
-            .args(["--repository", &self.config.repository, "--password-file"])
-            .arg(&self.config.password_file);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-        let child = command.spawn().context("starting the command")?;
-        // It must not share the server's protection from the OOM killer. It may have exited already.
-        let _ = child.id().map(|pid| linux::process::set_oom_score_adj(Some(pid), 0));
-        let output = child.wait_with_output().await.context("waiting for the command")?;
-        let [out, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-        if matches!(output.status.code(), Some(0 | PARTIAL)) {
-            tracing::info!("{}", out.lines().last().unwrap_or_default());
-            return Ok(());
-        }
-        match errors.lines().rev().find_map(|line| line.strip_prefix("corten: ")) {
-            Some(error) => anyhow::bail!("{error}"),
-            None => anyhow::bail!("the command ended with {}", output.status),
-        }
+        let repository = RepositoryAccess {
+            location: self.config.repository.clone(),
+            password_file: self.config.password_file.clone(),
+        };
+        let command =
+            backup_command::new(&self.directory, &[&["backup"], arguments].concat(), Some(&repository));
+        let (output, result) = backup_command::output(command).await?;
+        result.map(|()| tracing::info!("{}", output.lines().last().unwrap_or_default()))
     }
 }

@@ -25,13 +25,14 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use machine::Directory;
 use machine::data_dir::pid_file::{self, MachineLock};
+use machine::resolve::up_flags;
 
 pub use backup::PROTOCOL;
 pub use cluster::{Cluster, check_source};
 pub use create::{Options, create};
 pub use host::serve_stream;
 pub use move_status::{detached_volumes, move_problems};
-pub use namespace::restore_namespace;
+pub use namespace::{find_namespace, restore_namespace};
 pub use restore::{finish_restore, read_manifest, restore, unfinished_restore};
 pub use volume_move::VolumeMove;
 
@@ -41,6 +42,17 @@ const FILES_FOLDER: &str = "files";
 /// The parts of a data directory that are restored as they are.
 const PLAIN_ENTRIES: [&str; 5] =
     ["manifests", "nodes", "static", "storage-class.json", "corten.state/manifests.json"];
+
+/// The settings `backup-repository` and `backup-password-file`. The configuration file counts without a restart, and on
+/// a machine without a cluster.
+pub fn configured_repository(directory: &Directory) -> Result<(Option<String>, Option<PathBuf>)> {
+    let file = up_flags::Flags::parse(&["--data-dir".into(), directory.root.clone().into()])?.control_plane;
+    let saved = directory.settings()?.map(|settings| settings.control_plane).unwrap_or_default();
+    Ok((
+        file.backup_repository.or(saved.backup_repository),
+        file.backup_password_file.or(saved.backup_password_file),
+    ))
+}
 
 fn freeze_record(directory: &Directory) -> PathBuf {
     directory.state().join("frozen-pods")

@@ -3,7 +3,7 @@
 //!
 //! **Invariant.** An object or a volume that exists stays as it is. So a restore that was cut off can be run again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 use apiserver::store_format::{codec, scan};
 use backup::manifest::{self, Manifest, Volume};
-use backup::{Backup, Reader};
+use backup::{Backup, Reader, Repository};
 use client::{ApiResource, Dynamic, Patch};
 use components::datastore;
 use components::world::World;
@@ -49,8 +49,8 @@ fn decode(value: &[u8]) -> Option<Value> {
 }
 
 /// The namespace's objects in the backup, and all of the [`SHARED_KINDS`].
-fn read_objects(directory: &Directory, reader: &Reader, namespace: &str) -> Result<Vec<Value>> {
-    let staging = Scratch::new(directory.state().join("restore"))?;
+fn read_objects(staging: PathBuf, reader: &Reader, namespace: &str) -> Result<Vec<Value>> {
+    let staging = Scratch::new(staging)?;
     create_private(&staging.0)?;
     reader.extract(manifest::CLUSTER.as_ref(), &staging.0)?;
     let (staged, world) = (Directory { root: staging.0.clone() }, World::real());
@@ -101,18 +101,49 @@ fn read_objects(directory: &Directory, reader: &Reader, namespace: &str) -> Resu
     objects
 }
 
+fn has_namespace(selected: &[&Value]) -> bool {
+    selected.first().is_some_and(|first| built_in_kind(first) == "Namespace")
+}
+
+/// The first of these backups from which the namespace can be restored. The caller runs one search at a time.
+pub fn find_namespace<'a>(
+    directory: &Directory,
+    repository: &Repository,
+    ids: &'a [String],
+    namespace: &str,
+) -> Result<Option<(&'a String, Manifest)>> {
+    let Some(first) = ids.first() else { return Ok(None) };
+    let listing = repository.list()?;
+    let mut reader = Reader::new(repository, listing.choose(Some(first))?)?;
+    for id in ids {
+        reader.select(listing.choose(Some(id))?);
+        let all = read_objects(directory.state().join("backup-search"), &reader, namespace);
+        if has_namespace(&plan::select(&all.with_context(|| format!("reading backup {id}"))?, namespace)) {
+            return Ok(Some((id, super::read_manifest(&reader)?)));
+        }
+    }
+    Ok(None)
+}
+
+/// If `only` has any built-in `KIND` or `KIND/NAME`, nothing else is restored but the Namespace.
 pub fn restore_namespace(
     cluster: &Cluster,
     reader: &Reader,
     (backup, manifest): (&Backup, &Manifest),
     namespace: &str,
+    only: &[String],
 ) -> Result<NamespaceReport> {
     let _lock = super::lock(&cluster.host.directory)?;
-    let all =
-        read_objects(&cluster.host.directory, reader, namespace).context("reading the backup's objects")?;
-    let selected = plan::select(&all, namespace);
-    let has_namespace = selected.first().is_some_and(|first| built_in_kind(first) == "Namespace");
-    ensure!(has_namespace, "backup {} has no namespace {namespace:?}", backup.short_id());
+    let all = read_objects(cluster.host.directory.state().join("restore"), reader, namespace)
+        .context("reading the backup's objects")?;
+    let mut selected = plan::select(&all, namespace);
+    ensure!(has_namespace(&selected), "backup {} has no namespace {namespace:?}", backup.short_id());
+    let only = BTreeSet::from_iter(only.iter().map(String::as_str));
+    selected.retain(|object| {
+        let kind = built_in_kind(object);
+        let is_named = || only.contains(kind) || only.contains(format!("{kind}/{}", name(object)).as_str());
+        only.is_empty() || kind == "Namespace" || is_named()
+    });
     let is_deleted =
         cluster.get::<Namespace>("", namespace)?.is_some_and(|it| it.metadata.deletion_timestamp.is_some());
     ensure!(!is_deleted, "namespace {namespace} is still being deleted: wait until it is gone");

@@ -28,6 +28,7 @@ pub mod model;
 pub mod packages;
 mod plan;
 pub mod preview;
+pub mod progress;
 pub mod records;
 pub mod release;
 #[cfg(test)]

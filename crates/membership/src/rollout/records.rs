@@ -159,7 +159,7 @@ impl Records {
         Ok(view)
     }
 
-    pub(super) async fn view(&self) -> Result<View> {
+    pub(crate) async fn view(&self) -> Result<View> {
         self.store.linearizable().await?;
         self.local_view()
     }

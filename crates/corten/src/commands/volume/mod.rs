@@ -1,6 +1,5 @@
 //! `corten volume`: the volumes that are stored on the nodes' own disks.
 
-mod inventory;
 mod move_claim;
 pub mod stranded;
 
@@ -9,8 +8,8 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use machine::resolve::data_dir_flag::DataDirFlag;
+use membership::local_volumes::{self, LocalVolume, State};
 
-use self::inventory::{LocalVolume, State};
 use super::local_server::{Server, block_on};
 use super::{Output, print_table};
 
@@ -41,11 +40,13 @@ pub fn run(command: Command) -> Result<ExitCode> {
 
 fn list(ListFlags { which, output }: ListFlags) -> Result<()> {
     let which = which.or_service()?;
-    let mut volumes = block_on(async { inventory::list(&Server::connect(&which, "volume")?.client).await })?;
+    let mut volumes =
+        block_on(async { local_volumes::list(&Server::connect(&which, "volume")?.client).await })?;
     // Each measurement has a timeout of its own.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        inventory::measure(&Server::connect(&which, "volume")?.client, &mut volumes).await
+        local_volumes::measure(&Server::connect(&which, "volume")?.client, &mut volumes).await;
+        anyhow::Ok(())
     })?;
     if output.is_json() {
         println!("{:#}", serde_json::json!({"volumes": volumes}));

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use client::Client;
+use membership::local_volumes::{self, LocalVolume, State};
 use tokio::time::Instant;
 
-use super::inventory::{self, LocalVolume, State};
 use super::{binary_size, move_command};
 
 /// The node may be a server that has just died as the leader, so the first attempts can fail.
@@ -47,7 +47,7 @@ pub async fn confirm(client: &Client, node: &str, is_confirmed: bool) -> Result<
 async fn list(client: &Client) -> Result<Vec<LocalVolume>> {
     let deadline = Instant::now() + LIST_TIMEOUT;
     loop {
-        match tokio::time::timeout_at(deadline, inventory::list(client)).await {
+        match tokio::time::timeout_at(deadline, local_volumes::list(client)).await {
             Ok(Err(_)) if Instant::now() + Duration::from_secs(1) < deadline => {
                 tokio::time::sleep(Duration::from_millis(250)).await;
             }

@@ -5,11 +5,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::core::v1::{Node, PersistentVolume};
 use client::{Client, ListParams};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use kinds::volume_binding::{PROVISIONED_BY, annotation, capacity, reachable_from};
 use kubelet::local_path::PROVISIONER;
 use kubelet::local_path::usage::Usage;
 use serde::Serialize;
-use tokio::task::JoinSet;
 
 /// Longer than a kubelet walks a volume.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -101,7 +102,7 @@ pub async fn list(client: &Client) -> Result<Vec<LocalVolume>> {
     let volumes = client.list::<PersistentVolume>("", &all).await.context("listing volumes")?.items;
     let nodes = client.list::<Node>("", &all).await.context("listing nodes")?.items;
     let mut found = Vec::from_iter(volumes.iter().filter_map(|volume| describe(volume, &nodes)));
-    for mut volume in membership::backups::detached_volumes(client).await? {
+    for mut volume in crate::backups::detached_volumes(client).await? {
         volume.status = Some(tree::from_value(tree::json!({"phase": "Bound"}))?);
         let detached = describe(&volume, &nodes).filter(|it| found.iter().all(|other| other.name != it.name));
         found.extend(detached.map(|it| LocalVolume { state: State::Moving, ..it }));
@@ -123,22 +124,22 @@ impl LocalVolume {
 }
 
 /// Asks the kubelets of the nodes that are Ready.
-pub async fn measure(client: &Client, volumes: &mut [LocalVolume]) -> Result<()> {
+pub async fn measure(client: &Client, volumes: &mut [LocalVolume]) {
     let is_measured =
         |index: &usize| volumes[*index].is_local_path && volumes[*index].state == State::Available;
     let (mut waiting, mut requests) =
-        (Vec::from_iter((0..volumes.len()).filter(is_measured)), JoinSet::new());
+        (Vec::from_iter((0..volumes.len()).filter(is_measured)), FuturesUnordered::new());
     loop {
         while requests.len() < CONCURRENT_REQUESTS
             && let Some(index) = waiting.pop()
         {
             let (client, volume) = (client.clone(), volumes[index].clone());
-            requests.spawn(async move {
+            requests.push(async move {
                 (index, tokio::time::timeout(MEASURE_TIMEOUT, ask(&client, &volume)).await)
             });
         }
-        let Some(finished) = requests.join_next().await else { return Ok(()) };
-        match finished? {
+        let Some(finished) = requests.next().await else { return };
+        match finished {
             (index, Ok(response)) => volumes[index].set_usage(response.map_err(|error| error.chain())),
             // A node that has just died is still Ready. Its other volumes would wait as long.
             (index, Err(_)) => {

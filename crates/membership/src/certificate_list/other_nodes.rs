@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::core::v1::Node;
-use client::ListParams;
+use client::{Client, ListParams};
 use futures::StreamExt as _;
 use http_body_util::BodyExt as _;
 use jiff::Timestamp;
 use machine::certificates::EXPIRATION_METRIC;
-
-use crate::commands::local_server::Server;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_NODES: usize = 32;
@@ -24,21 +22,21 @@ pub struct NodeCertificate {
 }
 
 /// By node name.
-pub async fn list(server: &Server) -> Result<Vec<(String, Result<Vec<NodeCertificate>>)>> {
-    let nodes = tokio::time::timeout(TIMEOUT, server.client.list::<Node>("", &ListParams::default())).await;
+pub async fn list(client: &Client, own_name: &str) -> Result<Vec<(String, Result<Vec<NodeCertificate>>)>> {
+    let nodes = tokio::time::timeout(TIMEOUT, client.list::<Node>("", &ListParams::default())).await;
     let nodes = nodes.ok().context("the API server does not respond")?.context("listing Nodes")?.items;
     let names = nodes.into_iter().filter_map(|node| node.metadata.name);
-    let requests = names.filter(|name| *name != server.settings.node_name).map(async |name| {
-        let listed = tokio::time::timeout(TIMEOUT, of_node(server, &name)).await;
+    let requests = Vec::from_iter(names.filter(|name| name != own_name).map(|name| async move {
+        let listed = tokio::time::timeout(TIMEOUT, of_node(client, &name)).await;
         (name, listed.ok().context("it does not respond").flatten())
-    });
+    }));
     Ok(futures::stream::iter(requests).buffered(CONCURRENT_NODES).collect().await)
 }
 
-async fn of_node(server: &Server, name: &str) -> Result<Vec<NodeCertificate>> {
+async fn of_node(client: &Client, name: &str) -> Result<Vec<NodeCertificate>> {
     let request =
         http::Request::get(format!("/api/v1/nodes/{name}/proxy/metrics")).body(Default::default())?;
-    let response = server.client.raw(request).await?;
+    let response = client.raw(request).await?;
     ensure!(response.status().is_success(), "its kubelet cannot be reached ({})", response.status());
     let text = response.into_body().collect().await.map_err(anyhow::Error::from_boxed)?.to_bytes();
     let all = Vec::from_iter(String::from_utf8_lossy(&text).lines().filter_map(parse));
