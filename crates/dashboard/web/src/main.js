@@ -3,7 +3,7 @@
 import { render } from "preact";
 import { useEffect } from "preact/hooks";
 import { Shell } from "./components/shell.js";
-import { Empty, Failure, Loading } from "./components/states.js";
+import { Empty, Failure, Loading, loaded } from "./components/states.js";
 import { discardPage, isDiscarded, request, sessionKey, signIn, signOut } from "./lib/api.js";
 import { findHome, useHomeUpdates } from "./lib/home-namespace.js";
 import { useLast, useLoad, useStore } from "./lib/hooks.js";
@@ -46,6 +46,11 @@ function UnknownResource({ id }) {
   return loading ? html`<${Loading} />` : html`<${Empty} title="No such kind">This cluster has no ${id}.<//>`;
 }
 
+function Cluster() {
+  const module = useLoad(() => import("./pages/cluster.js"), []);
+  return loaded(module, ({ ClusterPage }) => html`<${ClusterPage} />`);
+}
+
 function Page() {
   useStore(resources);
   useResourceUpdates();
@@ -55,6 +60,7 @@ function Page() {
   const resource = useLast(findResource(id), [id, scope, name ?? findResource(id)?.id].join("/"));
   if (needsNamespace() && (!id || (resource?.namespaced && !name))) return html`<${ChooseNamespacePage} />`;
   if (!id) return html`<${OverviewPage} />`;
+  if (id === "-" && scope === "cluster") return html`<${Cluster} />`;
   if (id === "-" && scope === "create") return html`<${CreatePage} />`;
   if (id === "-" && scope === "changes" && cluster.value.hasHistory) return html`<${ChangesPage} />`;
   if (!resource) return html`<${UnknownResource} id=${id === "-" ? scope : id} />`;

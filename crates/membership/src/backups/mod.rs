@@ -1,6 +1,6 @@
 //! A cluster's backups: what goes into one, how a bare machine becomes that cluster again, and how volumes get from
-//! node to node. The crate `backup` has the repository and the volume stream. All of this runs in the process of a
-//! command, and none of it in `corten up`.
+//! node to node. The crate `backup` has the repository and the volume stream. What opens either runs in the process
+//! of a command, and never in `corten up`.
 
 mod admin_proof;
 mod cluster;

@@ -1,6 +1,7 @@
 // What surrounds every page: navigation, the top bar, and the banner during an outage.
 
 import { useEffect, useRef, useState } from "preact/hooks";
+import { useClusterTabs } from "../cluster/access.js";
 import { outage, signOut } from "../lib/api.js";
 import { unsavedDrafts } from "../lib/drafts.js";
 import { useShortcut, useStore } from "../lib/hooks.js";
@@ -52,6 +53,7 @@ function resourceLink(resource) {
 
 function Navigation() {
   const all = useStore(resources);
+  const hasClusterPage = Boolean(useClusterTabs().data?.length);
   const drafts = useStore(unsavedDrafts).map((draft) => html`<${NavigationLink} ...${draft} />`);
   const groups = [...new Set(all.map((resource) => resource.group))].sort();
   // Kubernetes' own groups have no dot, or end in .k8s.io.
@@ -64,6 +66,7 @@ function Navigation() {
   return html`<nav aria-label="Main">
     <${NavigationLink} segments=${[]} label="Overview" icon="overview" />
     ${cluster.value.hasHistory && html`<${NavigationLink} segments=${["-", "changes"]} label="Changes" icon="clock" />`}
+    ${hasClusterPage && html`<${NavigationLink} segments=${["-", "cluster"]} label="Cluster" icon="layers" />`}
     ${drafts.length > 0 && html`<h2>Unsaved drafts</h2>${drafts}`}
     ${Object.entries(SECTIONS).map(
       ([title, ids]) => html`<h2>${title}</h2>${ids.split(" ").map(findResource).map(resourceLink)}`,
