@@ -166,7 +166,7 @@ function LogViewer({ name, pods }) {
       <${Toggle} label="Raw JSON" checked=${raw} set=${setter("raw")} />
       <button disabled=${!shown.length} onClick=${() => download(shown, name)}>Download</button>
     </div>
-    <div class="outcomes"><${Messages} warnings=${warnings} /></div>
+    <div class="outcomes" tabindex=${warnings.length ? 0 : undefined}><${Messages} warnings=${warnings} /></div>
     <div class="log" role="log" aria-live="off" aria-label="Log" tabindex="0" ...${viewport}>
       ${shown.length ? shown.map(draw) : html`<${Empty} icon="search" title=${emptyTitle} />`}
     </div>
