@@ -70,6 +70,25 @@ const scrollTo = (selector, top) =>
     return new Promise((resolve) => element.addEventListener("scroll", () => resolve()));
   }, top);
 
+/** Signs a new service account in, after `grant` has given it its roles. */
+async function signIn(namespace, name, grant) {
+  kubectl(`create serviceaccount ${name} --namespace=${namespace}`);
+  grant(`--serviceaccount=${namespace}:${name}`);
+  const page = await openPage(team.origin);
+  await page.getByLabel("Token").fill(kubectl(`create token ${name} --namespace=${namespace}`));
+  await page.getByLabel("Token").press("Enter");
+  const landsIn = (namespace) => page.getByTitle("Select namespaces").getByText(namespace, { exact: true }).waitFor();
+  return { ...userOf(page), page, landsIn };
+}
+
+// A watch is authorized again only when it is renewed, so the other steps run before the last one checks this.
+const leaver = await signIn("default", "leaver", (subject) =>
+  kubectl(`create rolebinding leaver --clusterrole=view ${subject}`),
+);
+await leaver.follows("Deployments");
+await leaver.sees("web", "tbody");
+kubectl("delete rolebinding leaver");
+
 await step("a log search finds what is shown", async () => {
   await sees("Overview", "main");
   kubectl("wait pods --all --for=condition=Ready --timeout=120s");
@@ -249,25 +268,33 @@ await step("a failed refresh keeps the data and an open dialog", async () => {
   await confirms("Cancel");
 });
 
-await step("a draft outlives a change of namespace and its object, and guards the browser's tab", async () => {
-  const isGuarded = () => page.evaluate('!dispatchEvent(new Event("beforeunload", { cancelable: true }))');
-  assert.equal(await isGuarded(), false);
-  await button("Edit").click();
-  await editor.fill("my draft");
-  await page.getByTitle("Select namespaces").click();
-  kubectl("create namespace shop");
-  await page.getByRole("checkbox", { name: "shop", exact: true }).check();
-  await page.keyboard.press("Escape");
-  kubectl("label configmap/long b=2");
-  await sees("has changed since you began");
-  kubectl("delete configmap/long");
-  await sees("this edit cannot be applied");
-  await follows("Pods");
-  await follows("Edit of long");
-  assert.deepEqual([await editor.inputValue(), await isGuarded()], ["my draft", true]);
-  await button("Cancel").click();
-  assert.equal(await isGuarded(), false);
-});
+await step(
+  "a draft outlives an outage, a change of namespace and its object, and guards the browser's tab",
+  async () => {
+    const isGuarded = () => page.evaluate('!dispatchEvent(new Event("beforeunload", { cancelable: true }))');
+    assert.equal(await isGuarded(), false);
+    await button("Edit").click();
+    await editor.fill("my ");
+    await page.route("**/k8s/**", (route) => route.abort());
+    await untilCount(page.getByText("Disconnected."), 1);
+    await page.unroute("**/k8s/**");
+    await untilCount(page.getByText("Disconnected."), 0);
+    await page.keyboard.type("draft");
+    await page.getByTitle("Select namespaces").click();
+    kubectl("create namespace shop");
+    await page.getByRole("checkbox", { name: "shop", exact: true }).check();
+    await page.keyboard.press("Escape");
+    kubectl("label configmap/long b=2");
+    await sees("has changed since you began");
+    kubectl("delete configmap/long");
+    await sees("this edit cannot be applied");
+    await follows("Pods");
+    await follows("Edit of long");
+    assert.deepEqual([await editor.inputValue(), await isGuarded()], ["my draft", true]);
+    await button("Cancel").click();
+    assert.equal(await isGuarded(), false);
+  },
+);
 
 await step("a list keeps its rows in view, through new rows and a visit to one of them", async () => {
   const inShop = (name) => configMap(name, {}, { namespace: "shop", labels: { row: "yes" } });
@@ -289,17 +316,6 @@ await step("a list keeps its rows in view, through new rows and a visit to one o
   await page.locator("table[aria-rowcount='63']").waitFor();
   assert.equal((await row.boundingBox()).y, y);
 });
-
-/** Signs a new service account in, after `grant` has given it its roles. */
-async function signIn(namespace, name, grant) {
-  kubectl(`create serviceaccount ${name} --namespace=${namespace}`);
-  grant(`--serviceaccount=${namespace}:${name}`);
-  const page = await openPage(team.origin);
-  await page.getByLabel("Token").fill(kubectl(`create token ${name} --namespace=${namespace}`));
-  await page.getByLabel("Token").press("Enter");
-  const landsIn = (namespace) => page.getByTitle("Select namespaces").getByText(namespace, { exact: true }).waitFor();
-  return { ...userOf(page), page, landsIn };
-}
 
 const grantInShop = (name, role, subject) =>
   kubectl(`create rolebinding ${name} --namespace=shop --clusterrole=${role} ${subject}`);
@@ -351,6 +367,11 @@ await step("any other user is asked for the namespace, once", async () => {
   await user.page.reload();
   await user.landsIn("shop");
   await user.sees("Overview", "main");
+});
+
+await step("a list says when its role has been taken away, and keeps its rows", async () => {
+  await leaver.sees(/out of date: .*forbidden/);
+  await leaver.sees("web", "tbody");
 });
 
 await Promise.all([dashboard.stop(), team.stop()]);
