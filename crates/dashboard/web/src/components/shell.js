@@ -10,7 +10,7 @@ import { useMayCreate } from "../lib/permissions.js";
 import { findResource, resources, titleOf } from "../lib/resources.js";
 import { link, route } from "../lib/router.js";
 import { cluster, defaultNamespace } from "../lib/session.js";
-import { Dialog, Toast } from "./dialog.js";
+import { Confirm, Dialog, Toast } from "./dialog.js";
 import { Icon } from "./icon.js";
 import { NamespacePicker } from "./namespace-picker.js";
 import { Palette } from "./palette.js";
@@ -79,6 +79,19 @@ function Navigation() {
   </nav>`;
 }
 
+function SignOut() {
+  const [isAsking, setAsking] = useState(false);
+  const drafts = useStore(unsavedDrafts).map(({ label }) => label);
+  const leave = () => signOut().catch(() => {});
+  return html`<button class="quiet" aria-label="Sign out" title="Sign out"
+      onClick=${() => (drafts.length ? setAsking(true) : leave())}><${Icon} name="exit" /></button>
+    ${
+      isAsking &&
+      html`<${Confirm} danger title="Discard your unsaved drafts?" verb="Sign out" close=${() => setAsking(false)}
+        act=${() => leave().then(() => "")}><p>Signing out discards these: ${drafts.join(", ")}.</p><//>`
+    }`;
+}
+
 /** @param {{followed?: () => void}} props `followed` runs after a click on a link */
 function Sidebar({ followed }) {
   const { user, server } = useStore(cluster);
@@ -91,8 +104,7 @@ function Sidebar({ followed }) {
       <span class="user" title=${user}>${user}</span>
       <button class="quiet" aria-label="Switch between light and dark" title="Light or dark" onClick=${switchTheme}>
         <${Icon} name="theme" /></button>
-      <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${() => signOut().catch(() => {})}>
-        <${Icon} name="exit" /></button>
+      <${SignOut} />
     </footer>
   </aside>`;
 }

@@ -367,11 +367,24 @@ await step("any other user is asked for the namespace, once", async () => {
   await user.page.reload();
   await user.landsIn("shop");
   await user.sees("Overview", "main");
+  await user.page.close();
 });
 
 await step("a list says when its role has been taken away, and keeps its rows", async () => {
   await leaver.sees(/out of date: .*forbidden/);
   await leaver.sees("web", "tbody");
+});
+
+await step("signing out asks before it discards a draft", async () => {
+  await follows("Create");
+  await editor.fill("unfinished");
+  await button("Sign out").click();
+  await sees("discards these: New objects", "dialog");
+  await confirms("Cancel");
+  assert.equal(await editor.inputValue(), "unfinished");
+  await button("Sign out").click();
+  await button("Sign out", page.getByRole("dialog")).click();
+  await sees("To sign in, open the link");
 });
 
 await Promise.all([dashboard.stop(), team.stop()]);
