@@ -37,6 +37,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("api", "apimachinery go-compat tree"),
     ("kinds", "api apiextensions apimachinery cel go-compat tree"),
     ("etcd", "clock exposition go-compat http-plumbing linux shedding tls"),
+    ("usage", "etcd"),
     ("etcd-cli", "etcd go-compat linux tls"),
     ("client", "api apimachinery go-compat http-plumbing linux tasks tls tree"),
     ("component-base", "api apimachinery client exposition http-plumbing shedding tasks tls"),
@@ -56,7 +57,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("proxy", "api apimachinery client exposition linux network shedding tasks tree"),
     (
         "apiserver",
-        "api apiextensions apimachinery cel client etcd exposition go-compat http-plumbing kinds linux shedding streaming tasks tls tree",
+        "api apiextensions apimachinery cel client etcd exposition go-compat http-plumbing kinds linux shedding streaming tasks tls tree usage",
     ),
     ("controllers", "api apimachinery client exposition go-compat kinds tasks tree"),
     ("kubeadm", "api apimachinery client cri etcd etcd-cli go-compat linux oci pki tree"),

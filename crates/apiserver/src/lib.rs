@@ -21,8 +21,8 @@
 //!
 //! # Invariants
 //!
-//! - No code matches on a kind outside [`registry`], [`conversion`], [`store_format`], [`history`], admission
-//!   plugins and authorizers. The engine knows only the protocol's kinds: Status, Scale, the options, and the
+//! - No code matches on a kind outside [`registry`], [`conversion`], [`store_format`], [`history`], [`mod@usage`],
+//!   admission plugins and authorizers. The engine knows only the protocol's kinds: Status, Scale, the options, and the
 //!   Namespace in a path.
 //! - No response comes from a revision that is not durable, because the store exposes no other.
 //! - GET, LIST and watches in plain JSON are assembled from cached bytes. A `Value` is built only to write, to
@@ -81,6 +81,7 @@ pub mod strategy;
 mod streaming;
 mod synced_revision;
 mod upgrade;
+pub mod usage;
 pub mod webhook;
 mod zpages;
 

@@ -20,17 +20,36 @@ type MetricsSource = Box<dyn Fn() -> BoxFuture<'static, String> + Send>;
 
 /// Other parts of the node that add text to the kubelet's `/metrics`. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct MetricsSources(Arc<Mutex<Vec<MetricsSource>>>);
+pub struct MetricsSources {
+    all: Arc<Mutex<Vec<MetricsSource>>>,
+    ingress: Arc<Mutex<Vec<MetricsSource>>>,
+}
+
+async fn read_sources(sources: &Mutex<Vec<MetricsSource>>) -> String {
+    let reads =
+        Vec::from_iter(sources.lock().unwrap_or_else(PoisonError::into_inner).iter().map(|read| read()));
+    futures::future::join_all(reads).await.concat()
+}
 
 impl MetricsSources {
     pub fn add(&self, source: impl Fn() -> BoxFuture<'static, String> + Send + 'static) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(source));
+        self.all.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(source));
+    }
+
+    /// Adds the source that has the Ingress's metrics, which the servers also record.
+    pub fn add_ingress(&self, source: impl Fn() -> BoxFuture<'static, String> + Clone + Send + 'static) {
+        self.ingress.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(source.clone()));
+        self.add(source);
     }
 
     pub(crate) async fn read(&self) -> String {
-        let reads =
-            Vec::from_iter(self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().map(|read| read()));
-        futures::future::join_all(reads).await.concat()
+        read_sources(&self.all).await
+    }
+
+    pub(crate) async fn read_ingress(&self) -> String {
+        exposition::filter_families(&read_sources(&self.ingress).await, |name| {
+            name.starts_with("corten_ingress_")
+        })
     }
 }
 

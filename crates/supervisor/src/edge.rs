@@ -59,7 +59,7 @@ impl Edge {
     ) -> Result<()> {
         start_load_balancer(directory, settings, &node, world, tasks)?;
         let traffic = self.traffic.clone();
-        node.metrics.add(move || {
+        node.metrics.add_ingress(move || {
             let traffic = traffic.clone();
             Box::pin(async move {
                 exposition::filter_families(&traffic.metrics().await, |name| {

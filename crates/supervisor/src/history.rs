@@ -1,5 +1,6 @@
 //! Gives the API server's history its directory and its thread.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -20,21 +21,26 @@ pub fn config(directory: &Directory, settings: &Settings) -> Result<Option<Confi
     let retention = history_options::retention(retention).context("--history-retention")?;
     let size = options.history_max_size.as_deref().unwrap_or(history_options::DEFAULT_MAX_SIZE);
     let max_bytes = history_options::max_bytes(size).context("--history-max-size")?;
-    let prepared = match retention.is_zero() {
-        true if !folder.exists() => Ok(()),
-        true => std::fs::remove_dir_all(&folder).with_context(|| format!("removing {}", folder.display())),
-        false => components::datastore::make_directory(&folder),
+    let is_recorded = prepare_folder(directory, &folder, !retention.is_zero(), SUBJECT);
+    Ok(is_recorded.then(|| Config { disk: Arc::new(RealDisk::new(folder)), retention, max_bytes }))
+}
+
+/// Creates the folder of a recording that is on, and deletes that of one that is off. Returns whether to record.
+pub fn prepare_folder(directory: &Directory, folder: &Path, is_on: bool, subject: &'static str) -> bool {
+    let prepared = match is_on {
+        false if !folder.exists() => Ok(()),
+        false => std::fs::remove_dir_all(folder).with_context(|| format!("removing {}", folder.display())),
+        true => components::datastore::make_directory(folder),
     };
-    // A cluster starts without its history, for example on a full disk.
-    if let Err(error) = prepared {
+    // A cluster starts without the recording, for example on a full disk.
+    if let Err(error) = &prepared {
         Problems::of(directory).report(&Problem::warning(
-            SUBJECT,
+            subject,
             format!("{error:#}"),
             "fix that, and restart",
         ));
-        return Ok(None);
     }
-    Ok((!retention.is_zero()).then(|| Config { disk: Arc::new(RealDisk::new(folder)), retention, max_bytes }))
+    is_on && prepared.is_ok()
 }
 
 /// Records until shutdown.

@@ -43,6 +43,7 @@ pub mod teardown;
 mod traffic_process;
 mod transport;
 mod tunnel;
+mod usage;
 mod virtual_ip;
 mod volumes;
 pub use traffic_process::{COMMAND as TRAFFIC_COMMAND, serving as served_traffic};

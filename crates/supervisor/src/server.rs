@@ -123,6 +123,7 @@ pub async fn start_api_server(
     let encryption =
         api_server::encryption_read_by(read, file.as_deref(), true, etcd, &opened.store, world).await?;
     let history = crate::history::config(directory, settings)?;
+    let usage = crate::usage::config(directory, settings)?;
     let records = Records::new(&opened.store, settings);
     let release = VersionChoice::new(directory, settings, records.clone()).choose()?;
     let for_scrapers = Arc::new(std::sync::OnceLock::new());
@@ -134,6 +135,7 @@ pub async fn start_api_server(
         arguments.build(credentials, identity, opened.store.clone(), world, tasks, |config| {
             config.encryption = encryption.clone();
             config.history = history;
+            config.usage = usage;
             // Boards from one image share a host name, and would keep taking one identity Lease from each other.
             if apimachinery::names::is_label_value(&settings.node_name).is_empty() {
                 config.hostname = settings.node_name.clone();
@@ -185,6 +187,7 @@ pub async fn start_api_server(
     let serving = api_server::start(server.clone(), &addresses, certificates, &agreement, auditor, tasks);
     let handle = opened.during(serving).await?;
     crate::history::start(directory, &server, tasks)?;
+    crate::usage::start(directory, &server, tasks)?;
     if settings.is_replicated() {
         let (server, store) = (server.clone(), opened.store.clone());
         tasks.restarting("stand-in", move |_| stand_in::run(server.clone(), store.clone()));

@@ -67,7 +67,7 @@ pub(crate) fn route(
 ) -> Option<Arc<Route>> {
     let stand_in = server.stand_in.as_ref()?;
     let is_api = matches!(info.path.split('/').nth(1), Some("api" | "apis" | "openapi"))
-        || info.path == crate::history::PATH;
+        || [crate::history::PATH, crate::usage::PATH].contains(&&*info.path);
     let may_be_forwarded = match peer {
         Peer::Identity(_) => request.extensions().get::<MayBeForwarded>().is_some(),
         Peer::Tls { .. } | Peer::Plain => true,

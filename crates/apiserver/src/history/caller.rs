@@ -1,4 +1,4 @@
-//! What the user of one request may see of the history.
+//! What the user of one request may see of the history, and of the recorded usage.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ impl<'a> Caller<'a> {
         Self { user, authorizer, decisions: BTreeMap::new() }
     }
 
-    pub(super) fn is_anonymous(&self) -> bool {
+    pub(crate) fn is_anonymous(&self) -> bool {
         self.user.name == authentication::ANONYMOUS
     }
 
@@ -40,12 +40,28 @@ impl<'a> Caller<'a> {
         namespace: &str,
         name: &str,
     ) -> Result<(), Status> {
-        let attributes = Attributes { name, ..on_collection("watch", group, resource, namespace) };
+        self.require("watch", group, resource, namespace, name).await
+    }
+
+    pub(crate) async fn require(
+        &self,
+        verb: &str,
+        group: &str,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), Status> {
+        let attributes = Attributes { name, ..on_collection(verb, group, resource, namespace) };
         let decision = self.ask(&attributes).await?;
         if !decision.is_allowed() {
             return Err(authorization::forbidden(self.user, &attributes, decision.reason()));
         }
         Ok(())
+    }
+
+    /// For a resource of the core group.
+    pub(crate) async fn may_list(&mut self, resource: &str, namespace: &str) -> Result<bool, Status> {
+        self.may("list", &Location { group: "", resource, namespace, name: "", built_in: None }, false).await
     }
 
     /// Whether the user may see that the object changed, and when.

@@ -1,4 +1,4 @@
-//! Scrapes kubelets on demand, at most once every 15 seconds each.
+//! Scrapes kubelets on demand, at most once every 15 seconds each, and for the recording of usage.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, future::join_all};
 use http::{Request, header};
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 use tree::{List, Value};
 
 use super::{GROUP, Selection, objects};
@@ -127,10 +128,30 @@ async fn scrape(
     summary
 }
 
+impl ApiServer {
+    /// Records usage until `shutdown`, if that is configured. It blocks on the disk, so give it a thread. `report` is
+    /// called when saving fails, and with `None` when it works again.
+    pub async fn record_usage(&self, shutdown: &CancellationToken, report: &dyn Fn(Option<&usage::Error>)) {
+        let fetch = |node: &Value| {
+            let at =
+                location::of_node(node, &self.settings.kubelet_address_types, self.settings.kubelet_port);
+            let kubelet = self.kubelet_of(node);
+            async move { get(&kubelet, at, usage::SUMMARY_PATH).await }.boxed()
+        };
+        if let Some(usage) = &self.usage {
+            usage.run(&fetch, shutdown, report).await;
+        }
+    }
+}
+
 async fn ask(kubelets: &Backend, at: Result<(String, u16), Status>) -> Result<Summary, String> {
+    serde_json::from_slice(&get(kubelets, at, PATH).await?).map_err(|e| e.to_string())
+}
+
+async fn get(kubelets: &Backend, at: Result<(String, u16), Status>, path: &str) -> Result<Bytes, String> {
     let (host, port) = at.map_err(|status| status.message)?;
-    let route = Route { to: Address { host, port }, path_and_query: PATH.into() };
-    let request = Request::get(PATH).header(header::ACCEPT, "application/json").body(body(Bytes::new()));
+    let route = Route { to: Address { host, port }, path_and_query: path.into() };
+    let request = Request::get(path).header(header::ACCEPT, "application/json").body(body(Bytes::new()));
     let request = request.map_err(|e| e.to_string())?;
     let response = kubelets.forward(&route, request).await.map_err(|status| status.message)?;
     let code = response.status();
@@ -139,5 +160,5 @@ async fn ask(kubelets: &Backend, at: Result<(String, u16), Status>) -> Result<Su
     if !code.is_success() {
         return Err(format!("{code}: {}", String::from_utf8_lossy(&text).trim()));
     }
-    serde_json::from_slice(&text).map_err(|e| e.to_string())
+    Ok(text)
 }

@@ -143,6 +143,8 @@ pub struct Config {
     pub encryption: Option<Arc<Encryption>>,
     /// `--history-retention`. The caller must also run [`crate::history::History::run`].
     pub history: Option<crate::history::Config>,
+    /// `--usage-retention`. The caller must also run [`ApiServer::record_usage`].
+    pub usage: Option<crate::usage::Config>,
     /// Serve `/corten/chaos`, where an administrator turns on injected faults. Only for test clusters.
     pub chaos: bool,
     /// The flag values by name, for `/flagz`.
@@ -201,6 +203,7 @@ impl Config {
             auditor: None,
             encryption: None,
             history: None,
+            usage: None,
             chaos: false,
             flags: BTreeMap::new(),
             tasks: None,
@@ -246,6 +249,9 @@ impl ApiServer {
             ),
             catalog: crate::crd::Catalog::new(storage.store(), shutdown.clone()),
             history: config.history.map(|config| History::new(config, storage.clone(), clock.clone())),
+            usage: config
+                .usage
+                .map(|config| crate::usage::Usage::new(config, storage.clone(), clock.clone())),
             revocations: config.authentication.has_records.then(|| Revocations::new(storage.clone())),
             chaos: config.chaos.then(Default::default),
             storage,

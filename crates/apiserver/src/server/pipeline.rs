@@ -287,6 +287,11 @@ impl ApiServer {
             let caller = history::Caller::new(user, &self.authorizer);
             return boxed_future(|| history.serve(caller, &self.catalog, query)).await;
         }
+        if let Some(usage) =
+            self.usage.as_ref().filter(|_| info.path == crate::usage::PATH && info.verb == "get")
+        {
+            return boxed_future(|| usage.serve(history::Caller::new(user, &self.authorizer), query)).await;
+        }
         if let Some(feed) = self.settings.node_feed.as_ref().filter(|_| info.path == node_feed::PATH) {
             return feed.serve(user, request.headers(), self.storage.store().clone(), self.shutdown.clone());
         }
@@ -475,8 +480,10 @@ impl ApiServer {
         let attributes = authorization::Attributes::from(info);
         let may = |user: &UserInfo, checked: &authorization::Attributes<'_>| {
             // A permission to act on this one path would open every object that the impersonated user may read.
-            if info.path == history::PATH && checked.verb.starts_with("impersonate-on:") {
-                let why = "constrained impersonation does not extend to the history".to_owned();
+            if [history::PATH, crate::usage::PATH].contains(&&*info.path)
+                && checked.verb.starts_with("impersonate-on:")
+            {
+                let why = "constrained impersonation does not extend to the history and the usage".to_owned();
                 return Err(Box::new(authorization::forbidden(user, checked, &why.into())));
             }
             self.authorize(user, checked).map_err(Box::new)

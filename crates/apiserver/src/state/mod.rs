@@ -97,6 +97,8 @@ pub struct ApiServer {
     pub catalog: crate::crd::Catalog,
     /// The history of objects, if it is kept.
     pub history: Option<crate::history::History>,
+    /// The last day's usage, if it is recorded.
+    pub usage: Option<crate::usage::Usage>,
     /// Only the server of a test cluster has it.
     pub(crate) chaos: Option<chaos::Chaos>,
     /// Calls webhooks.

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::cluster::{BackgroundProcess, eventually, run, step};
+use crate::cluster::{BackgroundProcess, CORTEN, eventually, run, step};
 use crate::lan::{Host, Lan};
 
 /// As a NAT gateway does, lets in only replies. The worker also cannot reach the second server's own address.
@@ -47,7 +47,8 @@ fn a_node_behind_nat_needs_no_inbound_port() {
     let Some(lan) = Lan::new(&["a", "b", "c", "w"]) else { return };
     let [a, b, c, w] = &lan.hosts[..] else { unreachable!() };
     step("three servers, and a worker that joins through an address that is not an endpoint");
-    a.found(&[]);
+    let mut up = a.command(CORTEN, &["up"], &["--detach", "--node-name=a", "--node-ip", &a.address]);
+    run(up.env("CORTEN_TEST_USAGE_INTERVAL", "3"), "").ok();
     for server in [b, c] {
         server.join(&a.token(&["--control-plane"])).ok();
     }
@@ -72,13 +73,17 @@ fn a_node_behind_nat_needs_no_inbound_port() {
         server.kubectl(&["get", "--raw", "/api/v1/nodes/w/proxy/metrics"], "").ok().has(&[r#"node="w""#]);
     }
 
-    step("attach, port-forward and the metrics API");
+    step("attach, port-forward, the metrics API and the recorded usage");
     let background = |args: &[&str]| BackgroundProcess::start(&mut a.kubectl_command(args));
     background(&["attach", "p"]).until("output", |out| out.contains("tick"));
     let forward = background(&["port-forward", "pod/p", "18080:8080"]);
     forward.until("forwarding", |out| out.contains("Forwarding from 127.0.0.1"));
     run(&mut curl(&["--max-time", "60", "http://127.0.0.1:18080/"]), "").is("here").unwrap();
     eventually("the worker has metrics", || a.kubectl(&["top", "node", "w"], "").done());
+    eventually("the worker's pod is recorded", || {
+        let usage = a.kubectl(&["get", "--raw=/corten/v1/usage?resource=pods&namespace=default&name=p"], "");
+        if usage.out.contains("memoryBytes") { Ok(()) } else { Err(usage) }
+    });
 
     step("a stream that is not read holds up no other, and data beyond the windows arrives whole");
     let mut stalled =

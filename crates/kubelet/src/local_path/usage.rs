@@ -79,7 +79,7 @@ pub async fn measure(kubelet_root: &Path, name: &str, named: &Path) -> io::Resul
 }
 
 /// The walk runs on a blocking thread, and stops when the future is dropped.
-async fn measure_directory(path: PathBuf, timeout: Duration) -> io::Result<Usage> {
+pub(crate) async fn measure_directory(path: PathBuf, timeout: Duration) -> io::Result<Usage> {
     let (runtime, stop) = (tokio::runtime::Handle::current(), CancellationToken::new());
     let _stop_on_drop = stop.clone().drop_guard();
     let work = move || {

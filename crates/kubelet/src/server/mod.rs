@@ -5,6 +5,7 @@
 mod auth;
 mod logs;
 mod metrics;
+mod recording;
 mod stream;
 mod system_logs;
 mod tls;
@@ -200,10 +201,12 @@ async fn route(request: Request<Incoming>, shared: &ServerState) -> Response<Bod
         ("metrics", ["probes"]) if get => metrics::probes(shared),
         ("metrics", ["resource"]) if get => metrics::resource(shared),
         ("stats", ["summary"]) if get => {
-            let brief = query(request.uri())
-                .iter()
-                .any(|(key, value)| key == "only_cpu_and_memory" && value == "true");
-            metrics::summary(shared, brief).await
+            let query = query(request.uri());
+            let is_set = |name: &str| query.iter().any(|(key, value)| key == name && value == "true");
+            match is_set("for_recording") {
+                true => recording::respond(shared).await,
+                false => metrics::summary(shared, is_set("only_cpu_and_memory")).await,
+            }
         }
         ("stats", ["volumes", name]) if get => metrics::local_volume(shared, name, request.uri()).await,
         ("configz", []) if get => configz(shared),

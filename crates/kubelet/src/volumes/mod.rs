@@ -13,6 +13,7 @@ pub mod env_files;
 pub mod local;
 pub mod mounts;
 pub mod nfs;
+pub(crate) mod own_size;
 mod owner;
 pub mod payload;
 pub(crate) mod pinned_path;

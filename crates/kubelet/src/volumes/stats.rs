@@ -10,6 +10,7 @@ use api::core::v1::{Pod, Volume};
 use jiff::Timestamp;
 use tokio::time::Instant;
 
+use super::own_size::{OwnSize, OwnSizes};
 use crate::context::Context;
 use crate::csi;
 use crate::pod::spec;
@@ -64,6 +65,7 @@ struct Entry {
 #[derive(Default)]
 pub(crate) struct StatsCache {
     entries: Mutex<BTreeMap<Key, Entry>>,
+    own_sizes: Arc<OwnSizes>,
 }
 
 impl StatsCache {
@@ -113,6 +115,22 @@ pub(crate) async fn read(context: &Arc<Context>) -> Vec<VolumeStats> {
     let has_figures =
         |it: &&VolumeStats| it.bytes.is_some() || it.inodes.is_some() || it.is_abnormal.is_some();
     context.volume_stats.entries().values().map(|entry| &entry.stats).filter(has_figures).cloned().collect()
+}
+
+/// The volumes of claims. One is left out until it is known whether it shares its disk.
+pub(crate) async fn read_with_own_sizes(context: &Arc<Context>) -> Vec<(VolumeStats, OwnSize)> {
+    let path_of = |(key, entry): (&Key, &Entry)| match &entry.source {
+        Source::FileSystem(path) if entry.stats.claim.is_some() => Some((key.clone(), path.clone())),
+        _ => None,
+    };
+    let volumes = read(context).await;
+    let paths = BTreeMap::from_iter(context.volume_stats.entries().iter().filter_map(path_of));
+    let sizes = context.volume_stats.own_sizes.read(paths.values().cloned().collect());
+    let with_size = |volume: VolumeStats| {
+        let path = paths.get(&(volume.pod_uid.clone(), volume.name.clone()));
+        Some((volume, path.map_or(Some(OwnSize::AsFileSystem), |path| sizes.get(path).copied())?))
+    };
+    volumes.into_iter().filter(|volume| volume.claim.is_some()).filter_map(with_size).collect()
 }
 
 async fn measure(context: Arc<Context>, key: Key, source: Source) {

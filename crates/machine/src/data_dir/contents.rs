@@ -6,11 +6,12 @@ use std::io;
 use std::path::Path;
 
 /// May exist before the first start: supplied by the user, or created by an earlier command. The purge of an
-/// earlier release leaves `corten.history`.
-const MAY_PREEXIST: [&str; 10] = [
+/// earlier release leaves `corten.history` and `corten.usage`.
+const MAY_PREEXIST: [&str; 11] = [
     KEPT,
     LOCK,
     "corten.history",
+    "corten.usage",
     "images",
     "node.conf",
     "pki",

@@ -235,6 +235,11 @@ impl Directory {
     pub fn restored_store(&self) -> PathBuf {
         self.root.join("store.new")
     }
+    /// The recorded usage of the last day.
+    pub fn usage(&self) -> PathBuf {
+        self.root.join("corten.usage")
+    }
+
     /// The files of `corten history`.
     pub fn history(&self) -> PathBuf {
         self.root.join("corten.history")

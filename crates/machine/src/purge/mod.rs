@@ -112,7 +112,7 @@ impl Purge {
         let has_cluster = has_cluster(directory, self.settings.as_ref());
         if has_cluster {
             // On a full disk, this makes room for the folder in `corten.kept`.
-            [directory.reserve(), directory.history(), directory.logs()]
+            [directory.reserve(), directory.history(), directory.usage(), directory.logs()]
                 .iter()
                 .try_for_each(|it| remove(it))?;
         }

@@ -304,6 +304,11 @@ pub struct ControlPlaneOptions {
     #[arg(long, value_name = "SIZE", value_parser = super::history_options::valid_max_size)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_max_size: Option<String>,
+    /// How long usage is kept for the dashboard's charts and `corten why`; 0 turns that off and deletes it
+    /// [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = super::history_options::valid_usage_retention)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage_retention: Option<String>,
     /// Keep the store's metrics port, 2381, open on the node IP; it needs authentication
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(skip_serializing_if = "Option::is_none")]

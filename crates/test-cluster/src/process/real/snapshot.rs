@@ -21,8 +21,8 @@ pub const STORE: &str = "var/lib/corten-restore.db";
 const NEW_STORE: &str = "var/lib/corten-snapshot.db";
 
 /// In Corten's data directory: containers, which do not survive a reset, and what describes the replaced store.
-const NOT_COPIED: &str = "corten.history corten.kept corten.pid corten.reserve corten.runtime etcd.sock kubelet logs \
-    snapshots store";
+const NOT_COPIED: &str = "corten.history corten.kept corten.pid corten.reserve corten.runtime corten.usage etcd.sock \
+    kubelet logs snapshots store";
 
 /// Whether a path in `data` is left out of a snapshot.
 fn is_skipped(path: &Path) -> bool {

@@ -1,0 +1,100 @@
+//! The data in volumes that are directories without a quota, whose file system tells only the figures of its disk.
+//! They are walked only while a server records usage, one at a time, and rarely.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::local_path::usage::measure_directory;
+
+const MIN_PAUSE: Duration = Duration::from_secs(15 * 60);
+/// The pause after a volume's walk is this many times as long as the walk.
+const PAUSE_FACTOR: u32 = 1000;
+const MAX_PAUSE: Duration = Duration::from_secs(24 * 3600);
+const WALK_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OwnSize {
+    /// The volume has a file system or a quota of its own.
+    AsFileSystem,
+    /// Without bytes if the walk did not finish.
+    SharesDisk(Option<u64>),
+}
+
+#[derive(Default)]
+pub(crate) struct OwnSizes {
+    /// With the time of the next walk.
+    known: Mutex<BTreeMap<PathBuf, (OwnSize, Instant)>>,
+    walker: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl OwnSizes {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (OwnSize, Instant)>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The last results for these volumes; others are forgotten. Starts the walks that are due, and waits for none.
+    pub fn read(self: &Arc<Self>, paths: BTreeSet<PathBuf>) -> BTreeMap<PathBuf, OwnSize> {
+        let mut known = self.known();
+        known.retain(|path, _| paths.contains(path));
+        let is_due = |path: &PathBuf| known.get(path).is_none_or(|(_, next)| *next <= Instant::now());
+        let due = Vec::from_iter(paths.into_iter().filter(is_due));
+        if !due.is_empty()
+            && let Ok(turn) = self.walker.clone().try_lock_owned()
+        {
+            let sizes = self.clone();
+            tokio::spawn(async move {
+                for path in due {
+                    let started = Instant::now();
+                    let size = measure(&path).await;
+                    let pause = (started.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+                    sizes.known().insert(path, (size, Instant::now() + pause));
+                }
+                drop(turn);
+            });
+        }
+        known.iter().map(|(path, (size, _))| (path.clone(), *size)).collect()
+    }
+}
+
+async fn measure(path: &Path) -> OwnSize {
+    // `..` is that of a link's target.
+    let paths = [path.to_owned(), path.join("..")];
+    let [own, parent] =
+        linux::run_blocking(move || paths.map(|path| Some(path.metadata().ok()?.dev()))).await;
+    if own != parent {
+        return OwnSize::AsFileSystem;
+    }
+    match measure_directory(path.to_owned(), WALK_TIMEOUT).await {
+        Ok(usage) if usage.is_enforced => OwnSize::AsFileSystem,
+        result => OwnSize::SharesDisk(result.ok().filter(|it| !it.is_lower_bound).map(|it| it.used_bytes)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_directory_is_walked_once_for_many_requests() {
+        let root = tempfile::tempdir().expect("tempdir");
+        let (sizes, paths) = (Arc::new(OwnSizes::default()), BTreeSet::from([root.path().to_owned()]));
+        let write = |name: &str| {
+            std::fs::write(root.path().join(name), vec![1; 1 << 20]).expect("a file");
+            std::fs::File::open(root.path().join(name)).and_then(|file| file.sync_all()).expect("written");
+        };
+        write("first");
+        assert_eq!(sizes.read(paths.clone()), BTreeMap::new());
+        for name in ["second", "third"] {
+            drop(sizes.walker.lock().await);
+            write(name);
+            let size = sizes.read(paths.clone())[root.path()];
+            assert!(matches!(size, OwnSize::SharesDisk(Some(bytes)) if bytes >> 20 == 1), "{size:?}");
+        }
+        assert_eq!(sizes.read(BTreeSet::new()), BTreeMap::new());
+    }
+}
