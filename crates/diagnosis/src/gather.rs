@@ -17,6 +17,7 @@ use crate::listing::Listing;
 use crate::resource::{EVENTS, Resource};
 use crate::snapshot::{LogSource, Read, Response, Snapshot, reduce};
 use crate::text::printable;
+use crate::trend::TrendList;
 use crate::{Error, Report, Scope};
 
 const CONCURRENT_READS: usize = 8;
@@ -61,6 +62,8 @@ pub async fn run(client: Client, scope: Scope, clock: Arc<dyn Clock>) -> Result<
             };
             let response = match (code, &read) {
                 (0 | 401, _) if !has_responded => return Err(Error::Cluster(printable(&reason, usize::MAX))),
+                // The cluster records no usage.
+                (403 | 404, Read::Trends(_)) => Response::NotFound,
                 (403, _) => Response::Failed("forbidden".to_owned()),
                 (404, Read::Get { .. }) => Response::NotFound,
                 // The cluster does not have this resource.
@@ -93,6 +96,12 @@ async fn fetch(client: &Client, read: &Read) -> Result<Response, Failure> {
         }
         Read::Log(source) => within(NODE_TIMEOUT, log(client, source)).await,
         Read::VolumeUsage(node) => within(NODE_TIMEOUT, volume_usage(client, node)).await,
+        Read::Trends(namespace) => {
+            let (path, query) =
+                (["corten", "v1", "usage"], [("view", "trends"), ("namespace", namespace.as_str())]);
+            let list: TrendList = within(TIMEOUT, client.get_under(&path, &query)).await?;
+            Ok(Response::Trends(list.into()))
+        }
         Read::BackupRecord => {
             let object = within(TIMEOUT, client.get(backup_record::NAMESPACE, backup_record::NAME)).await?;
             Ok(match BackupRecord::decode(&object) {

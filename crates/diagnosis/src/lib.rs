@@ -25,6 +25,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod text;
+mod trend;
 mod typos;
 mod view;
 

@@ -80,6 +80,7 @@ pub enum Cause {
     CrashLoop,
     ContainerFailed,
     OutOfMemory,
+    MemoryNearLimit,
     ProbeFailing,
     MissingConfigMap,
     MissingSecret,
@@ -89,6 +90,7 @@ pub enum Cause {
     VolumeMount,
     VolumeStranded,
     VolumeFull,
+    VolumeFillingUp,
     VolumeOverSize,
     CannotStart,
     PodFailed,
@@ -222,6 +224,11 @@ impl Problem {
 
     pub(crate) fn is_error(&self) -> bool {
         self.severity == Severity::Error
+    }
+
+    /// Whether it is about the future, and so explains nothing that is wrong now.
+    pub(crate) fn is_forecast(&self) -> bool {
+        matches!(self.cause, Cause::MemoryNearLimit | Cause::VolumeFillingUp)
     }
 
     pub(crate) fn warning(self) -> Problem {

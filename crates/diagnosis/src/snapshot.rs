@@ -7,6 +7,7 @@ use tree::Value;
 use crate::backup_record::BackupRecord;
 use crate::listing::Listing;
 use crate::resource::Resource;
+use crate::trend::Trends;
 
 /// The most requests for one report. A list counts once, however many pages it has.
 const MAX_READS: usize = 500;
@@ -37,6 +38,8 @@ pub enum Read {
     /// The usage of the volumes on the node with this name, from its kubelet.
     VolumeUsage(String),
     BackupRecord,
+    /// The recorded usage of the containers and volumes of a namespace that may reach their limits.
+    Trends(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +65,7 @@ impl Read {
             Read::Discovery => ("discover the resources".to_owned(), ""),
             Read::VolumeUsage(_) => ("read the usage of volumes".to_owned(), ""),
             Read::BackupRecord => ("read the record of backups".to_owned(), ""),
+            Read::Trends(namespace) => ("read the recorded usage".to_owned(), namespace.as_str()),
             Read::Log(source) => ("read logs".to_owned(), source.namespace.as_str()),
         };
         let place = if namespace.is_empty() { "" } else { " in " };
@@ -77,6 +81,7 @@ pub enum Response {
     /// By the namespace and name of the claim.
     VolumeUsage(BTreeMap<(String, String), Value>),
     BackupRecord(Box<BackupRecord>),
+    Trends(Trends),
     NotFound,
     Failed(String),
 }

@@ -100,6 +100,14 @@ pub fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
     text.split_once(start)?.1.split(end).next()
 }
 
+/// A size of about three digits, such as `1.5Gi`.
+pub fn bytes(size: i64) -> String {
+    let power = (size.max(1).ilog2() / 10).min(4);
+    let scaled = size.max(0) as f64 / f64::from(1024).powi(power.cast_signed());
+    let rounded = if scaled < 100.0 { (scaled * 10.0).round() / 10.0 } else { scaled.round() };
+    format!("{rounded}{}", ["", "Ki", "Mi", "Gi", "Ti"][power as usize])
+}
+
 /// An age, such as `5m`.
 pub fn duration(seconds: i64) -> String {
     if seconds == i64::MAX {

@@ -14,6 +14,7 @@ use crate::listing::{Index, Listing};
 use crate::report::ObjectRef;
 use crate::resource::{EVENTS, Resource};
 use crate::snapshot::{Read, Response, Snapshot};
+use crate::trend::Trends;
 
 /// How many kubelets are asked for the usage of their volumes.
 const MAX_USAGE_READS: usize = 50;
@@ -207,6 +208,17 @@ impl<'a> View<'a> {
             Response::VolumeUsage(all) => all.get(&(namespace.to_owned(), claim.to_owned())),
             _ => None,
         }
+    }
+
+    /// One request for all objects of the namespace, or of the cluster. `None` if that records no usage.
+    pub fn trends(&self, namespace: &str) -> Option<&'a Trends> {
+        let Response::Trends(trends) = self.read(Read::Trends(self.widened(namespace).to_owned()))? else {
+            return None;
+        };
+        if trends.is_cut {
+            self.note_unknown("more containers and volumes are near their limits than were examined; ask about one namespace");
+        }
+        Some(trends)
     }
 
     /// The Warning events of a namespaced object, or those of a node's kubelet, newest first.

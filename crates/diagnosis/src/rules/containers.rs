@@ -3,7 +3,7 @@
 use apimachinery::quantity::Quantity;
 use tree::Value;
 
-use super::{configuration, images, mounts, owners};
+use super::{configuration, forecasts, images, mounts, owners};
 use crate::fields::Fields;
 use crate::report::{Cause, FollowUp, Problem};
 use crate::snapshot::LogSource;
@@ -61,7 +61,7 @@ fn examine_one(view: &View, container: &Container) -> Vec<Problem> {
             let is_restarted = pod.text("spec.restartPolicy") == "Always" && !title.starts_with("init");
             (exit.int("exitCode") != 0 || is_restarted).then(|| exited(view, container, exit))
         }
-        "" => running(view, container),
+        "" => running(view, container).or_else(|| forecasts::of_container(view, container)),
         _ => {
             let is_configuration = reason == "CreateContainerConfigError";
             let problems =
@@ -215,16 +215,31 @@ fn exited(view: &View, container: &Container, exit: &Value) -> Problem {
 }
 
 fn out_of_memory(container: &Container, finding: String) -> Problem {
-    let Container { pod, spec, name, title, .. } = container;
+    let Container { pod, title, .. } = container;
     let problem =
         |summary: String| Problem::new(Cause::OutOfMemory, *pod, format!("OOMKilled, {finding}"), summary);
-    let Ok(mut limit) = Quantity::from_value(spec.at("resources.limits.memory")) else {
+    let Some(limit) = memory_limit(container) else {
         let problem = problem(format!("{title} was killed because its node or its pod ran out of memory"));
         return owners::change_spec(problem, pod, "request as much memory as it uses");
     };
     let problem = problem(format!("{title} was killed at its memory limit of {limit}"));
+    with_higher_limit(problem, container, limit, "raise the limit")
+}
+
+pub fn memory_limit(container: &Container) -> Option<Quantity> {
+    Quantity::from_value(container.spec.at("resources.limits.memory")).ok()
+}
+
+/// Sets the fix: twice the memory limit.
+pub fn with_higher_limit(
+    problem: Problem,
+    container: &Container,
+    mut limit: Quantity,
+    change: &str,
+) -> Problem {
+    let Container { pod, name, .. } = container;
     limit.mul(2);
-    let change = format!("raise the limit, for example to {limit}");
+    let change = format!("{change}, for example to {limit}");
     match owners::rolling_workload(pod) {
         Some(workload) => problem.fix(change).command(
             pod.namespace(),

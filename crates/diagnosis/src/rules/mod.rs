@@ -10,6 +10,7 @@ mod configuration;
 pub mod connection;
 mod containers;
 mod deletion;
+mod forecasts;
 mod helm_charts;
 mod images;
 mod ingress_errors;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tree::Value;
 
-use super::{configuration, containers, deletion, mounts, nodes, owners, scheduling, volumes};
+use super::{configuration, containers, deletion, forecasts, mounts, nodes, owners, scheduling, volumes};
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem, SETTLE_SECONDS};
 use crate::text::{count, duration};
@@ -37,7 +37,10 @@ pub fn examine(view: &View, pod: &Value) -> Vec<Problem> {
 /// A full volume takes the place of the crashes and failing probes that it causes, and gets their log.
 fn with_full_volumes(view: &View, pod: &Value, problems: Vec<Problem>) -> Vec<Problem> {
     let mut full = volumes::of_pod(view, pod);
-    let Some(first) = full.first_mut() else { return problems };
+    let Some(first) = full.first_mut() else {
+        let filling = if pod.is_ready() { forecasts::of_pod(view, pod) } else { Vec::new() };
+        return [problems, filling].concat();
+    };
     let (effects, others): (Vec<_>, Vec<_>) = problems
         .into_iter()
         .partition(|it| matches!(it.cause, Cause::CrashLoop | Cause::ContainerFailed | Cause::ProbeFailing));

@@ -4,7 +4,7 @@ use apimachinery::labels::Selector;
 use apimachinery::quantity::Quantity;
 use tree::{Value, json};
 
-use super::{backups, claims, nodes};
+use super::{backups, claims, forecasts, nodes};
 use crate::fields::Fields;
 use crate::report::{Cause, ObjectRef, Problem};
 use crate::resource::{CLAIMS, NODES, PODS, STORAGE_CLASSES, VOLUMES};
@@ -31,7 +31,8 @@ pub fn of_claim(view: &View, claim: &Value) -> Option<Problem> {
         let is_user = |pod: &&Value| written_claims(pod).iter().any(|name| name == claim.name());
         pods?.iter().filter(is_user).find_map(|pod| full(view, pod, claim.name()))
     };
-    stranded(view, claim).or_else(of_pods).or_else(|| oversized(view, claim))
+    let filling = || forecasts::of_claim(view, claim.namespace(), claim.name());
+    stranded(view, claim).or_else(of_pods).or_else(filling).or_else(|| oversized(view, claim))
 }
 
 /// The node has found more data than the claim asks for, and has no quota that would stop it.
@@ -163,7 +164,7 @@ pub fn examine(view: &View, volume: &Value) -> Option<Problem> {
 }
 
 /// The claims that a container of the pod mounts for writing.
-fn written_claims(pod: &Value) -> Vec<String> {
+pub fn written_claims(pod: &Value) -> Vec<String> {
     let containers = || pod.items("spec.containers").iter().chain(pod.items("spec.initContainers"));
     let is_written = |volume: &&Value| {
         let mut mounts = containers().flat_map(|it| it.items("volumeMounts"));
@@ -211,20 +212,32 @@ fn full(view: &View, pod: &Value, claim: &str) -> Option<Problem> {
         ));
     };
     let summary = format!("the disk under the volume of the claim {} is full", claim.name());
-    let path = volume.text("spec.local.path");
-    let problem = Problem::new(Cause::VolumeFull, claim, state, summary)
-        .detail(format!("it is {path} on {node}"))
-        .detail(move_elsewhere(volume))
-        .fix("free space on that disk, or enlarge it; this lists what takes the space");
-    Some(problem.host_command(node, "du -xh -d 2 \"$(stat -c %m {})\" | sort -h | tail", &[path]))
+    Some(with_disk_usage(Problem::new(Cause::VolumeFull, claim, state, summary), volume, node))
 }
 
-fn size_of_claim(claim: &Value) -> Option<Quantity> {
+/// Sets the fix for a claim whose volume is a directory on a disk that fills.
+pub fn with_disk_space(view: &View, problem: Problem, claim: &Value) -> Problem {
+    match volume_of(view, claim).and_then(|volume| Some((volume, node_label(volume)?.1))) {
+        Some((volume, node)) => with_disk_usage(problem, volume, node),
+        None => problem.fix("free space on that disk, or enlarge it"),
+    }
+}
+
+fn with_disk_usage(problem: Problem, volume: &Value, node: &str) -> Problem {
+    let path = volume.text("spec.local.path");
+    problem
+        .detail(format!("it is {path} on {node}"))
+        .detail(move_elsewhere(volume))
+        .fix("free space on that disk, or enlarge it; this lists what takes the space")
+        .host_command(node, "du -xh -d 2 \"$(stat -c %m {})\" | sort -h | tail", &[path])
+}
+
+pub fn size_of_claim(claim: &Value) -> Option<Quantity> {
     Quantity::from_value(claim.at("status.capacity.storage")).ok()
 }
 
 /// Sets the fix: twice the size that is in use, if the claim's class can expand it.
-fn with_expansion(view: &View, problem: Problem, claim: &Value, mut size: Quantity) -> Problem {
+pub fn with_expansion(view: &View, problem: Problem, claim: &Value, mut size: Quantity) -> Problem {
     let classes = view.optional(|| view.list(&STORAGE_CLASSES, "")).unwrap_or_default();
     let class = classes.iter().find(|class| class.name() == claim.text("spec.storageClassName"));
     if size.is_zero() || !class.is_some_and(|class| class.flag("allowVolumeExpansion")) {

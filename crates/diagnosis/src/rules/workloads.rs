@@ -54,7 +54,7 @@ pub fn examine(view: &View, workload: &Value) -> Vec<Problem> {
             workload.condition("ReplicaFailure", "True").map(|it| it.text("message"))
         }
         // A StatefulSet creates no pod while an earlier one is not ready, so an event would be an old one.
-        "StatefulSet" if !problems.is_empty() => None,
+        "StatefulSet" if !problems.iter().all(Problem::is_forecast) => None,
         _ if created < desired => view.last_event(workload, &["FailedCreate"]),
         _ => None,
     };
@@ -88,7 +88,7 @@ pub fn examine(view: &View, workload: &Value) -> Vec<Problem> {
             .fix("see why the new pods are not available, or go back");
         problems.push(problem.command_on("rollout undo", workload));
     }
-    if problems.is_empty() && ready < desired {
+    if problems.iter().all(Problem::is_forecast) && ready < desired {
         let is_observed = workload.int("status.observedGeneration") >= workload.int("metadata.generation");
         let fix = if is_observed { "see its events" } else { "check that the controller manager runs" };
         // The status lags behind the pods.

@@ -1,6 +1,7 @@
 //! Diagnoses of states that were recorded from a broken cluster, and of variations of them.
 
 mod connections;
+mod forecasts;
 mod growth;
 mod helm_charts;
 mod infrastructure;

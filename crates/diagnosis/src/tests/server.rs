@@ -21,6 +21,8 @@ pub struct Recorded {
     pub objects: Vec<Value>,
     /// The resources that get 403; `log` for logs, and `proxy` for a kubelet's summary.
     pub forbidden: Vec<&'static str>,
+    /// `None` on a cluster that records no usage.
+    pub trends: Option<Vec<Value>>,
     pub requests: Arc<Mutex<Vec<String>>>,
 }
 
@@ -37,6 +39,7 @@ impl Recorded {
             now: Timestamp::UNIX_EPOCH,
             objects: Vec::new(),
             forbidden: Vec::new(),
+            trends: None,
             requests: Arc::default(),
         };
         empty.with_recording(include_str!("../../testdata/broken.jsonl"))
@@ -103,6 +106,12 @@ impl Recorded {
         let segments: Vec<&str> = uri.path().split('/').skip(1).collect();
         let rest = match segments.as_slice() {
             ["api"] => return (200, json!({"versions": ["v1"]}).to_string()),
+            ["corten", "v1", "usage"] => {
+                let Some(trends) = self.trends.clone() else { return (403, String::new()) };
+                let start = (self.now - jiff::SignedDuration::from_hours(24)).to_string();
+                let list = json!({"start": start, "stepSeconds": 300, "trends": trends, "isComplete": true});
+                return (200, list.to_string());
+            }
             ["apis"] => return (200, "{}".to_owned()),
             ["api", "v1"] => {
                 let resource =
