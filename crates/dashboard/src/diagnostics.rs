@@ -44,6 +44,7 @@ pub struct Selection {
     limit: usize,
     continue_token: String,
     skip_controlled: bool,
+    since_seconds: Option<u32>,
 }
 
 pub async fn why(dashboard: &Dashboard, api: &Api, selection: Selection) -> Result<Response> {
@@ -80,9 +81,11 @@ fn history_error(error: history::Error) -> Error {
 }
 
 pub async fn history(api: &Api, selection: Selection) -> Result<Response> {
-    let Selection { target, namespaces, limit, continue_token, skip_controlled } = selection;
+    let Selection { target, namespaces, limit, continue_token, skip_controlled, since_seconds } = selection;
     let mut query =
         history::Query { namespaces, limit, continue_token, skip_controlled, ..history::Query::default() };
+    query.since =
+        since_seconds.and_then(|seconds| std::time::Duration::from_secs(seconds.into()).try_into().ok());
     if let Some(Target { resource, namespace, name }) = target {
         (query.group, query.resource, query.name) = (resource.group, resource.plural, name);
         query.namespaces = Vec::from_iter(resource.namespaced.then_some(namespace));

@@ -56,7 +56,7 @@ function usedByPod(spec) {
  * @param {Json[]} pods
  * @returns {Reference[]}
  */
-function targetsOf({ apiVersion, kind, metadata, spec = {} }, pods) {
+export function targetsOf({ apiVersion, kind, metadata, spec = {} }, pods) {
   /** @type {Json[]} */
   const rules = spec.rules ?? [];
   switch (`${apiVersion.split("/")[0]}/${kind}`) {

@@ -3,13 +3,12 @@
 import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 import { Problems } from "../components/problems.js";
-import { Usage } from "../components/usage.js";
+import { ObjectUsage } from "../components/usage.js";
 import { Age, Card, CopyButton, ObjectLink, Status } from "../components/widgets.js";
 import { request } from "../lib/api.js";
 import { useLoad, useTick } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
 import { useLiveTable } from "../lib/live-table.js";
-import { podLimits, total } from "../lib/objects.js";
 import { findResource } from "../lib/resources.js";
 import { link } from "../lib/router.js";
 import { fieldSelector, podSelector } from "../lib/selectors.js";
@@ -196,15 +195,6 @@ function Pods({ target: { resource, namespace, name }, object }) {
     html`<${Card} title="Pods">
       <${Results} resource=${pods} table=${table} showsNamespace=${isNode} empty=${empty} /><//>`
   );
-}
-
-/** @param {Props} props */
-function ObjectUsage({ target: { resource, namespace, name }, object }) {
-  const isRunningPod = resource.id === "pods" && object.status?.phase === "Running";
-  if (!isRunningPod && resource.id !== "nodes") return null;
-  const path = `${isRunningPod ? `namespaces/${namespace}/` : ""}${resource.plural}/${encodeURIComponent(name)}`;
-  const capacity = isRunningPod ? podLimits(object) : total([object.status?.allocatable]);
-  return html`<${Card} title="Usage"><${Usage} paths=${[path]} capacity=${capacity} /><//>`;
 }
 
 /** @param {Props & {cells: Cells}} props */

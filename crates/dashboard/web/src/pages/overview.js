@@ -64,8 +64,7 @@ function ClusterUsage({ namespaces, nodeCount }) {
   /** @returns {Promise<import("../lib/api.js").Json[]>} */
   const loadNodes = async () => (nodeCount ? (await kubernetes("/api/v1/nodes")).items : []);
   const nodes = useLoad(loadNodes, [], { refresh: nodeCount }).data ?? [];
-  const paths = namespaces.length ? namespaces.map((name) => `namespaces/${encodeURIComponent(name)}/pods`) : ["nodes"];
-  return html`<${Usage} paths=${paths} capacity=${total(nodes.map((node) => node.status.allocatable))} />`;
+  return html`<${Usage} namespaces=${namespaces} capacity=${total(nodes.map((node) => node.status.allocatable))} />`;
 }
 
 export function OverviewPage() {
