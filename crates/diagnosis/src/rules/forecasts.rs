@@ -89,8 +89,10 @@ pub fn of_claim(view: &View, namespace: &str, name: &str) -> Option<Problem> {
         return None;
     }
     view.cover(claim);
-    let own =
-        own_growth(trend).map(|grown| format!("in that time, the volume itself grew by {}", bytes(grown)));
+    let own = own_growth(trend).map(|grown| match grown {
+        ..=0 => "in that time, the volume itself did not grow".to_owned(),
+        _ => format!("in that time, the volume itself grew by {}", bytes(grown)),
+    });
     let others = (neighbours.len() > 1)
         .then(|| format!("the disk also holds {}", count(neighbours.len() - 1, "more volume")));
     let problem = problem("the disk under the volume")

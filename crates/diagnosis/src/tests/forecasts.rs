@@ -88,7 +88,7 @@ fn a_shared_disk_is_one_problem_and_expansion_is_no_fix() {
     check(&report, &[VolumeFillingUp], &parts);
     let requests = state.requests.lock().unwrap().clone();
     assert_eq!(requests.iter().filter(|uri| uri.starts_with("/corten/")).count(), 1);
-    check(&state.why("shop pvc/data-keep-0"), &[VolumeFillingUp], &["itself grew by 0"]);
+    check(&state.why("shop pvc/data-keep-0"), &[VolumeFillingUp], &["itself did not grow"]);
 }
 
 #[test]

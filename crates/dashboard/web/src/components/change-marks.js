@@ -116,7 +116,8 @@ export function ChangeMarks({ changes, period }) {
     const what = `${first.kind} ${first.name} ${first.action} at ${clockTime(Date.parse(first.time))}`;
     return others.length ? `${what}, and ${counted(others.length, "more change")}` : what;
   };
-  return html`<div class="marks" role="group" aria-label="Changes">
+  return html`<p class="axis">${changes.length ? counted(changes.length, "change") : "No changes"} in this range</p>
+    <div class="marks" role="group" aria-label="Changes">
       ${groups.map(
         ({ position, marks }) => html`<button key=${marks[0].revision} style=${left(position)} title=${label(marks)}
         aria-label=${label(marks)} onClick=${() => setOpened(marks)}>${marks.length > 99 ? "99+" : marks.length}</button>`,

@@ -89,11 +89,11 @@ function Chart({ spec, positions, rules, index, isAtCursor, when, moveTo }) {
 }
 
 /**
- * @param {{period: Period, times: number[], charts: ChartSpec[], partial?: Values, marked?: number[],
- *   controls?: unknown, children?: unknown}} props the lines have a value for each of `times`; `marked` are the times
- *   of vertical lines; `children` go below the time axis
+ * @param {{period: Period, times: number[], step?: number, charts: ChartSpec[], partial?: Values, marked?: number[],
+ *   controls?: unknown, children?: unknown}} props the lines have a value for the `step` from each of `times`;
+ *   `marked` are the times of vertical lines; `children` go below the time axis
  */
-export function Charts({ period, times, charts, partial = [], marked = [], controls, children }) {
+export function Charts({ period, times, step = 0, charts, partial = [], marked = [], controls, children }) {
   // A time, so that the cursor stays where it is when new values arrive.
   const [cursor, setCursor] = useState(/** @type {number | undefined} */ (undefined));
   const atCursor = times.findIndex((time) => time === cursor);
@@ -103,7 +103,7 @@ export function Charts({ period, times, charts, partial = [], marked = [], contr
   const day = date.toDateString() === new Date(period.end).toDateString() ? "" : "Yesterday ";
   const when = `${day}${clockTime(times[index])}`;
   const shared = {
-    positions: times.map((time) => position(time, period)),
+    positions: times.map((time) => position(time + step / 2, period)),
     rules: [...new Set(marked.map((time) => position(time, period)))],
     isAtCursor: atCursor >= 0,
     moveTo: (/** @type {number | undefined} */ index) => setCursor(index === undefined ? index : times[index]),

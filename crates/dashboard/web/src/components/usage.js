@@ -64,7 +64,7 @@ const seconds = (value) => (value < 1 ? `${Math.round(value * 1000)} ms` : `${Nu
 function chartsOf(lines, capacity) {
   if (lines.requestsPerSecond) {
     const requests = [
-      { values: lines.requestsPerSecond },
+      { values: lines.requestsPerSecond, tone: "plain" },
       { values: lines.clientErrorsPerSecond, label: "4xx", tone: "warn" },
       { values: lines.serverErrorsPerSecond, label: "5xx", tone: "bad" },
     ];
@@ -156,14 +156,14 @@ function UsageCharts({ query, subject, paths, capacity, frame = (content) => con
     const { stepSeconds, steps, lines } = recorded;
     const [start, step] = [Date.parse(recorded.start), 1000 * stepSeconds];
     const period = { start, end: start + steps * step };
-    const times = Array.from({ length: steps }, (_, index) => start + (index + 0.5) * step);
+    const times = Array.from({ length: steps }, (_, index) => start + index * step);
     const changes = marks.data?.changes.filter(({ time }) => Date.parse(time) >= start) ?? [];
     const note = marks.error
       ? `Changes are not marked: ${marks.error.message}`
       : marks.data?.isCut && "There are more changes than are marked.";
-    return html`<${Charts} period=${period} times=${times} charts=${chartsOf(lines, capacity)} partial=${lines.partial}
+    return html`<${Charts} period=${period} times=${times} step=${step} charts=${chartsOf(lines, capacity)} partial=${lines.partial}
       marked=${changes.map(({ time }) => Date.parse(time))} controls=${controls}>
-      <${ChangeMarks} changes=${changes} period=${period} />
+      ${marks.data && html`<${ChangeMarks} changes=${changes} period=${period} />`}
       ${note && html`<p class="axis">${note}</p>`}
     <//>`;
   };
