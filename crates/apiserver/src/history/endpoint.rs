@@ -226,10 +226,15 @@ impl History {
                 if !caller.may_watch(&at, by_name).await? {
                     continue;
                 }
-                let shows_states = caller.may_change(&at, by_name).await?;
+                let mut shows_states = caller.may_change(&at, by_name).await?;
                 // After the permissions: one in a new namespace must not meet the creation of the old one.
                 if record.revision < self.namespace_created(&at) {
-                    continue;
+                    // It may have had another tenant, so only a permission for all namespaces counts.
+                    let anywhere = Location { namespace: "", ..at };
+                    if !caller.may_watch(&anywhere, false).await? {
+                        continue;
+                    }
+                    shows_states = caller.may_change(&anywhere, false).await?;
                 }
                 if page.count > 0 {
                     page.items.push(b',');

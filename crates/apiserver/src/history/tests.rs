@@ -369,7 +369,29 @@ async fn a_user_sees_what_they_may_watch_in_todays_namespace() {
     assert_eq!(column(&fixture.query("resource=configmaps&namespace=a").await, "name"), ["y", "x"]);
     fixture.post("/api/v1/namespaces", json!({"metadata": {"name": "a"}})).await;
     fixture.create_map("z").await;
-    assert_eq!(column(&fixture.query("namespace=a").await, "name"), ["z"]);
+    // The fixture has kept the namespace's roles, so these users are tenants of the new one.
+    for (user, expect) in [("all", vec!["z"]), ("one", vec![])] {
+        let page = fixture.query_as(UserInfo::new(user, &[]), "namespace=a").await.unwrap();
+        assert_eq!(column(&page, "name"), expect, "{user}");
+    }
+    let page = fixture.query("resource=configmaps&namespace=a").await;
+    assert_eq!(column(&page, "name"), ["z", "y", "x"]);
+    assert_eq!(page["items"][1]["after"]["data"]["word"], "swordfish");
+
+    // A viewer of all namespaces who edits the new one sees no value of the old one.
+    let rule = |verb: &str| json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": [verb]}]);
+    for (path, kind, verb) in [
+        (format!("{rbac}/role"), "Role", "update"),
+        (rbac.replace("namespaces/a", "clusterrole"), "ClusterRole", "watch"),
+    ] {
+        fixture.post(&format!("{path}s"), json!({"metadata": {"name": "mixed"}, "rules": rule(verb)})).await;
+        let binding = json!({"metadata": {"name": "mixed"}, "roleRef": {"kind": kind, "name": "mixed"},
+            "subjects": [{"kind": "User", "name": "mixed"}]});
+        fixture.post(&format!("{path}bindings"), binding).await;
+    }
+    let page = fixture.query_as(UserInfo::new("mixed", &[]), "namespace=a").await.unwrap();
+    assert_eq!(column(&page, "name"), ["z", "y", "x"]);
+    assert!(page["items"][0]["after"].is_object() && page["items"][1]["after"].is_null(), "{page}");
 }
 
 #[tokio::test]
