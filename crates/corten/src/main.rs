@@ -88,7 +88,7 @@ enum Command {
     Why(commands::why::Flags),
     /// Show what changed: an object's revisions with diffs, or the cluster's timeline
     History(commands::history::Flags),
-    /// Return an object to an earlier state, or bring back a deleted one
+    /// Return an object to an earlier state, revert one change, or bring back a deleted object or namespace
     Undo(commands::undo::Flags),
     /// Serve a web UI for a cluster, and print its link
     Dashboard(commands::dashboard::Flags),

@@ -70,7 +70,7 @@ pub async fn why(dashboard: &Dashboard, api: &Api, selection: Selection) -> Resu
     }
 }
 
-fn history_error(error: history::Error) -> Error {
+pub fn history_error(error: history::Error) -> Error {
     match error {
         history::Error::NotSupported => Error::new(404, "NotSupported", error),
         history::Error::Forbidden(_) => Error::forbidden(error),
@@ -101,6 +101,8 @@ pub struct Undo {
     revision: String,
     /// The revision to return to; absent for the state before the latest change.
     to: Option<String>,
+    /// The change to revert alone.
+    only: Option<String>,
     /// The diff that the user has confirmed; absent for a preview.
     confirmed_diff: Option<String>,
 }
@@ -108,13 +110,18 @@ pub struct Undo {
 pub async fn undo(api: &Api, undo: Undo) -> Result<Response> {
     let Target { resource, namespace, name } = undo.target;
     let resource = resource.into();
-    let revisions = history::Revisions { latest: Some(&undo.revision), to: undo.to.as_deref() };
+    let revisions = history::Revisions {
+        latest: Some(&undo.revision),
+        to: undo.to.as_deref(),
+        only: undo.only.as_deref(),
+    };
+    let client = api.client.with_user_agent(history::MANAGER);
     let mut retries = 0..5;
     loop {
-        let plan = history::plan_undo(&api.client, &resource, &namespace, &name, revisions);
+        let plan = history::plan_undo(&client, &resource, &namespace, &name, revisions);
         let plan = plan.await.map_err(history_error)?;
         match &undo.confirmed_diff {
-            Some(diff) if *diff == plan.diff => match plan.apply(&api.client).await {
+            Some(diff) if *diff == plan.diff => match plan.apply(&client).await {
                 // A new status conflicts too, but leaves the diff as it was.
                 Err(history::Error::Conflict) if retries.next().is_some() => continue,
                 applied => applied.map_err(history_error)?,

@@ -12,6 +12,7 @@ mod diagnostics;
 mod forward;
 mod guard;
 mod manifests;
+mod namespace_undo;
 mod request;
 mod resources;
 mod response;

@@ -79,6 +79,7 @@ async fn route_signed_in(dashboard: &Dashboard, session: Arc<Session>, request: 
         ("POST", "/ui/why") => diagnostics::why(dashboard, &api, read_json(request, MAX_BODY).await?).await,
         ("POST", "/ui/history") => diagnostics::history(&api, read_json(request, MAX_BODY).await?).await,
         ("POST", "/ui/undo") => diagnostics::undo(&api, read_json(request, MAX_BODY).await?).await,
+        (_, "/ui/undo-namespace") => crate::namespace_undo::respond(session, api, request).await,
         _ => Err(not_found()),
     }
 }

@@ -9,7 +9,7 @@ use tree::Value;
 
 use crate::{remove, remove_if_empty};
 
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// After this, a diff is still correct, but may be longer than needed.
 const TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_PATHS: usize = 20;

@@ -1,16 +1,23 @@
 //! The client of the history that a Corten API server keeps: revisions, diffs and undo.
 //!
 //! [`list`] reads a page of changes. [`plan_undo`] finds an earlier state of an object, and [`Undo::apply`] writes
-//! it through the ordinary API, with the user's own permissions. `restore` decides which fields go back.
+//! it through the ordinary API, with the user's own permissions. `restore` decides which fields go back,
+//! and `merge` reverts one change alone. [`plan_namespace_undo`] brings back a deleted namespace with its objects.
+//! It selects and orders them as the restore of a backup does, with [`namespace_plan`].
 
 mod diff;
 mod list;
+mod merge;
+mod namespace;
+pub mod namespace_plan;
 mod restore;
+mod schema;
 mod undo;
 
 pub use self::diff::diff;
 pub use self::list::{Action, Change, Page, Query, list};
-pub use self::undo::{Revisions, Undo, plan_undo};
+pub use self::namespace::{NamespaceOutcome, NamespaceUndo, plan_namespace_undo};
+pub use self::undo::{MANAGER, Revisions, Undo, plan_undo};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

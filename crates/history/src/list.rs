@@ -85,6 +85,10 @@ pub struct Change {
 }
 
 impl Change {
+    pub(crate) fn number(&self) -> i64 {
+        self.revision.parse().unwrap_or_default()
+    }
+
     /// The states before and after; `Null` for an absent object.
     pub(crate) fn states(&self) -> Result<(Value, Value), Error> {
         let parse = |state: &Option<Box<RawValue>>| match state {
@@ -128,7 +132,7 @@ pub async fn list(client: &Client, query: &Query) -> Result<Page, Error> {
 }
 
 /// A page with states instead of diffs. A `revision` selects the changes that made and replaced it.
-pub(crate) async fn fetch(client: &Client, query: &Query, revision: &str) -> Result<Page, Error> {
+async fn fetch(client: &Client, query: &Query, revision: &str) -> Result<Page, Error> {
     let since = query.since.map(|since| since.as_secs().max(1).to_string()).unwrap_or_default();
     let limit = if query.limit == 0 { String::new() } else { query.limit.to_string() };
     let mut parameters = vec![
@@ -144,6 +148,34 @@ pub(crate) async fn fetch(client: &Client, query: &Query, revision: &str) -> Res
     let response = client.get_under::<Response>(&["corten", "v1", "history"], &parameters).await;
     let Response { items, continue_token, warnings, begins } = response.map_err(classify)?;
     Ok(Page { items, continue_token, warnings, begins })
+}
+
+/// The changes that match a query, with their states, from the newest. Pages are read as they are needed.
+pub(crate) struct Changes<'a> {
+    client: &'a Client,
+    query: Query,
+    revision: &'a str,
+    page: std::vec::IntoIter<Change>,
+    has_more: bool,
+    /// The server's, about the pages so far.
+    pub warnings: Vec<String>,
+}
+
+impl<'a> Changes<'a> {
+    pub fn new(client: &'a Client, query: Query, revision: &'a str) -> Self {
+        Self { client, query, revision, page: Vec::new().into_iter(), has_more: true, warnings: Vec::new() }
+    }
+
+    pub async fn next(&mut self) -> Result<Option<Change>, Error> {
+        while self.page.as_slice().is_empty() && self.has_more {
+            let mut page = fetch(self.client, &self.query, self.revision).await?;
+            self.warnings.append(&mut page.warnings);
+            self.warnings.dedup();
+            self.has_more = !page.continue_token.is_empty();
+            (self.page, self.query.continue_token) = (page.items.into_iter(), page.continue_token);
+        }
+        Ok(self.page.next())
+    }
 }
 
 /// A server without the endpoint denies the path to most users, and then names no resource.

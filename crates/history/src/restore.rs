@@ -16,7 +16,8 @@ const METADATA: [&str; 8] = [
 ];
 
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-const ANNOTATIONS: [&str; 10] = [
+const ANNOTATIONS: [&str; 11] = [
+    crate::namespace::UNDO_IN_PROGRESS,
     "control-plane.alpha.kubernetes.io/leader",
     "deployment.kubernetes.io/revision",
     "deprecated.daemonset.template.generation",
@@ -126,7 +127,7 @@ pub fn warnings(object: &Value, is_deleted: bool) -> Vec<String> {
     }
     let consequence = match type_of(object) {
         ("v1", "Namespace") => {
-            "the objects that were in it do not come back, and their history becomes hidden"
+            "this brings back only the namespace; a cluster administrator's undo of its deletion adds its objects"
         }
         ("v1", "PersistentVolume" | "PersistentVolumeClaim") => {
             "this restores the object, not the volume's data"

@@ -1,10 +1,14 @@
 //! Finds an earlier state of an object, and writes it back.
 
-use client::{ApiResource, Client, Gvr};
+use client::{ApiResource, Client, Dynamic, Gvr};
 use tree::Value;
 
-use crate::list::{Action, Change, Query, fetch};
-use crate::{Error, diff, restore};
+use crate::list::{Action, Change, Changes, Query};
+use crate::schema::{self, Schema};
+use crate::{Error, diff, merge, restore};
+
+/// The user agent of an undo, and so the manager of its writes.
+pub const MANAGER: &str = "corten-undo";
 
 /// The revisions that a user has named for an undo.
 #[derive(Clone, Copy, Debug, Default)]
@@ -13,6 +17,26 @@ pub struct Revisions<'a> {
     pub latest: Option<&'a str>,
     /// Return to the state that this revision left, instead of that before the latest change.
     pub to: Option<&'a str>,
+    /// Revert only the change with this revision, and keep those that followed it.
+    pub only: Option<&'a str>,
+}
+
+impl Revisions<'_> {
+    pub(crate) fn validate(self) -> Result<(), Error> {
+        let is_number =
+            |text: &&str| text.parse::<i64>().is_ok_and(|number| number > 0 && number.to_string() == *text);
+        if let Some(text) =
+            [self.latest, self.to, self.only].into_iter().flatten().find(|text| !is_number(text))
+        {
+            return Err(cannot(format!(
+                "invalid revision {text:?}: expected a number from the object's history"
+            )));
+        }
+        if self.to.is_some() && self.only.is_some() {
+            return Err(cannot("an undo either returns to a revision or reverts one alone"));
+        }
+        Ok(())
+    }
 }
 
 /// A write that has been planned against one version of the object.
@@ -47,13 +71,7 @@ pub async fn plan_undo(
     if name.is_empty() || (resource.namespaced && namespace.is_empty()) {
         return Err(cannot("an undo needs the object's name and namespace"));
     }
-    let is_number =
-        |text: &&str| text.parse::<i64>().is_ok_and(|number| number > 0 && number.to_string() == *text);
-    if let Some(text) = [revisions.latest, revisions.to].into_iter().flatten().find(|text| !is_number(text)) {
-        return Err(cannot(format!(
-            "invalid revision {text:?}: expected a number from the object's history"
-        )));
-    }
+    revisions.validate()?;
     // Read first: a change that comes after this fails the write, instead of being reverted unseen.
     let mut live = get(client, &resource.gvr, namespace, name).await?;
     let query = Query {
@@ -64,7 +82,7 @@ pub async fn plan_undo(
         limit: 1,
         ..Query::default()
     };
-    let EarlierState { state: earlier, revision, mut warnings } =
+    let EarlierState { state: earlier, reverted, revision, mut warnings } =
         earlier_state(client, &query, revisions, &live).await?;
 
     // A state is written in the version in which it was stored.
@@ -84,8 +102,11 @@ pub async fn plan_undo(
             "the object is being deleted, which cannot be stopped; undo that once it is gone",
         ));
     }
-    let object =
-        if live.is_null() { restore::recreated(&earlier) } else { restore::updated(&earlier, &live) };
+    let object = match reverted {
+        _ if live.is_null() => restore::recreated(&earlier),
+        Some(change) => revert_alone(client, &query, &gvr, &change, &live).await?,
+        None => restore::updated(&earlier, &live),
+    };
     warnings.extend(restore::warnings(&object, live.is_null()));
     if !live.is_null() && live["metadata"]["uid"] != earlier["metadata"]["uid"] {
         warnings.push("that state is of an earlier object with this name".to_owned());
@@ -116,20 +137,67 @@ impl Undo {
             api.update(&self.namespace, &self.name, &self.object, "").await?;
             return Ok(());
         }
-        match (api.create(&self.namespace, &self.object).await, restore::without_addresses(&self.object)) {
-            (Err(error), Some(object)) if error.is_invalid() => api.create(&self.namespace, &object).await?,
-            (created, _) => created?,
-        };
+        create(&api, &self.namespace, &self.object).await?;
         Ok(())
     }
 }
 
-fn cannot(why: impl Into<String>) -> Error {
+pub(crate) async fn create(api: &Dynamic, namespace: &str, object: &Value) -> client::Result<Value> {
+    match (api.create(namespace, object).await, restore::without_addresses(object)) {
+        (Err(error), Some(object)) if error.is_invalid() => api.create(namespace, &object).await,
+        (created, _) => created,
+    }
+}
+
+/// The live object without one update.
+async fn revert_alone(
+    client: &Client,
+    query: &Query,
+    gvr: &Gvr,
+    change: &Change,
+    live: &Value,
+) -> Result<Value, Error> {
+    let (before, after) = change.states()?;
+    if after["apiVersion"] != before["apiVersion"] {
+        return Err(cannot(
+            "that change stored the object in another API version, so it cannot be reverted alone",
+        ));
+    }
+    let document = schema::fetch(client, gvr).await?;
+    let schema = Schema::of_kind(&document, &change.kind);
+    // With the cluster's fields as they are, those neither conflict nor go back.
+    let [before, after] = [before, after].map(|state| restore::updated(&state, live));
+    let conflict = |later: &str, fields: Vec<String>| {
+        let (revision, fields) = (&change.revision, fields.join(", "));
+        cannot(format!(
+            "revision {revision} cannot be reverted alone, because {later} also changed {fields}; nothing was written"
+        ))
+    };
+    let revert = |state: &Value| merge::revert(schema, &before, &after, &restore::updated(state, live));
+    let object = revert(live).map_err(|fields| conflict("a later change", fields))?;
+    // A field may have this change's value again only because a later one chose it too. An undo chooses nothing.
+    let mut changes = Changes::new(client, Query { limit: 0, ..query.clone() }, "");
+    while let Some(later) = changes.next().await?.filter(|later| later.number() > change.number()) {
+        let replaced = later.states()?.0;
+        if later.action == Action::Updated
+            && replaced["apiVersion"] == live["apiVersion"]
+            && let Err(fields) = revert(&replaced)
+        {
+            if later.manager == MANAGER {
+                break;
+            }
+            return Err(conflict(&format!("revision {}", later.revision), fields));
+        }
+    }
+    Ok(object)
+}
+
+pub(crate) fn cannot(why: impl Into<String>) -> Error {
     Error::CannotUndo(why.into())
 }
 
 /// `Null` if the object does not exist.
-async fn get(client: &Client, gvr: &Gvr, namespace: &str, name: &str) -> Result<Value, Error> {
+pub(crate) async fn get(client: &Client, gvr: &Gvr, namespace: &str, name: &str) -> Result<Value, Error> {
     match client.dynamic(gvr).get(namespace, name).await {
         Err(error) if error.is_not_found() => Ok(Value::Null),
         found => Ok(found?),
@@ -138,6 +206,8 @@ async fn get(client: &Client, gvr: &Gvr, namespace: &str, name: &str) -> Result<
 
 struct EarlierState {
     state: Value,
+    /// The change that replaced that state, if it is reverted alone.
+    reverted: Option<Change>,
     /// The object's latest change.
     revision: Option<String>,
     /// The server's, about the time since that state.
@@ -147,7 +217,7 @@ struct EarlierState {
 async fn earlier_state(
     client: &Client,
     query: &Query,
-    Revisions { latest: seen, to }: Revisions<'_>,
+    Revisions { latest: seen, to, only }: Revisions<'_>,
     live: &Value,
 ) -> Result<EarlierState, Error> {
     let missing = |revision: Option<&str>, mut warnings: Vec<String>| {
@@ -159,17 +229,28 @@ async fn earlier_state(
     if let Some(seen) = seen {
         let Some(latest) = &latest else { return Err(missing(Some(seen), warnings)) };
         // Where the history has a gap, only the object can show that it has changed again.
-        if to.is_none() && !warnings.is_empty() && !has_state(live, &latest.states()?.1) {
+        if to.is_none() && only.is_none() && !warnings.is_empty() && !has_state(live, &latest.states()?.1) {
             return Err(cannot(format!("it has changed since revision {seen}; {}", warnings.join("; "))));
         }
     }
     let revision = latest.as_ref().map(|change| change.revision.clone());
+    if let Some(only) = only {
+        let (change, warnings) = find(client, query, only, |change| Ok(change.revision == only)).await?;
+        let Some(change) = change else { return Err(missing(Some(only), warnings)) };
+        let state = state_before(&change, live.is_null())?;
+        return Ok(EarlierState { state, reverted: Some(change), revision, warnings });
+    }
     let (change, warnings) = match to {
         Some(to) => find(client, query, to, |_| Ok(true)).await?,
         None => (latest, warnings),
     };
     match change {
-        Some(change) => Ok(EarlierState { state: choose(&change, to, live.is_null())?, revision, warnings }),
+        Some(change) => Ok(EarlierState {
+            state: choose(&change, to, live.is_null())?,
+            reverted: None,
+            revision,
+            warnings,
+        }),
         None => Err(missing(to, warnings)),
     }
 }
@@ -181,20 +262,13 @@ async fn find(
     revision: &str,
     predicate: impl Fn(&Change) -> Result<bool, Error>,
 ) -> Result<(Option<Change>, Vec<String>), Error> {
-    let (mut query, mut warnings) = (query.clone(), Vec::new());
-    loop {
-        let mut page = fetch(client, &query, revision).await?;
-        warnings.append(&mut page.warnings);
-        for change in page.items {
-            if predicate(&change)? {
-                return Ok((Some(change), warnings));
-            }
+    let mut changes = Changes::new(client, query.clone(), revision);
+    while let Some(change) = changes.next().await? {
+        if predicate(&change)? {
+            return Ok((Some(change), changes.warnings));
         }
-        if page.continue_token.is_empty() {
-            return Ok((None, warnings));
-        }
-        query.continue_token = page.continue_token;
     }
+    Ok((None, changes.warnings))
 }
 
 /// Whether `object` differs from `state` at most in fields of the cluster. `Null` is an absent object.
@@ -209,7 +283,7 @@ fn has_state(object: &Value, state: &Value) -> bool {
 ///
 /// # Errors
 /// If the latest change is not the one that the user has `seen`.
-fn is_latest(change: &Change, seen: Option<&str>) -> Result<bool, Error> {
+pub(crate) fn is_latest(change: &Change, seen: Option<&str>) -> Result<bool, Error> {
     if seen == Some(change.revision.as_str()) {
         return Ok(true);
     }
@@ -223,6 +297,22 @@ fn is_latest(change: &Change, seen: Option<&str>) -> Result<bool, Error> {
             "its latest change is revision {}, not {seen}, so nothing was written; look at its history again",
             change.revision
         ))),
+    }
+}
+
+/// For a change that is reverted alone.
+fn state_before(change: &Change, is_deleted: bool) -> Result<Value, Error> {
+    let revision = &change.revision;
+    match (change.action, is_deleted) {
+        (Action::Created, _) => {
+            Err(cannot(format!("revision {revision} created the object, and an undo never deletes")))
+        }
+        (Action::Deleted, false) => Err(cannot(format!(
+            "the object has been created again since revision {revision}; its earlier state is revision {}",
+            change.previous_revision
+        ))),
+        (Action::Updated, true) => Err(cannot("the object has been deleted since; undo that first")),
+        _ => choose(change, None, is_deleted),
     }
 }
 

@@ -77,7 +77,7 @@ pub enum Command {
         #[command(flatten)]
         flags: RepositoryFlags,
     },
-    /// Print the first of these backups that has a namespace, with that namespace's volumes, as JSON
+    /// Print the first of these backups that has a namespace, with that namespace's Secrets and claims, as JSON
     #[command(hide = true)]
     Find {
         #[arg(long)]
@@ -289,13 +289,7 @@ fn ls(repository: &Repository, output: Output) -> Result<()> {
 
 fn find(flags: &RepositoryFlags, ids: &[String], namespace: &str) -> Result<()> {
     let found = backups::find_namespace(&flags.which.directory()?, &flags.open(false)?, ids, namespace)?;
-    let found = found.map(|(id, manifest)| {
-        let volumes = manifest.volumes.iter().filter_map(|volume| {
-            let claim = volume.claim.as_ref()?.strip_prefix(namespace)?.strip_prefix('/')?;
-            Some(json!({"claim": claim, "name": volume.name, "partial": volume.is_partial}))
-        });
-        json!({"id": id, "volumes": Vec::from_iter(volumes)})
-    });
+    let found = found.map(|(id, contents)| json!({"id": id, "contents": contents}));
     println!("{}", found.unwrap_or_default());
     Ok(())
 }

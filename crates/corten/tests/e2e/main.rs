@@ -78,6 +78,7 @@ mod third_party_network;
 mod traffic;
 mod tunnel;
 mod undo;
+mod undo_namespace;
 mod unprivileged;
 mod volumes;
 mod why;

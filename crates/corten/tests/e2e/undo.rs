@@ -109,6 +109,33 @@ fn changes_are_listed_and_undone() {
     has_image("bad");
     kubectl("set image deploy/web web=good");
 
+    step("one change is reverted alone, unless a later one has touched its field");
+    let change = |line| {
+        kubectl(line);
+        history("deploy/web -o json").ok().json()["items"][0]["revision"].as_str().unwrap().to_owned()
+    };
+    let undo_only = |revision: &str| c.corten(&["undo"], &["deploy/web", "--yes", "--only", revision]);
+    let ports = r#"patch deploy/web -p {"spec":{"template":{"spec":{"containers":[{"name":"web","ports":[{"containerPort":80}]}]}}}}"#;
+    let (port, image) = (change(ports), change("set image deploy/web web=first"));
+    let variable = change("set env deploy/web A=1");
+    let newer_image = change("set image deploy/web web=second");
+    kubectl(
+        r#"patch deploy/web -p {"spec":{"template":{"spec":{"containers":[{"name":"side","image":"side"}]}}}}"#,
+    );
+    kubectl("set env deploy/web -c web A=2 B=1");
+    kubectl("set env deploy/web -c web A=1");
+    kubectl(
+        r#"patch deploy/web -p {"spec":{"template":{"spec":{"containers":[{"name":"web","ports":[{"containerPort":81}]}]}}}}"#,
+    );
+    undo_only(&image).fails().has(&[r#"also changed spec.template.spec.containers[name="web"].image"#]);
+    undo_only(&variable).fails().has(&["because revision", r#"env[name="A"]"#]);
+    for revision in [newer_image, image, port] {
+        undo_only(&revision).ok().has(&["alone", "restored"]);
+    }
+    let left =
+        "{range .spec.template.spec.containers[*]}{.image} {.env[*].name} {.ports[*].containerPort},{end}";
+    assert_eq!(c.field("default", "deploy/web", left).ok().out, "side  ,good A B 81,");
+
     step("a deleted Service comes back, with a new node port if its own is taken");
     kubectl("delete service web");
     undo("service/web --yes").ok().has(&["created again"]);

@@ -150,7 +150,7 @@ async fn find(call: &Call, namespace: &str) -> Result<Value> {
     let found: Value = serde_json::from_str(&text).context("reading the search's result")?;
     let items = backups.iter().filter(|backup| found["id"] == backup.id).map(|backup| {
         let mut item = json!(backup);
-        item["volumes"] = found["volumes"].clone();
+        item["contents"] = found["contents"].clone();
         item
     });
     Ok(json!({"items": Vec::from_iter(items)}))

@@ -9,7 +9,6 @@ mod files;
 mod host;
 mod move_status;
 mod namespace;
-mod namespace_plan;
 mod other_nodes;
 mod relocation;
 mod restore;

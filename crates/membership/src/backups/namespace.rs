@@ -18,12 +18,12 @@ use components::datastore;
 use components::world::World;
 use etcd::bbolt::{Contents, Restore};
 use etcd::disk::{RealDisk, read_only};
+use history::namespace_plan::{self as plan, RESTORED_FROM, built_in_kind, items, name, text};
 use machine::{Directory, encryption_file};
 use sha2::{Digest as _, Sha256};
 use tree::{Value, json};
 
 use super::cluster::{Cluster, is_ready, wait_until};
-use super::namespace_plan::{self as plan, RESTORED_FROM, built_in_kind, items, name, text};
 use super::relocation::{commit, fill_draft, pinned};
 use super::{FILES_FOLDER, SNAPSHOT_FILE, Scratch, create_private};
 
@@ -105,21 +105,36 @@ fn has_namespace(selected: &[&Value]) -> bool {
     selected.first().is_some_and(|first| built_in_kind(first) == "Namespace")
 }
 
+/// By `KIND/NAME`, the UID of each Secret, and of each claim whose data is in the backup.
+pub type NamespaceContents = BTreeMap<String, String>;
+
+fn contents(selected: &[&Value], manifest: &Manifest) -> NamespaceContents {
+    let volumes = BTreeSet::from_iter(manifest.volumes.iter().map(|volume| volume.name.as_str()));
+    let is_listed = |object: &&&Value| match built_in_kind(object) {
+        "PersistentVolumeClaim" => volumes.contains(text(object, "/spec/volumeName")),
+        kind => kind == "Secret",
+    };
+    let entry = |object: &&Value| (plan::key(object), text(object, "/metadata/uid").to_owned());
+    selected.iter().filter(is_listed).map(entry).collect()
+}
+
 /// The first of these backups from which the namespace can be restored. The caller runs one search at a time.
 pub fn find_namespace<'a>(
     directory: &Directory,
     repository: &Repository,
     ids: &'a [String],
     namespace: &str,
-) -> Result<Option<(&'a String, Manifest)>> {
+) -> Result<Option<(&'a String, NamespaceContents)>> {
     let Some(first) = ids.first() else { return Ok(None) };
     let listing = repository.list()?;
     let mut reader = Reader::new(repository, listing.choose(Some(first))?)?;
     for id in ids {
         reader.select(listing.choose(Some(id))?);
         let all = read_objects(directory.state().join("backup-search"), &reader, namespace);
-        if has_namespace(&plan::select(&all.with_context(|| format!("reading backup {id}"))?, namespace)) {
-            return Ok(Some((id, super::read_manifest(&reader)?)));
+        let all = all.with_context(|| format!("reading backup {id}"))?;
+        let selected = plan::select(&all, namespace);
+        if has_namespace(&selected) {
+            return Ok(Some((id, contents(&selected, &super::read_manifest(&reader)?))));
         }
     }
     Ok(None)
@@ -141,7 +156,7 @@ pub fn restore_namespace(
     let only = BTreeSet::from_iter(only.iter().map(String::as_str));
     selected.retain(|object| {
         let kind = built_in_kind(object);
-        let is_named = || only.contains(kind) || only.contains(format!("{kind}/{}", name(object)).as_str());
+        let is_named = || only.contains(kind) || only.contains(plan::key(object).as_str());
         only.is_empty() || kind == "Namespace" || is_named()
     });
     let is_deleted =

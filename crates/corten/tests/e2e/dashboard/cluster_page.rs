@@ -265,7 +265,7 @@ fn the_endpoints_give_no_user_more_than_its_roles() {
     step("the newest backup with a namespace is found, and single objects are restored");
     admin.kubectl("delete namespace shop").ok();
     let found = admin.get("backups?namespace=shop").ok().json()["items"][0].clone();
-    assert!(found["volumes"][0]["claim"] == "data", "{found}");
+    assert!(found["contents"]["PersistentVolumeClaim/data"].is_string(), "{found}");
     for query in ["namespace=none", "namespace=shop&before=2020-01-01T00:00:00Z"] {
         admin.until_items(&format!("backups?{query}"), &["id"], &[]);
     }

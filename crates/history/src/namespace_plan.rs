@@ -1,4 +1,4 @@
-//! Decides which objects of a backup are created again in a running cluster, in what order, and with what fields.
+//! Decides which objects of a backup or of the history are created again in a running cluster, in what order, and with what fields.
 //! Pure. As in Velero, an object loses its identity and its status, and what a controller derives is left to that.
 
 use tree::{Value, json};
@@ -7,7 +7,7 @@ use tree::{Value, json};
 pub const RESTORED_FROM: &str = "corten.dev/restored-from";
 
 /// What pods need comes before what creates pods. Custom resources come last, so an operator finds its children.
-const FIRST_KINDS: [&str; 10] = [
+const FIRST_KINDS: [&str; 11] = [
     "Namespace",
     "ServiceAccount",
     "Secret",
@@ -18,9 +18,9 @@ const FIRST_KINDS: [&str; 10] = [
     "NetworkPolicy",
     "Service",
     "Pod",
+    // It must not change what is restored as it was, but it sets the defaults of the pods that controllers create.
+    "LimitRange",
 ];
-/// These would refuse or change objects that were created before them.
-const LAST_KINDS: [&str; 2] = ["LimitRange", "ResourceQuota"];
 const TRANSIENT_KINDS: [&str; 2] = ["Event", "Lease"];
 /// Their controller creates them again.
 const DERIVED_KINDS: [&str; 4] = ["ReplicaSet", "ControllerRevision", "EndpointSlice", "Job"];
@@ -52,6 +52,11 @@ fn is_built_in_group(api_version: &str) -> bool {
 /// Empty for a custom resource, whatever it calls itself.
 pub fn built_in_kind(object: &Value) -> &str {
     if is_built_in_group(text(object, "/apiVersion")) { text(object, "/kind") } else { "" }
+}
+
+/// How a restore names a built-in object: `Secret/password`.
+pub fn key(object: &Value) -> String {
+    format!("{}/{}", built_in_kind(object), name(object))
 }
 
 pub fn remove(object: &mut Value, pointer: &str, fields: &[&str]) {
@@ -93,7 +98,8 @@ pub fn select<'a>(all: &'a [Value], namespace: &str) -> Vec<&'a Value> {
     let inside = Vec::from_iter(all.iter().filter(is_inside));
     let mut selected = Vec::from_iter(inside.iter().copied().filter(|object| is_restored(object, &inside)));
     selected.sort_by_key(|object| match built_in_kind(object) {
-        kind if LAST_KINDS.contains(&kind) => FIRST_KINDS.len() + 2,
+        // It would refuse objects until its controller has counted them.
+        "ResourceQuota" => FIRST_KINDS.len() + 2,
         "" => FIRST_KINDS.len() + 1,
         kind => FIRST_KINDS.iter().position(|first| *first == kind).unwrap_or(FIRST_KINDS.len()),
     });
@@ -171,6 +177,7 @@ mod tests {
             object("v1", "ResourceQuota", "quota", None),
             object("db.example.com/v1", "Event", "custom", None),
             object("apps/v1", "Deployment", "web", None),
+            object("v1", "LimitRange", "limits", None),
             object("apps/v1", "ReplicaSet", "derived", Some(("apps/v1", "Deployment"))),
             object("batch/v1", "Job", "migration", operator),
             with(object("batch/v1", "Job", "done", None), "status", done),
@@ -187,7 +194,7 @@ mod tests {
             with(object("v1", "Namespace", "", None), "metadata", json!({"name": "n"})),
         ];
         let names = Vec::from_iter(select(&all, "n").into_iter().map(name)).join(" ");
-        assert_eq!(names, "n password data selects bare web migration by-hand custom quota");
+        assert_eq!(names, "n password data selects bare limits web migration by-hand custom quota");
     }
 
     #[test]
