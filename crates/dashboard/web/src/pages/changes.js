@@ -20,7 +20,7 @@ export function ChangesPage() {
       <${Toggle} label="Include objects that controllers own" checked=${showsOwned} set=${setShowsOwned} />
     </header>
     <div class="card">
-      <${Timeline} namespaces=${selectedNamespaces()} skipControlled=${!showsOwned} refresh=${useTick(5000)} />
+      <${Timeline} namespaces=${selectedNamespaces()} skipControlled=${!showsOwned} refresh=${useTick(2000)} />
     </div>
   </div>`;
 }
