@@ -335,7 +335,7 @@ fn every_server_shows_the_machines_and_the_work_of_the_others() {
     let Some(lan) = Lan::new(&["a", "b", "x"]) else { return };
     let [a, b, witness] = &lan.hosts[..] else { unreachable!() };
     let file = lan.directory.path().join("a.yaml");
-    let own = "snapshot-retention: 9\nkube-scheduler-arg: [leader-elect-resource-name=not-for-viewers]\n";
+    let own = "snapshot-retention: 9\nkube-apiserver-arg: [event-ttl=1234m]\n";
     std::fs::write(&file, repository_settings(lan.directory.path()) + own).unwrap();
     a.found(&[&format!("--config={}", file.display())]);
     let (on_a, on_b) = (Caller::on(a), Caller::on(b));
@@ -343,7 +343,9 @@ fn every_server_shows_the_machines_and_the_work_of_the_others() {
     on_a.in_pod("true");
 
     step("a server and a witness join");
-    join(b, &on_a, "server", &[]);
+    let file = lan.directory.path().join("b.yaml");
+    std::fs::write(&file, "").unwrap();
+    join(b, &on_a, "server", &[&format!("--config={}", file.display())]);
     join(witness, &on_a, "witness", &[]);
     let fields = ["name", "role", "hasNode", "ready"];
     on_b.until_items(
@@ -354,7 +356,8 @@ fn every_server_shows_the_machines_and_the_work_of_the_others() {
     a.until_servers("a:voter b:voter x:voter");
 
     step("settings that differ are shown, but not the values of components' flags");
-    b.corten(&["restart"], &["--snapshot-retention=4", "--kube-scheduler-arg=v=1"]).ok();
+    std::fs::write(&file, "snapshot-retention: 4\n").unwrap();
+    b.corten(&["restart"], &[]).ok();
     let machines = eventually("the servers differ", || {
         let output = on_a.get("machines").done()?;
         let expected = json!({"a": ["9"], "b": ["4"]});
@@ -364,7 +367,7 @@ fn every_server_shows_the_machines_and_the_work_of_the_others() {
             Err(output)
         }
     });
-    assert!(!machines.has(&["leader-elect-resource-name=(hidden)"]).out.contains("not-for-viewers"));
+    assert!(!machines.has(&["event-ttl=(hidden)"]).out.contains("1234m"));
 
     step("a rollout is shown on the other server");
     a.corten(&["config", "set"], &["snapshot-compress=true"]).ok();
