@@ -27,7 +27,7 @@ pub mod mounts;
 mod oom_score;
 mod program;
 pub mod proxy;
-mod reload;
+pub mod reload;
 pub mod scheduler;
 mod serving;
 pub mod text;

@@ -11,6 +11,7 @@ use flate2::write::GzEncoder;
 use http::{HeaderMap, StatusCode, header};
 use ring::digest::{SHA256, digest};
 
+use crate::oidc::CALLBACK_PATH;
 use crate::request;
 use crate::response::Response;
 
@@ -18,6 +19,7 @@ use crate::response::Response;
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
 const INDEX: &str = "/src/index.html";
+const CALLBACK: &str = "/src/oidc-callback.html";
 
 /// A page's first script. It is put into the page, because a request for it could fail like those that it watches.
 const RECOVERY: &str = include_str!("../web/src/recovery.js");
@@ -37,18 +39,18 @@ fn sha256(text: &str) -> String {
 
 /// Scripts come only from the dashboard, and Trusted Types turn off `innerHTML` and its like.
 fn policy(path: &str, page: &str) -> String {
-    let import_map =
-        page.split_once("<script type=\"importmap\">").and_then(|(_, rest)| rest.split_once("</script>"));
-    let import_map = import_map.map(|(text, _)| format!(" 'sha256-{}'", sha256(text))).unwrap_or_default();
-    let recovery = sha256(RECOVERY);
+    let scripts =
+        page.split("<script").skip(1).filter_map(|rest| rest.split_once('>')?.1.split_once("</script>"));
+    let inline = scripts.filter(|(text, _)| !text.is_empty());
+    let hashes: String = inline.map(|(text, _)| format!(" 'sha256-{}'", sha256(text))).collect();
     let own = match path {
-        INDEX => "style-src 'self'; frame-src 'self'; frame-ancestors 'none'",
+        INDEX | CALLBACK => "style-src 'self'; frame-src 'self'; frame-ancestors 'none'",
         // xterm.js writes style elements, which is why the terminal is a frame of its own.
         _ => "style-src 'self' 'unsafe-inline'; frame-ancestors 'self'",
     };
     format!(
-        "default-src 'none'; script-src 'self'{import_map} 'sha256-{recovery}'; connect-src 'self'; \
-         img-src 'self'; base-uri 'none'; form-action 'none'; require-trusted-types-for 'script'; {own}"
+        "default-src 'none'; script-src 'self'{hashes}; connect-src 'self'; img-src 'self'; base-uri 'none'; \
+         form-action 'none'; require-trusted-types-for 'script'; {own}"
     )
 }
 
@@ -58,7 +60,11 @@ fn gzip(text: &str) -> Option<Vec<u8>> {
 }
 
 pub fn respond(path: &str, headers: &HeaderMap) -> Option<Response> {
-    let path = if path == "/" { INDEX } else { path };
+    let path = match path {
+        "/" => INDEX,
+        CALLBACK_PATH => CALLBACK,
+        path => path,
+    };
     let (_, text) = FILES.iter().find(|(name, _)| *name == path)?;
     let text = &with_recovery(path, text);
     let content_type = match path.rsplit('.').next() {

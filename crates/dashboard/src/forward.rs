@@ -7,7 +7,6 @@ use bytes::Bytes;
 use client::{Body, Client, HttpTransport, empty_body};
 use http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use http_body_util::BodyExt as _;
-use hyper_util::rt::TokioIo;
 use tree::{Value, json};
 
 use crate::guard;
@@ -17,7 +16,7 @@ use crate::sessions::Session;
 use crate::socket::{self, Sender};
 
 /// The API server records this as the manager of writes.
-const USER_AGENT: &str = "corten-dashboard";
+pub const USER_AGENT: &str = "corten-dashboard";
 
 const REQUEST_HEADERS: [HeaderName; 3] = [header::ACCEPT, header::ACCEPT_ENCODING, header::CONTENT_TYPE];
 const RESPONSE_HEADERS: [HeaderName; 3] = [header::CONTENT_TYPE, header::CONTENT_ENCODING, header::WARNING];
@@ -112,9 +111,7 @@ pub async fn request(session: Arc<Session>, api: Api, mut request: Request) -> R
             let ends = (hyper::upgrade::on(&mut request), hyper::upgrade::on(&mut response));
             tokio::spawn(async move {
                 if let (Ok(browser), Ok(server)) = tokio::join!(ends.0, ends.1) {
-                    session
-                        .while_valid(streaming::splice::serve(TokioIo::new(browser), TokioIo::new(server)))
-                        .await;
+                    session.while_valid(socket::relay(browser, server)).await;
                 }
             });
             let names = [&HANDSHAKE_HEADERS[..], &[header::SEC_WEBSOCKET_PROTOCOL]].concat();

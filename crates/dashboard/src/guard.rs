@@ -6,32 +6,44 @@ use http::{HeaderMap, header};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
+use crate::public_url::PublicUrl;
 use crate::request;
 use crate::response::{Error, Result};
 
-/// Checks `Host`, against DNS rebinding, and `Origin`. `certificate` is the server's, if it serves TLS.
-pub fn check_host_and_origin(headers: &HeaderMap, certificate: Option<&CertificateDer<'_>>) -> Result<()> {
+/// Checks `Host`, against DNS rebinding, and `Origin`. `certificate` is the server's, if it serves TLS. A proxy may
+/// pass the public host on, or send the dashboard's own. No `X-Forwarded-*` header counts.
+pub fn check_host_and_origin(
+    headers: &HeaderMap,
+    certificate: Option<&CertificateDer<'_>>,
+    public_url: Option<&PublicUrl>,
+) -> Result<()> {
     let host = request::header(headers, header::HOST);
     let authority = host.parse::<Authority>().ok().filter(|_| !host.contains('@'));
     let name = authority.as_ref().map_or("", Authority::host).trim_matches(['[', ']']);
-    match certificate {
-        // Any port is allowed, because `ssh -L` may forward another one.
-        None if !["127.0.0.1", "localhost", "::1"].contains(&name) => {
-            return Err(Error::forbidden("the dashboard responds only under 127.0.0.1 or localhost"));
-        }
-        Some(certificate) if !is_served(certificate, name) => {
-            return Err(Error::forbidden(
-                "this host name is not in the dashboard's certificate; see --tls-san",
-            ));
-        }
-        _ => {}
+    // Any port is allowed, because `ssh -L` may forward another one.
+    let is_own = match certificate {
+        None => ["127.0.0.1", "localhost", "::1"].contains(&name),
+        Some(certificate) => is_served(certificate, name),
+    };
+    if !is_own && !public_url.is_some_and(|url| url.host().eq_ignore_ascii_case(name)) {
+        return Err(Error::forbidden(match (public_url, certificate) {
+            (Some(_), _) => {
+                "this host name is not that of --public-url; a proxy must pass the Host header on"
+            }
+            (None, Some(_)) => {
+                "this host name is not in the dashboard's certificate; see --tls-san and --public-url"
+            }
+            (None, None) => "the dashboard responds only under 127.0.0.1 or localhost",
+        }));
     }
-    let own_origin = format!("{}://{host}", if certificate.is_some() { "https" } else { "http" });
-    match headers.get(header::ORIGIN) {
-        Some(origin) if *origin == own_origin => Ok(()),
+    let scheme = if certificate.is_some() { "https" } else { "http" };
+    let own_origin = public_url.map_or_else(|| format!("{scheme}://{host}"), PublicUrl::origin);
+    match (headers.get(header::ORIGIN), public_url) {
+        (Some(origin), _) if *origin == own_origin => Ok(()),
         // Browsers always send an origin with a WebSocket.
-        None if !headers.contains_key(header::UPGRADE) => Ok(()),
-        _ => Err(Error::forbidden("requests from other origins are not allowed")),
+        (None, _) if !headers.contains_key(header::UPGRADE) => Ok(()),
+        (_, Some(url)) => Err(Error::forbidden(format!("this dashboard works only at {url}"))),
+        (_, None) => Err(Error::forbidden("requests from other origins are not allowed")),
     }
 }
 
@@ -90,10 +102,29 @@ mod tests {
             ("host=127.0.0.1:8001;origin=null", false),
             ("host=127.0.0.1:8001;upgrade=websocket", false),
         ] {
-            let pairs = headers.split(';').filter_map(|pair| pair.split_once('='));
-            let map = pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
-            assert_eq!(check_host_and_origin(&map, None).is_ok(), passes, "{headers}");
+            assert_eq!(check(headers, None), passes, "{headers}");
         }
+    }
+
+    #[test]
+    fn behind_a_proxy_only_the_public_origin_passes() {
+        let url = "https://example.com/corten".parse().unwrap();
+        for (headers, passes) in [
+            ("host=Example.com;origin=https://example.com;upgrade=websocket", true),
+            ("host=127.0.0.1:8765;origin=https://example.com", true),
+            ("host=example.com;origin=http://example.com", false),
+            ("host=example.com:8443;origin=https://example.com:8443", false),
+            ("host=127.0.0.1:8765;origin=http://127.0.0.1:8765", false),
+            ("host=rebound.example;x-forwarded-host=example.com", false),
+        ] {
+            assert_eq!(check(headers, Some(&url)), passes, "{headers}");
+        }
+    }
+
+    fn check(headers: &str, public_url: Option<&PublicUrl>) -> bool {
+        let pairs = headers.split(';').filter_map(|pair| pair.split_once('='));
+        let map = pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
+        check_host_and_origin(&map, None, public_url).is_ok()
     }
 
     #[test]

@@ -11,13 +11,17 @@ mod assets;
 mod diagnostics;
 mod forward;
 mod guard;
+mod kubeconfig;
 mod manifests;
 mod namespace_undo;
+mod oidc;
+mod public_url;
 mod request;
 mod resources;
 mod response;
 mod routes;
 mod sessions;
+mod sign_in;
 mod socket;
 mod table;
 
@@ -31,12 +35,14 @@ use futures::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use pki::identity::Identity;
 use rustls::ServerConfig;
-use rustls::pki_types::CertificateDer;
 use shedding::{Pool, Share, Stream};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+pub use oidc::{OidcSettings, Provider};
+pub use public_url::PublicUrl;
 use sessions::Sessions;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,12 +54,22 @@ pub enum Audience {
         /// Such as `--context=prod`, for the commands that the page suggests.
         kubectl_flags: Vec<String>,
     },
-    /// Users who sign in with their own tokens, over TLS. The kubeconfig's credentials are not used.
-    Team {
-        tls: Arc<ServerConfig>,
-        /// The server's certificate. Requests must be for one of its names, or for an IP address.
-        certificate: CertificateDer<'static>,
-    },
+    /// Users who sign in with their own credentials. The kubeconfig's are not used.
+    Team(Team),
+}
+
+pub struct Team {
+    /// None on loopback, behind a proxy that has the certificate.
+    pub tls: Option<Tls>,
+    /// If it is set, only pages at this URL can use the dashboard.
+    pub public_url: Option<PublicUrl>,
+    pub provider: Option<Arc<Provider>>,
+}
+
+pub struct Tls {
+    pub config: Arc<ServerConfig>,
+    /// The certificate that `config` serves, which may be replaced.
+    pub identity: Arc<Identity>,
 }
 
 pub struct Dashboard {
@@ -72,6 +88,13 @@ impl Dashboard {
     ) -> Arc<Dashboard> {
         let sessions = Sessions::new(access, entropy.clone());
         Arc::new(Dashboard { audience, sessions, clock, entropy })
+    }
+
+    fn team(&self) -> Option<&Team> {
+        match &self.audience {
+            Audience::Local { .. } => None,
+            Audience::Team(team) => Some(team),
+        }
     }
 
     /// The code for a one-time link, `/#/?code=CODE`. It replaces an earlier one that was not used.
@@ -94,10 +117,10 @@ impl Dashboard {
 
     async fn serve_connection(self: Arc<Self>, stream: Stream) {
         let usage = stream.usage();
-        let stream: Box<dyn Wire> = match &self.audience {
-            Audience::Local { .. } => Box::new(stream),
-            Audience::Team { tls, .. } => {
-                let handshake = ::tls::accept(tls, stream);
+        let stream: Box<dyn Wire> = match self.team().and_then(|team| team.tls.as_ref()) {
+            None => Box::new(stream),
+            Some(tls) => {
+                let handshake = ::tls::accept(&tls.config, stream);
                 let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };
                 Box::new(stream)
             }

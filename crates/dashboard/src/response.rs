@@ -82,6 +82,11 @@ pub fn json(value: &impl Serialize) -> Response {
     response
 }
 
+pub fn redirect(location: &str) -> Result<Response> {
+    let response = http::Response::builder().status(StatusCode::FOUND).header(header::LOCATION, location);
+    response.body(full_body("")).map_err(Error::bad_request)
+}
+
 /// Adds the security headers. Only the dashboard's own pages have a policy that lets anything run.
 pub fn secure(mut response: Response) -> Response {
     for (name, value) in [

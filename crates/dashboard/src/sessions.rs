@@ -7,15 +7,15 @@ use std::time::Duration;
 use apimachinery::clock::Entropy;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use client::{Access, HttpTransport, Secret};
+use client::{Access, HttpTransport};
 use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::response::{Error, Result};
 
-/// How long a sign-in with a token lasts.
-const TEAM_LIFETIME: Duration = Duration::from_secs(12 * 3600);
+/// How long the sign-in of a team's user lasts.
+pub const TEAM_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// Beyond this, a user's oldest session ends.
 const MAX_SESSIONS_PER_USER: usize = 16;
 
@@ -61,7 +61,21 @@ impl Session {
         }
     }
 
-    fn is_valid(&self) -> bool {
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+
+    /// Whether it has a user's own credentials, and not the kubeconfig's.
+    pub fn is_of_team(&self) -> bool {
+        self.expires.is_some()
+    }
+
+    /// Cancelling this ends the session.
+    pub fn end_signal(&self) -> CancellationToken {
+        self.signed_out.clone()
+    }
+
+    pub fn is_valid(&self) -> bool {
         !self.signed_out.is_cancelled() && self.expires.is_none_or(|expires| Instant::now() < expires)
     }
 
@@ -91,7 +105,12 @@ impl Sessions {
         Sessions { access, entropy, unused_code: Mutex::default(), by_hash: Mutex::default() }
     }
 
-    fn new_secret(&self) -> String {
+    /// The dashboard's own kubeconfig.
+    pub fn cluster(&self) -> &Access {
+        &self.access
+    }
+
+    pub fn new_secret(&self) -> String {
         let mut bytes = [0; 24];
         self.entropy.fill(&mut bytes);
         URL_SAFE_NO_PAD.encode(bytes)
@@ -111,18 +130,13 @@ impl Sessions {
         Ok(self.insert(Session::new(self.access.clone(), None), ""))
     }
 
-    /// A session with this token and none of the kubeconfig's credentials. It counts once it is inserted.
-    pub fn candidate(&self, token: &str) -> Session {
-        let access = Access {
-            server: self.access.server.clone(),
-            certificate_authority: self.access.certificate_authority.clone(),
-            tls_server_name: self.access.tls_server_name.clone(),
-            insecure_skip_tls_verify: self.access.insecure_skip_tls_verify,
-            proxy_url: self.access.proxy_url.clone(),
-            namespace: self.access.namespace.clone(),
-            token: Some(Secret::Inline(token.into())),
-            ..Access::default()
-        };
+    /// A session with these credentials and none of the kubeconfig's. It counts once it is inserted.
+    pub fn candidate(&self, credentials: Access) -> Session {
+        let Access { token, client_certificate, client_key, namespace, .. } = credentials;
+        let mut access = Access { token, client_certificate, client_key, ..self.access.clone().anonymous() };
+        if !namespace.is_empty() {
+            access.namespace = namespace;
+        }
         Session::new(access, Some(TEAM_LIFETIME))
     }
 
@@ -152,6 +166,8 @@ impl Sessions {
 mod tests {
     use std::sync::atomic::{AtomicU8, Ordering};
 
+    use client::Secret;
+
     use super::*;
 
     struct Counter(AtomicU8);
@@ -166,6 +182,10 @@ mod tests {
         let secret = || Some(Secret::Inline(b"administrator".to_vec()));
         let access = Access { client_certificate: secret(), client_key: secret(), ..Access::default() };
         Sessions::new(access, Arc::new(Counter(AtomicU8::new(0))))
+    }
+
+    fn token(text: &str) -> Access {
+        Access { token: Some(Secret::Inline(text.into())), ..Access::default() }
     }
 
     #[tokio::test]
@@ -183,7 +203,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_team_session_has_only_its_token_and_expires_with_its_streams() {
         let sessions = sessions();
-        let key = sessions.insert(sessions.candidate("own"), "ada");
+        let key = sessions.insert(sessions.candidate(token("own")), "ada");
         let session = sessions.find(&key).unwrap();
         assert_eq!(session.access.token, Some(Secret::Inline(b"own".to_vec())));
         assert!(session.access.client_certificate.is_none() && session.access.client_key.is_none());
@@ -194,11 +214,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn many_sign_ins_end_only_that_users_sessions() {
         let sessions = sessions();
-        let other = sessions.insert(sessions.candidate("a"), "other");
+        let other = sessions.insert(sessions.candidate(token("a")), "other");
         let mut keys = Vec::new();
         for _ in 0..=MAX_SESSIONS_PER_USER {
             tokio::time::advance(Duration::from_secs(1)).await;
-            keys.push(sessions.insert(sessions.candidate("b"), "busy"));
+            keys.push(sessions.insert(sessions.candidate(token("b")), "busy"));
         }
         assert!(sessions.find(&keys[0]).is_err());
         assert!(keys[1..].iter().chain([&other]).all(|key| sessions.find(key).is_ok()));

@@ -29,7 +29,19 @@ pub struct ClusterFlags {
 impl ClusterFlags {
     /// Blocks, so call it before starting a runtime.
     pub fn connect(&self) -> Result<Cluster> {
+        self.connect_with(self.kubectl_flags()?)
+    }
+
+    /// The cluster without credentials, which the kubeconfig then need not have.
+    pub fn locate(&self) -> Result<Cluster> {
         let mut flags = self.kubectl_flags()?;
+        // Without any credentials, kubectl would ask for a user name.
+        flags.push("--token=unused".into());
+        let cluster = self.connect_with(flags)?;
+        Ok(Cluster { access: cluster.access.anonymous(), ..cluster })
+    }
+
+    fn connect_with(&self, mut flags: Vec<String>) -> Result<Cluster> {
         flags.extend(self.namespace.as_ref().map(|name| format!("--namespace={name}")));
         let connection = Connection::new(&flags, super::kubectl::local_kubeconfig()).map_err(Error::msg)?;
         Ok(Cluster { access: connection.access().map_err(Error::msg)?, connection })

@@ -9,15 +9,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use apimachinery::percent;
 use clap::Args;
-use client::Client;
-use components::executor;
-use components::text;
+use client::{Client, Secret};
+use components::reload::{self, FileReloader};
 use components::world::World;
-use dashboard::{Audience, Dashboard};
+use components::{executor, logging, text};
+use dashboard::{Audience, Dashboard, OidcSettings, Provider, PublicUrl, Team, Tls};
 use pki::identity::Identity;
 use pki::issue::{CertKeyPair, CertificateAuthority, Subject};
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
 
 use super::cluster_flags::ClusterFlags;
 
@@ -29,10 +28,13 @@ pub struct Flags {
     /// The port on 127.0.0.1; 0 takes a free one [default: 8765, or a free one if that is taken]
     #[arg(long, conflicts_with = "listen")]
     port: Option<u16>,
-    /// Serve a team over TLS at this IP:PORT or :PORT; each user signs in with their own token
+    /// Serve a team over TLS at this IP:PORT or :PORT; each user signs in with their own credentials
     #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
     listen: Option<SocketAddr>,
-    /// The certificate for --listen, in PEM [default: a self-signed one]
+    /// Serve a team that opens this https URL, which may have a path; without --listen, only to a proxy on this machine
+    #[arg(long, value_name = "URL")]
+    public_url: Option<PublicUrl>,
+    /// The certificate for --listen, in PEM; it is read again when it changes [default: a self-signed one]
     #[arg(long, value_name = "FILE", requires_all = ["listen", "tls_private_key_file"])]
     tls_cert_file: Option<PathBuf>,
     /// The key of --tls-cert-file
@@ -48,7 +50,28 @@ pub struct Flags {
     )]
     tls_san: Vec<String>,
     #[command(flatten)]
+    oidc: OidcFlags,
+    #[command(flatten)]
     cluster: ClusterFlags,
+}
+
+#[derive(Args)]
+struct OidcFlags {
+    /// Offer the sign-in of this OpenID Connect provider, which the API server must have as its issuer too
+    #[arg(long, value_name = "URL", alias = "oidc-idp-issuer-url", requires_all = ["public_url", "oidc_client_id"])]
+    oidc_issuer_url: Option<String>,
+    /// The client's ID at the provider, as the API server has it
+    #[arg(long, value_name = "ID", requires = "oidc_issuer_url")]
+    oidc_client_id: Option<String>,
+    /// The file with the client's secret [default: a public client]
+    #[arg(long, value_name = "FILE", requires = "oidc_issuer_url")]
+    oidc_client_secret_file: Option<PathBuf>,
+    /// The CA of the provider's certificate [default: the system's CAs]
+    #[arg(long, value_name = "FILE", requires = "oidc_issuer_url")]
+    oidc_ca_file: Option<PathBuf>,
+    /// The scopes besides openid [default: those of email, profile, groups and offline_access that the provider has]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "oidc_issuer_url")]
+    oidc_scopes: Vec<String>,
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
@@ -57,32 +80,87 @@ fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
 }
 
 pub fn run(flags: Flags) -> Result<ExitCode> {
-    let cluster = flags.cluster.connect()?;
+    let is_for_team = flags.listen.is_some() || flags.public_url.is_some();
+    let cluster = if is_for_team { flags.cluster.locate() } else { flags.cluster.connect() }?;
     let world = World::real();
-    if flags.listen.is_some() && !cluster.access.server.starts_with("https://") {
-        bail!("--listen needs an https server, because users' tokens are sent to {}", cluster.access.server);
-    }
-    executor::runtime()?.block_on(async {
-        if flags.listen.is_none() {
-            check_reachable(cluster.client("corten-dashboard")?, &cluster.access.server).await?;
+    if is_for_team {
+        if !cluster.access.server.starts_with("https://") {
+            bail!(
+                "a team needs an https server, because users' tokens are sent to {}",
+                cluster.access.server
+            );
         }
-        let audience = match flags.listen {
-            Some(_) => team(&flags, &world)?,
-            None => Audience::Local { kubectl_flags: flags.cluster.kubectl_flags()? },
+        logging::start("info", None)?;
+    }
+    executor::run(|tasks| async move {
+        let audience = if is_for_team {
+            let tls = flags.listen.map(|_| tls(&flags, &world)).transpose()?;
+            if let (Some(tls), Some(certificate), Some(key)) =
+                (&tls, flags.tls_cert_file.clone(), flags.tls_private_key_file.clone())
+            {
+                reload::follow(vec![FileReloader::pair([certificate, key], tls.identity.clone())], &tasks);
+            }
+            let provider = provider(&flags, &world)?;
+            if let Some(provider) = &provider {
+                tasks.job("oidc-check", check_provider(provider.clone()));
+            }
+            Audience::Team(Team { tls, public_url: flags.public_url.clone(), provider })
+        } else {
+            check_reachable(cluster.client("corten-dashboard")?, &cluster.access.server).await?;
+            Audience::Local { kubectl_flags: flags.cluster.kubectl_flags()? }
         };
         let listener = bind(&flags).await?;
         let address = listener.local_addr()?;
         let dashboard = Dashboard::new(cluster.access.clone(), audience, world.clock, world.entropy);
-        match (flags.listen, address.ip().is_unspecified()) {
-            (None, _) => offer_links(dashboard.clone(), address, flags.cluster.namespace.as_deref()),
-            (Some(_), true) => println!("https://{}:{}/", host_name()?, address.port()),
-            (Some(_), false) => println!("https://{address}/"),
+        match (&flags.public_url, flags.listen, address.ip().is_unspecified()) {
+            (Some(url), listen, _) => {
+                eprintln!("Listening at {}://{address}/", if listen.is_some() { "https" } else { "http" });
+                println!("{url}");
+            }
+            (_, None, _) => offer_links(dashboard.clone(), address, flags.cluster.namespace.as_deref()),
+            (_, _, true) => println!("https://{}:{}/", host_name()?, address.port()),
+            (_, _, false) => println!("https://{address}/"),
         }
-        let shutdown = CancellationToken::new();
-        tokio::spawn(executor::cancel_on_signal(shutdown.clone()));
-        dashboard.serve(listener, shutdown).await;
-        Ok(ExitCode::SUCCESS)
-    })
+        dashboard.serve(listener, tasks.shutdown().clone()).await;
+        Ok(())
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn provider(flags: &Flags, world: &World) -> Result<Option<Arc<Provider>>> {
+    let oidc = &flags.oidc;
+    let (Some(issuer_url), Some(client_id), Some(public_url)) =
+        (oidc.oidc_issuer_url.clone(), oidc.oidc_client_id.clone(), &flags.public_url)
+    else {
+        return Ok(None);
+    };
+    if let Some(file) = &oidc.oidc_client_secret_file
+        && text::read(file)?.split_terminator('\n').filter(|line| !line.trim().is_empty()).count() != 1
+    {
+        bail!("--oidc-client-secret-file: {} must have one line, with the secret", file.display());
+    }
+    let read_authority = |file: &PathBuf| {
+        let pem = text::read(file)?;
+        pki::identity::authorities(&pem).with_context(|| format!("--oidc-ca-file {}", file.display()))?;
+        anyhow::Ok(Secret::Inline(pem.into()))
+    };
+    let settings = OidcSettings {
+        issuer_url,
+        client_id,
+        client_secret: oidc.oidc_client_secret_file.clone().map(Secret::File),
+        certificate_authority: oidc.oidc_ca_file.as_ref().map(read_authority).transpose()?,
+        scopes: oidc.oidc_scopes.clone(),
+    };
+    let provider = Provider::new(settings, public_url, world.clock.clone(), &*world.entropy);
+    provider.map(Some).map_err(anyhow::Error::msg).context("--oidc-issuer-url")
+}
+
+/// A provider that is down does not stop the dashboard: it may run in the cluster, and a kubeconfig still signs in.
+async fn check_provider(provider: Arc<Provider>) {
+    eprintln!("The identity provider must allow the redirect URI {}", provider.redirect_uri());
+    if let Err(why) = provider.check().await {
+        tracing::warn!("{why}");
+    }
 }
 
 /// A wrong kubeconfig is easier to fix from the terminal, where a credential plugin can also ask its questions.
@@ -100,6 +178,8 @@ async fn bind(flags: &Flags) -> Result<TcpListener> {
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let address = match flags.listen.or(flags.port.map(local)) {
         Some(address) => address,
+        // A proxy would not find another port.
+        None if flags.public_url.is_some() => local(DEFAULT_PORT),
         None => match TcpListener::bind(local(DEFAULT_PORT)).await {
             Ok(listener) => return Ok(listener),
             Err(_) => local(0),
@@ -133,7 +213,7 @@ fn host_name() -> Result<String> {
     Ok(nix::unistd::gethostname().context("reading the host name")?.to_string_lossy().to_lowercase())
 }
 
-fn team(flags: &Flags, world: &World) -> Result<Audience> {
+fn tls(flags: &Flags, world: &World) -> Result<Tls> {
     let pair = match (&flags.tls_cert_file, &flags.tls_private_key_file) {
         (Some(certificate), Some(key)) => {
             CertKeyPair { certificate: text::read(certificate)?, key: text::read(key)? }
@@ -141,26 +221,26 @@ fn team(flags: &Flags, world: &World) -> Result<Audience> {
         _ => self_signed(flags, world)?,
     };
     let identity = Identity::new(&pair).context("loading the dashboard's certificate and key")?;
-    let certificate = identity.key().end_entity_cert()?.clone().into_owned();
     if flags.tls_cert_file.is_none() {
-        let digest = ring::digest::digest(&ring::digest::SHA256, &certificate);
+        let digest = ring::digest::digest(&ring::digest::SHA256, identity.key().end_entity_cert()?);
         let fingerprint: Vec<String> = digest.as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
         eprintln!(
-            "The certificate is self-signed, so browsers will warn. Its SHA-256 is {}",
+            "The certificate is self-signed, so browsers warn unless a proxy is in front. Its SHA-256 is {}",
             fingerprint.join(":")
         );
     }
-    let tls = tls::HandshakeOptions::default().server()?.with_no_client_auth().with_cert_resolver(identity);
-    Ok(Audience::Team { tls: Arc::new(tls), certificate })
+    let config = tls::HandshakeOptions::default().server()?.with_no_client_auth();
+    Ok(Tls { config: Arc::new(config.with_cert_resolver(identity.clone())), identity })
 }
 
 fn self_signed(flags: &Flags, world: &World) -> Result<CertKeyPair> {
     let mut subject = Subject::server("corten-dashboard", vec!["localhost".into(), host_name()?], Vec::new());
     subject.addresses.extend(flags.listen.map(|address| address.ip()).filter(|ip| !ip.is_unspecified()));
-    for name in &flags.tls_san {
+    for name in flags.tls_san.iter().map(String::as_str).chain(flags.public_url.as_ref().map(PublicUrl::host))
+    {
         match name.parse::<IpAddr>() {
             Ok(address) => subject.addresses.push(address),
-            Err(_) => subject.names.push(name.clone()),
+            Err(_) => subject.names.push(name.to_owned()),
         }
     }
     // Firefox refuses a second certificate with the same issuer's name and serial number, so the name varies.

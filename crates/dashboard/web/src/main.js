@@ -1,16 +1,16 @@
 // The entry point: signs in, loads the list of resources, and shows the page that the address names.
 
 import { render } from "preact";
-import { useEffect } from "preact/hooks";
+import { SessionGate } from "./components/session-gate.js";
 import { Shell } from "./components/shell.js";
 import { Empty, Failure, Loading, loaded } from "./components/states.js";
-import { discardPage, isDiscarded, request, sessionKey, signIn, signOut } from "./lib/api.js";
+import { request, signOut } from "./lib/api.js";
 import { findHome, useHomeUpdates } from "./lib/home-namespace.js";
 import { useLast, useLoad, useStore } from "./lib/hooks.js";
 import { html } from "./lib/html.js";
 import { isAllowed } from "./lib/permissions.js";
 import { findResource, loadResources, resources, useResourceUpdates } from "./lib/resources.js";
-import { route, setParameters } from "./lib/router.js";
+import { route } from "./lib/router.js";
 import { cluster, needsNamespace } from "./lib/session.js";
 import { ChangesPage } from "./pages/changes.js";
 import { ChooseNamespacePage } from "./pages/choose-namespace.js";
@@ -18,10 +18,6 @@ import { CreatePage } from "./pages/create.js";
 import { ListPage } from "./pages/list.js";
 import { ObjectPage } from "./pages/object.js";
 import { OverviewPage } from "./pages/overview.js";
-import { SignInPage } from "./pages/sign-in.js";
-
-/** @type {string | undefined} the first user of this page */
-let firstUser;
 
 async function loadCluster() {
   const [session, hasHistory, seesAll] = await Promise.all([
@@ -33,9 +29,6 @@ async function loadCluster() {
     isAllowed({ verb: "list", resource: "pods" }),
     loadResources(),
   ]);
-  firstUser ||= session.user;
-  // Another tab can replace the session.
-  if (session.user && session.user !== firstUser) return discardPage();
   cluster.set({ ...session, hasHistory, ...(await findHome(session, seesAll)) });
 }
 
@@ -79,17 +72,4 @@ function SignedIn() {
   </div></main>`;
 }
 
-function App() {
-  const key = useStore(sessionKey);
-  const code = useStore(route).parameters.get("code");
-  const redeemed = useLoad(async () => code && signIn(code), [code]);
-  // The code leaves the address, so that the link can be shared. A used one stays until it has been explained.
-  useEffect(() => {
-    if (code && key && !redeemed.loading) setParameters({ code: "" });
-  }, [code, key, redeemed.loading]);
-  if (useStore(isDiscarded) || (code && redeemed.loading)) return html`<main class="centered"><${Loading} /></main>`;
-  return key ? html`<${SignedIn} key=${key} />` : html`<${SignInPage} linkError=${redeemed.error} />`;
-}
-
-sessionKey.subscribe(() => (sessionKey.value ? cluster.set({ ...cluster.value, server: "" }) : discardPage()));
-render(html`<${App} />`, document.body);
+render(html`<${SessionGate}><${SignedIn} /><//>`, document.body);

@@ -10,8 +10,19 @@ export const ROOT = new URL("../..", import.meta.url);
 const STORAGE_KEY = `corten.session${ROOT.pathname.slice(0, -1)}`;
 const PROBE_INTERVAL_MS = 1500;
 
-export const sessionKey = new Store(localStorage.getItem(STORAGE_KEY) ?? "");
-addEventListener("storage", () => sessionKey.set(localStorage.getItem(STORAGE_KEY) ?? ""));
+/** Is stored in place of a key after Sign out, so that the other tabs can tell that from an expiry. */
+const SIGNED_OUT = "signed-out";
+
+export const hasSignedOut = () => localStorage.getItem(STORAGE_KEY) === SIGNED_OUT;
+const storedKey = () => (hasSignedOut() ? "" : (localStorage.getItem(STORAGE_KEY) ?? ""));
+
+/** The session that this page uses; empty if it has none. */
+export const sessionKey = new Store(storedKey());
+/** The session of the last sign-in in any tab. session-gate.js decides whether this page takes it. */
+export const latestKey = new Store(storedKey());
+addEventListener("storage", ({ key, newValue }) =>
+  key === STORAGE_KEY && newValue === SIGNED_OUT ? discardPage() : latestKey.set(storedKey()),
+);
 
 /** Why the cluster cannot be reached; empty if it can. */
 export const outage = new Store("");
@@ -27,19 +38,44 @@ export class ApiError extends Error {
   }
 }
 
-/** @param {string} key */
-function setSessionKey(key) {
-  localStorage.setItem(STORAGE_KEY, key);
-  sessionKey.set(key);
+/** To the page, the time until the next sign-in is an outage: it keeps what it has, and loads again afterwards. */
+const SESSION_ENDED = new ApiError({
+  code: 502,
+  reason: "Unreachable",
+  message: "Your session had ended, so this was not done",
+});
+
+/**
+ * @param {string} path one of the server's ways to sign in
+ * @param {unknown} body
+ */
+export async function signInWith(path, body) {
+  localStorage.setItem(STORAGE_KEY, (await send(path, { body })).key);
+  latestKey.set(storedKey());
 }
 
-/** @param {string} secret a one-time code or a token */
-export async function signIn(secret) {
-  setSessionKey((await send("/ui/sign-in", { body: { secret } })).key);
-}
+export const signIn = (/** @type {string} */ secret) => signInWith("/ui/sign-in", { secret });
+export const signInWithLink = (/** @type {string} */ secret) => signInWith("/ui/sign-in", { secret, isFromLink: true });
 
 export async function signOut() {
-  await send("/ui/session", { method: "DELETE" }).finally(() => setSessionKey(""));
+  await send("/ui/session", { method: "DELETE" }).finally(() => {
+    localStorage.setItem(STORAGE_KEY, SIGNED_OUT);
+    discardPage();
+  });
+}
+
+/** @param {string} key of a session that has ended */
+function forget(key) {
+  if (key && key === storedKey()) localStorage.removeItem(STORAGE_KEY);
+  latestKey.set(storedKey());
+}
+
+/**
+ * @param {string} key
+ * @returns {Promise<{user: string, server: string} | undefined>} undefined if that cannot be known
+ */
+export function describeSession(key) {
+  return send("/ui/session", {}, key).catch((error) => void (error.reason === "NoSession" && forget(key)));
 }
 
 /** Whether the page is about to be loaded anew, because its user has left. */
@@ -58,25 +94,34 @@ export function discardPage() {
  * @param {Options} options
  * @returns {Promise<any>}
  */
-async function send(path, options) {
+async function send(path, options, key = sessionKey.value) {
   const { body, method = body ? "POST" : "GET", contentType = "application/json", signal } = options;
   const headers = {
     accept: options.accept ?? "application/json",
-    authorization: `Bearer ${sessionKey.value}`,
+    authorization: `Bearer ${key}`,
     "content-type": contentType,
   };
+  const payload = body instanceof Blob ? body : JSON.stringify(body);
   let response, text;
   try {
-    response = await fetch(ROOT + path.slice(1), { method, headers, body: JSON.stringify(body), signal });
+    response = await fetch(ROOT + path.slice(1), { method, headers, body: payload, signal });
     text = await response.text();
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new ApiError({ code: 502, reason: "Unreachable", message: "corten dashboard does not respond" });
+    throw noResponse();
   }
   if (response.ok) return JSON.parse(text);
+  const code = response.status;
   const status = text.startsWith("{") ? JSON.parse(text) : {};
-  throw new ApiError({ code: response.status, reason: status.reason, message: status.message ?? text });
+  // Each of the dashboard's responses has this header. A proxy in front makes its own while the dashboard is down.
+  const isOfProxy = !response.headers.has("cross-origin-resource-policy");
+  if (isOfProxy && [502, 503, 504].includes(code)) throw noResponse();
+  const message = status.message ?? (isOfProxy ? `A proxy has responded with ${code} ${response.statusText}` : text);
+  throw new ApiError({ code, reason: status.reason, message });
 }
+
+const noResponse = () =>
+  new ApiError({ code: 502, reason: "Unreachable", message: "corten dashboard does not respond" });
 
 /**
  * Sends JSON and returns JSON. The method is POST if there is a body.
@@ -90,7 +135,7 @@ export async function request(path, options = {}) {
     return await send(path, options);
   } catch (error) {
     if (error instanceof ApiError && key === sessionKey.value) noteFailure(error);
-    throw error;
+    throw error instanceof ApiError && error.reason === "NoSession" ? SESSION_ENDED : error;
   }
 }
 
@@ -117,11 +162,8 @@ export function patch(path, uid, fields) {
 /** @param {ApiError} error */
 export function noteFailure(error) {
   if (error.reason === "NoSession") {
-    setSessionKey("");
-  } else if (error.code === 401) {
-    // This ends a session whose token has expired.
-    request("/ui/session").catch(() => {});
-  } else if (error.reason === "Unreachable" && !outage.value) {
+    forget(sessionKey.value);
+  } else if (error.reason === "Unreachable" && error !== SESSION_ENDED && !outage.value) {
     outage.set(error.message);
     void probeUntilBack();
   }
@@ -134,7 +176,7 @@ async function probeUntilBack() {
       () => undefined,
       (error) => error,
     );
-    if (error?.reason !== "Unreachable") break;
+    if (error?.reason !== "Unreachable" || error === SESSION_ENDED) break;
     outage.set(error.message);
   }
   outage.set("");
