@@ -64,6 +64,7 @@ pub const TESTS: &[Package] = &[
     package("e2fsprogs", &["mkfs.ext4"], "disks for the tests of images and volumes"),
     package("pebble", &["pebble", "pebble-challtestsrv"], "an ACME server for the Ingress's tests"),
     package("openssl", &["openssl"], "keys and certificates for kubectl's tests"),
+    package("nginx-light", &["nginx"], "a reverse proxy in front of the dashboard"),
     package("sqlite3", &["sqlite3"], "writes kine's table for the test of an import"),
     package("bind9-dnsutils", &["dig"], "queries the cluster's DNS"),
     package("strace", &["strace"], "counts etcd's syncs"),
