@@ -118,6 +118,10 @@ fn scope_and_prompt(
             Some(supported) => supported.iter().any(|name| name == scope),
             None => ["email", "profile"].contains(scope),
         }));
+        // Keycloak issues refresh tokens anyway. With this scope they would outlive its own session by weeks.
+        if metadata.authorization_endpoint.ends_with("/protocol/openid-connect/auth") {
+            scopes.retain(|scope| *scope != "offline_access");
+        }
     } else {
         let given = settings.scopes.iter().flat_map(|scopes| scopes.split_whitespace());
         scopes.extend(given.filter(|scope| *scope != "openid"));
@@ -158,10 +162,15 @@ mod tests {
             "scopes_supported": ["openid", "profile", "email", "offline_access"],
             "cloud_instance_name": "microsoftonline.com",
         });
+        let keycloak = json!({
+            "scopes_supported": ["openid", "offline_access", "email", "profile", "roles"],
+            "authorization_endpoint": "https://id.example.com/realms/main/protocol/openid-connect/auth",
+        });
         for (issuer, metadata, scopes, ask_again, expected) in [
             ("", &dex, "", false, "openid email profile groups offline_access; consent"),
             ("", &dex, "roles,openid email", true, "openid roles email; login"),
             (GOOGLE, &google, "", true, "openid email profile; select_account consent; offline"),
+            ("", &keycloak, "", false, "openid email profile"),
             ("", &entra, "", false, "openid email profile offline_access"),
             ("", &json!({}), "", false, "openid email profile"),
         ] {

@@ -191,9 +191,11 @@ impl Provider {
 
     fn read_tokens(&self, (status, body): (StatusCode, Value)) -> Result<Tokens> {
         let text = |field: &str| body[field].as_str().filter(|text| !text.is_empty());
-        let is_final = !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS;
+        let is_temporary = status.is_server_error()
+            || status == StatusCode::TOO_MANY_REQUESTS
+            || matches!(text("error"), Some("server_error" | "temporarily_unavailable"));
         match (text("error"), text("id_token")) {
-            (Some(code), _) if is_final => {
+            (Some(code), _) if !is_temporary => {
                 Err(refused(describe_error(code, text("error_description").unwrap_or_default())))
             }
             _ if !status.is_success() => Err(unavailable(format!(

@@ -94,6 +94,7 @@ export async function testProvider(url, port) {
   });
 
   await step("after Sign out, the provider asks again; a token that the cluster refuses is explained", async () => {
+    await editor.fill("");
     await button("Sign out").click();
     await button(BUTTON).waitFor();
     await dashboard.stop();
