@@ -112,15 +112,18 @@ export function ChangeMarks({ changes, period }) {
   const [opened, setOpened] = useState(/** @type {Change[] | undefined} */ (undefined));
   const groups = groupMarks(changes, (change) => position(Date.parse(change.time), period));
   /** @param {Change[]} marks */
-  const label = ([first, ...others]) => {
-    const what = `${first.kind} ${first.name} ${first.action} at ${clockTime(Date.parse(first.time))}`;
-    return others.length ? `${what}, and ${counted(others.length, "more change")}` : what;
+  const count = ({ length }) => (length > 99 ? "99+" : length);
+  /** @param {Change[]} marks */
+  const label = (marks) => {
+    const [{ kind, name, action, time }] = marks;
+    const noun = marks.length > 1 ? "changes, the first" : "change";
+    return `${count(marks)} ${noun}: ${kind} ${name} ${action} at ${clockTime(Date.parse(time))}`;
   };
   return html`<p class="axis">${changes.length ? counted(changes.length, "change") : "No changes"} in this range</p>
     <div class="marks" role="group" aria-label="Changes">
       ${groups.map(
         ({ position, marks }) => html`<button key=${marks[0].revision} style=${left(position)} title=${label(marks)}
-        aria-label=${label(marks)} onClick=${() => setOpened(marks)}>${marks.length > 99 ? "99+" : marks.length}</button>`,
+        aria-label=${label(marks)} onClick=${() => setOpened(marks)}>${count(marks)}</button>`,
       )}
     </div>
     ${opened && html`<${ChangesDialog} changes=${opened} close=${() => setOpened(undefined)} />`}`;

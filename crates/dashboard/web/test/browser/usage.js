@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import { browser, corten, eventually, kubectl, openPage, startDashboard, userOf } from "./harness.js";
+import { checkRules, checkWidth, prepareChecks } from "./page-checks.js";
 
 const dashboard = await startDashboard();
 const page = await openPage(dashboard.link);
@@ -92,6 +93,12 @@ await step("nodes, namespaces, pods and claims have charts, also on a phone", as
     assert.equal(await card.evaluate((element) => element.scrollWidth - element.clientWidth), 0, path);
   }
   await screenshot("phone");
+  await prepareChecks(page);
+  assert.deepEqual(await checkRules(page, "dark"), []);
+  await marks.last().press("Enter");
+  await dialog.waitFor();
+  assert.deepEqual([await checkRules(page, "dark"), await checkWidth(page)], [[], []]);
+  await button("Close", dialog).click();
 });
 
 await step("with recording off, the charts are live", async () => {
