@@ -19,7 +19,11 @@ const NEEDS_LOGIN: &str = "This kubeconfig gets its credentials from a plugin, w
 pub fn credentials(file: &[u8], cluster: &Access) -> Result<Access, String> {
     let text = yaml::text_of(file).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or("This file is not text. Save the kubeconfig as UTF-8.")?;
-    let config = yaml::settings(&text).map_err(|error| format!("This kubeconfig cannot be read: {error}"))?;
+    // Text that is copied from a chat may have Markdown's fences around it.
+    let lines =
+        text.split_inclusive('\n').map(|line| if line.trim_start().starts_with("```") { "\n" } else { line });
+    let config = yaml::settings(&lines.collect::<String>())
+        .map_err(|error| format!("This kubeconfig cannot be read: {error}"))?;
     let context = &choose_context(&config, cluster)?["context"];
     let user = named(&config["users"], &context["user"]).ok_or(NOT_A_KUBECONFIG)?;
     // Without the file's clusters: for a plugin, the parser would read the file that one names as its CA.
@@ -144,6 +148,7 @@ users:
             FILE.as_bytes().to_vec(),
             windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             windows.into_bytes(),
+            format!("```yaml\n{FILE}```").into_bytes(),
             yaml::settings(FILE).unwrap().to_string().into_bytes(),
             FILE.lines().flat_map(|line| ["    ", line, "\n"]).collect::<String>().into_bytes(),
             FILE.replace("current-context: alice\n", "").into_bytes(),
