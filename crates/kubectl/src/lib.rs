@@ -13,6 +13,7 @@ mod connection;
 mod context;
 mod deletion;
 mod discovery;
+pub mod drain;
 mod error;
 mod flags;
 mod formats;

@@ -8,7 +8,7 @@ use crate::object::ValueExt as _;
 
 /// The flags that decide what happens to a pod.
 #[derive(Clone, Copy, Default)]
-pub(super) struct PodFilter {
+pub struct PodFilter {
     pub force: bool,
     pub ignore_daemon_sets: bool,
     pub delete_empty_dir_data: bool,
@@ -17,7 +17,7 @@ pub(super) struct PodFilter {
 }
 
 /// Why the DaemonSet of a pod could not be read.
-pub(super) struct LookupFailure {
+pub struct LookupFailure {
     pub not_found: bool,
     pub message: String,
 }
@@ -33,13 +33,31 @@ enum Verdict {
 
 /// What to do on one node. Nothing may be removed if there are refusals.
 #[derive(Default)]
-pub(super) struct DrainPlan {
+pub struct DrainPlan {
     pub pods: Vec<Value>,
     pub warnings: Vec<String>,
     pub refusals: Vec<String>,
 }
 
 type DaemonSetLookup<'a> = &'a mut dyn FnMut(&str, &str) -> Result<(), LookupFailure>;
+
+fn is_finished(pod: &Value) -> bool {
+    matches!(pod["status"]["phase"].text(), "Succeeded" | "Failed")
+}
+
+fn controller(pod: &Value) -> Option<&Value> {
+    pod["metadata"]["ownerReferences"].items().iter().find(|owner| owner["controller"] == true)
+}
+
+/// Whether the pod still runs, and nothing would create it again.
+pub fn is_unmanaged(pod: &Value) -> bool {
+    !is_finished(pod) && controller(pod).is_none()
+}
+
+/// Whether the pod still runs, and has an emptyDir volume.
+pub fn has_local_data(pod: &Value) -> bool {
+    !is_finished(pod) && pod["spec"]["volumes"].items().iter().any(|volume| !volume["emptyDir"].is_null())
+}
 
 impl PodFilter {
     /// `now` is in seconds since 1970. `find_daemon_set` takes a namespace and a name.
@@ -81,12 +99,9 @@ impl PodFilter {
         if self.has_been_terminating_too_long(pod, now) {
             return Verdict::Leave;
         }
-        let finished = matches!(pod["status"]["phase"].text(), "Succeeded" | "Failed");
-        let controller =
-            pod["metadata"]["ownerReferences"].items().iter().find(|owner| owner["controller"] == true);
         let daemon_set =
-            controller.filter(|owner| owner["kind"] == "DaemonSet" && owner["apiVersion"] == "apps/v1");
-        if let Some(owner) = daemon_set.filter(|_| !finished) {
+            controller(pod).filter(|owner| owner["kind"] == "DaemonSet" && owner["apiVersion"] == "apps/v1");
+        if let Some(owner) = daemon_set.filter(|_| !is_finished(pod)) {
             match find_daemon_set(pod.namespace(), owner["name"].text()) {
                 Err(failure) if failure.not_found && self.force => {}
                 Err(failure) => return Verdict::Refuse(failure.message),
@@ -98,14 +113,11 @@ impl PodFilter {
                 }
             }
         }
-        let has_empty_dir = pod["spec"]["volumes"].items().iter().any(|volume| !volume["emptyDir"].is_null());
         if !pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null() {
             Verdict::Leave
-        } else if finished {
-            Verdict::Remove
-        } else if has_empty_dir && !self.delete_empty_dir_data {
+        } else if has_local_data(pod) && !self.delete_empty_dir_data {
             Verdict::Refuse("Pods with local storage (use --delete-emptydir-data to override)".into())
-        } else if controller.is_some() {
+        } else if !is_unmanaged(pod) {
             Verdict::Remove
         } else if self.force {
             Verdict::RemoveUnmanaged

@@ -1,20 +1,18 @@
 //! `kubectl drain`: cordons nodes, and removes their pods.
 
-mod filter;
-mod removal;
-
 use apimachinery::labels::Selector;
-use go_compat::quote;
+use go_compat::{format_std_duration, quote};
+use http::Method;
+use tree::Value;
 
-use self::filter::{DrainPlan, LookupFailure, PodFilter};
-use self::removal::PodRemover;
 use super::cordon;
 use crate::cli::{Args, Command, Flag};
 use crate::discovery::{Discovery, Resource};
+use crate::drain::{DrainPlan, Driver, LookupFailure, PodFilter, PodRemover, Step};
 use crate::flags::{self, DryRun};
 use crate::object::ValueExt as _;
-use crate::rest::ListOptions;
-use crate::{Context, Error, Result, errln, error, outln, output, pods};
+use crate::rest::{Api, ListOptions, Request, decode};
+use crate::{Context, Error, Result, errln, error, log, outln, output, pods};
 
 pub static COMMAND: Command = Command {
     usage: "NODE",
@@ -49,9 +47,60 @@ pub static COMMAND: Command = Command {
 
 struct Drainer<'a> {
     context: &'a Context,
-    remover: PodRemover<'a>,
+    remover: PodRemover<CommandLine<'a>>,
     pod_options: ListOptions,
     disable_eviction: bool,
+}
+
+struct CommandLine<'a> {
+    api: &'a Api,
+    dry_run: DryRun,
+}
+
+impl Driver for CommandLine<'_> {
+    async fn send(&self, method: Method, pod: &Value, subresource: &str, body: &Value) -> Result<Value> {
+        let request =
+            Request::object(method.clone(), &pods::resource(), pod.namespace(), pod.name(), subresource)?;
+        let request = match method {
+            Method::GET => return decode(&self.api.fetch(request).await?),
+            // A refused eviction has a Retry-After, and each attempt is to be reported.
+            Method::POST => request.json(body).without_retries(),
+            _ => request.json(body),
+        };
+        self.api.fetch(request).await.map(|_| Value::Null)
+    }
+
+    fn report(&self, pod: &Value, step: Step<'_>) {
+        let (suffix, is_verbose) = (self.dry_run.suffix(), log::enabled(2) && self.dry_run == DryRun::None);
+        let (name, namespace) = (quote(pod.name()), quote(pod.namespace()));
+        let print = |operation: &str| outln!("pod/{} {operation}{suffix}", pod.name());
+        match step {
+            Step::Evicting => {
+                if is_verbose {
+                    print("eviction started");
+                }
+                outln!("evicting pod {}/{}{suffix}", pod.namespace(), pod.name());
+            }
+            Step::Refused { error, is_namespace_terminating, retry_after } => {
+                let subject = match is_namespace_terminating {
+                    true => format!("pod {name} from terminating namespace {namespace}"),
+                    false => format!("pods/{name} -n {namespace}"),
+                };
+                let delay = format_std_duration(retry_after);
+                errln!("error when evicting {subject} (will retry after {delay}): {error}");
+            }
+            Step::Deleting if is_verbose => print("deletion started"),
+            Step::Deleting | Step::Stopping => {}
+            Step::Gone { was_evicted } => print(if was_evicted { "evicted" } else { "deleted" }),
+            Step::WaitFailed { was_evicted } => {
+                print(if was_evicted { "eviction failed" } else { "deletion failed" })
+            }
+            Step::Skipped { after_seconds } => {
+                outln!("pod {name} has DeletionTimestamp older than {after_seconds} seconds, skipping");
+            }
+        }
+        output::flush();
+    }
 }
 
 fn run(context: &Context, args: &Args) -> Result<()> {
@@ -70,7 +119,14 @@ fn run(context: &Context, args: &Args) -> Result<()> {
     let grace_period = Some(args.int("grace-period")).filter(|seconds| *seconds >= 0);
     let drainer = Drainer {
         context,
-        remover: PodRemover { api, filter, dry_run, grace_period, timeout: args.duration("timeout") },
+        remover: PodRemover {
+            driver: CommandLine { api, dry_run },
+            filter,
+            is_dry_run: dry_run != DryRun::None,
+            grace_period,
+            timeout: args.duration("timeout"),
+            spares_successors: false,
+        },
         pod_options: ListOptions {
             chunk_size: args.int("chunk-size"),
             ..ListOptions::labels(pod_selector.to_string())
@@ -103,7 +159,7 @@ fn run(context: &Context, args: &Args) -> Result<()> {
 
 impl Drainer<'_> {
     fn plan(&self, node: &str) -> Result<DrainPlan> {
-        let api = self.remover.api;
+        let api = self.remover.driver.api;
         let field_selector = apimachinery::fields::Selector::equals("spec.nodeName", node).to_string();
         let pods =
             api.list(&pods::resource(), "", &ListOptions { field_selector, ..self.pod_options.clone() })?;
@@ -123,7 +179,7 @@ impl Drainer<'_> {
         if !plan.warnings.is_empty() {
             output::warn(&plan.warnings.join("; "));
         }
-        if self.remover.dry_run == DryRun::Client {
+        if self.remover.driver.dry_run == DryRun::Client {
             plan.pods
                 .iter()
                 .for_each(|pod| outln!("evicting pod {}/{} (dry run)", pod.namespace(), pod.name()));
