@@ -45,7 +45,10 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("kubectl", "api apimachinery client go-compat kustomize linux streaming tls tree"),
     ("history", "apimachinery client tree"),
     ("diagnosis", "api apimachinery client go-compat kinds network scheduler tree"),
-    ("dashboard", "apimachinery client diagnosis history pki shedding streaming tls tree"),
+    (
+        "dashboard",
+        "apimachinery client diagnosis history kubectl pki shedding streaming tasks tls tree",
+    ),
     ("cri", "clock linux oci"),
     ("s3", "client linux"),
     ("backup", "api cri go-compat kinds s3"),

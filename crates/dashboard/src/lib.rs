@@ -2,13 +2,14 @@
 //!
 //! Start at [`Dashboard::serve`], then `routes`. The page, whose source is in `web/`, reaches the API server through
 //! `/k8s/…`, and uses `/ui/…` for what a browser cannot do well: live tables, YAML, `why` and history. Every call to
-//! the cluster carries the signed-in user's own credentials, and none is made while no page is open.
+//! the cluster carries the signed-in user's own credentials, and only a drain makes any while no page is open.
 //!
 //! A session is a bearer token in the page's storage, not a cookie: browsers send a cookie of 127.0.0.1 to every port,
 //! so any forwarded pod would receive it.
 
 mod assets;
 mod diagnostics;
+mod drain;
 mod forward;
 mod guard;
 mod kubeconfig;
@@ -75,6 +76,7 @@ pub struct Tls {
 pub struct Dashboard {
     audience: Audience,
     sessions: Sessions,
+    drains: drain::Drains,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
 }
@@ -87,7 +89,7 @@ impl Dashboard {
         entropy: Arc<dyn Entropy>,
     ) -> Arc<Dashboard> {
         let sessions = Sessions::new(access, entropy.clone());
-        Arc::new(Dashboard { audience, sessions, clock, entropy })
+        Arc::new(Dashboard { audience, sessions, drains: drain::Drains::default(), clock, entropy })
     }
 
     fn team(&self) -> Option<&Team> {
@@ -112,6 +114,7 @@ impl Dashboard {
             while let Some(stream) = shutdown.run_until_cancelled(pool.accept(&listener)).await {
                 tokio::spawn(stream.usage().until_shed(self.clone().serve_connection(stream)));
             }
+            self.drains.warn_of_unfinished();
         })
     }
 

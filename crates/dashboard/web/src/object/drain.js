@@ -1,107 +1,139 @@
-// Cordons a node and evicts its pods, as `kubectl drain` does. Closing the dialog stops it.
+// The dialog that starts a drain, and its progress on the node's page. The drain runs in the dashboard's process.
 
-import { useEffect, useMemo, useState } from "preact/hooks";
-import { Confirm } from "../components/dialog.js";
+import { useRef } from "preact/hooks";
+import { Confirm, toast } from "../components/dialog.js";
 import { Messages, loaded } from "../components/states.js";
-import { kubernetes, patch } from "../lib/api.js";
+import { Age, Card, ObjectLink } from "../components/widgets.js";
+import { request } from "../lib/api.js";
 import { counted } from "../lib/format.js";
-import { useLoad } from "../lib/hooks.js";
+import { useAction, useLoad, useStore, useTick } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
-import { objectPath } from "../lib/resources.js";
-import { fieldSelector } from "../lib/selectors.js";
+import { action, useAllowed } from "../lib/permissions.js";
+import { Store } from "../lib/store.js";
 
 /** @typedef {import("../lib/api.js").Json} Json */
+/** @typedef {{name: string, uid: string, isUnmanaged: boolean, hasLocalData: boolean}} PlannedPod */
+/**
+ * @typedef {{uid: string, user: string, started: string, evicted: number, waiting: Record<string, string>,
+ *   ending: string | null}} Progress
+ */
 
-const RETRY_MS = 2000;
+const POLL_MS = 1500;
+const PLAN_POLL_MS = 5000;
 
-const nameOf = (/** @type {Json} */ pod) => `${pod.metadata.namespace}/${pod.metadata.name}`;
-const controllerOf = (/** @type {Json} */ pod) =>
-  pod.metadata.ownerReferences?.find((/** @type {Json} */ owner) => owner.controller);
+/** Counts this page's starts and stops, so that they show at once. */
+const commands = new Store(0);
+
+/** @param {string} node */
+const drainPath = (node, rest = "") => `/ui/drain${rest}?${new URLSearchParams({ node })}`;
 
 /**
- * Static pods and those of DaemonSets stay.
  * @param {string} node
- * @returns {Promise<Json[]>}
+ * @returns {Promise<PlannedPod[]>}
  */
-async function podsToEvict(node) {
-  const { items } = await kubernetes(
-    `/api/v1/pods?${new URLSearchParams({ fieldSelector: fieldSelector({ "spec.nodeName": node }) })}`,
-  );
-  return items.filter(
-    (/** @type {Json} */ pod) =>
-      controllerOf(pod)?.kind !== "DaemonSet" && !pod.metadata.annotations?.["kubernetes.io/config.mirror"],
-  );
-}
+const loadPlan = (node) => request(drainPath(node, "/plan"));
 
-/**
- * @param {Json} pod
- * @returns {Promise<string>} what the drain waits for
- */
-async function evict({ metadata: { namespace, name, uid, deletionTimestamp } }) {
-  if (deletionTimestamp) return "stopping";
-  const body = {
-    apiVersion: "policy/v1",
-    kind: "Eviction",
-    metadata: { namespace, name },
-    deleteOptions: { preconditions: { uid } },
-  };
-  return kubernetes(`/api/v1/namespaces/${namespace}/pods/${name}/eviction`, { body }).then(
-    () => "stopping",
-    (error) => {
-      // 429 is a disruption budget, which may allow it later.
-      if (![404, 409, 429].includes(error.code)) throw error;
-      return error.code === 429 ? error.message : "stopping";
-    },
-  );
-}
-
-/** @param {Json[]} pods */
+/** @param {PlannedPod[]} pods */
 function risksOf(pods) {
-  /** @type {[string, (pod: Json) => boolean][]} */
-  const rules = [
-    ["These pods have no controller, and will not come back", (pod) => !controllerOf(pod)],
-    [
-      "These pods lose the data in their emptyDir volumes",
-      (pod) => pod.spec.volumes?.some((/** @type {Json} */ volume) => volume.emptyDir),
-    ],
+  /** @type {[string, PlannedPod[]][]} */
+  const risks = [
+    ["These pods have no controller, and will not come back", pods.filter((pod) => pod.isUnmanaged)],
+    ["These pods lose the data in their emptyDir volumes", pods.filter((pod) => pod.hasLocalData)],
   ];
-  return rules
-    .filter(([, applies]) => pods.some(applies))
-    .map(([text, applies]) => `${text}: ${pods.filter(applies).map(nameOf).join(", ")}`);
+  return risks
+    .filter(([, pods]) => pods.length)
+    .map(([text, pods]) => `${text}: ${pods.map((pod) => pod.name).join(", ")}`);
 }
 
 /** @param {import("./actions.js").DialogProps} props */
-export function Drain({ target, object, close }) {
-  const plan = useLoad(() => podsToEvict(target.name), []);
-  const [waiting, setWaiting] = useState(/** @type {string[] | undefined} */ (undefined));
-  const closed = useMemo(() => new AbortController(), []);
-  useEffect(() => () => closed.abort(), []);
+export function Drain({ target: { name }, object, close }) {
+  const plan = useLoad(() => loadPlan(name), []);
   const act = async () => {
-    await patch(objectPath(target), object.metadata.uid, { spec: { unschedulable: true } });
-    const confirmed = new Set(plan.data?.map((pod) => pod.metadata.uid));
-    for (;;) {
-      const all = await podsToEvict(target.name);
-      const pods = all.filter((pod) => confirmed.has(pod.metadata.uid));
-      if (!all.length) return `Drained ${target.name}`;
-      if (!pods.length)
-        throw new Error(`Other pods have arrived since: ${all.map(nameOf).join(", ")}. Cancel, and drain again.`);
-      if (closed.signal.aborted) return `Stopped draining. ${target.name} stays cordoned.`;
-      setWaiting(await Promise.all(pods.map(async (pod) => `${nameOf(pod)}: ${await evict(pod)}`)));
-      await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
-    }
+    const body = { uid: object.metadata.uid, pods: plan.data?.map((pod) => pod.uid) };
+    const { isNew } = await request(drainPath(name), { body });
+    commands.set(commands.value + 1);
+    return isNew ? `Draining ${name}` : `${name} is being drained already`;
   };
-  return html`<${Confirm} danger title="Drain ${target.name}?" verb="Drain" disabled=${!plan.data} act=${act}
-    close=${close}>
-    ${
-      waiting
-        ? html`<p>Waiting for ${counted(waiting.length, "pod")}:</p><pre class="snippet">${waiting.join("\n")}</pre>`
-        : loaded(
-            plan,
-            (pods) => html`
+  return html`<${Confirm} danger title="Drain ${name}?" verb="Drain" disabled=${!plan.data} act=${act} close=${close}>
+    ${loaded(
+      plan,
+      (pods) => html`
       <p>This cordons the node and evicts ${counted(pods.length, "pod")}, within their disruption budgets.
-        Static pods and those of DaemonSets stay.</p>
+        ${" "}Static pods and those of DaemonSets stay.</p>
+      <p>It goes on if you close this page. It stops if your session ends, or if <code>corten dashboard</code> exits.</p>
       <${Messages} warnings=${risksOf(pods)} />`,
-          )
-    }
+    )}
   <//>`;
+}
+
+/** @param {{pods: [name: string, state: string][]}} props */
+function PodList({ pods }) {
+  return html`<div class="outcomes"><ul class="entries">${pods.map(([key, state]) => {
+    const [namespace, name] = key.split("/");
+    return html`<li key=${key}><div>
+      <${ObjectLink} reference=${{ kind: "Pod", namespace, name }} /> <span class="muted">in ${namespace}</span>
+      <p class="muted">${state}</p>
+    </div></li>`;
+  })}</ul></div>`;
+}
+
+/** @param {{target: import("../lib/resources.js").Target, drain: Progress}} props */
+function Running({ target, drain }) {
+  const { busy, error, run } = useAction();
+  const mayStop = useAllowed(action("patch", target));
+  const stop = async () => {
+    await request(drainPath(target.name), { method: "DELETE" });
+    commands.set(commands.value + 1);
+    toast(`Stopped draining. ${target.name} stays cordoned.`);
+  };
+  const left = Object.entries(drain.waiting);
+  return html`<div class="toolbar">
+      <span role="status">Draining: ${drain.evicted} of ${counted(drain.evicted + left.length, "pod")} evicted.</span>
+      <span class="muted">Started <${Age} time=${drain.started} suffix=" ago" /> by ${drain.user}</span>
+      <span class="spacer" />
+      ${mayStop && html`<button disabled=${busy} onClick=${() => run(stop)}>Stop the drain</button>`}
+    </div>
+    <${Messages} error=${error} /><${PodList} pods=${left} />`;
+}
+
+/**
+ * What is on a cordoned node is read from the cluster, so it is also true after the dashboard has restarted.
+ * @param {{node: string}} props
+ */
+function Leftovers({ node }) {
+  const { data: pods, error } = useLoad(() => loadPlan(node), [], { refresh: useTick(PLAN_POLL_MS) });
+  if (!pods || error) return html`<p>The node is cordoned.</p>`;
+  return html`<p>${
+    pods.length
+      ? `The node is cordoned, but still has ${counted(pods.length, "pod")} to evict. This dashboard is not draining it.`
+      : "The node is drained: it is cordoned, and has no pod to evict."
+  }</p>`;
+}
+
+/** @param {{target: import("../lib/resources.js").Target, object: Json}} props */
+export function DrainProgress({ target, object }) {
+  const refresh = `${useTick(POLL_MS)} ${useStore(commands)}`;
+  const { data, error } = useLoad(() => request(drainPath(target.name)), [], { refresh });
+  /** @type {Progress | undefined} */
+  const drain = data?.uid === object.metadata.uid ? data : undefined;
+  const isRunning = drain && !drain.ending;
+  const wasRunning = useRef(false);
+  wasRunning.current ||= Boolean(isRunning);
+  const isCordoned = object.spec.unschedulable;
+  if (data === undefined || !(isCordoned || (drain && wasRunning.current))) return null;
+  return html`<div><${Card} title="Drain">
+    <${Messages} warnings=${error ? [`This may be out of date: ${error.message}`] : []} />
+    ${
+      isRunning
+        ? html`<${Running} target=${target} drain=${drain} />`
+        : html`<div class="container" role="status">
+          ${isCordoned && html`<${Leftovers} node=${target.name} />`}
+          ${
+            drain &&
+            html`<p class="muted">The drain that ${drain.user} started <${Age} time=${drain.started} suffix=" ago" />
+              ${" "}${drain.ending}.</p>`
+          }
+        </div>`
+    }
+  <//></div>`;
 }

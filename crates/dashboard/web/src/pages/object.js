@@ -14,6 +14,7 @@ import { link, route } from "../lib/router.js";
 import { fieldSelector, podSelector } from "../lib/selectors.js";
 import { cluster } from "../lib/session.js";
 import { Actions } from "../object/actions.js";
+import { DrainProgress } from "../object/drain.js";
 import { Events } from "../object/events.js";
 import { Graph } from "../object/graph.js";
 import { Logs } from "../object/logs.js";
@@ -144,6 +145,7 @@ export function ObjectPage({ target, tab }) {
       ${object && !isDeleted && html`<${Actions} ...${props} />`}
     </header>
     ${notice()}
+    ${object && !isDeleted && resource.id === "nodes" && html`<${DrainProgress} key=${object.metadata.uid} ...${props} />`}
     <nav class="tabs" aria-label="Tabs">
       ${tabs.map(
         ([id, title, content]) =>

@@ -137,10 +137,10 @@ await step("a drain waits for a budget; uncordon", async () => {
   await visit(`nodes/-/${node}`);
   await button("Drain").click();
   await eventually(() => assert.equal(kubectl("get pods -o name").split("\n").length, 1));
-  await button("Drain", page.getByRole("dialog")).click();
-  await sees("disruption budget", "dialog .snippet");
+  await confirms("Drain");
+  await sees("disruption budget", "[aria-label=Drain]");
   kubectl("delete poddisruptionbudget shop");
-  await page.getByRole("dialog").waitFor({ state: "detached" });
+  await sees("The node is drained");
   assert.equal(kubectl(`get pods --field-selector=spec.nodeName=${node} -o name`), "");
   await button("Uncordon").click();
   await confirms("Uncordon");

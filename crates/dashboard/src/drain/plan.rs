@@ -1,0 +1,67 @@
+//! Which pods a drain evicts, and what the user is warned of.
+
+use std::collections::{BTreeSet, HashSet};
+
+use apimachinery::fields::Selector;
+use client::{Gvr, ListParams};
+use kubectl::drain::{LookupFailure, PodFilter, has_local_data, is_unmanaged};
+use tree::{Value, json};
+
+use crate::forward::Api;
+use crate::response::Result;
+
+/// The dialog's warnings take the place of kubectl's flags.
+pub const FILTER: PodFilter =
+    PodFilter { force: true, ignore_daemon_sets: true, delete_empty_dir_data: true, skip_after_seconds: 0 };
+
+pub fn metadata<'a>(pod: &'a Value, field: &str) -> &'a str {
+    pod["metadata"][field].as_str().unwrap_or_default()
+}
+
+pub fn name_of(pod: &Value) -> String {
+    format!("{}/{}", metadata(pod, "namespace"), metadata(pod, "name"))
+}
+
+pub async fn pods_to_evict(api: &Api, node: &str) -> Result<Vec<Value>> {
+    let on_node = ListParams::fields(Selector::equals("spec.nodeName", node).to_string());
+    let pods = api.client.dynamic(&Gvr::new("", "v1", "pods")).list("", &on_node).await?.items;
+    // The filter cannot wait for a request, so a first pass finds the DaemonSets that it asks for.
+    let mut owners = BTreeSet::new();
+    FILTER.plan(pods.clone(), 0, &mut |namespace, name| {
+        owners.insert((namespace.to_owned(), name.to_owned()));
+        Ok(())
+    });
+    let daemon_sets = api.client.dynamic(&Gvr::new("apps", "v1", "daemonsets"));
+    let mut deleted = BTreeSet::new();
+    for owner in owners {
+        match daemon_sets.get_metadata(&owner.0, &owner.1).await {
+            Err(error) if error.is_not_found() => drop(deleted.insert(owner)),
+            // A DaemonSet that the user may not read is taken to exist.
+            Err(error) if !error.is_forbidden() => return Err(error.into()),
+            _ => {}
+        }
+    }
+    let mut find = |namespace: &str, name: &str| match deleted.contains(&(namespace.into(), name.into())) {
+        true => Err(LookupFailure { not_found: true, message: String::new() }),
+        false => Ok(()),
+    };
+    Ok(FILTER.plan(pods, 0, &mut find).pods)
+}
+
+/// A pod that has arrived since the dialog opened is evicted only if the dialog would not have warned of it.
+pub fn may_evict(pod: &Value, confirmed_uids: &HashSet<String>) -> bool {
+    confirmed_uids.contains(metadata(pod, "uid")) || !(is_unmanaged(pod) || has_local_data(pod))
+}
+
+/// The plan for the dialog.
+pub fn describe(pods: &[Value]) -> Value {
+    let describe = |pod: &Value| {
+        json!({
+            "name": name_of(pod),
+            "uid": metadata(pod, "uid"),
+            "isUnmanaged": is_unmanaged(pod),
+            "hasLocalData": has_local_data(pod),
+        })
+    };
+    pods.iter().map(describe).collect()
+}

@@ -1,0 +1,172 @@
+//! Runs kubectl's eviction loop with a session's credentials, and notes its progress.
+
+use std::time::Duration;
+
+use client::Gvr;
+use futures::future::join_all;
+use http::Method;
+use kubectl::drain::{Driver, Error, PodRemover, Step};
+use tokio::time::sleep;
+use tree::Value;
+
+use super::plan::{self, metadata, name_of};
+use super::{Drain, lock, nodes};
+use crate::forward::{Api, collect, escape};
+use crate::response::to_json;
+
+/// Between looks at the node, and between attempts while the cluster does not respond.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+struct Evictor<'a> {
+    api: &'a Api,
+    drain: &'a Drain,
+}
+
+/// Returns when the drain has an ending.
+pub async fn until_ended(api: &Api, drain: &Drain, pods: &[Value]) {
+    let evictor = Evictor { api, drain };
+    let follow_node = async {
+        loop {
+            sleep(INTERVAL).await;
+            // The evictions report what fails.
+            let _ = evictor.check_node().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = drain.ended.cancelled() => {}
+        () = follow_node => {}
+        ending = evict_all(Evictor { api, drain }, pods) => drain.end(ending),
+    }
+}
+
+async fn evict_all(driver: Evictor<'_>, pods: &[Value]) -> String {
+    let Evictor { api, drain } = driver;
+    let remover = PodRemover {
+        driver,
+        filter: plan::FILTER,
+        is_dry_run: false,
+        grace_period: None,
+        timeout: Duration::ZERO,
+        spares_successors: true,
+    };
+    let evictions = Vec::from_iter(pods.iter().map(|pod| evict(&remover, pod)));
+    if let Some(error) = join_all(evictions).await.into_iter().find_map(Result::err) {
+        return format!("failed: {error}");
+    }
+    match plan::pods_to_evict(api, &drain.node).await {
+        Ok(left) if left.is_empty() => "finished".into(),
+        Ok(left) => {
+            format!(
+                "left the pods that arrived later: {}",
+                Vec::from_iter(left.iter().map(name_of)).join(", ")
+            )
+        }
+        Err(error) => format!("evicted its pods, but could not look for others: {}", error.message),
+    }
+}
+
+async fn evict(remover: &PodRemover<Evictor<'_>>, pod: &Value) -> Result<(), Error> {
+    let result = remover.evict_one(pod, "policy/v1").await;
+    result.inspect_err(|error| remover.driver.note(pod, error.to_string()))?;
+    let mut progress = lock(&remover.driver.drain.progress);
+    progress.waiting.remove(&name_of(pod));
+    progress.evicted += 1;
+    Ok(())
+}
+
+impl Evictor<'_> {
+    fn note(&self, pod: &Value, state: impl Into<String>) {
+        lock(&self.drain.progress).waiting.insert(name_of(pod), state.into());
+    }
+
+    /// Ends the drain, and never returns, unless the node is still the same, and cordoned.
+    async fn check_node(&self) -> Result<(), client::Error> {
+        self.drain.end(match nodes(self.api).get("", &self.drain.node).await {
+            Err(error) if error.code() == 401 => {
+                "stopped, because the cluster rejects that user's credentials"
+            }
+            Err(error) if !error.is_not_found() => return Err(error),
+            Ok(node) if metadata(&node, "uid") == self.drain.uid => {
+                match node["spec"]["unschedulable"] == true {
+                    true => return Ok(()),
+                    false => "stopped, because the node was uncordoned",
+                }
+            }
+            _ => "stopped, because the node was deleted",
+        });
+        std::future::pending().await
+    }
+
+    async fn send_once(
+        &self,
+        method: Method,
+        pod: &Value,
+        subresource: &str,
+        body: &Value,
+    ) -> Result<Value, client::Error> {
+        let (namespace, name) = (metadata(pod, "namespace"), metadata(pod, "name"));
+        if method == Method::GET {
+            return self.api.client.dynamic(&Gvr::new("", "v1", "pods")).get(namespace, name).await;
+        }
+        self.check_node().await?;
+        // The client's own methods would follow a budget's Retry-After, and so hide the refusal.
+        let path = format!("/api/v1/namespaces/{}/pods/{}/{subresource}", escape(namespace), escape(name));
+        let request = http::Request::builder().method(method).uri(path);
+        let request =
+            request.header(http::header::CONTENT_TYPE, "application/json").body(to_json(body).into());
+        let (head, body) = self.api.client.raw(request.map_err(client::Error::request)?).await?.into_parts();
+        if head.status.is_success() {
+            return Ok(Value::Null);
+        }
+        let status = serde_json::from_slice(&collect(body).await.unwrap_or_default()).ok();
+        let unexplained =
+            || apimachinery::status::Status::failure(head.status.as_u16(), "", head.status.to_string());
+        Err(client::Error::Status(Box::new(status.unwrap_or_else(unexplained))))
+    }
+}
+
+impl Driver for Evictor<'_> {
+    /// Outlasts an outage: no user is there to start the drain again, and it may have evicted the API's own proxy.
+    async fn send(
+        &self,
+        method: Method,
+        pod: &Value,
+        subresource: &str,
+        body: &Value,
+    ) -> Result<Value, Error> {
+        let before = lock(&self.drain.progress).waiting.get(&name_of(pod)).cloned().unwrap_or_default();
+        loop {
+            match self.send_once(method.clone(), pod, subresource, body).await {
+                Err(error)
+                    if matches!(error, client::Error::Transport(_))
+                        || (502..=504).contains(&error.code()) =>
+                {
+                    self.note(
+                        pod,
+                        format!("Trying again, because the cluster does not respond: {}", error.chain()),
+                    );
+                }
+                Err(client::Error::Status(status)) => return Err(Error::Status(status)),
+                result => {
+                    self.note(pod, before);
+                    return result.map_err(|error| Error::Message(error.chain()));
+                }
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    fn report(&self, pod: &Value, step: Step<'_>) {
+        match step {
+            Step::Refused { error, .. } => {
+                // A cause names the budget.
+                let causes = error.status().and_then(|status| status.details.as_ref()).map(|it| &it.causes);
+                let cause = causes.and_then(|causes| causes.first()).map_or("", |cause| &cause.message);
+                self.note(pod, format!("{error} {cause}").trim_end());
+            }
+            Step::Stopping => self.note(pod, "Stopping"),
+            _ => {}
+        }
+    }
+}
