@@ -12,6 +12,7 @@ mod diagnostics;
 mod drain;
 mod forward;
 mod guard;
+mod helm;
 mod kubeconfig;
 mod manifests;
 mod namespace_undo;

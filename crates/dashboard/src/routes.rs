@@ -9,7 +9,7 @@ use crate::forward::{self, Api};
 use crate::request::{self, MAX_BODY, Request, parameter, read_json};
 use crate::response::{self, Error, Response, Result, json};
 use crate::sessions::Session;
-use crate::{Dashboard, assets, diagnostics, drain, guard, manifests, sign_in, socket, table};
+use crate::{Dashboard, assets, diagnostics, drain, guard, helm, manifests, sign_in, socket, table};
 
 pub async fn respond(dashboard: &Dashboard, request: Request) -> Response {
     response::secure(route(dashboard, request).await.unwrap_or_else(Error::into_response))
@@ -64,6 +64,7 @@ async fn route_signed_in(dashboard: &Dashboard, session: Arc<Session>, request: 
             socket::accept(session, request, |sender| forward::log(api, path, sender))
         }
         (_, "/ui/drain" | "/ui/drain/plan") => drain::route(dashboard, session, api, request).await,
+        ("POST", path) if path.starts_with("/ui/helm/") => helm::route(&api, request).await,
         ("GET", "/ui/yaml") => manifests::show(&api, &parameter(&request, "path")).await,
         ("POST", "/ui/diff") => Ok(manifests::diff(&read_json(request, MAX_BODY).await?)),
         ("POST", "/ui/edit") => manifests::edit(&api, read_json(request, MAX_BODY).await?).await,

@@ -21,7 +21,12 @@ const MAX_PATHS: usize = 20;
 pub fn diff(before: &Value, after: &Value) -> String {
     let [before, after] = compared(before, after)
         .map(|state| if state.is_null() { String::new() } else { yaml::to_string(&state) });
-    TextDiff::configure().timeout(TIMEOUT).diff_lines(&before, &after).unified_diff().to_string()
+    diff_lines(&before, &after)
+}
+
+/// The unified diff of two texts, as hunks without file headers.
+pub fn diff_lines(before: &str, after: &str) -> String {
+    TextDiff::configure().timeout(TIMEOUT).diff_lines(before, after).unified_diff().to_string()
 }
 
 /// The paths of the first fields that differ, such as `spec.containers[0].image`.

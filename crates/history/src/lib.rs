@@ -14,7 +14,7 @@ mod restore;
 mod schema;
 mod undo;
 
-pub use self::diff::diff;
+pub use self::diff::{diff, diff_lines};
 pub use self::list::{Action, Change, Page, Query, list};
 pub use self::namespace::{NamespaceOutcome, NamespaceUndo, plan_namespace_undo};
 pub use self::undo::{MANAGER, Revisions, Undo, plan_undo};

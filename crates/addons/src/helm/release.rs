@@ -1,15 +1,10 @@
 //! Reads Helm's records of a release, and repairs them after an interruption, for which Helm has no command.
 
-use std::io::{Read as _, Write as _};
-
 use anyhow::{Context as _, Result};
-use apimachinery::codec::json;
 use apimachinery::codec::yaml::{self, Scalars};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use client::{Client, Dynamic, Gvr, Key, ListParams, PartialObject};
-use flate2::read::GzDecoder;
-use flate2::write::GzEncoder;
+pub use helm_storage::Driver;
+use helm_storage::{decode, encode};
 use serde::{Deserialize, Serialize};
 use tree::Value;
 
@@ -22,26 +17,6 @@ const INTERRUPTED: &str = "Interrupted";
 const UNREADABLE: &str = "objects that cannot be read";
 /// As many as `helm upgrade` keeps.
 const MAX_HISTORY: usize = 10;
-const MAX_RECORD: u64 = 64 << 20;
-
-/// The kind of object in which Helm stores a release.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Driver {
-    #[default]
-    #[serde(alias = "")]
-    Secret,
-    ConfigMap,
-}
-
-impl Driver {
-    pub fn name(self) -> &'static str {
-        match self {
-            Driver::Secret => "secret",
-            Driver::ConfigMap => "configmap",
-        }
-    }
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -52,7 +27,7 @@ pub struct Location {
 
 impl Location {
     fn records(&self, client: &Client) -> Dynamic {
-        client.dynamic(&built_in("", if self.driver == Driver::Secret { "secrets" } else { "configmaps" }))
+        client.dynamic(&built_in("", self.driver.resource()))
     }
 }
 
@@ -232,24 +207,6 @@ pub async fn prune_history(client: &Client, location: &Location, release: &Relea
     Ok(())
 }
 
-/// A record is JSON, compressed, in base64. A Secret adds its own base64.
-fn decode(object: &Value, driver: Driver) -> Result<Value> {
-    let mut bytes = STANDARD.decode(object["data"]["release"].as_str().unwrap_or_default())?;
-    if driver == Driver::Secret {
-        bytes = STANDARD.decode(bytes)?;
-    }
-    let mut text = Vec::new();
-    GzDecoder::new(bytes.as_slice()).take(MAX_RECORD).read_to_end(&mut text)?;
-    Ok(json::parse(&text)?.0)
-}
-
-fn encode(record: &Value, driver: Driver) -> Result<String> {
-    let mut compressor = GzEncoder::new(Vec::new(), flate2::Compression::best());
-    compressor.write_all(record.to_string().as_bytes())?;
-    let text = STANDARD.encode(compressor.finish()?);
-    Ok(if driver == Driver::Secret { STANDARD.encode(text) } else { text })
-}
-
 #[cfg(test)]
 mod tests {
     use tree::json;
@@ -257,13 +214,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_read_as_it_was_written() {
+    fn an_interruption_differs_from_a_failure() {
         let record = json!({"info": {"status": "failed", "description": INTERRUPTED}, "apply_method": "ssa"});
-        for driver in [Driver::Secret, Driver::ConfigMap] {
-            let object = json!({"data": {"release": encode(&record, driver).unwrap()}});
-            assert_eq!(decode(&object, driver).unwrap(), record);
-            assert!(decode(&json!({"data": {"release": "AAAA"}}), driver).is_err());
-        }
         let release = summary("failed", Some(&record));
         assert_eq!((release.state, release.is_server_side), (State::Interrupted, true));
     }

@@ -44,6 +44,11 @@ function Cluster() {
   return loaded(module, ({ ClusterPage }) => html`<${ClusterPage} />`);
 }
 
+function Helm() {
+  const module = useLoad(() => import("./pages/helm.js"), []);
+  return loaded(module, ({ HelmPage }) => html`<${HelmPage} />`);
+}
+
 function Page() {
   useStore(resources);
   useResourceUpdates();
@@ -56,6 +61,7 @@ function Page() {
   if (id === "-" && scope === "cluster") return html`<${Cluster} />`;
   if (id === "-" && scope === "create") return html`<${CreatePage} />`;
   if (id === "-" && scope === "changes" && cluster.value.hasHistory) return html`<${ChangesPage} />`;
+  if (id === "-" && scope === "helm") return html`<${Helm} />`;
   if (!resource) return html`<${UnknownResource} id=${id === "-" ? scope : id} />`;
   if (!name) return html`<${ListPage} key=${id} resource=${resource} />`;
   const target = { resource, namespace: resource.namespaced ? scope : "", name };

@@ -6,7 +6,7 @@ import { outage, signOut } from "../lib/api.js";
 import { unsavedDrafts } from "../lib/drafts.js";
 import { useShortcut, useStore } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
-import { useMayCreate } from "../lib/permissions.js";
+import { useAllowed, useMayCreate } from "../lib/permissions.js";
 import { findResource, resources, titleOf } from "../lib/resources.js";
 import { link, route } from "../lib/router.js";
 import { cluster, defaultNamespace } from "../lib/session.js";
@@ -51,6 +51,12 @@ function resourceLink(resource) {
   );
 }
 
+function HelmLink() {
+  useStore(route);
+  const isAllowed = useAllowed({ verb: "list", resource: "secrets", namespace: defaultNamespace() });
+  return isAllowed && html`<${NavigationLink} segments=${["-", "helm"]} label="Helm releases" icon="box" />`;
+}
+
 function Navigation() {
   const all = useStore(resources);
   const hasClusterPage = Boolean(useClusterTabs().data?.length);
@@ -67,6 +73,7 @@ function Navigation() {
     <${NavigationLink} segments=${[]} label="Overview" icon="overview" />
     ${cluster.value.hasHistory && html`<${NavigationLink} segments=${["-", "changes"]} label="Changes" icon="clock" />`}
     ${hasClusterPage && html`<${NavigationLink} segments=${["-", "cluster"]} label="Cluster" icon="layers" />`}
+    <${HelmLink} />
     ${drafts.length > 0 && html`<h2>Unsaved drafts</h2>${drafts}`}
     ${Object.entries(SECTIONS).map(
       ([title, ids]) => html`<h2>${title}</h2>${ids.split(" ").map(findResource).map(resourceLink)}`,

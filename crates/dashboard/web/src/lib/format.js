@@ -68,5 +68,5 @@ export function toneOf(status) {
   if (ready) return Number(ready) < Number(desired) ? "warn" : "plain";
   if (/Err|BackOff|Fail|OOM|NotReady|Evicted|Lost|Invalid|Denied|ExitCode|Unknown/.test(status)) return "bad";
   if (/Pending|Creating|Init|Terminating|Disabled|Warning|Gated|Suspended/.test(status)) return "warn";
-  return /^(Running|Ready|Active|Bound|Available|True)$/.test(status) ? "good" : "plain";
+  return /^(Running|Ready|Active|Bound|Available|Deployed|True)$/.test(status) ? "good" : "plain";
 }

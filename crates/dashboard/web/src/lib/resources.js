@@ -94,5 +94,5 @@ export function objectPath({ resource, namespace, name }) {
  * @param {Record<string, string>} [parameters]
  */
 export function objectLink({ resource, namespace, name }, tab, parameters) {
-  return link([resource.id, namespace || "-", name, ...(tab ? [tab] : [])], parameters);
+  return link([...resource.id.split("/"), namespace || "-", name, ...(tab ? [tab] : [])], parameters);
 }

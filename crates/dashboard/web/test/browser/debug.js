@@ -14,12 +14,10 @@ const missingImage = `127.0.0.1:${emptyRegistry.address().port}/missing:1`;
 
 kubectl("create namespace locked");
 kubectl("label namespace locked pod-security.kubernetes.io/enforce=restricted");
-// The node has a RuntimeClass for each of these that is installed.
-const runtimes = await eventually(() => {
-  const names = kubectl("get runtimeclasses -o name").match(/(?<=\/)(crun|runc)$/gm);
-  assert.ok(names);
-  return names;
-});
+// Corten creates the RuntimeClass crun.
+const runc = { apiVersion: "node.k8s.io/v1", kind: "RuntimeClass", metadata: { name: "runc" }, handler: "second" };
+kubectl("create -f -", JSON.stringify(runc));
+const runtimes = ["crun", "runc"];
 for (const runtimeClassName of runtimes) {
   const securityContext = { allowPrivilegeEscalation: false, capabilities: { drop: ["ALL"] } };
   const spec = {
