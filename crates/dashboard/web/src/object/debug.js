@@ -74,8 +74,8 @@ export function NoShell({ pod, target }) {
       <h2 role="status">Container ${target} has no shell</h2>
       ${
         mayDebug &&
-        html`<p>A debug container brings its own tools. It shares the processes and the network of ${target}, and has
-          ${" "}its user. It cannot be removed: it stays until the pod is deleted.</p>
+        html`<p>A debug container brings its own tools. It shares the processes and the network of ${target}.
+          ${" "}It cannot be removed: it stays until the pod is deleted.</p>
         <div class="actions">
           <label class="inline">Image <input required spellcheck=${false} autocapitalize="off" value=${text}
             onInput=${withValue(setText)} /></label>

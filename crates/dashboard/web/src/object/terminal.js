@@ -33,11 +33,11 @@ function Content({ pod, container }) {
   }
   // A terminal stays when its container stops, so that its text can be read.
   if (!wasRunning.current) return html`<${DebugContainerList} containers=${[debug]} />`;
-  const hasOwnProcesses = !pod.spec.shareProcessNamespace && !pod.spec.hostPID;
+  const files = `/proc/${pod.spec.shareProcessNamespace || pod.spec.hostPID ? "PID" : 1}/root`;
   return html`<${Shell} pod=${pod} container=${container} />${
     debug?.target &&
-    html`<p class="footnote">This is a debug container for ${debug.target}, whose files are
-      ${" "}in <code>/proc/${hasOwnProcesses ? 1 : "PID"}/root</code>. It stays until the pod is deleted.</p>`
+    html`<p class="footnote">This is a debug container for ${debug.target}, and stays until the pod is deleted.
+      ${" "}If both run as one user, that container's files are in <code>${files}</code>.</p>`
   }`;
 }
 

@@ -60,9 +60,11 @@ await step("the debug container sees the target's processes and files, as its us
   await image.fill(` ${CORTEN_TEST_IMAGE} `);
   await button("Start a debug container").click();
   await sees("This is a debug container for app");
-  await terminal.getByText("$").first().waitFor();
+  await terminal.getByText("/ $").first().waitFor();
   await terminal.getByRole("textbox").pressSequentially("echo $(id -u):$(cat /proc/1/comm):$(ls /proc/1/root/pa*)\n");
-  await terminal.getByText("65535:pause:/proc/1/root/pause").waitFor();
+  // containerd 1 does not report the user that comes from an image.
+  const isUserKnown = kubectl(`-n locked get pod ${pod} -o jsonpath={.status.containerStatuses[0].user}`);
+  await terminal.getByText(isUserKnown ? "65535:pause:/proc/1/root/pause" : "65532:pause:").waitFor();
 });
 
 await step("after a reload, the image is remembered and its container is used again", async () => {
@@ -70,7 +72,7 @@ await step("after a reload, the image is remembered and its container is used ag
   await page.reload();
   assert.equal(await image.inputValue(), CORTEN_TEST_IMAGE);
   await button("Use its debug container").click();
-  await terminal.getByText("$").first().waitFor();
+  await terminal.getByText("/ $").first().waitFor();
   assert.deepEqual(debugImages().split(" ").sort(), [missingImage, CORTEN_TEST_IMAGE]);
 });
 
@@ -81,7 +83,7 @@ await step("a user who may not add one is offered only the one that runs", async
   await user.sees("you need the permission to patch pods/ephemeralcontainers");
   assert.equal(await user.page.getByLabel("Image").count(), 0);
   await user.page.getByRole("button", { name: "Open debugger-" }).click();
-  await user.page.frameLocator("iframe").getByText("$").first().waitFor();
+  await user.page.frameLocator("iframe").getByText("/ $").first().waitFor();
   await user.page.close();
   await team.stop();
 });
