@@ -2,7 +2,7 @@
 
 import { useMemo } from "preact/hooks";
 import { kubernetes, request } from "../lib/api.js";
-import { useLoad, useRedraw, useTick } from "../lib/hooks.js";
+import { useLoad, useRedraw } from "../lib/hooks.js";
 import { useLiveTable } from "../lib/live-table.js";
 import { useAllowed } from "../lib/permissions.js";
 import { collectionPath, findResource } from "../lib/resources.js";
@@ -17,7 +17,9 @@ import { releasesOf } from "./records.js";
 
 /** Records in one request. The page draws after each. */
 const BATCH = 40;
-const RETRY_MS = 5000;
+
+/** It outlives a page, so that the list is complete when the user comes back to it. */
+const cache = { summaries: new Map(), version: 0 };
 
 /**
  * @param {"summaries" | "details" | "values" | "diff"} view
@@ -52,7 +54,6 @@ export function useReleases(namespaces, name) {
  * @returns {{summaries: Map<string, Summary>, version: number, error?: import("../lib/api.js").ApiError}} by `id`
  */
 export function useSummaries(revisions) {
-  const cache = useMemo(() => ({ summaries: new Map(), version: 0 }), []);
   const redraw = useRedraw();
   const load = async (/** @type {AbortSignal} */ signal) => {
     const missing = revisions.filter(({ id }) => !cache.summaries.has(id));
@@ -64,7 +65,7 @@ export function useSummaries(revisions) {
       redraw();
     }
   };
-  const refresh = `${useTick(RETRY_MS)} ${revisions.map(({ id }) => id)}`;
+  const refresh = revisions.map(({ id }) => id).join();
   return { ...cache, error: useLoad(load, [], { refresh, pauseMs: 0 }).error };
 }
 

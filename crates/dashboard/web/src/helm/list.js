@@ -20,6 +20,7 @@ const RELEASES = {
   plural: "releases",
   kind: "Release",
   namespaced: true,
+  shortNames: [],
   verbs: [],
   subresources: [],
 };
