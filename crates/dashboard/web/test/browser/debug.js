@@ -14,19 +14,19 @@ const missingImage = `127.0.0.1:${emptyRegistry.address().port}/missing:1`;
 
 kubectl("create namespace locked");
 kubectl("label namespace locked pod-security.kubernetes.io/enforce=restricted");
-// Corten creates the RuntimeClass crun.
+// The default runtime is crun, unless this machine has hybrid cgroups.
 const runc = { apiVersion: "node.k8s.io/v1", kind: "RuntimeClass", metadata: { name: "runc" }, handler: "second" };
 kubectl("create -f -", JSON.stringify(runc));
-const runtimes = ["crun", "runc"];
-for (const runtimeClassName of runtimes) {
+const runtimes = ["default", "runc"];
+for (const name of runtimes) {
   const securityContext = { allowPrivilegeEscalation: false, capabilities: { drop: ["ALL"] } };
   const spec = {
-    runtimeClassName,
+    runtimeClassName: name === "runc" ? name : undefined,
     terminationGracePeriodSeconds: 0,
     securityContext: { runAsNonRoot: true, seccompProfile: { type: "RuntimeDefault" } },
     containers: [{ name: "app", image: CORTEN_TEST_IMAGE_WITHOUT_SHELL, securityContext }],
   };
-  const pod = { apiVersion: "v1", kind: "Pod", metadata: { name: runtimeClassName }, spec };
+  const pod = { apiVersion: "v1", kind: "Pod", metadata: { name }, spec };
   await eventually(() => kubectl("-n locked create -f -", JSON.stringify(pod)));
 }
 kubectl("-n locked wait --for=condition=Ready pods --all --timeout=90s");
@@ -39,7 +39,7 @@ const { button, sees, step, visit } = userOf(page);
 const terminal = page.frameLocator("iframe");
 const image = page.getByLabel("Image");
 
-await step(`the missing shell is named with ${runtimes.join(" and ")}`, async () => {
+await step("the missing shell is named with the default runtime and with runc", async () => {
   await sees("Overview");
   for (const name of runtimes) {
     await visit(`pods/locked/${name}/terminal`);
