@@ -356,7 +356,7 @@ fn every_server_shows_the_machines_and_the_work_of_the_others() {
     a.until_servers("a:voter b:voter x:voter");
 
     step("settings that differ are shown, but not the values of components' flags");
-    std::fs::write(&file, "snapshot-retention: 4\n").unwrap();
+    std::fs::write(&file, "snapshot-retention: 4\nkube-apiserver-arg: [event-ttl=1h]\n").unwrap();
     b.corten(&["restart"], &[]).ok();
     let machines = eventually("the servers differ", || {
         let output = on_a.get("machines").done()?;
