@@ -122,7 +122,10 @@ fn a_namespace_comes_back_with_its_objects_secrets_and_data() {
             "---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: m-{number}, labels: {{a: b}}}}}}\n"
         )
     };
-    create("shop", &String::from_iter((0..count).map(map))).ok();
+    // One kubectl for all would exceed a command's time limit on a busy machine.
+    for first in (0..count).step_by(100) {
+        create("shop", &String::from_iter((first..first + 100).map(map))).ok();
+    }
     in_database(&c, "shop", "echo newer >/log/file");
     let volume = field("pvc/log-db-0", "{.spec.volumeName}");
     kubectl(&format!(r#"patch pv {volume} -p {{"spec":{{"persistentVolumeReclaimPolicy":"Retain"}}}}"#));
