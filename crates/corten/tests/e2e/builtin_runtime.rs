@@ -107,6 +107,9 @@ fn a_node_changes_its_runtime_and_outlives_corten() {
         assert!(!processes_of(&c.dir).concat().contains("containerd"), "{:?}", processes_of(&c.dir));
         let images = c.corten(&["image", "ls"], &[]).ok().has(&["e2e.local/imported:1", IMAGE]);
         assert!(!images.out.contains("pause") && !problems(&c).contains("image"), "{images}{}", problems(&c));
+        // Each start runs this program in a trial, and removes the trial's image.
+        let idle = write(c.home.join("b.tar"), oci::pause("e2e.local/idle:1").unwrap().to_bytes());
+        c.corten(&["image", "import"], &[&idle]).ok();
 
         step("while Corten is dead, one container logs and another exits");
         let count = "i=0; until [ -e /home/dead ]; do echo $((i+=1)); sleep 0.02; done; \
@@ -137,6 +140,7 @@ fn a_node_changes_its_runtime_and_outlives_corten() {
         fetch().is("start\nstart").unwrap();
 
         step("corten image imports, pulls and removes");
+        c.corten(&["image", "ls"], &[]).ok().has(&["e2e.local/idle:1"]);
         let twin = |name| gzip(&oci::pause(name).unwrap().env("A", "1").to_bytes());
         let [one, two] = ["e2e.local/same:1", "e2e.local/same:2"].map(twin);
         let cut = write(c.home.join("cut"), &one[..one.len() / 2]);

@@ -148,7 +148,8 @@ async fn start_container(
 
 async fn import_image(directory: &Directory, client: &cri::Client) -> anyhow::Result<()> {
     let file = directory.builtin_runtime().join("trial.tar");
-    oci::pause(IMAGE)?.write_to(&file)?;
+    // An image is removed with all names of its ID, so this one must not share that of the pause image.
+    oci::pause(IMAGE)?.env("CORTEN_TRIAL", "1").write_to(&file)?;
     let imported = Images::at(client.path()).import(&file).await;
     std::fs::remove_file(&file)?;
     imported?;
