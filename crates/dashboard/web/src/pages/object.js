@@ -85,24 +85,23 @@ export function ObjectPage({ target, tab }) {
   const mayReadLogs = useTabAccess(tab === "logs", hasPods && { ...onPods, verb: "get", subresource: "log" });
   const mayExec = useTabAccess(tab === "terminal", hasPods && { ...onPods, verb: "create", subresource: "exec" });
   const props = { target, object };
-  const terminal =
-    object &&
-    mayExec &&
-    parameters.has("terminal") &&
-    html`<${Terminal} ...${props} parameters=${parameters.get("terminal")} />`;
+  // Once opened, these are only hidden, so that the expanded rows and the shell survive a visit to another tab.
+  const lastingTabs = Object.entries({
+    history:
+      cluster.value.hasHistory && html`<div class="card"><${Timeline} target=${target} refresh=${changes} /></div>`,
+    terminal: object && mayExec && html`<${Terminal} ...${props} parameters=${parameters.get("terminal")} />`,
+  }).map(
+    ([id, content]) => html`<div key=${id} class="lasting-tab" hidden=${tab !== id}>
+      <${ErrorBoundary}>${parameters.has(id) && content}<//></div>`,
+  );
   /** @type {[id: string, title: string, content: unknown][]} */
   const tabs = [
     ["summary", "Summary", object && html`<${Summary} ...${props} cells=${cells} />`],
     ["related", "Related", object && html`<${Graph} ...${props} />`],
     ["events", "Events", object && html`<${Events} ...${props} />`],
-    [
-      "history",
-      "History",
-      cluster.value.hasHistory && html`<div class="card"><${Timeline} target=${target} refresh=${changes} /></div>`,
-    ],
+    ["history", "History", cluster.value.hasHistory],
     ["yaml", "YAML", (object || (error && hasDraft(target))) && html`<${Yaml} target=${target} yaml=${yaml} />`],
     ["logs", "Logs", object && mayReadLogs && html`<${Logs} ...${props} />`],
-    // Its content is below, so that the shell survives a visit to another tab.
     ["terminal", "Terminal", object && mayExec],
   ];
   const content = tabs.find(([id]) => id === tab)?.[2];
@@ -156,7 +155,7 @@ export function ObjectPage({ target, tab }) {
     </nav>
     <${PageState.Provider} value=${pageState}>
       <${ErrorBoundary} key=${tab}>${content || html`<div class="card">${missing()}</div>`}<//>
-      <div class="lasting-tab" hidden=${tab !== "terminal"}><${ErrorBoundary}>${terminal}<//></div>
+      ${lastingTabs}
     <//>
   </div>`;
 }

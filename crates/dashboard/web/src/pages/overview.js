@@ -47,11 +47,14 @@ function Tile({ spec: { id, title, state, isHealthy }, table: { rows, loading, e
   const count = rows.list.length;
   const healthy = rows.list.filter((row) => isHealthy((column) => rows.cell(row, column))).length;
   const missing = loading ? "Loading…" : errors.length ? (errors[0].code === 403 ? "No access" : "Unknown") : "None";
+  const isStale = errors.some(({ reason }) => reason !== "Unreachable");
   return html`<a class="card tile" href=${link([id])}>
     <h2>${title}</h2>
     <p>${
       count
-        ? html`<strong>${healthy.toLocaleString("en")}</strong> of ${count.toLocaleString("en")} ${state}`
+        ? html`<strong>${healthy.toLocaleString("en")}</strong> of ${count.toLocaleString("en")} ${state}${
+            isStale && " (out of date)"
+          }`
         : html`<strong>–</strong> ${missing}`
     }</p>
     <div class="meter ${healthy < count ? "warn" : ""}">

@@ -87,6 +87,10 @@ const leaver = await signIn("default", "leaver", (subject) =>
 );
 await leaver.follows("Deployments");
 await leaver.sees("web", "tbody");
+const secondTab = await leaver.page.context().newPage();
+await secondTab.goto(new URL("#/", leaver.page.url()).href);
+const leaversOverview = userOf(secondTab);
+await leaversOverview.sees(/of \d+ ready/, ".tiles");
 kubectl("delete rolebinding leaver");
 
 await step("a log search finds what is shown", async () => {
@@ -373,6 +377,7 @@ await step("any other user is asked for the namespace, once", async () => {
 await step("a list says when its role has been taken away, and keeps its rows", async () => {
   await leaver.sees(/out of date: .*forbidden/);
   await leaver.sees("web", "tbody");
+  await leaversOverview.sees("(out of date)", ".tiles");
 });
 
 await step("signing out asks before it discards a draft", async () => {

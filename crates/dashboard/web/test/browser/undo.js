@@ -24,6 +24,7 @@ await step("an image is reverted alone, after a label", async () => {
   await sees("Overview");
   await visit("deployments.apps/default/web/history");
   await row("image").locator("summary").click();
+  for (const tab of ["Events", "History"]) await page.getByLabel("Tabs").getByRole("link", { name: tab }).click();
   await button("Undo only this change").click();
   await sees("image: good", "dialog .added");
   assert.doesNotMatch(await dialog.locator(".removed").innerText(), /team/);
