@@ -108,7 +108,7 @@ await step("undo", async () => {
   await button("Include objects that controllers own").click();
   await sees("ReplicaSet", ".change");
   await follows("Overview");
-  await page.getByRole("img", { name: /^Memory: \d/ }).waitFor();
+  await page.getByRole("slider", { name: "Memory over time" }).waitFor();
 });
 
 await step("scale, restart and roll back", async () => {
