@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { relocate, rowShift } from "../src/lib/places.js";
 import { LogBuffer, MAX_LINES } from "../src/object/log-buffer.js";
+import { LogDecoder, MAX_LINE_LENGTH } from "../src/object/log-decoder.js";
 import { parseLogLine } from "../src/object/log-line.js";
 import { distinctLabels, partsOf, splitAtMatches } from "../src/object/log-text.js";
 
@@ -62,6 +63,34 @@ test("a busy container displaces no line of the selected one", () => {
   assert.equal(buffer.entries.length, 2);
   assert.deepEqual([0, 1, 3, 4].map(lineAt).map(buffer.snapshot(source("gone")).isKnown), [false, true, true, false]);
   assert.equal(buffer.snapshot(source("other")).isKnown(lineAt(1)), false);
+});
+
+test("a log that is read again has each line once, and the kubelet's error is no line", () => {
+  const at = (second, text) => `2030-01-01T00:00:0${second}Z ${text}`;
+  const long = "x".repeat(MAX_LINE_LENGTH);
+  const error = "unable to retrieve container logs for containerd://1";
+  // Each response is a list of chunks. One that ends with null has broken.
+  for (const [responses, expected] of [
+    [[[error], [error]], `!${error} !${error}`],
+    [[[at(1, "a\n"), error]], `a !${error}`],
+    [[[at(1, "a\n") + at(2, "b")], [at(1, "a\n") + at(2, "b")]], "a b"],
+    [[[at(1, "a\n") + at(2, "cu"), null], [at(1, "a\n") + at(2, "cut\n")]], "a cut"],
+    [[[at(2, "err\n") + at(1, "out\n")], [at(2, "err\n") + at(1, "out\n")]], "err out"],
+    [[[at(1, "a\n")], [at(2, long), "re", "st"], [at(2, long), "rest\n"]], "a long rest"],
+  ]) {
+    const shown = [];
+    const show = (lines) => shown.push(...lines.map(({ text }) => text.replace(long, "long")));
+    let lastTime = "";
+    for (const chunks of responses) {
+      const decoder = new LogDecoder(lastTime);
+      chunks.forEach((chunk) => chunk && show(decoder.push(Buffer.from(chunk))));
+      const { lines = [], failure } = chunks.at(-1) ? decoder.end() : {};
+      show(lines);
+      if (failure) shown.push(`!${failure}`);
+      lastTime = decoder.lastTime;
+    }
+    assert.equal(shown.join(" "), expected);
+  }
 });
 
 test("a selection stays on its text", () => {

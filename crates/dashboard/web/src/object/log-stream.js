@@ -4,15 +4,16 @@ import { useLayoutEffect, useMemo } from "preact/hooks";
 import { ApiError, noteFailure, openSocket } from "../lib/api.js";
 import { useRedraw } from "../lib/hooks.js";
 import { MAX_LINES, TAIL_LINES, keyOf } from "./log-buffer.js";
-import { parseLogLine } from "./log-line.js";
+import { LogDecoder } from "./log-decoder.js";
 
 /** @typedef {import("./log-buffer.js").Source} Source */
 /** @typedef {import("./log-buffer.js").LogBuffer} LogBuffer */
 /** @typedef {{stop: () => void, failure: string}} Reader */
 
-const MAX_LINE_LENGTH = 65536;
 const DRAW_INTERVAL_MS = 100;
 const MAX_RETRY_MS = 15000;
+/** RFC 6455's code for a connection that has ended without a Close frame. */
+const ABNORMAL_CLOSURE = 1006;
 
 /**
  * Reads one log. While following, it resumes after the container restarts or the connection breaks.
@@ -43,12 +44,11 @@ function read(source, previous, buffer, changed) {
     query.set(previous ? "previous" : "follow", "true");
     if (lastTime) query.set("sinceTime", `${lastTime.slice(0, 19)}Z`);
     const path = `/api/v1/namespaces/${source.namespace}/pods/${source.pod}/log?${query}`;
-    const [decoder, resumesAfter] = [new TextDecoder(), lastTime];
-    let [partial, failure] = ["", ""];
-    /** @param {string[]} raw */
-    const add = (raw) => {
-      const lines = raw.map(parseLogLine).filter((line) => !resumesAfter || line.time > resumesAfter);
-      for (const line of lines) lastTime = line.time ||= lastTime;
+    const decoder = new LogDecoder(lastTime);
+    let failure = "";
+    /** @param {import("./log-line.js").LogLine[]} lines */
+    const add = (lines) => {
+      lastTime = decoder.lastTime;
       if (lines.length) retryMs = 1000;
       buffer.add(
         source,
@@ -65,13 +65,15 @@ function read(source, previous, buffer, changed) {
         failure = error.message;
         return;
       }
-      const raw = (partial + decoder.decode(data, { stream: true })).split("\n");
-      partial = raw[raw.length - 1].length > MAX_LINE_LENGTH ? "" : (raw.pop() ?? "");
-      add(raw);
+      add(decoder.push(data));
     };
-    socket.onclose = () => {
-      add(partial ? [partial] : []);
-      if (!previous || failure) timer = setTimeout(connect, (retryMs = Math.min(2 * retryMs, MAX_RETRY_MS)));
+    socket.onclose = ({ code }) => {
+      const isComplete = !failure && code !== ABNORMAL_CLOSURE;
+      const rest = isComplete ? decoder.end() : { lines: [], failure };
+      failure = rest.failure;
+      add(rest.lines);
+      if (!previous || failure || !isComplete)
+        timer = setTimeout(connect, (retryMs = Math.min(2 * retryMs, MAX_RETRY_MS)));
     };
   };
   connect();
