@@ -23,6 +23,11 @@ export const latestKey = new Store(storedKey());
 addEventListener("storage", ({ key, newValue }) =>
   key === STORAGE_KEY && newValue === SIGNED_OUT ? discardPage() : latestKey.set(storedKey()),
 );
+// A page that returns from the browser's back/forward cache may have missed those events.
+addEventListener("pageshow", ({ persisted }) => {
+  if (persisted && hasSignedOut()) discardPage();
+  else if (persisted) latestKey.set(storedKey());
+});
 
 /** Why the cluster cannot be reached; empty if it can. */
 export const outage = new Store("");

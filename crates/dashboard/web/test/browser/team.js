@@ -172,6 +172,14 @@ await step("another user's sign-in, and Sign out, discard the forms of every tab
       await tab.goto(`${NGINX}/corten/`);
     },
     () => userOf(tab).button("Sign out").click(),
+    // Playwright turns the back/forward cache off. A page gets no event for its own writes either.
+    async () => {
+      await page.evaluate(() => {
+        localStorage.setItem("corten.session/corten", "signed-out");
+        dispatchEvent(new PageTransitionEvent("pageshow", { persisted: true }));
+      });
+      await page.getByLabel("Token").waitFor();
+    },
   ]) {
     await editor.fill("a secret");
     const reloaded = page.waitForEvent("load");
