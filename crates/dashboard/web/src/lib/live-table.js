@@ -1,7 +1,7 @@
 // Follows a resource's table over WebSockets, one for each namespace, and reconnects.
 
 import { useLayoutEffect, useMemo } from "preact/hooks";
-import { ApiError, kubernetes, noteFailure, openSocket } from "./api.js";
+import { ApiError, kubernetes, noteFailure, openSocket, outage } from "./api.js";
 import { polls, useRedraw } from "./hooks.js";
 import { collectionPath } from "./resources.js";
 import { Rows } from "./rows.js";
@@ -18,13 +18,15 @@ const RETRY_MS = 2000;
  * @returns {() => void} stops following
  */
 function follow(table, path, canWatch, changed) {
-  /** @type {WebSocket} */
+  /** @type {WebSocket | undefined} */
   let socket;
   let timer = 0;
   /** After an error that only a change of the cluster ends, such as Forbidden. */
   let waitsForPoll = false;
   const connect = () => {
     waitsForPoll = false;
+    // After each failed WebSocket, Firefox delays the next one further, by up to a minute.
+    if (outage.value) return void (timer = setTimeout(connect, RETRY_MS));
     /** @type {ApiError | undefined} */
     let error;
     socket = openSocket(`/ui/table?${new URLSearchParams({ path, watch: String(canWatch) })}`);
@@ -53,6 +55,7 @@ function follow(table, path, canWatch, changed) {
   return () => {
     unsubscribe();
     clearTimeout(timer);
+    if (!socket) return;
     socket.onclose = socket.onmessage = null;
     socket.close();
   };

@@ -1,6 +1,8 @@
 // Each kind of file fails to arrive once, and the page comes up without the user's help.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { connect, createServer } from "node:net";
 import { browser, eventually, kubectl, openPage, startDashboard, userOf } from "./harness.js";
 import { SHOP } from "./manifests.js";
 
@@ -59,6 +61,41 @@ await step("a module of the terminal's frame is dropped", async () => {
   await page.frameLocator("iframe").getByText("/ #").first().waitFor();
   await wasRepeated();
 });
+
+await step(
+  "while an SSH tunnel is down, the page opens no WebSocket, which Firefox would punish with a delay",
+  async () => {
+    const other = await startDashboard("--port=0");
+    const [connections, refused] = [new Set(), []];
+    let isDown = false;
+    const tunnel = createServer((client) => {
+      client.on("error", () => {});
+      if (isDown) return client.once("data", (data) => refused.push(String(data).split(" ")[1]) && client.destroy());
+      const server = connect(new URL(other.origin).port, "127.0.0.1").on("error", () => client.destroy());
+      client.pipe(server).pipe(client);
+      connections.add(client).add(server);
+    });
+    await once(tunnel.listen(0, "127.0.0.1").unref(), "listening");
+    const far = await openPage(other.link.replace(other.origin, `http://127.0.0.1:${tunnel.address().port}`));
+    const user = userOf(far);
+    await user.follows("ConfigMaps");
+    await user.sees("kube-root-ca.crt");
+    isDown = true;
+    connections.forEach((connection) => connection.destroy());
+    await user.sees("Disconnected.");
+    refused.length = 0;
+    kubectl("create configmap meanwhile");
+    await eventually(() => assert.ok(refused.filter((path) => path === "/k8s/version").length > 4));
+    assert.deepEqual(
+      refused.filter((path) => path.startsWith("/ui/table")),
+      [],
+    );
+    isDown = false;
+    await user.sees("meanwhile");
+    await far.close();
+    await other.stop();
+  },
+);
 
 await browser.close();
 await dashboard.stop();
