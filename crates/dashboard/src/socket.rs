@@ -133,6 +133,8 @@ async fn deliver(connection: Upgraded, mut messages: mpsc::Receiver<Message>) {
         }
     }
     let _ = socket.close(None).await;
+    // Firefox discards the messages that arrive together with the end of the connection, so that waits for its reply.
+    let _ = tokio::time::timeout(std::time::Duration::from_secs(30), socket.count()).await;
 }
 
 fn ping_times() -> Interval {
