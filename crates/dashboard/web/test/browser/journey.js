@@ -284,7 +284,7 @@ await step("a list is live, and its address holds namespaces, labels, search and
   await sees("m-399");
   await button("Name").click();
   await button("Name").click();
-  await page.getByLabel("Label selector").fill("number in (1,2,3,399)");
+  await page.getByLabel("Label selector").pressSequentially("number in (1,2,3,399)");
   await page.keyboard.press("Enter");
   await untilRows(2);
   await page.reload();

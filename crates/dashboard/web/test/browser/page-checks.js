@@ -116,6 +116,8 @@ function beginTabbing() {
     const { outlineStyle, outlineWidth, outlineColor, boxShadow } = getComputedStyle(element);
     return [outlineStyle === "none" ? "" : outlineWidth + outlineColor, boxShadow];
   }
+  // The browser keeps the focus inside a modal dialog.
+  if (document.querySelector("dialog[open]:not(:modal)")) faults.push("a dialog is not modal");
   document.activeElement.blur();
   const unvisited = new Map(controls.map((one) => [one, frameOf(one)]));
   window.tabbing = { unvisited, faults, frameOf };
@@ -165,13 +167,11 @@ export async function checkKeyboard(page) {
   // Areas that scroll are stops too.
   for (let presses = 0; state.left.length && !state.isTerminal && presses < 2 * count + 5; presses++)
     await press("Tab");
-  const wasTerminal = state.isTerminal;
-  // The shell gets Tab.
-  await press(wasTerminal ? "Shift+Tab" : "Tab");
-  const isKept = wasTerminal ? state.isTerminal : await page.evaluate(() => document.activeElement.matches("textarea"));
+  // The shell gets Tab. After the last control, Tab would go to the browser's own, and stay there.
+  if (state.isTerminal) await press("Shift+Tab");
   return [
     ...state.faults,
     ...state.left.map((control) => `Tab does not reach ${control}`),
-    ...(isKept ? ["the keyboard cannot leave its last control"] : []),
+    ...(state.isTerminal ? ["the keyboard cannot leave the terminal"] : []),
   ];
 }
