@@ -8,6 +8,7 @@ import { request, signOut } from "./lib/api.js";
 import { findHome, useHomeUpdates } from "./lib/home-namespace.js";
 import { useLast, useLoad, useStore } from "./lib/hooks.js";
 import { html } from "./lib/html.js";
+import { useModule } from "./lib/lazy.js";
 import { isAllowed } from "./lib/permissions.js";
 import { findResource, loadResources, resources, useResourceUpdates } from "./lib/resources.js";
 import { route } from "./lib/router.js";
@@ -40,12 +41,12 @@ function UnknownResource({ id }) {
 }
 
 function Cluster() {
-  const module = useLoad(() => import("./pages/cluster.js"), []);
+  const module = useModule(() => import("./pages/cluster.js"));
   return loaded(module, ({ ClusterPage }) => html`<${ClusterPage} />`);
 }
 
 function Helm() {
-  const module = useLoad(() => import("./pages/helm.js"), []);
+  const module = useModule(() => import("./pages/helm.js"));
   return loaded(module, ({ HelmPage }) => html`<${HelmPage} />`);
 }
 

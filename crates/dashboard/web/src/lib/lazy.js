@@ -1,9 +1,10 @@
-// Loads the modules that the first page does not need.
+// Loads the modules and styles that the first page does not need.
 
 import { request } from "./api.js";
 import { useLoad } from "./hooks.js";
 
 const RELOADED_KEY = "corten.reloaded-for-module";
+const RETRY_MS = 1500;
 
 /**
  * @template T
@@ -33,4 +34,21 @@ export function useModule(load) {
     sessionStorage.removeItem(RELOADED_KEY);
     return module;
   }, []);
+}
+
+/**
+ * Returns once the style sheet has arrived.
+ * @param {URL} url
+ */
+export async function loadStyles({ href }) {
+  for (;;) {
+    const link = Object.assign(document.createElement("link"), { rel: "stylesheet", href });
+    /** @type {Event} */
+    const { type } = await new Promise((done) =>
+      document.head.append(Object.assign(link, { onload: done, onerror: done })),
+    );
+    if (type === "load") return;
+    link.remove();
+    await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+  }
 }

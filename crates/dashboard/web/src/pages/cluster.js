@@ -10,16 +10,12 @@ import { Volumes } from "../cluster/volumes.js";
 import { Empty, ErrorBoundary, loaded } from "../components/states.js";
 import { useStore, useTitle } from "../lib/hooks.js";
 import { html } from "../lib/html.js";
+import { loadStyles } from "../lib/lazy.js";
 import { useAllowed } from "../lib/permissions.js";
 import { link, route } from "../lib/router.js";
 import { defaultNamespace } from "../lib/session.js";
 
-const href = new URL("../styles/cluster.css", import.meta.url).href;
-await new Promise((onload) =>
-  document.head.append(
-    Object.assign(document.createElement("link"), { rel: "stylesheet", href, onload, onerror: onload }),
-  ),
-);
+await loadStyles(new URL("../styles/cluster.css", import.meta.url));
 
 /** @type {Record<string, [title: string, content: () => unknown]>} */
 const TABS = {

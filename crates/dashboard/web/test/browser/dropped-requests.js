@@ -53,6 +53,19 @@ await step("the page says what it waits for, and does not reload while the serve
   await page.unrouteAll();
 });
 
+for (const pattern of ["**/cluster/machines.js", "**/cluster.css"]) {
+  await step(`${pattern} is dropped, of a page that loads on demand`, async () => {
+    await page.reload();
+    await sees("No problems found");
+    wasRepeated = await drop(page, pattern);
+    await visit("-/cluster");
+    await sees("Add a machine");
+    await wasRepeated();
+    await page.unrouteAll();
+    await visit("");
+  });
+}
+
 await step("a module of the terminal's frame is dropped", async () => {
   kubectl("apply -f -", SHOP);
   kubectl("rollout status deployment/shop");
