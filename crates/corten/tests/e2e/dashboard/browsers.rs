@@ -4,41 +4,72 @@
 use std::path::Path;
 
 use super::super::cluster::{Cluster, find};
+use super::super::runtime::small_image;
 use super::{run_script, script, with_browser};
 
-#[test]
-fn every_page_works_on_a_phone_by_keyboard_and_in_both_themes() {
-    with_browser(|| run_script(&mut script("every-page.js", &Cluster::start().unwrap())));
+#[derive(Clone, Copy, PartialEq)]
+enum Browser {
+    Chromium,
+    Firefox,
 }
 
-#[test]
-fn the_page_recovers_from_dropped_requests() {
-    with_browser(|| run_script(&mut script("dropped-requests.js", &Cluster::start().unwrap())));
-}
-
-fn run_in_firefox(name: &str) {
-    if !prerequisites::is_full_run() {
+fn run_in(browser: Browser, name: &str, start: fn() -> Option<Cluster>) {
+    let is_firefox = browser == Browser::Firefox;
+    if is_firefox && !prerequisites::is_full_run() {
         return;
     }
-    prerequisites::require_programs(&["firefox-esr"]);
     with_browser(|| {
-        run_script(script(name, &Cluster::start().unwrap()).env("FIREFOX", find("firefox-esr").unwrap()));
+        let cluster = start().unwrap();
+        let mut node = script(name, &cluster);
+        if is_firefox {
+            prerequisites::require_programs(&["firefox-esr"]);
+            node.env("FIREFOX", find("firefox-esr").unwrap());
+        }
+        run_script(&mut node);
     });
 }
 
+/// Has what `full-cluster.js` needs: a backup repository, and an image without a shell.
+fn start_for_every_page() -> Option<Cluster> {
+    let cluster = Cluster::prepare(&[])?;
+    small_image("e2e.local/no-shell:1").write_to(&cluster.dir.join("images/no-shell.tar")).unwrap();
+    std::fs::write(cluster.home.join("password"), "the password of the repository").unwrap();
+    let repository = format!("--backup-repository={}/backups", cluster.home.display());
+    let password = format!("--backup-password-file={}/password", cluster.home.display());
+    cluster.up_with(&[&repository, &password]).ok();
+    Some(cluster)
+}
+
+fn walk_every_page(browser: Browser) {
+    // The script inherits the variable.
+    if prerequisites::variable("CORTEN_TEST_HELM").is_some() {
+        run_in(browser, "every-page.js", start_for_every_page);
+    }
+}
+
 #[test]
-fn the_journey_works_in_firefox() {
-    run_in_firefox("journey.js");
+fn every_page_works_on_a_phone_by_keyboard_and_in_both_themes() {
+    walk_every_page(Browser::Chromium);
 }
 
 #[test]
 fn every_page_works_in_firefox() {
-    run_in_firefox("every-page.js");
+    walk_every_page(Browser::Firefox);
+}
+
+#[test]
+fn the_page_recovers_from_dropped_requests() {
+    run_in(Browser::Chromium, "dropped-requests.js", Cluster::start);
 }
 
 #[test]
 fn firefox_recovers_from_dropped_requests() {
-    run_in_firefox("dropped-requests.js");
+    run_in(Browser::Firefox, "dropped-requests.js", Cluster::start);
+}
+
+#[test]
+fn the_journey_works_in_firefox() {
+    run_in(Browser::Firefox, "journey.js", Cluster::start);
 }
 
 #[test]

@@ -2,8 +2,8 @@
 // With CORTEN_SCREENSHOTS=DIRECTORY, it saves a picture of each.
 
 import assert from "node:assert/strict";
+import { LONG_NAME, fillCluster } from "./full-cluster.js";
 import { TIMEOUT_MS, browser, eventually, kubectl, openPage, startDashboard, userOf } from "./harness.js";
-import { MARKED_OBJECTS, MARKED_WIDGET, SHOP, TWO_CONTAINERS } from "./manifests.js";
 import { DESKTOP, PHONE, checkKeyboard, checkRules, checkWidth, partsOf, prepareChecks } from "./page-checks.js";
 
 const { CORTEN_SCREENSHOTS } = process.env;
@@ -13,19 +13,11 @@ const EXPECTED = [
   ...["", "-/changes", "-/create", "pods", "widgets.example.com"],
   ...["summary", "related", "events", "history", "yaml", "logs", "terminal"].map((tab) => `deployments.apps/*/${tab}`),
   ...["Scale", "Restart", "Roll back", "Cordon", "Drain", "Delete", "Undo this change", "Review changes"],
-  ...["Menu", "Go to", "All namespaces"],
+  ...["machines", "backups", "volumes", "certificates", "users", "rollouts"].map((tab) => `-/cluster/${tab}`),
+  ...["-/helm", `-/helm/default/${LONG_NAME}/values`, `-/helm/default/${LONG_NAME}/history`],
+  ...["Add a machine", "Back up now", "Restore a namespace from", "Add a user", "Remove alice", "Move default/data"],
+  ...["a chart's mark", "Menu", "Go to", "All namespaces"],
 ];
-
-const LONG_NAME = `a-${"long".repeat(10)}-name`;
-
-async function fillCluster() {
-  await eventually(() => kubectl("get serviceaccount/default"));
-  kubectl("apply -f -", SHOP.replaceAll("shop", LONG_NAME));
-  kubectl("apply -f -", [TWO_CONTAINERS, ...MARKED_OBJECTS.map((one) => JSON.stringify(one))].join("\n"));
-  await eventually(() => kubectl("apply -f -", JSON.stringify(MARKED_WIDGET)));
-  kubectl(`set env deployment/${LONG_NAME} NOTE=${LONG_NAME.repeat(3)}`);
-  kubectl(`rollout status deployment/${LONG_NAME}`);
-}
 
 /** Pages that differ only in their object are the same page. */
 function pageOf(address) {
@@ -96,7 +88,7 @@ const page = await openPage(dashboard.link, {
   permissions: process.env.FIREFOX ? [] : ["clipboard-read", "clipboard-write"],
   prepare: (page) => (settle = followRequests(page)),
 });
-const { step, sees, button } = userOf(page);
+const { step, sees, button, confirms } = userOf(page);
 const dialog = page.locator("dialog[open]");
 
 /** Opens what is folded, and changes the text of an editor so that it can be submitted. */
@@ -104,7 +96,10 @@ async function unfold() {
   await settle();
   await page.locator("main details").evaluateAll((all) => all.slice(0, 3).forEach((one) => (one.open = true)));
   // A terminal takes the focus once it is connected.
-  if (await page.locator("iframe").count()) await page.frameLocator("iframe").getByText("/ #").first().waitFor();
+  await eventually(async () => {
+    if (await page.locator("iframe:visible").count())
+      await page.frameLocator("iframe").getByText("/ #").first().waitFor({ timeout: 500 });
+  });
   const editor = page.locator(".editable textarea");
   if (await editor.count()) {
     const text = await editor.inputValue();
@@ -136,7 +131,7 @@ async function press(control, name, place) {
 async function pressButtons(address, place) {
   const buttons = page.locator(":is(main, .top-bar) button:enabled:not(th *)").filter({ visible: true });
   for (;;) {
-    const names = await buttons.evaluateAll((all) => all.map((one) => (one.ariaLabel ?? one.textContent).trim()));
+    const names = await buttons.evaluateAll((all) => all.map((one) => window.checks.nameOf(one)));
     // Cancel hides other buttons, so it is the last.
     const name = names
       .toSorted((a, b) => (a === "Cancel") - (b === "Cancel"))
@@ -163,7 +158,9 @@ await step("every page, tab and dialog", async () => {
   const sections = (await hashesOf("nav[aria-label=Main] a:not(.all-kinds *)")).map(sectionOf);
   // Each address is the first that was found for its page.
   const addresses = new Map(
-    ["#/", `#/deployments.apps/default/${LONG_NAME}`, "#/pods/default/two"].map((one) => [pageOf(one), one]),
+    ["#/", `#/deployments.apps/default/${LONG_NAME}`, "#/pods/default/two", "#/pods/default/no-shell/terminal"].map(
+      (one) => [pageOf(one), one],
+    ),
   );
   for (const [place, address] of addresses) {
     await open(address);
@@ -189,6 +186,16 @@ await step("a phone's menu closes when a link is followed", async () => {
     await dialog.waitFor({ state: "detached" });
   }
   await page.locator("main:focus").waitFor();
+});
+
+await step("a drain that waits", async () => {
+  kubectl(`create poddisruptionbudget all --selector=app=${LONG_NAME} --min-available=2`);
+  await open(`#/nodes/-/${kubectl("get nodes -o jsonpath={.items[0].metadata.name}")}`);
+  await button("Drain").press("Enter");
+  await confirms("Drain");
+  await sees("disruption budget", "main");
+  await check(page, "a drain");
+  await button("Stop the drain").press("Enter");
 });
 
 await step("a wide screen, and the switch of the theme", async () => {

@@ -16,7 +16,12 @@ function defineHelpers() {
     `${partOf(element)} "${(element.ariaLabel ?? element.textContent).trim().slice(0, 30)}"`;
   const ancestors = (element) =>
     element.parentElement ? [element.parentElement, ...ancestors(element.parentElement)] : [];
-  window.checks = { CONTROLS, scope, visible, partOf, describe, ancestors };
+  // Without the ID or the time that follows.
+  const nameOf = (button) =>
+    button.matches(".marks *")
+      ? "a chart's mark"
+      : (button.ariaLabel ?? button.textContent).replace(/ \w*\d.*/s, "").trim();
+  window.checks = { nameOf, CONTROLS, scope, visible, partOf, describe, ancestors };
 }
 
 export async function prepareChecks(page) {
@@ -27,8 +32,8 @@ export async function prepareChecks(page) {
 /** The kinds of element that are shown, and the buttons' names. */
 export function partsOf(page) {
   return page.evaluate(() => {
-    const { visible, partOf } = window.checks;
-    const names = visible("button:not(th *, .namespaces)").map((button) => button.ariaLabel ?? button.textContent);
+    const { visible, partOf, nameOf } = window.checks;
+    const names = visible("button:not(th *, .namespaces)").map(nameOf);
     return [...new Set([...visible("*").map(partOf), ...names])].sort();
   });
 }

@@ -26,9 +26,16 @@ await step("the overview works, and what needs Corten is not offered", async () 
   await sees("No problems found");
   await sees("1 of 1 ready");
   await sees("No metrics");
+  await sees("Helm releases");
   await showsNoError();
-  assert.deepEqual(await page.locator("a[href^='#/-/']").allInnerTexts(), ["Create"]);
+  assert.deepEqual(await page.locator("a[href^='#/-/']").allInnerTexts(), ["Helm releases", "Create"]);
   assert.equal(await page.getByText("Recent changes").count(), 0);
+});
+
+await step("a link to what needs Corten explains that, without an error", async () => {
+  await visit("-/cluster");
+  await sees("This tab is not available");
+  await showsNoError();
 });
 
 await step("create, with a dry run", async () => {
