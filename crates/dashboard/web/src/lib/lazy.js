@@ -41,8 +41,12 @@ export function useModule(load) {
  * @param {URL} url
  */
 export async function loadStyles({ href }) {
-  for (;;) {
-    const link = Object.assign(document.createElement("link"), { rel: "stylesheet", href });
+  // Firefox reuses a failed sheet for the same address.
+  for (let attempt = 0; ; attempt++) {
+    const link = Object.assign(document.createElement("link"), {
+      rel: "stylesheet",
+      href: attempt ? `${href}?${attempt}` : href,
+    });
     /** @type {Event} */
     const { type } = await new Promise((done) =>
       document.head.append(Object.assign(link, { onload: done, onerror: done })),

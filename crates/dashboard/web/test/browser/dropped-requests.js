@@ -53,7 +53,7 @@ await step("the page says what it waits for, and does not reload while the serve
   await page.unrouteAll();
 });
 
-for (const pattern of ["**/cluster/machines.js", "**/cluster.css"]) {
+for (const pattern of ["**/cluster/machines.js", "**/cluster.css*"]) {
   await step(`${pattern} is dropped, of a page that loads on demand`, async () => {
     await page.reload();
     await sees("No problems found");
