@@ -1,13 +1,15 @@
 //! Decides which objects of a backup or of the history are created again in a running cluster, in what order, and with what fields.
 //! Pure. As in Velero, an object loses its identity and its status, and what a controller derives is left to that.
 
+use std::collections::BTreeMap;
+
 use tree::{Value, json};
 
 /// The ID of the backup, on each object that a restore has created.
 pub const RESTORED_FROM: &str = "corten.dev/restored-from";
 
 /// What pods need comes before what creates pods. Custom resources come last, so an operator finds its children.
-const FIRST_KINDS: [&str; 11] = [
+const FIRST_KINDS: [&str; 12] = [
     "Namespace",
     "ServiceAccount",
     "Secret",
@@ -18,8 +20,9 @@ const FIRST_KINDS: [&str; 11] = [
     "NetworkPolicy",
     "Service",
     "Pod",
-    // It must not change what is restored as it was, but it sets the defaults of the pods that controllers create.
+    // These must neither change nor refuse what is restored as it was, but apply to the pods that controllers create.
     "LimitRange",
+    "ResourceQuota",
 ];
 const TRANSIENT_KINDS: [&str; 2] = ["Event", "Lease"];
 /// Their controller creates them again.
@@ -65,13 +68,34 @@ pub fn remove(object: &mut Value, pointer: &str, fields: &[&str]) {
     }
 }
 
-fn is_restored(object: &Value, all: &[&Value]) -> bool {
-    let controller = items(object, "/metadata/ownerReferences").find(|owner| owner["controller"] == true);
+fn owners(object: &Value) -> impl Iterator<Item = &Value> {
+    items(object, "/metadata/ownerReferences")
+}
+
+fn controller(object: &Value) -> Option<&Value> {
+    owners(object).find(|owner| owner["controller"] == true)
+}
+
+fn has_finished(object: &Value) -> bool {
+    matches!(text(object, "/status/phase"), "Succeeded" | "Failed")
+        || items(object, "/status/conditions")
+            .any(|it| matches!(text(it, "/type"), "Complete" | "Failed") && text(it, "/status") == "True")
+}
+
+fn is_restored_pod(pod: &Value) -> bool {
+    controller(pod).is_none() && !has_finished(pod)
+}
+
+fn is_restored(object: &Value, all: &[&Value], by_uid: &BTreeMap<&str, &Value>) -> bool {
+    let (controller, find) = (controller(object), |owner: &Value| by_uid.get(text(owner, "/uid")).copied());
     let has_built_in_controller =
         controller.is_some_and(|owner| is_built_in_group(text(owner, "/apiVersion")));
-    let has_finished = matches!(text(object, "/status/phase"), "Succeeded" | "Failed")
-        || items(object, "/status/conditions")
-            .any(|it| matches!(text(it, "/type"), "Complete" | "Failed") && text(it, "/status") == "True");
+    // A paused Deployment creates no ReplicaSet.
+    let is_paused = |owner: &Value| built_in_kind(owner) == "Deployment" && owner["spec"]["paused"] == true;
+    // What a pod owns goes with it. A leader's lock without an owner would never be released.
+    let is_left_pod =
+        |owner: &Value| built_in_kind(owner) == "Pod" && !find(owner).is_some_and(is_restored_pod);
+    let goes_with_pods = owners(object).next().is_some() && owners(object).all(is_left_pod);
     let has_selector = |other: &&Value| {
         built_in_kind(other) == "Service"
             && name(other) == name(object)
@@ -79,14 +103,41 @@ fn is_restored(object: &Value, all: &[&Value]) -> bool {
     };
     object["metadata"]["deletionTimestamp"].is_null()
         && match built_in_kind(object) {
-            "Pod" => controller.is_none() && !has_finished,
-            "Job" if has_finished => false,
+            "Pod" => is_restored_pod(object),
+            "Job" if has_finished(object) => false,
+            "ReplicaSet" if controller.and_then(find).is_some_and(is_paused) => true,
             "Endpoints" => !all.iter().any(has_selector),
-            "PersistentVolumeClaim" => controller.is_none_or(|owner| text(owner, "/kind") != "Pod"),
+            // A pod gets those of its templates anew. Any other claim is kept for its data.
+            "PersistentVolumeClaim" | "ResourceClaim" => {
+                controller.is_none_or(|owner| text(owner, "/kind") != "Pod")
+            }
+            _ if goes_with_pods => false,
             "ConfigMap" => name(object) != "kube-root-ca.crt",
             kind if DERIVED_KINDS.contains(&kind) => !has_built_in_controller,
             kind => !TRANSIENT_KINDS.contains(&kind),
         }
+}
+
+/// Whether a quota limits a kind that is restored after [`FIRST_KINDS`], and so could refuse such an object.
+fn counts_later_kinds(quota: &Value) -> bool {
+    const EARLIER: [&str; 5] = ["configmaps", "persistentvolumeclaims", "pods", "secrets", "services"];
+    let is_later = |resource: &str| match resource.strip_prefix("count/") {
+        Some(counted) => !EARLIER.contains(&counted),
+        None => resource == "replicationcontrollers" || resource.contains("resource.k8s.io/"),
+    };
+    quota["spec"]["hard"]
+        .as_object()
+        .is_some_and(|hard| hard.keys().any(|resource| is_later(resource.as_str())))
+}
+
+/// Why an object that [`select`] returns must not be created.
+pub fn refusal(object: &Value) -> Option<&'static str> {
+    let source = match built_in_kind(object) {
+        "VolumeSnapshot" => "/spec/source/persistentVolumeClaimName",
+        "VolumeGroupSnapshot" => "/spec/source/selector",
+        _ => return None,
+    };
+    object.pointer(source).map(|_| "creating it would take a new snapshot under the old name")
 }
 
 /// The namespace and its objects, in the order of their creation.
@@ -96,10 +147,11 @@ pub fn select<'a>(all: &'a [Value], namespace: &str) -> Vec<&'a Value> {
         _ => text(object, "/metadata/namespace") == namespace,
     };
     let inside = Vec::from_iter(all.iter().filter(is_inside));
-    let mut selected = Vec::from_iter(inside.iter().copied().filter(|object| is_restored(object, &inside)));
+    let by_uid = BTreeMap::from_iter(inside.iter().map(|object| (text(object, "/metadata/uid"), *object)));
+    let mut selected =
+        Vec::from_iter(inside.iter().copied().filter(|object| is_restored(object, &inside, &by_uid)));
     selected.sort_by_key(|object| match built_in_kind(object) {
-        // It would refuse objects until its controller has counted them.
-        "ResourceQuota" => FIRST_KINDS.len() + 2,
+        "ResourceQuota" if counts_later_kinds(object) => FIRST_KINDS.len() + 2,
         "" => FIRST_KINDS.len() + 1,
         kind => FIRST_KINDS.iter().position(|first| *first == kind).unwrap_or(FIRST_KINDS.len()),
     });
@@ -173,8 +225,12 @@ mod tests {
     fn what_controllers_derive_is_left_out_and_data_comes_first() {
         let operator = Some(("db.example.com/v1", "Database"));
         let done = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+        let quota = |name, resource: &str| {
+            with(object("v1", "ResourceQuota", name, None), "spec", json!({"hard": {(resource): "1"}}))
+        };
         let all = [
-            object("v1", "ResourceQuota", "quota", None),
+            quota("deployments", "count/deployments.apps"),
+            quota("memory", "limits.memory"),
             object("db.example.com/v1", "Event", "custom", None),
             object("apps/v1", "Deployment", "web", None),
             object("v1", "LimitRange", "limits", None),
@@ -194,7 +250,44 @@ mod tests {
             with(object("v1", "Namespace", "", None), "metadata", json!({"name": "n"})),
         ];
         let names = Vec::from_iter(select(&all, "n").into_iter().map(name)).join(" ");
-        assert_eq!(names, "n password data selects bare limits web migration by-hand custom quota");
+        assert_eq!(
+            names,
+            "n password data selects bare limits memory web migration by-hand custom deployments"
+        );
+    }
+
+    #[test]
+    fn what_a_pod_owns_goes_with_it_and_a_paused_deployment_keeps_its_replica_sets() {
+        let identified = |mut object: Value| {
+            object["metadata"]["uid"] = object["metadata"]["name"].clone();
+            object
+        };
+        let owned = |(api_version, kind): (&str, &str), called: &str, owner: &Value, is_controller: bool| {
+            let mut object = identified(object(api_version, kind, called, None));
+            object["metadata"]["ownerReferences"] = json!([{"apiVersion": owner["apiVersion"],
+                "kind": owner["kind"], "uid": name(owner), "controller": is_controller}]);
+            object
+        };
+        let paused = identified(with(
+            object("apps/v1", "Deployment", "paused", None),
+            "spec",
+            json!({"paused": true}),
+        ));
+        let replicas = owned(("apps/v1", "ReplicaSet"), "replicas", &paused, true);
+        let leader = owned(("v1", "Pod"), "leader", &replicas, true);
+        let bare = identified(object("v1", "Pod", "bare", None));
+        let all = [
+            owned(("v1", "ConfigMap"), "lock", &leader, false),
+            owned(("v1", "PersistentVolumeClaim"), "data", &leader, false),
+            owned(("v1", "ConfigMap"), "settings", &bare, true),
+            owned(("resource.k8s.io/v1", "ResourceClaim"), "gpu", &bare, true),
+            paused,
+            replicas,
+            leader,
+            bare,
+        ];
+        let names = Vec::from_iter(select(&all, "n").into_iter().map(name)).join(" ");
+        assert_eq!(names, "settings data bare paused replicas");
     }
 
     #[test]

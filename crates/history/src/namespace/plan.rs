@@ -9,7 +9,7 @@ use super::backups::{Backup, Backups};
 use super::deletion::Deletion;
 use super::{CLAIM, Id, NamespaceUndo, UNDO_IN_PROGRESS, core_id, describe, id, resource_of};
 use crate::Error;
-use crate::namespace_plan::{RESTORED_FROM, built_in_kind, items, name, select, text};
+use crate::namespace_plan::{RESTORED_FROM, built_in_kind, items, name, refusal, select, text};
 use crate::undo::cannot;
 
 /// The Job controller removes it from a pod that has finished.
@@ -74,7 +74,14 @@ pub fn plan(
         warnings: deletion.warnings.clone(),
         ..NamespaceUndo::default()
     };
-    let mut planner = Planner { inventory, backups, empty_volumes, lost_claims: BTreeSet::new(), undo };
+    let mut planner = Planner {
+        inventory,
+        backups,
+        empty_volumes,
+        lost_claims: BTreeSet::new(),
+        awaits_secret: false,
+        undo,
+    };
     let mut all = [std::slice::from_ref(&deletion.namespace), &deletion.objects].concat();
     crate::remove(&mut all[0], "/metadata", &["deletionTimestamp"]);
     if deletion.is_incomplete {
@@ -90,6 +97,15 @@ pub fn plan(
         }
     }
     let mut undo = planner.undo;
+    if let Some(live) = inventory.objects.get(&id(&deletion.namespace))
+        && live["metadata"]["annotations"][UNDO_IN_PROGRESS].is_null()
+        && !undo.sources.is_empty()
+    {
+        undo.warnings.push(format!(
+            "the namespace was created again at {}: it keeps its present labels, and its present users get these objects",
+            text(live, "/metadata/creationTimestamp")
+        ));
+    }
     undo.warnings.extend(backups.error.clone().filter(|_| !undo.missing.is_empty()));
     if !finished.is_empty() {
         undo.warnings.push(format!(
@@ -105,11 +121,13 @@ struct Planner<'a> {
     backups: &'a Backups,
     empty_volumes: bool,
     lost_claims: BTreeSet<String>,
+    /// Whether a Secret is missing that a later attempt may find in a backup.
+    awaits_secret: bool,
     undo: NamespaceUndo,
 }
 
 impl Planner<'_> {
-    /// Claims must be added before the objects that would create them.
+    /// Secrets and claims must be added before the objects that would create them.
     fn add(&mut self, object: &Value, claims: BTreeSet<String>) {
         let what = describe(object);
         let Some(resource) = resource_of(&self.inventory.resources, object) else {
@@ -153,7 +171,16 @@ impl Planner<'_> {
     fn source(&mut self, object: &Value) -> Result<(Source, String), String> {
         let from = |backup: &Backup| (Source::Backup(backup.id.clone()), format!("from {}", backup.title()));
         let backup = self.backups.all.iter().find(|backup| backup.has(object));
+        if let Some(why) = refusal(object) {
+            return Err(why.to_owned());
+        }
+        if self.awaits_secret && built_in_kind(object).is_empty() {
+            return Err(
+                "its operator could replace a missing Secret, and the backups cannot be read".to_owned()
+            );
+        }
         if built_in_kind(object) == "Secret" {
+            self.awaits_secret |= backup.is_none() && self.backups.is_unreadable;
             let backup =
                 backup.ok_or_else(|| format!("the history keeps no values, and {}", self.no_backup()))?;
             if self.backups.changed_secrets.contains(name(object)) {
@@ -192,18 +219,16 @@ impl Planner<'_> {
         }
     }
 
-    /// The claim's volume, unless it is about to be deleted or belongs to another claim.
+    /// The claim's volume, unless it is erased, is about to be deleted, or belongs to another claim.
     fn retained_volume(&self, claim: &Value) -> Option<&Value> {
         let volume = self.inventory.volumes.get(text(claim, "/spec/volumeName"))?;
-        let holder = &volume["spec"]["claimRef"];
+        let (holder, policy) =
+            (&volume["spec"]["claimRef"], text(volume, "/spec/persistentVolumeReclaimPolicy"));
         let is_reserved =
             holder["name"] == name(claim) && holder["namespace"] == claim["metadata"]["namespace"];
         let is_free = match holder["uid"].as_str() {
-            Some(uid) => {
-                uid == text(claim, "/metadata/uid")
-                    && volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
-            }
-            None => holder.is_null() || is_reserved,
+            Some(uid) => uid == text(claim, "/metadata/uid") && policy == "Retain",
+            None => (holder.is_null() || is_reserved) && policy != "Recycle",
         };
         (is_free && volume["metadata"]["deletionTimestamp"].is_null()).then_some(volume)
     }

@@ -119,12 +119,53 @@ fn a_retained_volume_is_preferred_to_a_backup() {
         ("Retain", json!({"namespace": "other", "name": "data-db-0"}), false),
         ("Retain", json!({"uid": "another"}), false),
         ("Delete", json!({"uid": "data-db-0"}), false),
+        ("Recycle", Value::Null, false),
     ] {
         let volume = json!({"spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": holder}});
         inventory.volumes.insert("pv-db".to_owned(), volume.clone());
         let undo = plan(&deletion, &inventory, &backups(&[&[DATA]]), false).unwrap();
         let source = if is_used { "with their retained volumes" } else { "from backup 0 of T" };
         assert_eq!(names(&undo, source), "data-db-0", "{volume}");
+    }
+}
+
+#[test]
+fn no_operator_gets_to_replace_a_secret_that_a_backup_may_have() {
+    let (mut deletion, inventory) = shop();
+    deletion.objects.retain(|object| object["kind"] != CLAIM);
+    for (is_unreadable, expected) in
+        [(true, &["password", "database", "widget"][..]), (false, &["password", "widget"])]
+    {
+        let backups = Backups { error: Some("an error".to_owned()), is_unreadable, ..Backups::default() };
+        assert_eq!(missing(&plan(&deletion, &inventory, &backups, false).unwrap()), expected);
+    }
+}
+
+#[test]
+fn a_snapshot_is_not_taken_again() {
+    let (mut deletion, mut inventory) = shop();
+    let snapshot = |name: &str, source: &str| {
+        json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot",
+            "metadata": {"namespace": "shop", "name": name}, "spec": {"source": {(source): "a"}}})
+    };
+    deletion.objects = vec![
+        snapshot("taken", "persistentVolumeClaimName"),
+        snapshot("imported", "volumeSnapshotContentName"),
+    ];
+    let (gvr, kind) =
+        (Gvr::new("snapshot.storage.k8s.io", "v1", "volumesnapshots"), "VolumeSnapshot".to_owned());
+    inventory.resources.push(ApiResource { gvr, kind, ..inventory.resources[0].clone() });
+    let undo = plan(&deletion, &inventory, &Backups::default(), false).unwrap();
+    assert_eq!((missing(&undo), &*names(&undo, "from the history")), (vec!["taken"], "shop imported"));
+}
+
+#[test]
+fn the_plan_says_that_the_namespace_may_have_other_users() {
+    let (deletion, mut inventory) = shop();
+    for (annotations, is_named) in [(Value::Null, true), (json!({UNDO_IN_PROGRESS: "9"}), false)] {
+        inventory.objects.insert(id(&deletion.namespace), json!({"metadata": {"annotations": annotations}}));
+        let undo = plan(&deletion, &inventory, &Backups::default(), false).unwrap();
+        assert_eq!(undo.warnings.iter().any(|it| it.contains("its present users")), is_named, "{undo:?}");
     }
 }
 

@@ -346,6 +346,9 @@ impl<'a> NamespaceRestore<'a> {
             is_default_account && it["imagePullSecrets"].is_null() && it["metadata"]["annotations"].is_null()
         });
         if present.is_none() {
+            if let Some(why) = plan::refusal(object) {
+                bail!(why);
+            }
             let mut created = cluster.call(resource.create(namespace, &new));
             // Another Service may have got its addresses.
             for fallback in
