@@ -478,12 +478,16 @@ impl ApiServer {
         request: &Request<Body>,
     ) -> Result<Arc<UserInfo>, Status> {
         let attributes = authorization::Attributes::from(info);
+        // These use the impersonated user's other permissions, which one for this request alone must not open.
+        let beyond_request = || match &*info.path {
+            history::PATH | crate::usage::PATH => Some("the history and the usage"),
+            _ => cluster_endpoint::handler(self, info).map(|_| "the cluster's commands"),
+        };
         let may = |user: &UserInfo, checked: &authorization::Attributes<'_>| {
-            // A permission to act on this one path would open every object that the impersonated user may read.
-            if [history::PATH, crate::usage::PATH].contains(&&*info.path)
-                && checked.verb.starts_with("impersonate-on:")
+            if checked.verb.starts_with("impersonate-on:")
+                && let Some(what) = beyond_request()
             {
-                let why = "constrained impersonation does not extend to the history and the usage".to_owned();
+                let why = format!("constrained impersonation does not extend to {what}");
                 return Err(Box::new(authorization::forbidden(user, checked, &why.into())));
             }
             self.authorize(user, checked).map_err(Box::new)

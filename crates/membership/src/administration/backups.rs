@@ -129,6 +129,7 @@ async fn select(
 
 /// The newest backup that has the namespace.
 async fn find(call: &Call, namespace: &str) -> Result<Value> {
+    call.require_administrator("a search unpacks the backups, and shows the names of Secrets").await?;
     check_namespace(namespace).map_err(|error| refusal(400, error.to_string()))?;
     let time = |name: &str, default: Timestamp| match call.request.query.get(name) {
         Some(text) => text.parse().map_err(|error| refusal(400, format!("{name}: {error}"))),

@@ -198,6 +198,7 @@ fn the_endpoints_give_no_user_more_than_its_roles() {
     }
     reader.post("backups", json!({})).fails().has(&["Forbidden"]);
     operator.get("users").fails().has(&["Forbidden"]);
+    operator.get("backups?namespace=shop").fails().has(&["only a cluster administrator"]);
 
     step("all of corten.dev is not enough to gain more");
     admin.0(&["apply", "-f", "-"], HELP_DESK).ok();
@@ -217,6 +218,10 @@ fn the_endpoints_give_no_user_more_than_its_roles() {
         desk.post("users", json!({"name": name, "role": role})).fails().has(&["not currently held"]);
         admin.kubectl(&format!("get clusterrole corten:user:{name}")).fails().has(&["NotFound"]);
     }
+    admin.kubectl("create clusterrolebinding chief --clusterrole=cluster-admin --user=chief").ok();
+    desk.kubectl("--as=chief get --raw /api/v1/namespaces/shop").ok();
+    let as_chief = ["--as=chief", "create", "--raw", "/corten/v1/cluster/users", "-f", "-"];
+    desk.0(&as_chief, r#"{"name": "boss", "role": "cluster-admin"}"#).fails().has(&["does not extend to"]);
     let intern = add(&desk, json!({"name": "intern", "role": "view"}));
     eventually("the user has its role", || intern.kubectl("get pods").done());
     desk.kubectl("delete --raw /corten/v1/cluster/users/intern").ok();
@@ -278,7 +283,7 @@ fn the_endpoints_give_no_user_more_than_its_roles() {
     assert_eq!(admin.in_pod("cat /data/file").trim(), "saved");
 }
 
-/// It may add only the user `intern`, and only with the role `view`.
+/// It may add only the user `intern`, and only with the role `view`. As `chief`, it may only get namespaces.
 const HELP_DESK: &str = r#"
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -288,6 +293,8 @@ rules:
 - {apiGroups: [rbac.authorization.k8s.io], resources: [clusterroles, clusterrolebindings], verbs: [create]}
 - {apiGroups: [rbac.authorization.k8s.io], resources: [clusterroles], resourceNames: [view], verbs: [bind]}
 - {apiGroups: [""], resources: [users], resourceNames: [intern], verbs: [impersonate]}
+- {apiGroups: [authentication.k8s.io], resources: [users], resourceNames: [chief], verbs: ["impersonate:user-info"]}
+- {apiGroups: [""], resources: [namespaces], verbs: ["impersonate-on:user-info:get"]}
 "#;
 
 #[track_caller]
