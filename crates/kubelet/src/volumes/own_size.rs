@@ -25,15 +25,17 @@ pub(crate) enum OwnSize {
     SharesDisk(Option<u64>),
 }
 
+/// With the time of the next one, if there is any.
+type Measurement = (OwnSize, Option<Instant>);
+
 #[derive(Default)]
 pub(crate) struct OwnSizes {
-    /// With the time of the next walk.
-    known: Mutex<BTreeMap<PathBuf, (OwnSize, Instant)>>,
+    known: Mutex<BTreeMap<PathBuf, Measurement>>,
     walker: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl OwnSizes {
-    fn known(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (OwnSize, Instant)>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Measurement>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -41,7 +43,9 @@ impl OwnSizes {
     pub fn read(self: &Arc<Self>, paths: BTreeSet<PathBuf>) -> BTreeMap<PathBuf, OwnSize> {
         let mut known = self.known();
         known.retain(|path, _| paths.contains(path));
-        let is_due = |path: &PathBuf| known.get(path).is_none_or(|(_, next)| *next <= Instant::now());
+        let is_due = |path: &PathBuf| {
+            known.get(path).is_none_or(|(_, next)| next.is_some_and(|next| next <= Instant::now()))
+        };
         let due = Vec::from_iter(paths.into_iter().filter(is_due));
         if !due.is_empty()
             && let Ok(turn) = self.walker.clone().try_lock_owned()
@@ -49,10 +53,8 @@ impl OwnSizes {
             let sizes = self.clone();
             tokio::spawn(async move {
                 for path in due {
-                    let started = Instant::now();
-                    let size = measure(&path).await;
-                    let pause = (started.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
-                    sizes.known().insert(path, (size, Instant::now() + pause));
+                    let measurement = measure(&path).await;
+                    sizes.known().insert(path, measurement);
                 }
                 drop(turn);
             });
@@ -61,23 +63,32 @@ impl OwnSizes {
     }
 }
 
-async fn measure(path: &Path) -> OwnSize {
+async fn measure(path: &Path) -> Measurement {
+    let started = Instant::now();
     // `..` is that of a link's target.
     let paths = [path.to_owned(), path.join("..")];
     let [own, parent] =
         linux::run_blocking(move || paths.map(|path| Some(path.metadata().ok()?.dev()))).await;
+    // A mount is not touched again: one whose NFS server has gone would hold up all other volumes.
     if own != parent {
-        return OwnSize::AsFileSystem;
+        return (OwnSize::AsFileSystem, None);
     }
-    match measure_directory(path.to_owned(), WALK_TIMEOUT).await {
+    let size = match measure_directory(path.to_owned(), WALK_TIMEOUT).await {
         Ok(usage) if usage.is_enforced => OwnSize::AsFileSystem,
         result => OwnSize::SharesDisk(result.ok().filter(|it| !it.is_lower_bound).map(|it| it.used_bytes)),
-    }
+    };
+    let pause = (started.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+    (size, Some(Instant::now() + pause))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_mount_is_examined_only_once() {
+        assert_eq!(measure(Path::new("/proc")).await, (OwnSize::AsFileSystem, None));
+    }
 
     #[tokio::test]
     async fn a_directory_is_walked_once_for_many_requests() {

@@ -120,7 +120,10 @@ pub(crate) async fn read(context: &Arc<Context>) -> Vec<VolumeStats> {
 /// The volumes of claims. One is left out until it is known whether it shares its disk.
 pub(crate) async fn read_with_own_sizes(context: &Arc<Context>) -> Vec<(VolumeStats, OwnSize)> {
     let path_of = |(key, entry): (&Key, &Entry)| match &entry.source {
-        Source::FileSystem(path) if entry.stats.claim.is_some() => Some((key.clone(), path.clone())),
+        // One without figures may hang.
+        Source::FileSystem(path) if entry.stats.claim.is_some() && entry.stats.bytes.is_some() => {
+            Some((key.clone(), path.clone()))
+        }
         _ => None,
     };
     let volumes = read(context).await;
