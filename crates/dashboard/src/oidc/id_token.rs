@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jiff::Timestamp;
 use serde_json::Value;
 
 /// No session lasts longer.
@@ -16,15 +17,20 @@ pub struct IdToken {
     pub text: String,
     pub subject: String,
     pub nonce: Option<String>,
-    /// By the provider's clock alone, so that it holds if this machine's is wrong.
+    /// From its arrival. By the provider's clock alone, so that it holds if this machine's is wrong.
     pub lifetime: Duration,
     pub has_unverified_email: bool,
     pub claim_names: Vec<String>,
 }
 
 impl IdToken {
-    /// The error continues the sentence "The ID token …".
-    pub fn read(text: &str, issuer: &str, client_id: &str) -> Result<IdToken, &'static str> {
+    /// `sent` is the `Date` of the provider's response. The error continues the sentence "The ID token …".
+    pub fn read(
+        text: &str,
+        issuer: &str,
+        client_id: &str,
+        sent: Option<Timestamp>,
+    ) -> Result<IdToken, &'static str> {
         let claims = match text.split('.').collect::<Vec<_>>()[..] {
             [_, claims, _] => URL_SAFE_NO_PAD.decode(claims.trim_end_matches('=')).ok(),
             _ => None,
@@ -45,11 +51,13 @@ impl IdToken {
         else {
             return Err("lacks sub, iat or exp");
         };
+        // Entra dates `iat` five minutes back.
+        let sent = sent.map(|sent| sent.as_second() as f64).filter(|sent| (issued..expires).contains(sent));
         Ok(IdToken {
             text: text.to_owned(),
             subject: subject.to_owned(),
             nonce: claims["nonce"].as_str().map(str::to_owned),
-            lifetime: Duration::from_secs((expires - issued) as u64).min(MAX_LIFETIME),
+            lifetime: Duration::from_secs((expires - sent.unwrap_or(issued)) as u64).min(MAX_LIFETIME),
             has_unverified_email: claims["email_verified"] == false,
             claim_names: claims.as_object().into_iter().flat_map(|claims| claims.keys().cloned()).collect(),
         })
@@ -66,11 +74,23 @@ mod tests {
 
     use super::*;
 
-    fn read(claim: &str, value: Value) -> Result<u64, &'static str> {
+    fn token_with(claim: &str, value: Value) -> String {
         let mut claims = json!({ "iss": GOOGLE, "aud": "own", "sub": "ada", "iat": 100, "exp": 400 });
         claims[claim] = value;
-        let text = format!("e30.{}.c2ln", URL_SAFE_NO_PAD.encode(claims.to_string()));
-        IdToken::read(&text, GOOGLE, "own").map(|token| token.lifetime.as_secs())
+        format!("e30.{}.c2ln", URL_SAFE_NO_PAD.encode(claims.to_string()))
+    }
+
+    fn read(claim: &str, value: Value) -> Result<u64, &'static str> {
+        IdToken::read(&token_with(claim, value), GOOGLE, "own", None).map(|token| token.lifetime.as_secs())
+    }
+
+    #[test]
+    fn the_lifetime_counts_from_the_response_if_its_date_is_plausible() {
+        for (sent, expected) in [(400, 3600), (99, 3900), (4000, 3900)] {
+            let sent = Timestamp::from_second(sent).ok();
+            let token = IdToken::read(&token_with("exp", json!(4000)), GOOGLE, "own", sent).unwrap();
+            assert_eq!(token.lifetime.as_secs(), expected);
+        }
     }
 
     #[test]
@@ -99,7 +119,7 @@ mod tests {
             text in "(e30|W10|MQ|[.=é]){0,6}",
         ) {
             prop_assert!(read("exp", json!(expires)).unwrap() <= MAX_LIFETIME.as_secs());
-            prop_assert!(IdToken::read(&text, GOOGLE, "own").is_err());
+            prop_assert!(IdToken::read(&text, GOOGLE, "own", None).is_err());
         }
     }
 }

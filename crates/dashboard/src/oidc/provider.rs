@@ -10,6 +10,8 @@ use bytes::Bytes;
 use client::{Access, Client, HttpTransport, Secret};
 use http::{Method, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
 use ring::hmac;
 use serde::Deserialize;
 use serde_json::Value;
@@ -54,6 +56,13 @@ pub(super) struct Metadata {
     pub authorization_response_iss_parameter_supported: bool,
     /// Only Microsoft Entra has this.
     pub cloud_instance_name: Option<String>,
+}
+
+struct Reply {
+    status: StatusCode,
+    date: Option<Timestamp>,
+    /// Null unless it is JSON.
+    body: Value,
 }
 
 pub struct Tokens {
@@ -140,7 +149,7 @@ impl Provider {
     async fn discover(&self) -> Result<Metadata> {
         let issuer = &self.settings.issuer_url;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let (status, body) = self.send(Method::GET, &url, None, String::new()).await?;
+        let Reply { status, body, .. } = self.send(Method::GET, &url, None, String::new()).await?;
         let metadata = serde_json::from_value::<Metadata>(body).ok();
         match metadata.filter(|metadata| status.is_success() && !metadata.issuer.is_empty()) {
             Some(metadata) if metadata.issuer == *issuer => Ok(metadata),
@@ -172,7 +181,7 @@ impl Provider {
         if methods.is_none_or(|methods| methods.iter().any(|method| method == "client_secret_basic")) {
             let login = STANDARD.encode(format!("{}:{}", escape(id), escape(&secret)));
             let response = post(Some(format!("Basic {login}")), &[]).await?;
-            if response.0 != StatusCode::UNAUTHORIZED && response.1["error"] != "invalid_client" {
+            if response.status != StatusCode::UNAUTHORIZED && response.body["error"] != "invalid_client" {
                 return self.read_tokens(response);
             }
         }
@@ -189,7 +198,7 @@ impl Provider {
         ))
     }
 
-    fn read_tokens(&self, (status, body): (StatusCode, Value)) -> Result<Tokens> {
+    fn read_tokens(&self, Reply { status, date, body }: Reply) -> Result<Tokens> {
         let text = |field: &str| body[field].as_str().filter(|text| !text.is_empty());
         let is_temporary = status.is_server_error()
             || status == StatusCode::TOO_MANY_REQUESTS
@@ -203,21 +212,15 @@ impl Provider {
             ))),
             (_, None) => Err(refused("The identity provider has sent no ID token.")),
             (_, Some(token)) => {
-                let id = IdToken::read(token, &self.settings.issuer_url, &self.settings.client_id);
+                let id = IdToken::read(token, &self.settings.issuer_url, &self.settings.client_id, date);
                 let id = id.map_err(|why| refused(format!("The identity provider's ID token {why}.")))?;
                 Ok(Tokens { id, refresh: text("refresh_token").map(str::to_owned) })
             }
         }
     }
 
-    /// Returns the response's JSON, or null. Redirects are not followed.
-    async fn send(
-        &self,
-        method: Method,
-        url: &str,
-        login: Option<String>,
-        form: String,
-    ) -> Result<(StatusCode, Value)> {
+    /// Redirects are not followed.
+    async fn send(&self, method: Method, url: &str, login: Option<String>, form: String) -> Result<Reply> {
         let failed = |why: String| {
             unavailable(format!("The dashboard cannot use the identity provider's {url}: {why}"))
         };
@@ -243,12 +246,14 @@ impl Provider {
         let client = Client::new(Arc::new(transport), USER_AGENT);
         let response = client.raw(request).await.map_err(|error| failed(Error::from(error).message))?;
         let status = response.status();
+        let date = crate::request::header(response.headers(), header::DATE);
+        let date = DateTimeParser::new().parse_timestamp(date).ok();
         let mut body = Limited::new(response.into_body(), MAX_RESPONSE);
         let mut bytes = Vec::new();
         while let Some(frame) = body.frame().await {
             bytes.extend(frame.map_err(|error| failed(error.to_string()))?.into_data().unwrap_or_default());
         }
-        Ok((status, serde_json::from_slice(&bytes).unwrap_or_default()))
+        Ok(Reply { status, date, body: serde_json::from_slice(&bytes).unwrap_or_default() })
     }
 
     /// The message for a user whose tokens the API server does not accept.

@@ -59,6 +59,9 @@ export async function startNginx(port, host, directives) {
 /** Has characters that HTTP Basic and forms must escape. */
 export const CLIENT_SECRET = "a+b:c%d e~";
 
+/** Its clock is ahead of its tokens' `iat` by this many seconds, as Entra's is. */
+const BACKDATING = 300;
+
 /** Any email address signs in, into the group `developers`. The ID tokens of `brief@…` last 16 seconds. */
 export async function startProvider(redirectUris) {
   const client = { redirect_uris: redirectUris, grant_types: ["authorization_code", "refresh_token"] };
@@ -81,7 +84,7 @@ export async function startProvider(redirectUris) {
     }),
     ttl: {
       ...Object.fromEntries(["AccessToken", "Grant", "Interaction", "RefreshToken", "Session"].map((it) => [it, 3600])),
-      IdToken: (_, token) => (token.available.sub.startsWith("brief@") ? 16 : 3600),
+      IdToken: (_, token) => (token.available.sub.startsWith("brief@") ? BACKDATING + 16 : 3600),
     },
   });
   const state = { refreshes: 0, errors: [], refusesBasic: false, grants: new Map() };
@@ -109,6 +112,7 @@ export async function startProvider(redirectUris) {
   const files = issueCertificate("provider", new URL(ISSUER).hostname);
   const respond = provider.callback();
   const server = createServer({ cert: readFileSync(files.cert), key: readFileSync(files.key) }, (request, response) => {
+    if (request.url === "/token") response.setHeader("date", new Date(Date.now() + 1000 * BACKDATING).toUTCString());
     if (state.refusesBasic && request.headers.authorization) return response.writeHead(401).end();
     return (request.url.startsWith("/interaction/") ? interact : respond)(request, response);
   });
