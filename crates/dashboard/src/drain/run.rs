@@ -16,6 +16,9 @@ use crate::response::to_json;
 
 /// Between looks at the node, and between attempts while the cluster does not respond.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Looks at the node that get a 401 in a row. Valid credentials get one too: from an API server that has just started
+/// and lacks its identity provider's keys, or when a plugin's token expires on the way.
+const MAX_REJECTIONS: usize = 15;
 
 struct Evictor<'a> {
     api: &'a Api,
@@ -26,16 +29,18 @@ struct Evictor<'a> {
 pub async fn until_ended(api: &Api, drain: &Drain, pods: &[Value]) {
     let evictor = Evictor { api, drain };
     let follow_node = async {
-        loop {
+        let mut rejections = 0;
+        while rejections < MAX_REJECTIONS {
             sleep(INTERVAL).await;
-            // The evictions report what fails.
-            let _ = evictor.check_node().await;
+            // The evictions report what else fails.
+            let is_rejected = evictor.check_node().await.is_err_and(|error| error.code() == 401);
+            rejections = if is_rejected { rejections + 1 } else { 0 };
         }
     };
     tokio::select! {
         biased;
         () = drain.ended.cancelled() => {}
-        () = follow_node => {}
+        () = follow_node => drain.end("stopped, because the cluster rejects that user's credentials"),
         ending = evict_all(Evictor { api, drain }, pods) => drain.end(ending),
     }
 }
@@ -83,9 +88,6 @@ impl Evictor<'_> {
     /// Ends the drain, and never returns, unless the node is still the same, and cordoned.
     async fn check_node(&self) -> Result<(), client::Error> {
         self.drain.end(match nodes(self.api).get("", &self.drain.node).await {
-            Err(error) if error.code() == 401 => {
-                "stopped, because the cluster rejects that user's credentials"
-            }
             Err(error) if !error.is_not_found() => return Err(error),
             Ok(node) if metadata(&node, "uid") == self.drain.uid => {
                 match node["spec"]["unschedulable"] == true {
@@ -126,6 +128,16 @@ impl Evictor<'_> {
     }
 }
 
+/// A 500 comes from a change of etcd's leader, or from a pod with two budgets, which the user can repair meanwhile.
+/// An eviction's 429 is its budget's refusal.
+fn is_transient(error: &client::Error, method: &Method) -> bool {
+    match error.code() {
+        401 | 500 | 502..=504 => true,
+        429 => method == Method::GET,
+        _ => matches!(error, client::Error::Transport(_)),
+    }
+}
+
 impl Driver for Evictor<'_> {
     /// Outlasts an outage: no user is there to start the drain again, and it may have evicted the API's own proxy.
     async fn send(
@@ -138,14 +150,8 @@ impl Driver for Evictor<'_> {
         let before = lock(&self.drain.progress).waiting.get(&name_of(pod)).cloned().unwrap_or_default();
         loop {
             match self.send_once(method.clone(), pod, subresource, body).await {
-                Err(error)
-                    if matches!(error, client::Error::Transport(_))
-                        || (502..=504).contains(&error.code()) =>
-                {
-                    self.note(
-                        pod,
-                        format!("Trying again, because the cluster does not respond: {}", error.chain()),
-                    );
+                Err(error) if is_transient(&error, &method) => {
+                    self.note(pod, format!("Trying again after an error: {}", error.chain()));
                 }
                 Err(client::Error::Status(status)) => return Err(Error::Status(status)),
                 result => {
@@ -167,6 +173,81 @@ impl Driver for Evictor<'_> {
             }
             Step::Stopping => self.note(pod, "Stopping"),
             _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::{Arc, Mutex};
+
+    use bytes::Bytes;
+    use client::{Access, Client, Transport, TransportError, full_body};
+    use futures::future::BoxFuture;
+    use tokio::time::Instant;
+    use tokio_util::sync::CancellationToken;
+    use tree::json;
+
+    use super::*;
+    use crate::response::Response;
+    use crate::sessions::Sessions;
+
+    /// A cordoned node with one pod, in a cluster that fails with `code` until it recovers.
+    struct Cluster {
+        code: u16,
+        recovers: Instant,
+        is_evicted: AtomicBool,
+    }
+
+    fn pod() -> Value {
+        json!({"metadata": {"namespace": "shop", "name": "web", "uid": "pod"}})
+    }
+
+    impl Transport for Cluster {
+        fn send(
+            &self,
+            request: http::Request<Bytes>,
+        ) -> BoxFuture<'static, Result<Response, TransportError>> {
+            let failure = |code: u16| (code, json!({"kind": "Status", "status": "Failure", "code": code}));
+            let (code, body) = match request.uri().path() {
+                _ if Instant::now() < self.recovers => failure(self.code),
+                "/api/v1/nodes/a" => {
+                    (200, json!({"metadata": {"uid": "node"}, "spec": {"unschedulable": true}}))
+                }
+                "/api/v1/pods" => (200, json!({"metadata": {}, "items": []})),
+                _ if self.is_evicted.load(Ordering::Relaxed) => failure(404),
+                path => {
+                    self.is_evicted.store(path.ends_with("/eviction"), Ordering::Relaxed);
+                    (200, pod())
+                }
+            };
+            let response = http::Response::builder().status(code).body(full_body(body.to_string()));
+            Box::pin(async { Ok(response.unwrap()) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_drain_outlasts_errors_that_pass() {
+        let access = Access { server: "http://127.0.0.1:1".into(), ..Access::default() };
+        let session = Sessions::new(access, Arc::new(linux::time::SystemEntropy::default()))
+            .candidate(Access::default());
+        for (code, seconds, expected) in [
+            (401, 11, "finished"),
+            (429, 600, "finished"),
+            (500, 600, "finished"),
+            (503, 600, "finished"),
+            (401, 600, "stopped, because the cluster rejects"),
+            (403, 1, "failed"),
+        ] {
+            let recovers = Instant::now() + Duration::from_secs(seconds);
+            let mut api = Api::of(&session).unwrap();
+            api.client = Client::new(Arc::new(Cluster { code, recovers, is_evicted: false.into() }), "test");
+            let (node, uid) = ("a".into(), "node".into());
+            let drain = Drain { node, uid, progress: Mutex::default(), ended: CancellationToken::new() };
+            until_ended(&api, &drain, &[pod()]).await;
+            let ending = lock(&drain.progress).ending.clone().unwrap();
+            assert!(ending.starts_with(expected), "{code} for {seconds} s: {ending}");
         }
     }
 }
