@@ -45,7 +45,7 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ("kustomize", "apimachinery go-compat tree"),
     ("kubectl", "api apimachinery client go-compat kustomize linux streaming tls tree"),
     ("history", "apimachinery client tree"),
-    ("diagnosis", "api apimachinery client go-compat kinds network scheduler tree"),
+    ("diagnosis", "api apimachinery client go-compat history kinds network scheduler tree"),
     (
         "dashboard",
         "apimachinery client diagnosis helm-storage history kubectl linux pki shedding streaming tasks tls tree",

@@ -123,6 +123,7 @@ pub enum Cause {
     BackupOld,
     BackupRetention,
     BackupVerify,
+    UndoUnfinished,
     Condition,
 }
 

@@ -16,7 +16,7 @@ mod undo;
 
 pub use self::diff::{diff, diff_lines};
 pub use self::list::{Action, Change, Page, Query, list};
-pub use self::namespace::{NamespaceOutcome, NamespaceUndo, plan_namespace_undo};
+pub use self::namespace::{NamespaceOutcome, NamespaceUndo, UNDO_IN_PROGRESS, plan_namespace_undo};
 pub use self::undo::{MANAGER, Revisions, Undo, plan_undo};
 
 #[derive(Debug, thiserror::Error)]

@@ -24,6 +24,7 @@ mod policies;
 mod registries;
 pub mod scheduling;
 mod services;
+mod undo;
 mod volumes;
 mod workloads;
 
@@ -55,8 +56,10 @@ pub fn examine(view: &View, object: &Value) -> Vec<Problem> {
         ("", "PersistentVolume") if !view.is_overview => volumes::examine(view, object).into_iter().collect(),
         ("", "Node") => nodes::examine(view, object),
         ("policy", "PodDisruptionBudget") => budgets::examine(view, object),
-        ("", "Namespace") if view.is_overview => Vec::new(),
-        ("", "Namespace") => overview::namespace(view, object.name()),
+        ("", "Namespace") if view.is_overview => undo::examine(view, object).into_iter().collect(),
+        ("", "Namespace") => {
+            undo::examine(view, object).into_iter().chain(overview::namespace(view, object.name())).collect()
+        }
         _ => conditions::examine(view, object),
     }
 }

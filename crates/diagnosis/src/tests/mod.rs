@@ -6,6 +6,7 @@ mod growth;
 mod helm_charts;
 mod infrastructure;
 mod server;
+mod undo;
 
 use std::cell::Cell;
 

@@ -27,7 +27,7 @@ use crate::undo::{Revisions, cannot, get};
 
 /// The revision of the deletion. It is on the namespace until its undo ends, and on an object until that has its
 /// owners again.
-pub(crate) const UNDO_IN_PROGRESS: &str = "corten.dev/undo-in-progress";
+pub const UNDO_IN_PROGRESS: &str = "corten.dev/undo-in-progress";
 const CLAIM: &str = "PersistentVolumeClaim";
 
 /// What comes back, and what does not. Objects are named as for kubectl: `deployment/web`.

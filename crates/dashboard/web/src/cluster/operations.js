@@ -34,6 +34,17 @@ function titleOf({ kind, request }) {
   return kind === "move" ? `Move of ${request.namespace}/${request.claim} to ${request.to}` : "Backup";
 }
 
+/**
+ * A whole restore would fill in the backup's objects, which are older than the history's.
+ * @param {Operation} operation
+ */
+function howToFinish({ request }) {
+  const isPartOfUndo = request.objects?.length > 0;
+  return isPartOfUndo
+    ? "To finish it, bring the namespace back again from its History."
+    : "Start it again to finish it.";
+}
+
 /** @param {{operation: Operation, isNewest: boolean}} props */
 function OperationItem({ operation, isNewest }) {
   const { user, server, started, state, lines, droppedLines, message } = operation;
@@ -46,7 +57,7 @@ function OperationItem({ operation, isNewest }) {
       <span role="status"><${Status} ...${STATES[state]} /></span>
       <span class="muted">by ${user} on ${server}, <${Age} time=${started} suffix=" ago" /></span>
     </summary>
-    ${message && html`<p>${state === "cutOff" ? `${message}. Start it again to finish it.` : sentence(message)}</p>`}
+    ${message && html`<p>${state === "cutOff" ? `${message}. ${howToFinish(operation)}` : sentence(message)}</p>`}
     ${output && html`<pre tabindex="0" aria-label="Output">${output}</pre>`}
     ${state === "running" && html`<p class="muted">It goes on when you leave this page.</p>`}
   </details>`;
