@@ -241,6 +241,8 @@ fn every_acknowledged_write_survives_moves_and_the_loss_of_all_machines() {
     check_database(a, "w", number);
     assert_eq!(exec(a, "notes", "cat /notes/file").trim(), "written");
     exec(a, "db-0", "test -e /data/hooked");
+    // The volume has another name than in the only backup, and is found there all the same.
+    with_backups(a, "volume move shop/data --to a --from-backup").fails().has(&["node w still has"]);
 
     step("the servers are lost, and the worker keeps its newer data");
     let number = acknowledged(a);

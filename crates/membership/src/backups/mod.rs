@@ -33,7 +33,7 @@ pub use host::serve_stream;
 pub use move_status::{detached_volumes, move_problems};
 pub use namespace::{find_namespace, restore_namespace};
 pub use restore::{finish_restore, read_manifest, restore, unfinished_restore};
-pub use volume_move::VolumeMove;
+pub use volume_move::{BackupData, VolumeMove};
 
 /// The names in the backup's folder `cluster`, which is laid out as a data directory otherwise.
 const SNAPSHOT_FILE: &str = "snapshot.db";

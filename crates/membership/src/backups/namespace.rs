@@ -28,6 +28,8 @@ use super::relocation::{commit, fill_draft, pinned};
 use super::{FILES_FOLDER, SNAPSHOT_FILE, Scratch, create_private};
 
 const CRD_TIMEOUT: Duration = Duration::from_secs(30);
+/// How many volumes that were restored from one saved volume are traced back to it, if all of them are retained.
+const MAX_NAMESAKES: u32 = 100;
 /// The cluster-scoped objects that a namespace needs.
 const SHARED_KINDS: [&str; 2] = ["PersistentVolume", "CustomResourceDefinition"];
 
@@ -206,6 +208,16 @@ fn describe(object: &Value) -> String {
     format!("{} {}", text(object, "/kind"), name(object)).replace(char::is_control, " ")
 }
 
+fn restored_name(backup: &str, old_name: &str, attempt: u32) -> String {
+    format!("pvc-{}", hex::encode(&Sha256::digest(format!("{backup} {old_name} {attempt}"))[..16]))
+}
+
+/// Whether `saved`, in the backup with this short ID, is `volume` or the one from which it was restored.
+pub(super) fn is_backup_of(volume: &Volume, backup: &str, saved: &Volume) -> bool {
+    let is_restored = |attempt| restored_name(backup, &saved.name, attempt) == volume.name;
+    saved.name == volume.name || (saved.claim == volume.claim && (0..MAX_NAMESAKES).any(is_restored))
+}
+
 /// What a new claim binds to.
 enum ClaimVolume {
     /// The draft of this volume has the data. The value is its PersistentVolume in the backup.
@@ -286,8 +298,7 @@ impl<'a> NamespaceRestore<'a> {
         // The same name in each attempt, but none that an earlier claim has used.
         let mut volume = saved.clone();
         for attempt in 0.. {
-            let digest = Sha256::digest(format!("{} {old_name} {attempt}", self.backup));
-            volume.name = format!("pvc-{}", hex::encode(&digest[..16]));
+            volume.name = restored_name(self.backup, old_name, attempt);
             match cluster.get::<PersistentVolume>("", &volume.name)? {
                 None => break,
                 Some(it) if it.spec.as_ref().and_then(|it| it.claim_ref.as_ref()?.uid.as_ref()).is_none() => {
@@ -389,5 +400,20 @@ impl<'a> NamespaceRestore<'a> {
         let (resource, namespace) = (self.resource(object)?, text(object, "/metadata/namespace"));
         crate::optional(self.cluster.call(resource.patch(namespace, name(object), &patch, "")))?;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_volume_is_found_only_in_the_backup_that_it_came_from() {
+        let volume =
+            |name: &str| Volume { name: name.into(), claim: Some("shop/data".into()), ..Volume::default() };
+        let (saved, restored) = (volume("pvc-old"), volume(&restored_name("first", "pvc-old", 2)));
+        assert!(is_backup_of(&saved, "other", &saved) && is_backup_of(&restored, "first", &saved));
+        assert!(!is_backup_of(&restored, "other", &saved));
+        assert!(!is_backup_of(&volume("pvc-namesake"), "first", &saved));
     }
 }

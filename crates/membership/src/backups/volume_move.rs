@@ -16,6 +16,7 @@ use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 
 use super::cluster::{Cluster, is_ready};
+use super::namespace::is_backup_of;
 use super::print_or_drop;
 use super::relocation::{Phase, Relocation, belongs_to_node, fill_draft};
 
@@ -24,6 +25,12 @@ const MAX_LIVE_PASSES: usize = 5;
 const SHORT_PASS: Duration = Duration::from_secs(1);
 /// A kubelet renews its Lease every 10 s.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// A move's volumes as a backup has them, in the same order. One that was restored from it has another name there.
+pub struct BackupData {
+    reader: Reader,
+    volumes: Vec<Volume>,
+}
 
 pub struct VolumeMove<'a> {
     cluster: &'a Cluster,
@@ -189,7 +196,7 @@ impl<'a> VolumeMove<'a> {
     }
 
     /// The newest backup of this cluster that has all of the volumes whole, or the one with this ID.
-    pub fn find_backup(&self, repository: &Repository, id: Option<&str>) -> Result<(Backup, Reader)> {
+    pub fn find_backup(&self, repository: &Repository, id: Option<&str>) -> Result<(Backup, BackupData)> {
         let (listing, identity) = (repository.list()?, self.cluster.identity()?);
         let own = listing.backups.iter().rev().filter(|backup| backup.cluster == identity);
         let candidates = if id.is_some() { vec![listing.choose(id)?] } else { own.collect() };
@@ -201,11 +208,12 @@ impl<'a> VolumeMove<'a> {
             reader.select(backup);
             let saved = super::read_manifest(&reader)
                 .with_context(|| format!("reading backup {}", backup.short_id()))?;
-            let has = |name: &String| {
-                saved.volumes.iter().any(|it| it.name == *name && (id.is_some() || !it.is_partial))
+            let find = |volume| {
+                let mut usable = saved.volumes.iter().filter(|it| id.is_some() || !it.is_partial);
+                usable.find(|it| is_backup_of(volume, backup.short_id(), it)).cloned()
             };
-            if self.volumes().iter().all(|volume| has(&volume.name)) {
-                return Ok((backup.clone(), reader));
+            if let Some(volumes) = self.volumes().iter().map(find).collect() {
+                return Ok((backup.clone(), BackupData { reader, volumes }));
             }
         }
         let names = Vec::from_iter(self.volumes().iter().map(Volume::to_string)).join(", ");
@@ -233,13 +241,13 @@ impl<'a> VolumeMove<'a> {
     }
 
     /// Moves the volumes with their data from a backup. That is not needed if the move [has begun](Self::has_begun).
-    pub fn run_from_backup(mut self, reader: Option<&Reader>) -> Result<()> {
+    pub fn run_from_backup(mut self, data: Option<&BackupData>) -> Result<()> {
         let (cluster, relocation) = (self.cluster, &mut self.relocation);
         if relocation.phase == Phase::Copying {
-            let reader = reader.context("no backup was chosen")?;
+            let data = data.context("no backup was chosen")?;
             relocation.save(cluster, Phase::Copying)?;
-            for volume in &relocation.volumes {
-                fill_draft(cluster, reader, &volume.path_in_backup(), volume, &relocation.to)?;
+            for (volume, saved) in relocation.volumes.iter().zip(&data.volumes) {
+                fill_draft(cluster, &data.reader, &saved.path_in_backup(), volume, &relocation.to)?;
             }
         }
         relocation.finish_from_backup(cluster)

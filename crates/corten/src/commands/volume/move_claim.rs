@@ -49,7 +49,7 @@ pub fn run(Flags { claim, to, from_backup, backup, existing, yes, mut repository
     }
     let volumes = Vec::from_iter(planned.volumes().iter().map(ToString::to_string)).join(", ");
     println!("moving {volumes} from {} to {to}", planned.source());
-    let mut reader = None;
+    let mut data = None;
     if !planned.has_begun() {
         if from_backup {
             let (backup, found) = planned.find_backup(&repository.open(false)?, backup.as_deref())?;
@@ -59,7 +59,7 @@ pub fn run(Flags { claim, to, from_backup, backup, existing, yes, mut repository
                 backup.short_id(),
                 backup.time
             );
-            reader = Some(found);
+            data = Some(found);
         }
         if !planned.pods.is_empty() {
             println!("this restarts {}", planned.pods.join(", "));
@@ -67,7 +67,7 @@ pub fn run(Flags { claim, to, from_backup, backup, existing, yes, mut repository
         ensure!(yes || !std::io::stdin().is_terminal() || ask("Continue?")?, "nothing was moved");
     }
     match (from_backup, existing) {
-        (true, _) => planned.run_from_backup(reader.as_ref())?,
+        (true, _) => planned.run_from_backup(data.as_ref())?,
         (_, true) => planned.run_with_existing()?,
         _ => planned.run()?,
     }
