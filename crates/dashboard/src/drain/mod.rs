@@ -101,7 +101,10 @@ pub async fn route(
         return Err(Error::bad_request("the parameter node is missing"));
     }
     match (request.method().as_str(), request.uri().path()) {
-        ("GET", "/ui/drain/plan") => Ok(json(&plan::describe(&plan::pods_to_evict(&api, &node).await?))),
+        ("GET", "/ui/drain/plan") => {
+            let pods = plan::pods_to_evict(&api, &node).await?;
+            Ok(json(&plan::describe(&pods, &plan::local_claims(&api, &pods).await?)))
+        }
         ("GET", "/ui/drain") => {
             let drain = dashboard.drains.visible(&api, &node).await?;
             Ok(json(&drain.map(|drain| lock(&drain.progress).clone())))

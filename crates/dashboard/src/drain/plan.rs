@@ -53,14 +53,52 @@ pub fn may_evict(pod: &Value, confirmed_uids: &HashSet<String>) -> bool {
     confirmed_uids.contains(metadata(pod, "uid")) || !(is_unmanaged(pod) || has_local_data(pod))
 }
 
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flat_map(|list| list.iter())
+}
+
+/// As `NAMESPACE/NAME`.
+fn claims_of(pod: &Value) -> impl Iterator<Item = String> {
+    let names =
+        items(&pod["spec"]["volumes"]).filter_map(|it| it["persistentVolumeClaim"]["claimName"].as_str());
+    names.map(|name| format!("{}/{name}", metadata(pod, "namespace")))
+}
+
+/// The claim of a volume that only one machine can use.
+fn local_claim(volume: &Value) -> Option<String> {
+    let names_one_machine = |requirement: &Value| {
+        ["kubernetes.io/hostname", "metadata.name"].iter().any(|key| requirement["key"] == *key)
+            && requirement["operator"] == "In"
+            && items(&requirement["values"]).count() == 1
+    };
+    let terms = Vec::from_iter(items(&volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"]));
+    let [term] = terms[..] else { return None };
+    let claim = &volume["spec"]["claimRef"];
+    items(&term["matchExpressions"]).chain(items(&term["matchFields"])).find(|it| names_one_machine(it))?;
+    Some(format!("{}/{}", claim["namespace"].as_str()?, claim["name"].as_str()?))
+}
+
+/// The claims whose pods cannot start on another node. There are none for a user who may not list volumes.
+pub async fn local_claims(api: &Api, pods: &[Value]) -> Result<BTreeSet<String>> {
+    if pods.iter().flat_map(claims_of).next().is_none() {
+        return Ok(BTreeSet::new());
+    }
+    match api.client.dynamic(&Gvr::new("", "v1", "persistentvolumes")).list("", &ListParams::default()).await
+    {
+        Err(error) if error.is_forbidden() => Ok(BTreeSet::new()),
+        volumes => Ok(volumes?.items.iter().filter_map(local_claim).collect()),
+    }
+}
+
 /// The plan for the dialog.
-pub fn describe(pods: &[Value]) -> Value {
+pub fn describe(pods: &[Value], local_claims: &BTreeSet<String>) -> Value {
     let describe = |pod: &Value| {
         json!({
             "name": name_of(pod),
             "uid": metadata(pod, "uid"),
             "isUnmanaged": is_unmanaged(pod),
             "hasLocalData": has_local_data(pod),
+            "hasLocalVolume": claims_of(pod).any(|claim| local_claims.contains(&claim)),
         })
     };
     pods.iter().map(describe).collect()

@@ -12,7 +12,9 @@ import { action, useAllowed } from "../lib/permissions.js";
 import { Store } from "../lib/store.js";
 
 /** @typedef {import("../lib/api.js").Json} Json */
-/** @typedef {{name: string, uid: string, isUnmanaged: boolean, hasLocalData: boolean}} PlannedPod */
+/**
+ * @typedef {{name: string, uid: string, isUnmanaged: boolean, hasLocalData: boolean, hasLocalVolume: boolean}} PlannedPod
+ */
 /**
  * @typedef {{uid: string, user: string, started: string, evicted: number, waiting: Record<string, string>,
  *   ending: string | null}} Progress
@@ -39,6 +41,10 @@ function risksOf(pods) {
   const risks = [
     ["These pods have no controller, and will not come back", pods.filter((pod) => pod.isUnmanaged)],
     ["These pods lose the data in their emptyDir volumes", pods.filter((pod) => pod.hasLocalData)],
+    [
+      "These pods stay down until you uncordon the node or move their volumes",
+      pods.filter((pod) => pod.hasLocalVolume),
+    ],
   ];
   return risks
     .filter(([, pods]) => pods.length)

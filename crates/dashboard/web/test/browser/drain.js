@@ -24,7 +24,14 @@ const pods = () =>
     .split("\n");
 
 await eventually(() => createPod("guarded"));
-createPod("scratch", { volumes: [{ name: "data", emptyDir: {} }] });
+create({
+  apiVersion: "v1",
+  kind: "PersistentVolumeClaim",
+  metadata: { name: "records" },
+  spec: { accessModes: ["ReadWriteOnce"], resources: { requests: { storage: "1Mi" } } },
+});
+const records = { name: "records", persistentVolumeClaim: { claimName: "records" } };
+createPod("scratch", { volumes: [{ name: "data", emptyDir: {} }, records] });
 const labels = { app: "agent" };
 create({
   apiVersion: "apps/v1",
@@ -52,6 +59,7 @@ await user.step("a drain waits for a budget, and leaves a pod that the dialog di
   await user.button("Drain").click();
   await user.sees("will not come back: default/guarded, default/scratch");
   await user.sees("emptyDir volumes: default/scratch");
+  await user.sees(/move their volumes: default\/scratch$/);
   createPod("late", { nodeName: node });
   await user.confirms("Drain");
   await user.sees("1 of 2 pods evicted", CARD);
