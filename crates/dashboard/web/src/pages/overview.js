@@ -15,7 +15,7 @@ import { findResource } from "../lib/resources.js";
 import { link, route } from "../lib/router.js";
 import { cluster, selectedNamespaces } from "../lib/session.js";
 
-/** @typedef {(cell: (column: string) => string) => boolean} HealthRule */
+/** @typedef {(cell: (column: string) => string, downNodes: Set<string>) => boolean} HealthRule */
 /** @typedef {{id: string, title: string, state: string, isHealthy: HealthRule}} TileSpec */
 
 /** @type {TileSpec[]} */
@@ -31,8 +31,10 @@ const TILES = [
     id: "pods",
     title: "Pods",
     state: "healthy",
-    isHealthy: (cell) =>
-      cell("Status") === "Completed" || (cell("Status") === "Running" && toneOf(cell("Ready")) === "plain"),
+    // A pod's row keeps what its kubelet reported last.
+    isHealthy: (cell, downNodes) =>
+      cell("Status") === "Completed" ||
+      (cell("Status") === "Running" && toneOf(cell("Ready")) === "plain" && !downNodes.has(cell("Node"))),
   },
   {
     id: "persistentvolumeclaims",
@@ -42,10 +44,10 @@ const TILES = [
   },
 ];
 
-/** @param {{spec: TileSpec, table: ReturnType<typeof useLiveTable>}} props */
-function Tile({ spec: { id, title, state, isHealthy }, table: { rows, loading, errors } }) {
+/** @param {{spec: TileSpec, table: ReturnType<typeof useLiveTable>, downNodes: Set<string>}} props */
+function Tile({ spec: { id, title, state, isHealthy }, table: { rows, loading, errors }, downNodes }) {
   const count = rows.list.length;
-  const healthy = rows.list.filter((row) => isHealthy((column) => rows.cell(row, column))).length;
+  const healthy = rows.list.filter((row) => isHealthy((column) => rows.cell(row, column), downNodes)).length;
   const missing = loading ? "Loading…" : errors.length ? (errors[0].code === 403 ? "No access" : "Unknown") : "None";
   const isStale = errors.some(({ reason }) => reason !== "Unreachable");
   return html`<a class="card tile" href=${link([id])}>
@@ -75,6 +77,10 @@ export function OverviewPage() {
   useStore(route);
   const namespaces = selectedNamespaces();
   const tables = TILES.map(({ id }) => useLiveTable(findResource(id), namespaces));
+  const nodes = tables[0].rows;
+  const downNodes = new Set(
+    nodes.list.filter((row) => !nodes.cell(row, "Status").startsWith("Ready")).map((row) => nodes.cell(row, "Name")),
+  );
   const changes = tables.map(({ rows }) => rows.version).join();
   const refresh = `${changes} ${useTick(20_000)}`;
   /** @type {(signal: AbortSignal) => Promise<import("../components/problems.js").Report>} */
@@ -92,7 +98,7 @@ export function OverviewPage() {
         <${Status} tone=${tone} text=${count ? counted(count, "problem") : "Healthy"} /></span>`
       }
     </header>
-    <div class="tiles">${TILES.map((spec, index) => html`<${Tile} spec=${spec} table=${tables[index]} />`)}</div>
+    <div class="tiles">${TILES.map((spec, index) => html`<${Tile} spec=${spec} table=${tables[index]} downNodes=${downNodes} />`)}</div>
     <div class="columns">
       <${Card} title="Problems">
         ${loaded(

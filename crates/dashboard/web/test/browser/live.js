@@ -374,6 +374,24 @@ await step("any other user is asked for the namespace, once", async () => {
   await user.page.close();
 });
 
+await step("a pod on a node that is down does not count as healthy", async () => {
+  const setStatus = (object, status) =>
+    kubectl(`patch ${object} --subresource=status --type=merge -p ${JSON.stringify({ status })}`);
+  kubectl("create namespace stranded");
+  create({ apiVersion: "v1", kind: "Node", metadata: { name: "gone" } });
+  setStatus("node/gone", { conditions: [{ type: "Ready", status: "True" }] });
+  const spec = { nodeName: "gone", containers: [{ name: "app", image: "app" }], tolerations: [{ operator: "Exists" }] };
+  await eventually(() =>
+    create({ apiVersion: "v1", kind: "Pod", metadata: { name: "left", namespace: "stranded" }, spec }),
+  );
+  const container = { name: "app", image: "app", imageID: "", ready: true, restartCount: 0, state: { running: {} } };
+  setStatus("pod/left --namespace=stranded", { phase: "Running", containerStatuses: [container] });
+  await visit("?ns=stranded");
+  await sees("1 of 1 healthy", ".tiles");
+  setStatus("node/gone", { conditions: [{ type: "Ready", status: "Unknown" }] });
+  await sees("0 of 1 healthy", ".tiles");
+});
+
 await step("a list says when its role has been taken away, and keeps its rows", async () => {
   await leaver.sees(/out of date: .*forbidden/);
   await leaver.sees("web", "tbody");
