@@ -38,6 +38,7 @@ pub async fn route(api: &Api, request: Request) -> Result<Response> {
     Ok(json(&match (view.as_str(), records.as_slice()) {
         ("summaries", _) => summaries(api, records).await?,
         ("details", [record]) => read(api, record, views::details).await?,
+        ("notes", [record]) => read(api, record, views::notes).await?,
         ("values", [record]) => read(api, record, views::values).await?,
         ("diff", [before, after]) => {
             let (before, after) =

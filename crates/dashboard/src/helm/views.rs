@@ -39,7 +39,7 @@ pub fn summary(record: &Value) -> Result<Value, String> {
     }))
 }
 
-/// The summary, the notes, and references to the objects. It has no values.
+/// The summary, and references to the objects. It has no values, and no notes, which often quote them.
 pub fn details(record: &Value) -> Result<Value, String> {
     let (objects, error) = documents::parse(manifest(record)?.as_bytes());
     let mut references = Vec::new();
@@ -59,10 +59,14 @@ pub fn details(record: &Value) -> Result<Value, String> {
     }
     let mut details = summary(record)?;
     details["description"] = bounded("its messages", text(&record["info"]["description"]))?.into();
-    details["notes"] = bounded("its notes", text(&record["info"]["notes"]))?.into();
+    details["hasNotes"] = (!text(&record["info"]["notes"]).is_empty()).into();
     details["objects"] = references.into_iter().collect();
     details["hasAllObjects"] = error.is_none().into();
     Ok(details)
+}
+
+pub fn notes(record: &Value) -> Result<Value, String> {
+    Ok(bounded("its notes", text(&record["info"]["notes"]))?.into())
 }
 
 /// As `helm get manifest` and `helm get hooks` print it.

@@ -22,7 +22,7 @@ const BATCH = 40;
 const cache = { summaries: new Map(), version: 0 };
 
 /**
- * @param {"summaries" | "details" | "values" | "diff"} view
+ * @param {"summaries" | "details" | "notes" | "values" | "diff"} view
  * @param {Revision[]} revisions
  * @param {AbortSignal} signal
  */

@@ -29,6 +29,19 @@ function Objects({ objects, hasAll, namespace }) {
   <//>`;
 }
 
+/** @param {{revision: import("./records.js").Revision}} props */
+function Notes({ revision }) {
+  const [isShown, setShown] = useState(false);
+  const load = async (/** @type {AbortSignal} */ signal) => isShown && read("notes", [revision], signal);
+  const notes = useLoad(load, [isShown], { refresh: revision.id });
+  const toggle = html`<button onClick=${() => setShown(!isShown)}>${isShown ? "Hide" : "Show"} the notes</button>`;
+  return html`<${Card} title="Notes" aside=${toggle}><div class="container">${
+    isShown
+      ? loaded(notes, (text) => html`<pre class="snippet" tabindex="0">${text}</pre>`)
+      : html`<p class="muted">Notes may contain passwords.</p>`
+  }</div><//>`;
+}
+
 /** @param {{release: Release}} props */
 function Summary({ release }) {
   const [{ namespace }, [latest]] = [release, release.revisions];
@@ -59,10 +72,7 @@ function Summary({ release }) {
       <${Card} title="Details"><dl class="facts">
         ${facts.map(([name, value]) => Boolean(value) && html`<dt>${name}</dt><dd>${value}</dd>`)}
       </dl><//>
-      ${
-        data?.notes &&
-        html`<${Card} title="Notes"><div class="container"><pre class="snippet" tabindex="0">${data.notes}</pre></div><//>`
-      }
+      ${data?.hasNotes && html`<${Notes} revision=${latest} />`}
     </div>
     ${
       data

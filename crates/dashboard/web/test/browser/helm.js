@@ -94,6 +94,9 @@ await step("a release names its HelmChart, notes and objects", async () => {
   await eventually(() => create({ apiVersion: "helm.cattle.io/v1", kind: "HelmChart", metadata, spec }));
   await hasRow("web", /HelmChart in kube-system/);
   await follows("web");
+  await sees("Notes may contain passwords");
+  assert.doesNotMatch((await Promise.all(reads.map(({ text }) => text))).join(), /Open </);
+  await button("Show the notes").click();
   await sees("Open <b>web</b>.");
   await sees("HelmChart web");
   await follows("Secret web-login");
