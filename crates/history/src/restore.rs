@@ -136,6 +136,9 @@ pub fn warnings(object: &Value, is_deleted: bool) -> Vec<String> {
             "it gets new IPs and node ports if one of its old ones is taken"
         }
         ("batch/v1", "Job") => "the Job runs again",
+        ("apps/v1", "StatefulSet") if !object["spec"]["volumeClaimTemplates"][0].is_null() => {
+            "a pod whose claim is gone starts on an empty volume"
+        }
         _ => return warnings,
     };
     warnings.extend(is_deleted.then(|| consequence.to_owned()));
@@ -180,7 +183,11 @@ mod tests {
     use super::*;
 
     fn object(kind: &str, spec: Value) -> Value {
-        let api_version = if kind == "Job" { "batch/v1" } else { "v1" };
+        let api_version = match kind {
+            "Job" => "batch/v1",
+            "StatefulSet" => "apps/v1",
+            _ => "v1",
+        };
         json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": "a"}, "spec": spec})
     }
 
@@ -233,6 +240,8 @@ mod tests {
                 json!({"claimRef": {"name": "c"}}),
                 1,
             ),
+            ("StatefulSet", json!({}), json!({}), 0),
+            ("StatefulSet", json!({"volumeClaimTemplates": [{}]}), json!({"volumeClaimTemplates": [{}]}), 1),
             ("Service", json!({"clusterIP": "None"}), json!({"clusterIP": "None"}), 0),
             ("Service", json!({"clusterIP": "1"}), json!({"clusterIP": "1"}), 1),
             (
