@@ -159,10 +159,12 @@ impl Planner<'_> {
         let volume = self.inventory.volumes.get(text(object, "/spec/volumeName"));
         let has_old_volume = volume
             .is_some_and(|it| [text(live, "/metadata/uid"), ""].contains(&text(it, "/spec/claimRef/uid")));
-        if is_bound_claim(object) && !has_old_volume && annotations[RESTORED_FROM].is_null() {
-            self.undo
-                .warnings
-                .push(format!("{} exists with another volume, so it lacks its data", describe(object)));
+        let lacks_data = is_bound_claim(object) && !has_old_volume && annotations[RESTORED_FROM].is_null();
+        if lacks_data && !self.empty_volumes {
+            self.undo.missing.push(format!(
+                "{}: it exists with another volume, and lacks its data; delete it and its workload, and undo again",
+                describe(object)
+            ));
         }
         (Source::Existing(live.clone()), String::new())
     }
@@ -208,7 +210,7 @@ impl Planner<'_> {
 
     fn lose_claim(&mut self, name: &str) {
         self.lost_claims.insert(name.to_owned());
-        self.undo.has_lost_volumes = true;
+        self.undo.has_lost_volumes = !self.backups.is_unreadable;
     }
 
     fn no_backup(&self) -> String {

@@ -108,6 +108,7 @@ fn nothing_starts_on_an_empty_volume_unless_the_user_asks() {
     let unreadable =
         Backups { error: Some("no route".to_owned()), is_unreadable: true, ..Backups::default() };
     assert!(plan(&deletion, &inventory, &unreadable, true).unwrap_err().to_string().contains("no route"));
+    assert!(!plan(&deletion, &inventory, &unreadable, false).unwrap().has_lost_volumes);
 }
 
 #[test]
@@ -189,6 +190,7 @@ fn an_object_that_exists_is_not_created() {
         .objects
         .extend(deletion.objects.iter().chain([&deletion.namespace]).map(|it| (id(it), it.clone())));
     let undo = plan(&deletion, &inventory, &Backups::default(), false).unwrap();
-    assert!(!undo.has_work() && missing(&undo) == ["widget"], "{undo:?}");
-    assert!(undo.warnings[0].contains("data-db-0 exists with another volume"));
+    assert!(!undo.has_work() && missing(&undo) == ["data-db-0", "widget"], "{undo:?}");
+    assert!(undo.missing[0].contains("it exists with another volume"));
+    assert_eq!(missing(&plan(&deletion, &inventory, &Backups::default(), true).unwrap()), ["widget"]);
 }
