@@ -139,6 +139,19 @@ async fn find(call: &Call, namespace: &str) -> Result<Value> {
     let period = time("after", Timestamp::MIN)?.as_second()..=time("before", Timestamp::MAX)?.as_second();
     let repository = required_repository(call).await?;
     let backups = select(call, &repository, |backup| period.contains(&backup.time.as_second())).await?;
+    let (record, _) = backup_record::examine(&call.admin, &call.shared.directory, call.now()).await?;
+    // A directory may be each server's own. An older backup must not pass for the newest.
+    if let Some(newest) = record.last_saved
+        && newest.node != call.settings.node_name
+        && period.contains(&newest.started.as_second())
+        && !backups.iter().any(|it| it.id.starts_with(&newest.id) || it.time > newest.started)
+        && period.contains(&newest.ended.as_second())
+    {
+        let (id, other, own) = (newest.id, newest.node, &call.settings.node_name);
+        let message =
+            format!("the newest backup, {id}, is not in {own}'s repository: use the server {other}");
+        return Err(refusal(503, message));
+    }
     if backups.is_empty() {
         return Ok(json!({"items": []}));
     }

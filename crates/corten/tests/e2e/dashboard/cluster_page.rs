@@ -380,6 +380,16 @@ fn every_server_shows_the_machines_and_the_work_of_the_others() {
     a.corten(&["config", "set"], &["snapshot-compress=true"]).ok();
     on_b.until_items("rollouts", &["change", "phase"], &["the change of snapshot-compress done"]);
 
+    step("a server does not take its own older backup for the newest");
+    let own = lan.directory.path().join("of-b");
+    std::fs::create_dir(&own).unwrap();
+    std::fs::write(&file, repository_settings(&own)).unwrap();
+    for host in [b, a] {
+        host.corten(&["backup", "create"], &[]).ok();
+    }
+    on_a.get("backups?namespace=shop").ok().has(&[r#""node":"a""#]);
+    on_b.get("backups?namespace=shop").fails().has(&["use the server a"]);
+
     step("the backup of a server that is killed shows as cut off on the other");
     let held = on_a.hold_backup();
     on_b.get(&held).ok().has(&[r#""state":"running""#]);
