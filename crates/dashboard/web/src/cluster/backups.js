@@ -37,12 +37,14 @@ function NewBackup({ repository, error, done, close }) {
 /** @param {{backup: Backup, done: () => void, close: () => void}} props */
 function Restore({ backup, done, close }) {
   const [namespace, setNamespace] = useState("");
+  const [acceptsEmpty, setAcceptsEmpty] = useState(false);
+  const isReady = namespace.trim() && (acceptsEmpty || !backup.partial);
   const act = async () => {
     await administer("restores", { body: { backup: backup.id, namespace: namespace.trim() } });
     done();
     return "The restore has begun";
   };
-  return html`<${Confirm} title="Restore a namespace" verb="Restore" disabled=${!namespace.trim()} act=${act} close=${close}>
+  return html`<${Confirm} title="Restore a namespace" verb="Restore" disabled=${!isReady} act=${act} close=${close}>
     <p>From backup <code>${backup.id.slice(0, 8)}</code> of ${new Date(backup.time).toLocaleString()}.</p>
     <${Labelled} label="Namespace">
       <input value=${namespace} autocapitalize="off" spellcheck=${false} onInput=${withValue(setNamespace)} />
@@ -50,7 +52,13 @@ function Restore({ backup, done, close }) {
     <p class="muted">
       This creates the objects that are missing, and gives each new claim its data. What exists stays as it is.
     </p>
-    ${backup.partial && html`<${Notice}>This backup is partial, so some data may be missing.<//>`}
+    ${
+      backup.partial &&
+      html`<${Notice}>This backup is partial. A claim whose data it lacks gets an empty volume, and its pods start on
+        that. A later restore does not replace it, so prefer a complete backup.<//>
+      <label><input type="checkbox" checked=${acceptsEmpty} onChange=${() => setAcceptsEmpty(!acceptsEmpty)} />${" "}
+        Restore even if volumes are empty</label>`
+    }
   <//>`;
 }
 
