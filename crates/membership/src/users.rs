@@ -152,6 +152,9 @@ async fn check_name(client: &Client, name: &str) -> Result<()> {
              begins with a letter or a digit"
         );
     }
+    if name == "kubernetes-admin" {
+        bail!("{name} is the name of the cluster's own administrator: choose another");
+    }
     if optional(rbac(client, records::RESOURCE).get("", &USER.role_name(name)).await)?.is_some() {
         bail!("the user {name} exists; for a new token, run corten user remove {name} first");
     }

@@ -134,6 +134,7 @@ fn a_user_is_added_and_removed(c: &Cluster) {
     add(&["alice", "--role=view"]).fails().has(&["the user alice exists"]);
     add(&["bob", "--role=view"]).fails().has(&["permissions of ClusterRoleBinding team"]);
     add(&["system:kube-proxy", "--role=view"]).fails().has(&["cannot be a user's name"]);
+    add(&["kubernetes-admin", "--role=view"]).fails().has(&["the cluster's own administrator"]);
     add(&["carol", "--role=viewer"]).fails().has(&["no ClusterRole viewer"]);
     add(&["carol", "--role=view", "-n", "nope"]).fails().has(&["no namespace nope"]);
     let to_full_disk = r#"exec "$0" user add carol --role=view --data-dir "$1" >/dev/full"#;
