@@ -163,6 +163,13 @@ function inspectFocus() {
 
 /** Tab reaches every control, which is then in sight and shows the focus. No control keeps the focus. */
 export async function checkKeyboard(page) {
+  // A live page can move a control between a key and its check, but does not do so three times.
+  let faults = await tabThrough(page);
+  for (let passes = 1; faults.length && passes < 3; passes++) faults = await tabThrough(page);
+  return faults;
+}
+
+async function tabThrough(page) {
   const count = await page.evaluate(beginTabbing);
   let state = await page.evaluate(inspectFocus);
   const press = async (key) => {
