@@ -1,19 +1,16 @@
 //! The embedded pages, scripts and styles, and the pages' Content-Security-Policy.
 
 use std::borrow::Cow;
-use std::io::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::full_body;
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use http::{HeaderMap, StatusCode, header};
 use ring::digest::{SHA256, digest};
 
 use crate::oidc::CALLBACK_PATH;
 use crate::request;
-use crate::response::Response;
+use crate::response::{Response, gzip};
 
 /// The URL path and the content of each file in `web/src` and `web/vendor`.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
@@ -54,11 +51,6 @@ fn policy(path: &str, page: &str) -> String {
     )
 }
 
-fn gzip(text: &str) -> Option<Vec<u8>> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish()).ok()
-}
-
 pub fn respond(path: &str, headers: &HeaderMap) -> Option<Response> {
     let path = match path {
         "/" => INDEX,
@@ -85,8 +77,8 @@ pub fn respond(path: &str, headers: &HeaderMap) -> Option<Response> {
     }
     let response = if request::header(headers, header::IF_NONE_MATCH) == tag {
         response.status(StatusCode::NOT_MODIFIED).body(full_body(""))
-    } else if request::header(headers, header::ACCEPT_ENCODING).contains("gzip") {
-        response.header(header::CONTENT_ENCODING, "gzip").body(full_body(gzip(text)?))
+    } else if request::accepts_gzip(headers) {
+        response.header(header::CONTENT_ENCODING, "gzip").body(full_body(gzip(text.as_bytes())))
     } else {
         response.body(full_body(text.to_string()))
     };

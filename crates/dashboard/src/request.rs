@@ -22,6 +22,10 @@ pub fn header(headers: &HeaderMap, name: HeaderName) -> &str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
+pub fn accepts_gzip(headers: &HeaderMap) -> bool {
+    header(headers, http::header::ACCEPT_ENCODING).contains("gzip")
+}
+
 /// A query parameter; empty if it is absent.
 pub fn parameter(request: &Request, name: &str) -> String {
     let mut pairs =

@@ -1,7 +1,13 @@
 //! The dashboard's own responses and errors.
 
+use std::io::Write as _;
+
 use client::{Body, TransportError, full_body};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use http::{HeaderValue, StatusCode, header};
+use http_body_util::BodyExt as _;
+use hyper::body::Body as _;
 use serde::Serialize;
 
 pub type Response = http::Response<Body>;
@@ -85,6 +91,22 @@ pub fn json(value: &impl Serialize) -> Response {
 pub fn redirect(location: &str) -> Result<Response> {
     let response = http::Response::builder().status(StatusCode::FOUND).header(header::LOCATION, location);
     response.body(full_body("")).map_err(Error::bad_request)
+}
+
+pub fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(bytes).and_then(|()| encoder.finish()).expect("a vector takes every write")
+}
+
+/// Compresses a body that is complete, and larger than a packet.
+pub async fn compressed(response: Response) -> Result<Response> {
+    if response.body().size_hint().exact().is_none_or(|length| length < 1400) {
+        return Ok(response);
+    }
+    let (mut head, body) = response.into_parts();
+    let bytes = body.collect().await.map_err(Error::unreachable)?.to_bytes();
+    head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    Ok(Response::from_parts(head, full_body(linux::run_blocking(move || gzip(&bytes)).await)))
 }
 
 /// Adds the security headers. Only the dashboard's own pages have a policy that lets anything run.

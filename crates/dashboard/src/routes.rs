@@ -34,7 +34,11 @@ async fn route(dashboard: &Dashboard, mut request: Request) -> Result<Response> 
             let authorization = request::header(request.headers(), header::AUTHORIZATION);
             let key = authorization.strip_prefix("Bearer ").or_else(|| socket::session_key(&request));
             let session = dashboard.sessions.find(key.unwrap_or_default())?;
-            sign_in::report_end(&session, route_signed_in(dashboard, session.clone(), request).await).await
+            // The API server compresses its own responses.
+            let compresses = path.starts_with("/ui/") && request::accepts_gzip(request.headers());
+            let result = route_signed_in(dashboard, session.clone(), request).await;
+            let response = sign_in::report_end(&session, result).await?;
+            if compresses { response::compressed(response).await } else { Ok(response) }
         }
         ("GET", path) => assets::respond(path, request.headers()).ok_or_else(not_found),
         _ => Err(not_found()),

@@ -17,7 +17,6 @@ import { ChangesPage } from "./pages/changes.js";
 import { ChooseNamespacePage } from "./pages/choose-namespace.js";
 import { CreatePage } from "./pages/create.js";
 import { ListPage } from "./pages/list.js";
-import { ObjectPage } from "./pages/object.js";
 import { OverviewPage } from "./pages/overview.js";
 
 async function loadCluster() {
@@ -50,6 +49,12 @@ function Helm() {
   return loaded(module, ({ HelmPage }) => html`<${HelmPage} />`);
 }
 
+/** @param {{target: import("./lib/resources.js").Target, tab: string}} props */
+function OneObject(props) {
+  const module = useModule(() => import("./pages/object.js"));
+  return loaded(module, ({ ObjectPage }) => html`<${ObjectPage} ...${props} />`);
+}
+
 function Page() {
   useStore(resources);
   useResourceUpdates();
@@ -66,7 +71,7 @@ function Page() {
   if (!resource) return html`<${UnknownResource} id=${id === "-" ? scope : id} />`;
   if (!name) return html`<${ListPage} key=${id} resource=${resource} />`;
   const target = { resource, namespace: resource.namespaced ? scope : "", name };
-  return html`<${ObjectPage} key=${`${id}/${scope}/${name}`} target=${target} tab=${tab ?? "summary"} />`;
+  return html`<${OneObject} key=${`${id}/${scope}/${name}`} target=${target} tab=${tab ?? "summary"} />`;
 }
 
 function SignedIn() {
