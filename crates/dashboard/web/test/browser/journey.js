@@ -467,7 +467,7 @@ await step("a closed dashboard watches nothing, and a stopped one signs the page
     )?.[1] ?? "0";
   await visit("widgets.example.com?ns=default");
   await eventually(() => assert.equal(watches(), "1"));
-  await page.goto(`${dashboard.origin}/src/logo.svg`);
+  await page.goto("about:blank");
   await eventually(() => assert.equal(watches(), "0"));
   await page.goto(`${dashboard.origin}/#/pods`);
   await sees("marked");
