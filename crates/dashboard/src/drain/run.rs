@@ -209,7 +209,10 @@ mod tests {
             &self,
             request: http::Request<Bytes>,
         ) -> BoxFuture<'static, Result<Response, TransportError>> {
-            let failure = |code: u16| (code, json!({"kind": "Status", "status": "Failure", "code": code}));
+            let failure = |code: u16| {
+                let reason = if code == 404 { "NotFound" } else { "" };
+                (code, json!({"kind": "Status", "status": "Failure", "code": code, "reason": reason}))
+            };
             let (code, body) = match request.uri().path() {
                 _ if Instant::now() < self.recovers => failure(self.code),
                 "/api/v1/nodes/a" => {
