@@ -15,6 +15,7 @@ use crate::run::root;
 /// The workspace crates that each crate may depend on, as drawn in ARCHITECTURE.md. `life`, `testkit` and `xtask` may use any.
 const MAY_DEPEND: &[(&str, &str)] = &[
     ("prerequisites", ""),
+    ("ordered", ""),
     ("tree", ""),
     ("clock", ""),
     ("go-compat", ""),
@@ -74,6 +75,9 @@ const MAY_DEPEND: &[(&str, &str)] = &[
     ),
 ];
 
+/// Stands in for parts of the standard library, so `MAY_DEPEND` does not repeat it.
+const FOR_EVERY_CRATE: &str = "ordered";
+
 /// The crates that assemble the others, from top to bottom. Each may depend on any crate except those before it.
 const ASSEMBLY: [&str; 10] = [
     "corten",
@@ -102,7 +106,9 @@ fn violations() -> Result<Vec<String>> {
             std::fs::read_to_string(&manifest).with_context(|| format!("reading {}", manifest.display()))?;
         if let Some(allowed) = rules.get(name.as_str()) {
             for dependency in dependencies(&text) {
-                if own.contains(&dependency) && !allowed.split(' ').any(|name| name == dependency) {
+                let is_allowed =
+                    dependency == FOR_EVERY_CRATE || allowed.split(' ').any(|name| name == dependency);
+                if own.contains(&dependency) && !is_allowed {
                     found.push(format!("crates/{name} must not depend on {dependency}"));
                 }
             }
