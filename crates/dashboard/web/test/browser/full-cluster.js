@@ -1,9 +1,10 @@
 // Gives every page something to show, with names that are hard to fit.
 
+import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdirSync, mkdtempDisposableSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { corten, eventually, kubectl } from "./harness.js";
+import { TIMEOUT_MS, corten, eventually, kubectl } from "./harness.js";
 import { MARKED_OBJECTS, MARKED_WIDGET, SHOP, TWO_CONTAINERS } from "./manifests.js";
 
 export const LONG_NAME = `a-${"long".repeat(10)}-name`;
@@ -39,6 +40,12 @@ function installRelease(directory) {
   }
 }
 
+/** Usage is recorded once a minute, and CPU time needs two samples. Until then, a page has no charts. */
+async function waitForFigures(query) {
+  const lines = () => JSON.parse(kubectl(`get --raw /corten/v1/usage?${query}&sinceSeconds=3600`)).lines;
+  await eventually(() => assert.notDeepEqual(lines(), {}), 120_000 + TIMEOUT_MS);
+}
+
 /** The cluster has a backup repository, and the image without a shell. */
 export async function fillCluster() {
   using files = mkdtempDisposableSync(`${tmpdir()}/full-cluster`);
@@ -53,4 +60,6 @@ export async function fillCluster() {
   kubectl(`rollout status deployment/${LONG_NAME}`);
   await eventually(() => kubectl("wait pod/database pod/no-shell --for=condition=Ready"));
   corten(["backup", "create"]);
+  await waitForFigures("resource=nodes");
+  await waitForFigures("resource=pods&namespace=default");
 }

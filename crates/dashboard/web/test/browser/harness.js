@@ -21,8 +21,8 @@ export function kubectl(words, input) {
   return corten(["kubectl", ...words.split(" ")], input);
 }
 
-export async function eventually(check) {
-  for (const end = Date.now() + TIMEOUT_MS; ; await setTimeout(200)) {
+export async function eventually(check, timeoutMs = TIMEOUT_MS) {
+  for (const end = Date.now() + timeoutMs; ; await setTimeout(200)) {
     try {
       return await check();
     } catch (error) {
