@@ -18,7 +18,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 /// Every eighth input that the fuzzer named by its hash, and all that were named by hand: those reproduce fixed bugs.
 /// `cargo xtask test --full` replays everything.
 fn sample(corpus: Vec<PathBuf>) -> Vec<PathBuf> {
-    let step = if std::env::var_os("CORTEN_FULL_TESTS").is_some() { 1 } else { 8 };
+    let step = if prerequisites::is_full_run() { 1 } else { 8 };
     let is_hash = |path: &PathBuf| {
         path.file_name().is_some_and(|name| name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit))
     };

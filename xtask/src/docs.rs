@@ -10,9 +10,6 @@ use crate::run::root;
 /// Each file must have fewer bytes than this.
 const SIZE_LIMITS: [(&str, u64); 2] = [("README.md", 6_000), ("ARCHITECTURE.md", 16_000)];
 
-/// The page and the heading of the one table that may name commits.
-const FORMATS_TABLE: (&str, &str) = ("docs/upgrade.md", "## Stored formats");
-
 /// Generated from the dependencies' manifests, whose versions may contain dates and hashes.
 const LICENCES: &str = "THIRD-PARTY.md";
 
@@ -57,7 +54,7 @@ fn markdown_files() -> Vec<PathBuf> {
             }
         }
     }
-    assert!(files.contains(&PathBuf::from(FORMATS_TABLE.0)), "{files:?}");
+    assert!(files.contains(&PathBuf::from("docs/upgrade.md")), "{files:?}");
     files.sort();
     files
 }
@@ -124,21 +121,9 @@ fn has_date(line: &str) -> bool {
         .any(|window| window.iter().map(|byte| if byte.is_ascii_digit() { b'0' } else { *byte }).eq(*pattern))
 }
 
-/// The lines with a commit hash or a date, outside the table of stored formats.
-fn history<'a>(file: &Path, text: &'a str) -> Vec<&'a str> {
-    let mut heading = "";
-    let mut found = Vec::new();
-    for line in text.lines() {
-        if line.starts_with('#') {
-            heading = line;
-        }
-        let exempt =
-            file == Path::new(FORMATS_TABLE.0) && heading == FORMATS_TABLE.1 && line.starts_with('|');
-        if !exempt && (has_commit_hash(line) || has_date(line)) {
-            found.push(line);
-        }
-    }
-    found
+/// The lines with a commit hash or a date.
+fn history(text: &str) -> Vec<&str> {
+    text.lines().filter(|line| has_commit_hash(line) || has_date(line)).collect()
 }
 
 fn is_in_manual(file: &Path) -> bool {
@@ -173,7 +158,7 @@ fn pages_have_no_commit_hashes_or_dates() {
     let mut found = Vec::new();
     for file in markdown_files().into_iter().filter(|file| file != Path::new(LICENCES)) {
         let text = fs::read_to_string(root().join(&file)).unwrap();
-        found.extend(history(&file, &text).into_iter().map(|line| format!("{}: {line}", file.display())));
+        found.extend(history(&text).into_iter().map(|line| format!("{}: {line}", file.display())));
     }
     assert!(found.is_empty(), "docs describe the present; leave the history to git:\n{}", found.join("\n"));
 }
@@ -228,9 +213,7 @@ fn links_and_headings_are_parsed() {
 }
 
 #[test]
-fn only_the_formats_table_may_name_commits() {
-    let text =
-        "## Stored formats\n| 0123abcd |\nat 0123abcd\n## Next\n| 2000-01-31 |\nCVE-2018-1002105, defaced\n";
-    assert_eq!(history(Path::new(FORMATS_TABLE.0), text), ["at 0123abcd", "| 2000-01-31 |"]);
-    assert_eq!(history(Path::new("README.md"), text).len(), 3);
+fn commits_and_dates_are_found() {
+    let text = "at 0123abcd\n| 2000-01-31 |\nCVE-2018-1002105, defaced\n";
+    assert_eq!(history(text), ["at 0123abcd", "| 2000-01-31 |"]);
 }

@@ -2,6 +2,8 @@
 //! `upstream`, `licences`.
 
 mod bench;
+mod budgets;
+mod check;
 mod compare_etcd;
 mod compare_kustomize;
 mod conformance;
@@ -30,7 +32,7 @@ use anyhow::{Result, bail};
 
 const HELP: &str = "\
 cargo xtask up [--no-sample] [corten up's flags]   build, start a cluster, deploy the sample
-cargo xtask test [--full] [nextest's filters]      install what the tests need, run all of them; --full: the long forms too
+cargo xtask test [--help] [--full [PART...]]       what CI runs: checks, build and short tests; --full: the long tests too
 cargo xtask test --arch arm64 [cargo test's flags]  the unit tests, cross-compiled and emulated
 cargo xtask test --vm [--help] [STEP...]           install the .deb in a virtual machine with systemd, and try it there
 cargo xtask package [--profile P] [--target T | --program FILE]  .deb, .rpm, archives and checksums in target/packages
@@ -54,7 +56,7 @@ cargo xtask bench runtime [--upstream DIR --etcd FILE]   benchmark the built-in 
 cargo xtask bench proxy [--upstream FILE] [MODE...]      benchmark kube-proxy with 10,000 Services
 cargo xtask bench servers [--upstream DIR --etcd FILE]   benchmark three servers and their failover
 cargo xtask bench traffic [--traefik FILE] [--coredns FILE] [MEASURE...]  benchmark the Ingress, the DNS and NetworkPolicy
-cargo xtask check [--no-clippy]                    format, clippy, shellcheck, licences, house rules
+cargo xtask check                                  format, house rules, shellcheck, JavaScript, licences, clippy
 cargo xtask conformance REPORT.xml...              update docs/conformance.tsv from upstream's e2e.test
 cargo xtask compare-etcd [--part clients|servers]  compare Corten's etcdctl or etcd with upstream's
 cargo xtask compare-kustomize FOLDER --program FILE --upstream FILE  compare and time kubectl kustomize beside upstream's
@@ -77,7 +79,7 @@ fn main() -> Result<()> {
         "up" => up::run(rest),
         "test" => test::run(&rest),
         "bench" => bench::run(&rest),
-        "check" => test::check(&rest),
+        "check" => check::run(&rest),
         "conformance" => conformance::run(&rest),
         "compare-etcd" => compare_etcd::run(&rest),
         "compare-kustomize" => compare_kustomize::run(&rest),

@@ -36,11 +36,7 @@ pub fn run(args: &[String]) -> Result<()> {
 
 /// The one on `PATH`, or conda-forge's.
 fn program(name: &str, package: &str) -> Result<PathBuf> {
-    if let Ok(found) = packages::find(name) {
-        return Ok(found);
-    }
-    let prefix = packages::install_from_conda(package, name, "the chart")?;
-    Ok(prefix.with_context(|| format!("{name} or micromamba must be on PATH"))?.join("bin").join(name))
+    packages::find(name).or_else(|_| packages::conda::program(package, name))
 }
 
 /// With its default values. Its dependencies, such as Grafana, are left out: they have nothing that is tested here.

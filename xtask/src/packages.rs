@@ -1,16 +1,19 @@
 //! Finds the missing system packages that the tasks need, and installs them without disturbing the machine.
 
 pub mod apt;
+pub mod conda;
+mod enablement;
+pub mod kubectl;
 mod service_policy;
-mod upstream_kubectl;
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use self::enablement::EnabledServices;
 use self::service_policy::ServicePolicy;
-pub use self::upstream_kubectl::upstream_kubectl;
 use crate::run::{command, output, run};
 
 /// Searched after `PATH`, which lacks the `sbin` directories for most users.
@@ -57,20 +60,18 @@ pub const BUSYBOX: &[Package] = &[package("busybox-static", &["busybox"], "a she
 pub const TESTS: &[Package] = &[
     package("iproute2", &["ip"], "network namespaces for the tests"),
     package("crun", &["crun"], "the built-in runtime's default, which is compared with containerd"),
-    package("dnf", &["dnf"], "installs from the release's rpm repository"),
     package("etcd-server", &["etcd"], "the API server over upstream's etcd"),
     package("etcd-client", &["etcdctl"], "comparison with upstream's etcdctl"),
     package("docker-registry", &["docker-registry"], "a registry for the tests of pulls"),
     package("e2fsprogs", &["mkfs.ext4"], "disks for the tests of images and volumes"),
     package("pebble", &["pebble", "pebble-challtestsrv"], "an ACME server for the Ingress's tests"),
     package("openssl", &["openssl"], "keys and certificates for kubectl's tests"),
-    package("nginx-light", &["nginx"], "a reverse proxy in front of the dashboard"),
+    package("procps", &["ps", "pgrep"], "finds the tests' processes"),
     package("sqlite3", &["sqlite3"], "writes kine's table for the test of an import"),
     package("bind9-dnsutils", &["dig"], "queries the cluster's DNS"),
     package("strace", &["strace"], "counts etcd's syncs"),
     package("uidmap", &["newuidmap", "newgidmap"], "test clusters of a user other than root"),
     package("dbus-daemon", &["dbus-daemon"], "a private bus for the test of node shutdown"),
-    package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
 ];
 
 /// For the data directory of a k3s.
@@ -127,6 +128,13 @@ pub const RELEASE: &[Package] = &[
     package("gnupg", &["gpg", "gpg-agent"], "signs the repositories"),
 ];
 
+/// What the tests of a release run besides.
+pub const RELEASE_TESTS: &[Package] = &[
+    package("dnf", &["dnf"], "installs from the release's rpm repository"),
+    package("python3-pip", &["pip3"], "installs the SBOM's validator"),
+    package("qemu-user-static", &["qemu-aarch64-static", "qemu-x86_64-static"], "runs the pause programs"),
+];
+
 pub const TEST_CLUSTERS: &[Package] = &[
     package("passt", &["pasta"], "connects a test cluster to the outside"),
     package("ca-certificates", &["update-ca-certificates"], "the CAs of public registries"),
@@ -151,7 +159,9 @@ pub const NODE: &[Package] =
 pub const BROWSER: &[Package] =
     &[package("chromium-headless-shell", &["chromium-headless-shell"], "runs the dashboard's tests")];
 
-/// For `cargo xtask test --full`.
+pub const NGINX: &[Package] =
+    &[package("nginx-light", &["nginx"], "a reverse proxy in front of the dashboard")];
+
 pub const FIREFOX: &[Package] = &[package("firefox-esr", &["firefox-esr"], "repeats the dashboard's tests")];
 
 pub const SHELLCHECK: &[Package] = &[package("shellcheck", &["shellcheck"], "checks the shell scripts")];
@@ -191,7 +201,9 @@ impl SearchPath {
     }
 
     fn missing<'a>(&self, lists: &[&'a [Package]]) -> Vec<&'a Package> {
-        lists.iter().copied().flatten().filter(|package| !self.has(package)).collect()
+        let mut names = HashSet::new();
+        let packages = lists.iter().copied().flatten();
+        packages.filter(|package| !self.has(package) && names.insert(package.name)).collect()
     }
 }
 
@@ -200,7 +212,18 @@ pub fn find(program: &str) -> Result<PathBuf> {
     SearchPath::of_this_machine().find(program).with_context(|| format!("{program} is not on PATH"))
 }
 
-/// Prints and installs the missing packages of these lists. No package is removed and no service is started.
+/// Prints what [`install`] would install.
+pub fn announce(lists: &[&[Package]]) {
+    let missing = SearchPath::of_this_machine().missing(lists);
+    if !missing.is_empty() {
+        println!(
+            "It installs these with apt, and leaves none of their services enabled:\n{}",
+            describe(&missing)
+        );
+    }
+}
+
+/// Installs the missing packages of these lists. No package is removed, and no service is started or left enabled.
 pub fn install(lists: &[&[Package]]) -> Result<()> {
     let search = SearchPath::of_this_machine();
     let missing = search.missing(lists);
@@ -219,68 +242,20 @@ pub fn install(lists: &[&[Package]]) -> Result<()> {
             names.join(" ")
         );
     }
-    println!("    missing:\n{table}");
     run(command("apt-get", &["update", "-qq"]).stdout(Stdio::null()))
         .unwrap_or_else(|error| println!("    {error:#}; using the package lists as they are"));
     let plan = output(apt_install(&names).arg("--simulate"))
         .context("apt cannot add these packages, or only by removing others; nothing was changed")?;
     println!("    apt will install or upgrade: {}", planned(&plan).join(" "));
+    let enabled = EnabledServices::list(Path::new("/etc"))?;
     let policy = ServicePolicy::deny_starts(Path::new("/usr/sbin/policy-rc.d"))?;
     let installed = run(policy.apply_to(&mut apt_install(&names)).stdout(Stdio::null()));
     policy.restore()?;
+    enabled.disable_new_ones()?;
     installed?;
-    println!("    no service was started; a package may have enabled its own for the next boot");
     let missing = search.missing(lists);
     ensure!(missing.is_empty(), "still missing after the installation:\n{}", describe(&missing));
     Ok(())
-}
-
-/// Installs a package from conda-forge below `target`, and returns its prefix. Without micromamba, `test` is skipped.
-pub fn install_from_conda(package: &str, program: &str, test: &str) -> Result<Option<std::path::PathBuf>> {
-    let prefix = crate::run::target().join(package.split('=').next().unwrap_or(package));
-    if !prefix.join("bin").join(program).is_file() {
-        if find("micromamba").is_err() {
-            println!(
-                "    micromamba is not on PATH to install {program}: the test of {test} will be skipped"
-            );
-            return Ok(None);
-        }
-        let create =
-            ["create", "--yes", "--quiet", "--override-channels", "-c", "conda-forge", package, "-p"];
-        run(command("micromamba", &create).arg(&prefix))?;
-    }
-    Ok(Some(prefix))
-}
-
-/// Upstream's kubeadm, with the components beside it: the one in `CORTEN_TEST_KUBEADM`, or conda-forge's.
-pub fn install_kubeadm() -> Result<Option<std::path::PathBuf>> {
-    if let Some(given) = std::env::var_os("CORTEN_TEST_KUBEADM") {
-        return Ok(Some(given.into()));
-    }
-    let prefix = install_from_conda("kubernetes-server=1.34.3", "kubeadm", "upstream's kubeadm")?;
-    Ok(prefix.map(|prefix| prefix.join("bin/kubeadm")))
-}
-
-/// The real Helm: the one in `CORTEN_TEST_HELM`, or conda-forge's.
-pub fn install_helm() -> Result<Option<std::path::PathBuf>> {
-    if let Some(given) = std::env::var_os("CORTEN_TEST_HELM") {
-        return Ok(Some(given.into()));
-    }
-    Ok(install_from_conda("kubernetes-helm=4.2.0", "helm", "HelmCharts")?
-        .map(|prefix| prefix.join("bin/helm")))
-}
-
-/// Installs SeaweedFS, an S3 server that Debian lacks, from conda-forge. Returns a `PATH` on which its `weed`
-/// is found, if it has to be changed.
-pub fn install_s3_server() -> Result<Option<std::ffi::OsString>> {
-    if find("weed").is_ok() {
-        return Ok(None);
-    }
-    let Some(prefix) = install_from_conda("seaweedfs=4.18", "weed", "snapshots in S3")? else {
-        return Ok(None);
-    };
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    Ok(Some(std::env::join_paths(std::env::split_paths(&path).chain([prefix.join("bin")]))?))
 }
 
 pub fn is_root() -> Result<bool> {

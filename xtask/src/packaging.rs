@@ -33,7 +33,7 @@ pub use self::program::Program;
 pub use self::selection::loader;
 pub use self::signing::SigningKey;
 use crate::run::{command, remove_directory, step, target};
-use crate::{cross, dist, packages};
+use crate::{budgets, cross, dist, packages};
 
 const USAGE: &str = "cargo xtask package takes [--profile NAME] [--target TRIPLE], or --program FILE, or \
                      --checksums DIRECTORY; and --sign-key FILE";
@@ -81,6 +81,10 @@ fn make(profile: &str, triple: Option<&str>, file: Option<&str>) -> Result<PathB
         (None, triple) => build_for(triple, profile)?,
     };
     let program = Program::inspect(&path)?;
+    let for_users = file.is_none() && ["release", "dist"].contains(&profile);
+    if for_users {
+        step("the program's budget", || budgets::check_program(&program))?;
+    }
     let debian = step("Debian's packages for the images", || {
         Debian::download(program.machine, "release", debian::RELEASED).or_else(|error| {
             println!("    {error:#}\n    using those of the last build");
@@ -88,7 +92,6 @@ fn make(profile: &str, triple: Option<&str>, file: Option<&str>) -> Result<PathB
         })
     })?;
     let directory = target().join("packages");
-    let for_users = file.is_none() && ["release", "dist"].contains(&profile);
     remove_directory(&directory)?;
     write_all(
         &program,

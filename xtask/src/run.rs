@@ -13,7 +13,12 @@ pub fn root() -> PathBuf {
 
 /// Cargo's target directory.
 pub fn target() -> PathBuf {
-    std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
+    root().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
+/// Where the tasks keep the programs that they download.
+pub fn tools() -> PathBuf {
+    target().join("tools")
 }
 
 /// Removes a directory and its contents, if it exists.
@@ -74,7 +79,11 @@ fn describe(command: &Command) -> String {
 pub fn step<T>(what: &str, act: impl FnOnce() -> Result<T>) -> Result<T> {
     println!("==> {what}");
     let begin = Instant::now();
-    let done = act()?;
-    println!("    done in {:.1} s", begin.elapsed().as_secs_f64());
-    Ok(done)
+    let result = act();
+    println!(
+        "    {} in {:.1} s",
+        if result.is_ok() { "done" } else { "failed" },
+        begin.elapsed().as_secs_f64()
+    );
+    result
 }

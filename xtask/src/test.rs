@@ -1,151 +1,159 @@
-//! `cargo xtask test` and `cargo xtask check`.
+//! `cargo xtask test`: what CI runs, and the parts of `--full`.
 
+pub mod build;
 mod emulated;
+mod nextest;
+mod options;
+mod parts;
 mod previous_release;
 mod skips;
-mod stores;
+mod tools;
 mod vm;
 
-use std::path::Path;
+use std::time::Instant;
 
-use anyhow::{Result, bail};
-use prerequisites::SKIP_LIST;
+use anyhow::{Result, ensure};
+use prerequisites::FULL_RUN;
+use prerequisites::external_store::{self, ExternalStore, StoreKind};
+use tempfile::NamedTempFile;
 
-use crate::run::{command, output, run as execute, step};
-use crate::{house, licences, packages, web};
-use stores::Stores;
+use self::nextest::UserArgs;
+use self::options::Options;
+use self::parts::{Part, Work};
+use self::tools::Variables;
+use crate::run::{command, run as execute, step, target};
+use crate::{budgets, check, packages, packaging};
 
-/// The static checks: format, clippy, the dashboard's JavaScript, licences and house rules. `--no-clippy` is for CI, which builds with
-/// clippy.
-pub fn check(args: &[String]) -> Result<()> {
-    if let Some(other) = args.iter().find(|arg| *arg != "--no-clippy") {
-        bail!("check takes --no-clippy and nothing else, not {other}");
-    }
-    step("format", || execute(&mut command("cargo", &["fmt", "--all", "--check"])))?;
-    step("house rules", house::check)?;
-    step("shell scripts", shellcheck)?;
-    step("JavaScript", web::check)?;
-    step("licences", licences::check)?;
-    if !args.is_empty() {
-        return Ok(());
-    }
-    step("clippy", || {
-        let args = ["clippy", "--workspace", "--all-targets", "--profile", "ci", "--", "-D", "warnings"];
-        execute(&mut command("cargo", &args))
-    })
-}
-
-/// Checks every file of the repository that starts with a shell's `#!` line.
-fn shellcheck() -> Result<()> {
-    packages::install(&[packages::SHELLCHECK])?;
-    let pattern = "^#!(/usr)?/bin/(env )?(ba)?sh";
-    let found = output(&mut command("git", &["grep", "--untracked", "-I", "--null", "-nE", pattern]))?;
-    let scripts = found.lines().filter_map(|line| Some(line.split_once("\x001\x00")?.0));
-    execute(command("shellcheck", &["--"]).args(scripts))
-}
-
-/// Whether an argument for nextest is more than the number of threads.
-fn is_selection(arg: &str) -> bool {
-    !arg.starts_with("--test-threads") && arg.parse::<u32>().is_err()
-}
-
-/// Runs all tests, end-to-end ones included. `--full` runs the long form of simulations and corpus replays, and repeats the API
-/// server's and the end-to-end tests over each kind of external store. Other arguments go to nextest. It ends with the list of
-/// skipped tests.
 pub fn run(args: &[String]) -> Result<()> {
-    if args.iter().any(|arg| arg == "--vm") {
+    let has = |flag: &str| args.iter().any(|arg| arg == flag);
+    if has("--vm") {
         return vm::run(args);
     }
-    let skip_list = tempfile::NamedTempFile::new()?;
-    let run_tests = if args.iter().any(|arg| arg == "--arch") { emulated::run } else { run_tests };
-    let result = run_tests(args, skip_list.path());
-    let list = std::fs::read_to_string(&skip_list)?;
-    // After a failure, an empty list may mean that no test has run.
-    if result.is_ok() || !list.is_empty() {
-        print!("{}", skips::summary(&list));
-    }
-    result
-}
-
-fn run_tests(args: &[String], skip_list: &Path) -> Result<()> {
-    let (full, filters): (Vec<&String>, Vec<&String>) = args.iter().partition(|arg| *arg == "--full");
-    step("packages for the tests", || {
-        packages::install(&[
-            packages::CLUSTER,
-            packages::SAMPLE,
-            packages::BUSYBOX,
-            packages::TESTS,
-            packages::RESTIC,
-            packages::LIFE,
-            packages::PACKAGING,
-            packages::MINISIGN,
-            packages::RELEASE,
-            if cfg!(target_arch = "aarch64") { packages::CROSS_X86_64 } else { packages::CROSS_ARM64 },
-            packages::TEST_CLUSTERS,
-            packages::CURL,
-            packages::BROWSER,
-            if full.is_empty() { &[] } else { packages::FIREFOX },
-        ])
-    })?;
-    step("npm packages", web::install_tools)?;
-    let path = step("an S3 server", packages::install_s3_server)?.map(|path| ("PATH", path));
-    let helm = step("Helm", packages::install_helm)?.map(|file| ("CORTEN_TEST_HELM", file));
-    let release_tools = step("the oldest glibc and an SBOM validator", crate::release::test_tools::install)?;
-    step("nextest", || {
-        if output(&mut command("cargo", &["nextest", "--version"])).is_err() {
-            execute(&mut command("cargo", &["install", "--locked", "cargo-nextest"]))?;
-        }
-        Ok(())
-    })?;
-    let nextest = ["nextest", "run", "--cargo-profile", "ci"];
-    let mut long_form = Vec::new();
-    if !full.is_empty() {
-        let previous = step("the previous release", previous_release::build)?;
-        long_form = vec![("CORTEN_FULL_TESTS", "1".into()), ("CORTEN_PREVIOUS_RELEASE", previous)];
-    }
-    let upstream = packages::upstream_kubectl()
-        .inspect_err(|error| println!("    {error:#}. The comparison of kubectl will be skipped"))
-        .ok();
-    let upstream = upstream.as_ref().map(|program| ("CORTEN_UPSTREAM_KUBECTL", program));
-    let kubeadm = step("upstream's programs", packages::install_kubeadm)?;
-    let kubeadm = kubeadm.map(|file| ("CORTEN_TEST_KUBEADM", file));
-    step("tests", || {
-        execute(
-            command("cargo", &nextest)
-                .arg("--workspace")
-                .args(&filters)
-                .env(SKIP_LIST, skip_list)
-                .envs(long_form)
-                .envs(upstream)
-                .envs(path)
-                .envs(helm)
-                .envs(release_tools)
-                .envs(kubeadm),
-        )
-    })?;
-    if !filters.iter().any(|arg| is_selection(arg)) {
-        // nextest does not run them. With the same profile and packages, no library is built again.
-        let args = ["test", "--doc", "--workspace", "--profile", "ci", "--quiet"];
-        step("examples in the documentation", || execute(&mut command("cargo", &args)))?;
-    }
-    if full.is_empty() {
+    if has("--help") || has("-h") {
+        print!("{}", options::help());
         return Ok(());
     }
-    type Start = fn() -> Result<Stores>;
-    for (name, start) in
-        [("three members", Stores::members as Start), ("Debian's etcd", Stores::debian as Start)]
-    {
-        step(&format!("the API server's and the end-to-end tests over {name}"), || {
-            let stores = start()?;
-            let mut tests = command("cargo", &nextest);
-            // Select from the whole workspace, or the dependencies would be rebuilt with other features.
-            tests
-                .args(["--workspace", "-E", "binary(e2e) or package(apiserver) and kind(test)"])
-                .args(&filters);
-            // They share the store's revisions, which some of them compare.
-            tests.arg("--test-threads=1").env(SKIP_LIST, skip_list);
-            execute(tests.envs(upstream).env("CORTEN_TEST_ETCD_SERVERS", stores.urls()))
-        })?;
+    if has("--arch") {
+        return skips::listed(|skip_list| emulated::run(args, skip_list));
     }
+    let options = Options::parse(args)?;
+    ensure!(
+        packages::is_root()?,
+        "the tests start containers, so run this as root. `cargo test -p CRATE` needs no root"
+    );
+    announce(&options);
+    let mut variables = Variables::new();
+    tools::install(tools::BASIC, &mut variables)?;
+
+    let mut outcomes = Vec::new();
+    if options.runs_short_tests {
+        outcomes.push(Outcome::of("the short tests", || run_short_tests(&options.nextest, &variables)));
+    }
+    for part in options.parts {
+        println!("\n======== {}: {}", part.name, part.what);
+        outcomes.push(Outcome::of(part.name, || run_part(part, &options.nextest, variables.clone())));
+    }
+    println!();
+    outcomes.iter().for_each(Outcome::print);
+    ensure!(outcomes.iter().all(|outcome| outcome.has_passed), "not all tests have passed");
     Ok(())
+}
+
+fn announce(options: &Options) {
+    println!(
+        "On two cores, a first run takes up to 40 minutes, and each part of --full up to 30 more, besides its builds."
+    );
+    let of_parts = options.parts.iter().flat_map(|part| part.tools);
+    tools::announce(&Vec::from_iter(tools::BASIC.iter().chain(of_parts).copied()));
+}
+
+struct Outcome {
+    name: &'static str,
+    has_passed: bool,
+    minutes: f64,
+}
+
+impl Outcome {
+    /// A failure does not keep the next part from running.
+    fn of(name: &'static str, act: impl FnOnce() -> Result<()>) -> Outcome {
+        let begin = Instant::now();
+        let result = act().inspect_err(|error| println!("error: {error:#}"));
+        Outcome { name, has_passed: result.is_ok(), minutes: begin.elapsed().as_secs_f64() / 60.0 }
+    }
+
+    fn print(&self) {
+        println!(
+            "{} {:5.1} min  {}",
+            if self.has_passed { "passed" } else { "FAILED" },
+            self.minutes,
+            self.name
+        );
+    }
+}
+
+/// With arguments for nextest, only its tests run.
+fn run_short_tests(args: &UserArgs, variables: &Variables) -> Result<()> {
+    let is_whole = args.is_empty();
+    if is_whole {
+        check::sources()?;
+    }
+    let code = build::all_targets()?;
+    if is_whole {
+        step("the code's budgets", || budgets::check_code(&code))?;
+    }
+    let skip_list = NamedTempFile::new()?;
+    let result =
+        step("tests", || nextest::run_tests(&parts::short_tests(), args, variables, skip_list.path()));
+    let skips = std::fs::read_to_string(&skip_list)?;
+    let (long_forms, other_skips) = skips::split_long_forms(&skips);
+    print!("{}", skips::summary(&other_skips));
+    result?;
+    if !is_whole {
+        return Ok(());
+    }
+    step("every long form is in a part of --full", || {
+        let in_parts = nextest::list(&parts::long_forms(), variables)?;
+        let left_out = Vec::from_iter(long_forms.into_iter().filter(|test| !in_parts.contains(*test)));
+        ensure!(left_out.is_empty(), "add these tests to xtask/src/test/parts.rs:\n{}", left_out.join("\n"));
+        Ok(())
+    })?;
+    // nextest does not run them.
+    step("examples in the documentation", || execute(&mut build::cargo(&["test", "--doc", "--quiet"])))
+}
+
+fn run_part(part: &Part, args: &UserArgs, mut variables: Variables) -> Result<()> {
+    tools::install(part.tools, &mut variables)?;
+    let run_tests = |filter: &str, args: &UserArgs, variables: &Variables| {
+        step("tests", || skips::listed(|skip_list| nextest::run_tests(filter, args, variables, skip_list)))
+    };
+    if !matches!(part.work, Work::Guest(_)) {
+        build::all_targets()?;
+    }
+    match part.work {
+        Work::Tests { moved, long_forms } => {
+            variables.insert(FULL_RUN, "1".into());
+            run_tests(&nextest::any_of(moved.iter().chain(long_forms)), args, &variables)
+        }
+        Work::ClustersOver(kind) => {
+            variables.insert(external_store::KIND, kind.name().into());
+            run_tests(&parts::cluster_tests(), args, &variables)
+        }
+        Work::ApiServerOverStores => {
+            // The tests share the store's revisions, which some of them compare.
+            let others = [&args.others[..], &["--test-threads=1".to_owned()]].concat();
+            let args = UserArgs { filters: args.filters.clone(), others };
+            StoreKind::ALL.into_iter().try_for_each(|kind| {
+                let store = ExternalStore::start(kind, &target().join("ci/corten"))?;
+                variables.insert(external_store::SERVERS, store.urls().into());
+                run_tests("package(apiserver) and kind(test)", &args, &variables)
+            })
+        }
+        Work::Guest(words) => {
+            ensure!(args.is_empty(), "a guest's steps take no filter; see cargo xtask test --vm --help");
+            // Under emulation, an unoptimized program would lose its leases.
+            let program = packaging::build("release")?;
+            let mut xtask = command(&std::env::current_exe()?.to_string_lossy(), &["test", "--vm"]);
+            execute(xtask.args(words.split(' ')).arg("--program").arg(program).envs(variables))
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::run::{command, output, root, run as execute, step};
@@ -23,15 +23,17 @@ pub fn run(args: Vec<String>) -> Result<()> {
     }
     let data = data_directory(&flags);
 
-    step("packages", || {
-        packages::install(if sample {
-            &[packages::BUILTIN_RUNTIME, packages::SAMPLE]
-        } else {
-            &[packages::BUILTIN_RUNTIME]
-        })
-    })?;
+    ensure!(packages::is_root()?, "a cluster starts containers, so run this as root");
+    let lists: &[_] =
+        if sample { &[packages::BUILTIN_RUNTIME, packages::SAMPLE] } else { &[packages::BUILTIN_RUNTIME] };
+    println!(
+        "This builds Corten, which takes up to 15 minutes on two cores, and starts a cluster in {}.",
+        data.display()
+    );
+    packages::announce(lists);
+    step("packages", || packages::install(lists))?;
     step("build", || {
-        let mut build = command("cargo", &["build", "--profile", "quick", "-p", "corten"]);
+        let mut build = command("cargo", &["build", "--locked", "--profile", "quick", "-p", "corten"]);
         if sample {
             build.args(["-p", "guestbook"]);
         }

@@ -1,7 +1,7 @@
 //! Tests the real kubectl against a TLS server, including the oldest and newest versions on the machine. They
 //! cover its use of discovery, OpenAPI and access reviews.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 
 use std::sync::Arc;
@@ -28,23 +28,6 @@ async fn listen(server: Arc<ApiServer>, end: CancellationToken) -> (String, toki
     let url = format!("https://{}", listener.local_addr().unwrap());
     let config = tls::Acceptor::new(Arc::new(resolver), &tls::HandshakeOptions::default()).unwrap();
     (url, tokio::spawn(serve(server, listener, config, end)))
-}
-
-/// The `kubectl` in `PATH`, and the oldest and newest versions (`kubectl.1.27` …) in the same directory.
-fn programs() -> Vec<PathBuf> {
-    let first = prerequisites::find("kubectl").unwrap().canonicalize().unwrap();
-    let beside = first.parent().and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();
-    let mut found: Vec<PathBuf> = beside
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with("kubectl.1."))
-        .map(|entry| entry.path())
-        .collect();
-    found.sort();
-    if found.is_empty() {
-        prerequisites::skip_missing("other versions of kubectl beside it, named like kubectl.1.27");
-    }
-    let newest = found.pop();
-    found.truncate(1);
-    found.into_iter().chain(newest).chain([first]).collect()
 }
 
 struct Kubectl<'a> {
@@ -97,7 +80,8 @@ async fn kubectl() {
     if !prerequisites::has_kubectl() {
         return;
     }
-    let programs = programs();
+    let mut programs = prerequisites::other_kubectls();
+    programs.extend(prerequisites::find("kubectl"));
     let world = access::cluster(true).await;
     let end = CancellationToken::new();
     let (server, serving) = listen(world.server.clone(), end.clone()).await;

@@ -175,7 +175,7 @@ mod tests {
 
     /// Runs every second seed from `first`: a few, or more under `cargo xtask test --full`.
     fn check(first: u64) {
-        let count = if std::env::var_os("CORTEN_FULL_TESTS").is_some() { 600 } else { 40 };
+        let count = if prerequisites::is_full_run() { 600 } else { 40 };
         for seed in (first..).step_by(2).take(count) {
             let report = run(seed);
             assert_eq!(report.violation, None, "seed {seed}");

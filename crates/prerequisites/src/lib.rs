@@ -6,6 +6,8 @@
 //!
 //! This crate has no dependencies, so that the tests of every crate can use it.
 
+pub mod external_store;
+
 use std::ffi::OsString;
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -17,6 +19,15 @@ pub const SKIP_LIST: &str = "CORTEN_SKIP_LIST";
 
 /// The variable that is set if the tests run under qemu-user.
 pub const EMULATED: &str = "CORTEN_TEST_EMULATED";
+
+/// The variable that is set in the parts of `cargo xtask test --full`.
+pub const FULL_RUN: &str = "CORTEN_FULL_TESTS";
+
+/// What a test needs, in the file of skips, if [`is_full_run`] was false.
+pub const NEEDS_FULL_RUN: &str = "--full";
+
+/// The variable that lists more versions of upstream's kubectl, oldest first, in the form of `PATH`.
+pub const OTHER_KUBECTLS: &str = "CORTEN_TEST_OTHER_KUBECTLS";
 
 fn is_set(variable: &str) -> bool {
     std::env::var_os(variable).is_some()
@@ -95,12 +106,23 @@ pub fn has_kubectl() -> bool {
     is_found
 }
 
+/// The programs in [`OTHER_KUBECTLS`]. Without any, a skip is recorded.
+#[track_caller]
+pub fn other_kubectls() -> Vec<PathBuf> {
+    let Some(list) = std::env::var_os(OTHER_KUBECTLS) else {
+        // Also in CI: Debian replaces its newest kubectl at some time.
+        skip_unsupported(&format!("other versions of kubectl, in {OTHER_KUBECTLS}"));
+        return Vec::new();
+    };
+    std::env::split_paths(&list).collect()
+}
+
 /// Whether this is `cargo xtask test --full`. If not, a skip is recorded.
 #[track_caller]
 pub fn is_full_run() -> bool {
-    let is_full = is_set("CORTEN_FULL_TESTS");
+    let is_full = is_set(FULL_RUN);
     if !is_full {
-        skip_unsupported("--full");
+        skip_unsupported(NEEDS_FULL_RUN);
     }
     is_full
 }
@@ -118,7 +140,7 @@ pub fn is_native(what: &str) -> bool {
 /// Whether the tests use the built-in store. In the repeats over an external etcd, a skip is recorded.
 #[track_caller]
 pub fn has_builtin_store() -> bool {
-    let is_external = is_set("CORTEN_TEST_ETCD_SERVERS");
+    let is_external = is_set(external_store::SERVERS) || is_set(external_store::KIND);
     if is_external {
         skip_unsupported("the built-in store, so it is not repeated over an external etcd");
     }

@@ -54,8 +54,7 @@ fn median_seconds(printed: &str, name: &str) -> Result<f64> {
 pub fn run(words: &[String]) -> Result<()> {
     let program = std::path::absolute(super::program_or_build("import", words)?)?;
     step("packages", || packages::install(&[packages::BUILTIN_RUNTIME, packages::IMPORT]))?;
-    let kubeadm = step("upstream's programs", packages::install_kubeadm)?
-        .context("it needs upstream's kube-apiserver")?;
+    let kubeadm = step("upstream's programs", packages::conda::kubeadm)?;
     let home = tempfile::tempdir()?;
     let script = [MACHINE, K3S, MEASURE].concat();
     let mut machine =

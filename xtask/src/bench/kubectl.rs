@@ -25,7 +25,7 @@ struct Bench {
 pub fn run(words: &[String]) -> Result<()> {
     let program = super::program_or_build("kubectl", words)?;
     step("packages", || packages::install(&[packages::CLUSTER, packages::TIME]))?;
-    let programs = [vec![program.clone(), "kubectl".into()], vec![packages::upstream_kubectl()?]];
+    let programs = [vec![program.clone(), "kubectl".into()], vec![packages::kubectl::comparable()?]];
     let bench = Bench { bed: Testbed::new(program)?, programs };
     let measured = bench.bed.up().and_then(|_| bench.measure());
     println!("{}", testbed::machine()?);

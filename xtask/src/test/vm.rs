@@ -76,13 +76,14 @@ const STEPS: &[Step] = &[
 ];
 
 const USAGE: &str = "\
-cargo xtask test --vm [--program FILE] [--previous FILE] [--runtime NAME] [STEP...]
+cargo xtask test --vm [--program FILE] [--previous FILE] [--runtime NAME] [--new-guest] [STEP...]
 cargo xtask test --vm --arch arm64 [--program FILE] [--server-program FILE] [STEP...]
 cargo xtask test --vm --memory [--help]
 
   --program FILE    test this corten instead of building one with the profile ci
   --previous FILE   upgrade from this corten instead of building the previous release
   --runtime NAME    run the guestbook on this container runtime instead of the default
+  --new-guest       run the named steps in a new guest, and delete it if they pass
   --memory          run the checks for guests with little memory
   --arch arm64      cross-build the program, and run the steps for arm64 in such a guest
   --server-program FILE   the corten for x86-64 that an arm64 worker joins, instead of building one
@@ -104,6 +105,7 @@ struct Options {
     previous: Option<PathBuf>,
     runtime: Option<String>,
     is_arm64: bool,
+    wants_new_guest: bool,
     server_program: Option<PathBuf>,
     steps: Vec<String>,
 }
@@ -116,6 +118,7 @@ impl Options {
             let mut file = || args.next().map(PathBuf::from).with_context(|| format!("{arg} needs a file"));
             match arg.as_str() {
                 "--vm" => {}
+                "--new-guest" => options.wants_new_guest = true,
                 "--program" => options.program = Some(file()?),
                 "--previous" => options.previous = Some(file()?),
                 "--runtime" => options.runtime = Some(args.next().context("--runtime needs a name")?.clone()),
@@ -176,12 +179,13 @@ pub fn run(args: &[String]) -> Result<()> {
     let scenario =
         Scenario { guest, program, previous: options.previous, server_program: options.server_program };
     let (guest, all) = (&scenario.guest, options.steps.is_empty());
+    let is_new_guest = all || options.wants_new_guest;
     // It needs only a guest of its own.
     if options.steps == ["selinux"] {
         return selinux::labels(&scenario);
     }
     step("the guest", || {
-        if all {
+        if is_new_guest {
             guest.delete()?;
         }
         guest.start()
@@ -196,7 +200,7 @@ pub fn run(args: &[String]) -> Result<()> {
         let log = scenario.guest.sh("journalctl --unit corten --lines 30 --no-pager");
         println!("{}", log.unwrap_or_else(|error| format!("no log: {error}")));
     }
-    if all && done.is_ok() {
+    if is_new_guest && done.is_ok() {
         return scenario.guest.delete();
     }
     println!("{}", scenario.guest.how_to_enter());
@@ -279,6 +283,21 @@ fn write_files(program: &Program, files: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test::parts::{PARTS, Work};
+
+    #[test]
+    fn each_step_is_in_one_part_of_the_full_run() {
+        let mut in_parts = Vec::new();
+        for part in PARTS {
+            if let Work::Guest(words) = part.work {
+                in_parts.extend(words.split(' ').filter(|word| !word.starts_with("--")));
+            }
+        }
+        let mut steps = Vec::from_iter(STEPS.iter().map(|step| step.0));
+        in_parts.sort_unstable();
+        steps.sort_unstable();
+        assert_eq!(in_parts, steps);
+    }
 
     #[test]
     fn steps_are_chosen_by_name() {

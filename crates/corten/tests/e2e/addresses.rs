@@ -19,10 +19,6 @@ metadata: {name: web}
 spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 8080, targetPort: 80}]}
 "#;
 
-fn is_long_form() -> bool {
-    std::env::var_os("CORTEN_FULL_TESTS").is_some()
-}
-
 /// Gives a machine the address with this last byte, as a new DHCP lease does.
 fn set_address(host: &mut Host, byte: u8) {
     let network = host.address.rsplit_once('.').unwrap().0.to_owned();
@@ -136,7 +132,7 @@ fn a_lone_server_and_its_worker_follow_their_addresses() {
     until_healed(&[&lan.hosts[0], &lan.hosts[1]]);
     lan.hosts[0].kubectl(&["get", "pod/web", "-o", "jsonpath={..restartCount}"], "").is("0").unwrap();
 
-    if !is_long_form() {
+    if !prerequisites::is_full_run() {
         return;
     }
     step("the two swap their addresses");
@@ -157,7 +153,7 @@ fn a_lone_server_and_its_worker_follow_their_addresses() {
 
 #[test]
 fn three_servers_follow_their_addresses() {
-    let is_full = is_long_form();
+    let is_full = prerequisites::is_full_run();
     let Some(mut lan) = Lan::new(&["a", "b", "c", "w"]) else { return };
     let [a, b, c, worker] = &lan.hosts[..] else { unreachable!() };
     let check = |lan: &Lan| {

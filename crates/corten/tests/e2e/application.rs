@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::cluster::{Cluster, IMAGE, IMAGE_2, eventually, free_port, kubectls, run, step};
+use super::cluster::{Cluster, IMAGE, IMAGE_2, eventually, free_port, run, step};
 
 /// A Namespace, ConfigMap, Secret, Deployment and Service. Each pod serves its name over HTTP, and logs a
 /// counter.
@@ -403,11 +403,9 @@ fn who(c: &Cluster) {
     assert_eq!(code, 200, "{body}");
 }
 
-/// The oldest and the newest kubectl do the everyday things too.
+/// Other versions of kubectl do the everyday things too.
 fn versions(c: &Cluster) {
-    let all = kubectls();
-    let ends: Vec<_> = all.first().into_iter().chain(all.last()).collect();
-    for program in ends {
+    for program in &prerequisites::other_kubectls() {
         let name = program.file_name().unwrap().to_string_lossy().into_owned();
         step(&format!("{name}: apply, get, rollout status, exec, logs, cp, port-forward, delete"));
         let k = |args: &[&str]| c.other_kubectl(program, args, "");

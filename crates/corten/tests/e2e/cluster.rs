@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use prerequisites::external_store::{ExternalStore, StoreKind};
 use tempfile::TempDir;
 use tree::Value;
 
@@ -246,25 +247,9 @@ impl Drop for BackgroundProcess {
     }
 }
 
-/// The other kubectl versions in the directory of the one on `PATH`, oldest first.
-pub fn kubectls() -> Vec<PathBuf> {
-    let Some(first) = find("kubectl").and_then(|path| path.canonicalize().ok()) else { return Vec::new() };
-    let beside = first.parent().and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();
-    let mut found: Vec<PathBuf> = beside
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with("kubectl.1."))
-        .map(|entry| entry.path())
-        .collect();
-    found.sort();
-    if found.is_empty() {
-        prerequisites::skip_missing("other versions of kubectl beside it, named like kubectl.1.27");
-    }
-    found
-}
-
 /// Whether the test goes on. The first call runs it again on a machine of its own, and is `true` only there.
 pub fn can_run_cluster() -> bool {
-    // An external etcd is unreachable from such a machine, so those runs use the host.
-    has_prerequisites() && (etcd_servers().is_some() || life::own_machine::enter(CORTEN))
+    has_prerequisites() && life::own_machine::enter(CORTEN)
 }
 
 /// Whether this machine can run a cluster. If not, a skip is recorded.
@@ -299,11 +284,6 @@ pub fn container_processes(id: &str) -> Vec<i32> {
     found
 }
 
-/// The external etcd that all test clusters use instead of the built-in store, each under its own prefix.
-pub fn etcd_servers() -> Option<String> {
-    std::env::var("CORTEN_TEST_ETCD_SERVERS").ok()
-}
-
 /// Writes an archive with busybox, and with curl: a static busybox cannot look names up.
 pub fn busybox_archive(name: &str, to: &Path) {
     oci::Image::new(name)
@@ -319,6 +299,8 @@ pub fn busybox_archive(name: &str, to: &Path) {
 /// A cluster in a data directory of its own. Dropping it stops it and removes everything.
 pub struct Cluster {
     _temporary: TempDir,
+    /// In the repeats over an external etcd, the cluster uses this in place of the built-in store.
+    _store: Option<ExternalStore>,
     pub dir: PathBuf,
     /// Holds kubectl's cache and the test's files; survives a purge.
     pub home: PathBuf,
@@ -353,11 +335,12 @@ impl Cluster {
         busybox_archive(IMAGE, &dir.join("images/busybox.tar"));
         busybox_archive(IMAGE_2, &dir.join("images/busybox2.tar"));
         let mut flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        if let Some(servers) = etcd_servers() {
-            let name = temporary.path().file_name().unwrap_or_default().to_string_lossy();
-            flags.extend([format!("--etcd-servers={servers}"), format!("--etcd-prefix=/{name}")]);
+        let store =
+            StoreKind::from_variable().map(|kind| ExternalStore::start(kind, Path::new(CORTEN)).unwrap());
+        if let Some(store) = &store {
+            flags.extend([format!("--etcd-servers={}", store.urls()), "--etcd-prefix=/e2e".to_owned()]);
         }
-        Some(Cluster { _temporary: temporary, dir, home, port: free_port(), flags })
+        Some(Cluster { _temporary: temporary, _store: store, dir, home, port: free_port(), flags })
     }
 
     /// `corten COMMAND --data-dir D ARGS`. `down` kills the pods, most of which ignore SIGTERM, unless it is

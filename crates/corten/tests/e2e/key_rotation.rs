@@ -232,7 +232,7 @@ fn a_snapshot_from_before_a_rotation_is_restored_with_the_new_keys() {
     let old_token = new_token();
     rotate(&["--service-account-key", "--grace-period=0"]).ok().has(&["replaced the service account key"]);
     assert_eq!([old_token, new_token()].map(|token| c.curl("/api", &["-H", &token]).0), [401, 200]);
-    if crate::cluster::etcd_servers().is_some() {
+    if !prerequisites::has_builtin_store() {
         return;
     }
     c.corten(&["snapshot", "save"], &[&snapshot("before.db")]).ok();

@@ -116,7 +116,7 @@ fn kubeadm_creates_a_cluster_and_resets_it() {
     machine.sh("next/kubeadm upgrade plan").ok().has(&["kube-apiserver  ", "kubeadm upgrade apply v1."]);
     machine.sh("next/kubeadm upgrade diff | grep -c '^+ *image:'").is("4").unwrap();
     machine.sh("echo n | next/kubeadm upgrade apply").fails().has(&["nothing was changed"]);
-    if std::env::var_os("CORTEN_FULL_TESTS").is_some() {
+    if prerequisites::is_full_run() {
         machine.sh("next/kubeadm upgrade apply --yes").ok().has(&["Replacing etcd", "Restarting kube-proxy"]);
         until_pods_are_ready(&machine, 7);
         assert_runs_next_build(&machine);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rusty_s3::{Bucket, Credentials, S3Action as _, UrlStyle};
 
-use crate::cluster::{BackgroundProcess, Cluster, eventually, find, run, step};
+use crate::cluster::{BackgroundProcess, Cluster, eventually, run, step};
 use crate::ports::free_port;
 
 const ACCESS_KEY: &str = "tester";
@@ -79,10 +79,8 @@ fn snapshots_go_to_s3_and_come_back_on_a_new_machine() {
     if !prerequisites::has_builtin_store() {
         return;
     }
-    let Some(weed) = find("weed") else {
-        return prerequisites::skip_missing(
-            "weed, which `cargo xtask test` installs if micromamba is on PATH",
-        );
+    let Some(weed) = prerequisites::variable("CORTEN_TEST_WEED").map(std::path::PathBuf::from) else {
+        return;
     };
     let (temporary, port) = (tempfile::tempdir().unwrap(), free_port());
     let dir = temporary.path();

@@ -67,7 +67,7 @@ fn faults() -> Vec<(Fault, usize)> {
         .into_iter()
         .flat_map(|fault| (0..3).map(move |server| (fault, server)));
     let each: Vec<(Fault, usize)> = each.collect();
-    if std::env::var_os("CORTEN_FULL_TESTS").is_none() {
+    if !prerequisites::is_full_run() {
         return each;
     }
     let seed: u64 = std::env::var("CORTEN_SEED").map_or(1, |seed| seed.parse().unwrap());

@@ -1,10 +1,10 @@
 //! Tests exec, attach, port-forward and logs with every kubectl version: over WebSocket and SPDY, translated
 //! by the kubelet and by the API server.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use crate::cluster::{Cluster, eventually, find, free_port, kubectls, run, step};
+use crate::cluster::{Cluster, eventually, find, free_port, run, step};
 
 const POD: &str = r#"
 apiVersion: v1
@@ -27,18 +27,16 @@ fn streams() {
     let Some(c) = Cluster::start() else { return };
     c.apply(POD);
     c.kubectl(&["wait", "--for=condition=Ready", "pod/p", "--timeout=110s"]).ok();
-    let all = kubectls();
-    let newest = all.last().cloned().or_else(|| find("kubectl")).unwrap();
-    let mut programs: Vec<PathBuf> = all.first().cloned().into_iter().chain(find("kubectl")).collect();
-    programs.push(newest.clone());
-    programs.dedup();
+    let mut programs = vec![find("kubectl").unwrap()];
+    programs.extend(prerequisites::other_kubectls());
+    let newest = programs.last().unwrap();
     for program in &programs {
         for websocket in ["true", "false"] {
             everything(&c, program, websocket);
         }
     }
-    really_websocket(&c, &newest);
-    by_the_api_server(&c, &newest);
+    really_websocket(&c, newest);
+    by_the_api_server(&c, newest);
 }
 
 /// Runs all streaming commands with one kubectl and one protocol.

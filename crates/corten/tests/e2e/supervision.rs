@@ -101,9 +101,10 @@ impl Machine<'_> {
     /// One task alone, and then the others at once. The long form gives each a start of its own.
     fn exits_for_each_vital_task(self) {
         let (host, names) = (self.host, task_panics::vital_tasks(&self.socket));
-        let rounds = match std::env::var_os("CORTEN_FULL_TESTS") {
-            Some(_) => Vec::from_iter(names.chunks(1)),
-            None => vec![&names[1..], &names[..1]],
+        let rounds = if prerequisites::is_full_run() {
+            Vec::from_iter(names.chunks(1))
+        } else {
+            vec![&names[1..], &names[..1]]
         };
         let mut running = Some(self);
         for names in rounds {

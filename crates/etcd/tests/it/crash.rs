@@ -41,7 +41,7 @@ fn crashes(seed: u64, ignore_sync: bool) -> Result<Vec<String>, String> {
 
 /// Checks the first tenth of `seeds`, or all of them under `cargo xtask test --full`.
 fn check_seeds(seeds: std::ops::Range<u64>) {
-    let count = if std::env::var_os("CORTEN_FULL_TESTS").is_some() { 500 } else { 50 };
+    let count = if prerequisites::is_full_run() { 500 } else { 50 };
     for seed in seeds.take(count) {
         if let Err(error) = crashes(seed, false) {
             panic!("seed {seed}: {error}");

@@ -277,7 +277,7 @@ fn power_cuts(seed: u64) -> usize {
 
 #[test]
 fn power_cuts_lose_only_the_last_renewals() {
-    let seeds = if std::env::var_os("CORTEN_FULL_TESTS").is_some() { 2000 } else { 100 };
+    let seeds = if prerequisites::is_full_run() { 2000 } else { 100 };
     assert!((0..seeds).map(power_cuts).sum::<usize>() > 100);
 }
 

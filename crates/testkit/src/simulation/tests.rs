@@ -2,7 +2,7 @@ use super::run;
 
 /// Checks the first seeds of the `part`th thousand: a few, or more under `cargo xtask test --full`.
 fn hold(part: u64) {
-    let count = if std::env::var_os("CORTEN_FULL_TESTS").is_some() { 20 } else { 2 };
+    let count = if prerequisites::is_full_run() { 20 } else { 2 };
     (part * 1000 + 1..).take(count).for_each(holds);
 }
 

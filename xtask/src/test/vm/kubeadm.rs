@@ -31,7 +31,7 @@ const REMOVE_KUBELET: &str =
 const SYSTEM_PODS: usize = 5;
 
 pub fn with_defaults(Scenario { guest, program, .. }: &Scenario) -> Result<()> {
-    let upstream = packages::install_kubeadm()?.context("this step needs upstream's kubeadm")?;
+    let upstream = packages::conda::kubeadm()?;
     let work = tempfile::tempdir()?;
     packaging::images::write(program, work.path())?;
     cluster::purge(guest)?;

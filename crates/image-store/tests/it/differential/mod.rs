@@ -152,7 +152,7 @@ async fn compare(store: &Store, name: &str, theirs: &PulledImage) -> Vec<String>
 #[tokio::test]
 async fn generated_images_are_the_same_as_with_containerd() {
     let Some(node) = Node::new() else { return };
-    let count = if std::env::var_os("CORTEN_FULL_TESTS").is_some() { 400 } else { 24 };
+    let count = if prerequisites::is_full_run() { 400 } else { 24 };
     let seeds =
         std::env::var("CORTEN_SEED").map_or(Vec::from_iter(0..count), |seed| vec![seed.parse().unwrap()]);
     // Flushing so many layers to a disk would be slow.

@@ -29,7 +29,7 @@ fn containers_are_the_same_as_under_containerd() {
 }
 
 async fn compare(node: Fixture) {
-    let count = if std::env::var_os("CORTEN_FULL_TESTS").is_some() { 300 } else { 16 };
+    let count = if prerequisites::is_full_run() { 300 } else { 16 };
     let seeds = std::env::var("CORTEN_SEED").map_or(0..=count - 1, |seed| {
         let seed = seed.parse().unwrap();
         seed..=seed
