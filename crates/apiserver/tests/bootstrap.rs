@@ -425,7 +425,7 @@ async fn since_when_old_tokens_are_tracked_stays_a_day() {
     until(&world, path, |map| map["data"]["since"] == "2023-11-14").await;
 }
 
-/// As upstream's server has them (docs/compatibility/clients.md).
+/// As upstream's server has them (docs/dev/interoperability.md).
 #[tokio::test]
 async fn who_owns_what_the_server_writes() {
     let world = cluster(true).await;

@@ -312,7 +312,7 @@ fn a_day_is_small_and_survives_a_restart() {
     check_a_day(2);
 }
 
-/// docs/monitoring.md has the figures that this prints.
+/// docs/dev/internals.md has the figures that this prints.
 #[test]
 fn a_day_of_a_hundred_pods() {
     if prerequisites::is_full_run() {

@@ -1,5 +1,5 @@
 //! `cargo xtask bench growth`: the time of each feature at a usual size and at ten times that size.
-//! `docs/growth.md` has the table.
+//! `docs/dev/benchmarks.md` has the table.
 //!
 //! Each group of features runs twice, each time with a new cluster in namespaces of its own ([`isolation`]).
 //! So all the CPU time that such a run can see is the feature's, on the client and in the cluster.
